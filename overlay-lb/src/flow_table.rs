@@ -482,10 +482,12 @@ impl Line {
     fn slot_of(&self, fingerprint: u32) -> usize {
         // Keep this branchless, so that the CPU can run ahead to the next packets while this line
         // is still loading.
-        let slots = self.fingerprints.iter().enumerate();
-        slots.fold(SLOTS, |found, (slot, known)| {
-            select_unpredictable(*known == fingerprint, slot, found)
-        })
+        self.fingerprints
+            .iter()
+            .enumerate()
+            .fold(SLOTS, |found, (slot, known)| {
+                select_unpredictable(*known == fingerprint, slot, found)
+            })
     }
 
     fn is_full(&self) -> bool {

@@ -39,8 +39,11 @@ impl StateMachine for Store {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        let lines = self.0.iter().map(|(key, value)| format!("{key} {value}\n"));
-        lines.collect::<String>().into_bytes()
+        self.0
+            .iter()
+            .map(|(key, value)| format!("{key} {value}\n"))
+            .collect::<String>()
+            .into_bytes()
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {

@@ -34,8 +34,9 @@ impl Vector {
 
     pub fn load(name: &str) -> Self {
         let text = fs::read_to_string(directory().join(format!("{name}.hex"))).unwrap();
-        let lines = text.lines().filter(|line| !line.starts_with('#'));
-        let digits: Vec<u32> = lines
+        let digits: Vec<u32> = text
+            .lines()
+            .filter(|line| !line.starts_with('#'))
             .flat_map(str::chars)
             .filter_map(|c| c.to_digit(16))
             .collect();

@@ -355,8 +355,11 @@ impl AddrPool {
 
     /// When the next quarantine expires.
     pub(crate) fn next_free_at_ms(&self) -> Option<u64> {
-        let first = self.queues.iter().filter_map(|queue| queue.iter().next());
-        first.map(|(_, quarantine)| quarantine.free_at_ms).min()
+        self.queues
+            .iter()
+            .filter_map(|queue| queue.iter().next())
+            .map(|(_, quarantine)| quarantine.free_at_ms)
+            .min()
     }
 
     /// Whether [`end_quarantines`](Self::end_quarantines) would free an address.

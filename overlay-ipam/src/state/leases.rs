@@ -120,8 +120,9 @@ impl Leases {
 
     /// The distinct owners, excluding gateways and auxiliary addresses.
     pub(crate) fn owners(&self) -> impl Iterator<Item = Owner> {
-        let entries = self.chunks.iter().flatten();
-        entries
+        self.chunks
+            .iter()
+            .flatten()
             .filter(|entry| entry.prev == NO_LEASE && entry.is_used() && !entry.is_fixed())
             .map(|entry| self.owner(entry))
     }

@@ -61,8 +61,11 @@ impl Ipam {
     pub fn all_leases(&self, network: &NetworkKey) -> impl Iterator<Item = Lease> + use<> {
         let mut leases = Vec::new();
         if let Some((_, network)) = self.find(network) {
-            let ids = network.subnet_states.iter().flat_map(SubnetState::leases);
-            let entries = ids.filter_map(|id| self.leases.get(id));
+            let entries = network
+                .subnet_states
+                .iter()
+                .flat_map(SubnetState::leases)
+                .filter_map(|id| self.leases.get(id));
             leases.extend(entries.map(|entry| network.lease(entry, self.leases.owner(entry))));
             leases.sort_by_cached_key(|lease| {
                 (

@@ -28,8 +28,12 @@ fn one_more_task_moves_only_its_share_of_the_clients() {
         let after = slots(ClientAddress, 0..tasks + 1);
         assert_eq!([before.len(), after.len()], [1024; 2]);
 
-        let moved = before.iter().zip(&after).filter(|(old, new)| old != new);
-        let share = moved.count() as f64 / 1024.0;
+        let share = before
+            .iter()
+            .zip(&after)
+            .filter(|(old, new)| old != new)
+            .count() as f64
+            / 1024.0;
         let ideal = 1.0 / (tasks + 1) as f64;
         assert!((share - ideal).abs() < 0.04, "{share} with {tasks} tasks");
     }

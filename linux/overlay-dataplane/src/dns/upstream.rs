@@ -54,8 +54,9 @@ impl External {
             Self::Own(servers) => servers.clone(),
             Self::Host { servers, except } => {
                 let servers = servers.borrow();
-                let others = servers.iter().filter(|server| !except.contains(server));
-                others
+                servers
+                    .iter()
+                    .filter(|server| !except.contains(server))
                     .map(|addr| Upstream::new(*addr, Origin::Host))
                     .collect()
             }

@@ -232,8 +232,10 @@ impl Socket {
 
 /// The VTEPs to probe. Hosts that are down are left out, so that they no longer limit the path MTU.
 fn vteps(topology: &Topology) -> BTreeSet<IpAddr> {
-    let running = topology.peers.values().filter(|peer| !peer.is_down);
-    running
+    topology
+        .peers
+        .values()
+        .filter(|peer| !peer.is_down)
         .map(|peer| peer.vtep)
         .filter(|vtep| vtep.is_ipv4() == topology.underlay.addr.is_ipv4())
         .collect()

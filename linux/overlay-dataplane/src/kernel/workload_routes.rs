@@ -90,11 +90,13 @@ pub(crate) fn clear(netlink: &Netlink) -> Result<usize, LinkError> {
 
 /// The recorded addresses on the gateway bridge, each with the first interface of its workload.
 pub(crate) fn address_owners(routes: &[Route]) -> impl Iterator<Item = (Ipv4Addr, &LinkName)> {
-    let records = routes.iter().filter(|route| route.table == ADDRESS_OWNERS);
-    records.filter_map(|route| match route.dest {
-        IpNet::V4(dest) => Some((dest.addr(), route.dev.as_ref()?)),
-        IpNet::V6(_) => None,
-    })
+    routes
+        .iter()
+        .filter(|route| route.table == ADDRESS_OWNERS)
+        .filter_map(|route| match route.dest {
+            IpNet::V4(dest) => Some((dest.addr(), route.dev.as_ref()?)),
+            IpNet::V6(_) => None,
+        })
 }
 
 fn address_record(workload: &LocalWorkload) -> Option<Route> {

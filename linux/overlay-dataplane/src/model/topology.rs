@@ -462,8 +462,10 @@ impl LocalNamespace {
     pub(crate) fn allowed_destinations(&self) -> Option<(AllowList<IpNet>, bool)> {
         // Enforced lists take precedence. Audited ones apply only if the namespace has no enforced list.
         [false, true].into_iter().find_map(|is_audit| {
-            let policies = self.workloads.iter().map(|workload| &workload.access);
-            let lists = policies
+            let lists = self
+                .workloads
+                .iter()
+                .map(|workload| &workload.access)
                 .filter(|policy| policy.is_audit == is_audit)
                 .filter_map(|policy| policy.allow_to.clone());
             let common = lists.reduce(|one, other| {

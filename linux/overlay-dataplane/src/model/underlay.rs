@@ -113,8 +113,12 @@ impl Underlay {
 
     /// The MTU inside the tunnels of a network whose datagrams have at most `max_mtu` bytes.
     pub(crate) fn inner_mtu(&self, max_mtu: Option<u16>) -> u16 {
-        let limits = self.path.mtu.into_iter().chain(max_mtu);
-        let outer = limits.fold(self.mtu, u16::min);
+        let outer = self
+            .path
+            .mtu
+            .into_iter()
+            .chain(max_mtu)
+            .fold(self.mtu, u16::min);
         mtu::inner(outer, IpVersion::of(self.addr))
     }
 

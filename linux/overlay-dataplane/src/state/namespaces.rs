@@ -35,8 +35,10 @@ impl State {
         namespace: u64,
     ) -> impl Iterator<Item = (&WorkloadId, &AttachedWorkload)> + Clone {
         let shared = self.namespaces.get(&namespace);
-        let ids = shared.into_iter().flat_map(|shared| &shared.workloads);
-        ids.filter_map(|id| self.workloads.get_key_value(id))
+        shared
+            .into_iter()
+            .flat_map(|shared| &shared.workloads)
+            .filter_map(|id| self.workloads.get_key_value(id))
     }
 
     /// Chooses the name of the gateway interface. Renaming means recreating the device, so it

@@ -37,8 +37,11 @@ fn a_client_reaches_one_workload_through_every_host_and_scaling_moves_few_client
         let udp_port = 20_000 + 100 * u16::from(number);
         let after = clients.run(|| workloads_of(&addresses, udp_port)).unwrap();
 
-        let pairs = before.iter().zip(&after);
-        let moved: Vec<_> = pairs.filter(|(old, new)| old != new).collect();
+        let moved: Vec<_> = before
+            .iter()
+            .zip(&after)
+            .filter(|(old, new)| old != new)
+            .collect();
         let share = moved.len() as f64 / addresses.len() as f64;
         eprintln!(
             "with workload {}: {share:.3} of the clients moved",

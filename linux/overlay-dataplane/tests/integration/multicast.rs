@@ -154,8 +154,10 @@ fn flood_lists(cluster: &Cluster) -> Vec<String> {
         .observe(&Ownership::new("overlay-dataplane"), &Desired::default())
         .unwrap();
 
-    let entries = observed.fdb.iter().filter(|entry| !entry.mac.is_unicast());
-    entries
+    observed
+        .fdb
+        .iter()
+        .filter(|entry| !entry.mac.is_unicast())
         .map(|entry| format!("{} {}", entry.dev, entry.dst))
         .collect()
 }

@@ -25,8 +25,11 @@ pub fn run(input: &[u8]) {
 
     // The kernel rejects loops between chains, but the fuzzer would create them, and evaluating a
     // loop takes exponential time in the number of its jumps.
-    let rules = table.chains.values().flatten();
-    let jumps = rules.filter(|rule| matches!(rule.verdict, Verdict::Jump(_) | Verdict::Goto(_)));
+    let jumps = table
+        .chains
+        .values()
+        .flatten()
+        .filter(|rule| matches!(rule.verdict, Verdict::Jump(_) | Verdict::Goto(_)));
     if jumps.count() > 1 {
         return;
     }

@@ -70,8 +70,11 @@ impl ForeignTable {
 
     /// The rules of a chain without ours.
     fn rules(&self, chain: &str) -> impl Iterator<Item = &ForeignRule> {
-        let rules = self.chains.get(chain).into_iter().flatten();
-        rules.filter(|rule| !rule.is_ours())
+        self.chains
+            .get(chain)
+            .into_iter()
+            .flatten()
+            .filter(|rule| !rule.is_ours())
     }
 
     /// A rule's effect, following any jump. Returns `None` if it does nothing, such as jumping to

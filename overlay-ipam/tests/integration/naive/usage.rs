@@ -74,8 +74,10 @@ impl Model {
                 expected.first().map(|(seq, _)| *seq)
             );
         }
-        let subnets = self.networks.values().flat_map(|network| &network.subnets);
-        let addresses = subnets
+        let addresses = self
+            .networks
+            .values()
+            .flat_map(|network| &network.subnets)
             .flat_map(|subnet| &subnet.quarantined)
             .map(|(_, quarantine)| quarantine);
         let all = addresses.chain(
@@ -92,8 +94,11 @@ impl Model {
         for (key, network) in &self.networks {
             for (subnet, counts) in network.subnets.iter().zip(ipam.usage_by_owner(key, 0)) {
                 let count = |is_kind: fn(&Owner) -> bool| -> u128 {
-                    let leases = network.leases.iter().filter(|(owner, _)| is_kind(owner));
-                    let addrs = leases.flat_map(|(_, (_, addrs))| addrs);
+                    let addrs = network
+                        .leases
+                        .iter()
+                        .filter(|(owner, _)| is_kind(owner))
+                        .flat_map(|(_, (_, addrs))| addrs);
                     addrs
                         .filter(|addr| subnet.subnet.net.contains(*addr))
                         .count() as u128

@@ -103,15 +103,17 @@ struct Row<'a> {
 }
 
 fn rows(section: &str) -> impl Iterator<Item = Row<'_>> {
-    let lines = section.lines().filter(|line| line.starts_with("| `"));
-    lines.map(|line| {
-        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let fields = cells[1].split(", ").map(|name| name.trim_matches('`'));
-        Row {
-            fields: fields.collect(),
-            owner: cells[2],
-        }
-    })
+    section
+        .lines()
+        .filter(|line| line.starts_with("| `"))
+        .map(|line| {
+            let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+            let fields = cells[1].split(", ").map(|name| name.trim_matches('`'));
+            Row {
+                fields: fields.collect(),
+                owner: cells[2],
+            }
+        })
 }
 
 /// `TaskSpec`, its `ContainerSpec`, and `Mount` of the Engine API 1.52.

@@ -216,8 +216,12 @@ impl State {
             used.insert(attachment.interface.network_id);
         }
 
-        let attached = known.attachments.keys().copied();
-        let unused: Vec<NetworkId> = attached.filter(|network| !used.contains(network)).collect();
+        let unused: Vec<NetworkId> = known
+            .attachments
+            .keys()
+            .copied()
+            .filter(|network| !used.contains(network))
+            .collect();
         for network in &unused {
             // Release first: the detachment records the sequence number of this release.
             self.release(*network, node_owner(node));

@@ -345,8 +345,11 @@ impl State {
     /// Records the managers that lose their authority, and forgets which nodes are ready.
     fn begin_epoch(&mut self, changes: &mut Vec<Change>, epoch: Epoch, manager: SocketAddr) {
         if let Some(cluster) = &mut self.cluster {
-            let managers = self.nodes.values().filter_map(|node| node.manager.as_ref());
-            let replaced = managers.filter_map(|manager| manager.addr.parse::<SocketAddr>().ok());
+            let replaced = self
+                .nodes
+                .values()
+                .filter_map(|node| node.manager.as_ref())
+                .filter_map(|manager| manager.addr.parse::<SocketAddr>().ok());
             cluster.replaced_managers.extend(replaced);
             cluster.replaced_managers.remove(&manager);
             cluster.epoch = epoch;

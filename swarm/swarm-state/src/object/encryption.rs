@@ -207,8 +207,10 @@ impl Keyring {
         let previous = self.active;
         // Ids wrap around, so compare them like TCP sequence numbers: an id is newer if it is less than half the range
         // ahead of the active one.
-        let distances = self.keys.keys().map(|id| id.wrapping_sub(previous));
-        let newest = distances
+        let newest = self
+            .keys
+            .keys()
+            .map(|id| id.wrapping_sub(previous))
             .filter(|distance| *distance < u16::MAX / 2)
             .max()
             .unwrap_or(0);

@@ -140,8 +140,11 @@ impl SocketReadiness {
             return false;
         }
 
-        let candidates = others.ports.first().into_iter().flatten();
-        candidates
+        others
+            .ports
+            .first()
+            .into_iter()
+            .flatten()
             .filter(|port| others.ports.iter().all(|ports| ports.contains(port)))
             .all(|port| {
                 if targets.contains(port) || self.served.contains(port) {

@@ -174,8 +174,12 @@ impl Discovery {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let firsts = self.rounds.first().into_iter().chain(self.checks.first());
-        let deadlines = firsts.map(|(deadline, _)| self.next_round.max(*deadline));
+        let deadlines = self
+            .rounds
+            .first()
+            .into_iter()
+            .chain(self.checks.first())
+            .map(|(deadline, _)| self.next_round.max(*deadline));
         deadlines
             .chain(self.former.map(|former| former.expires))
             .min()
@@ -390,8 +394,12 @@ impl Discovery {
 
         // Peers' limits affect the result but are never re-advertised, or a small one would circulate
         // forever.
-        let of_peers = self.peers.values().filter_map(|peer| peer.limit);
-        let smallest = of_peers.fold(limit, u16::min).max(MIN_SIZE);
+        let smallest = self
+            .peers
+            .values()
+            .filter_map(|peer| peer.limit)
+            .fold(limit, u16::min)
+            .max(MIN_SIZE);
 
         let path_mtu = (smallest < self.interface_mtu).then_some(smallest);
         if mem::replace(&mut self.path_mtu, path_mtu) != path_mtu {

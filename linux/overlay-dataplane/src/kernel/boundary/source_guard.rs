@@ -237,8 +237,10 @@ impl Guard {
     }
 
     fn own(&self, version: IpVersion) -> impl Iterator<Item = IpAddr> {
-        let addresses = self.addresses.iter().copied();
-        addresses.filter(move |addr| IpVersion::of(*addr) == version)
+        self.addresses
+            .iter()
+            .copied()
+            .filter(move |addr| IpVersion::of(*addr) == version)
     }
 }
 

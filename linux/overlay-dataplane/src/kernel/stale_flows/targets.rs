@@ -104,8 +104,9 @@ pub(super) fn endpoints_on_down_hosts<'a>(
         return BTreeSet::new();
     }
 
-    let endpoints = networks.into_iter().flat_map(|vips| vips.keys());
-    endpoints
+    networks
+        .into_iter()
+        .flat_map(|vips| vips.keys())
         .filter(|endpoint| down.contains(&endpoint.vtep))
         .map(|endpoint| endpoint.ip)
         .collect()

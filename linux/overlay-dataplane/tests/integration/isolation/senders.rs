@@ -492,8 +492,9 @@ fn segmented(source: &'static str, netns: &Arc<NetNs>, targets: &[Target]) -> Ve
         ..SocketOptions::default()
     });
 
-    let tunnels = targets.iter().filter(|target| target.inner.is_some());
-    tunnels
+    targets
+        .iter()
+        .filter(|target| target.inner.is_some())
         .map(|tunnel| Probe::new(source, netns, tunnel, means.clone(), Expectation::MayArrive))
         .collect()
 }

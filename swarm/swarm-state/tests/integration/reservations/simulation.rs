@@ -206,8 +206,10 @@ impl Simulation {
     }
 
     fn running(&self) -> impl Iterator<Item = (&AttachRequest, IpAddr)> {
-        let workloads = self.hosts.iter().flat_map(|host| host.workloads.values());
-        workloads.filter_map(|(request, addr)| Some((request, (*addr)?)))
+        self.hosts
+            .iter()
+            .flat_map(|host| host.workloads.values())
+            .filter_map(|(request, addr)| Some((request, (*addr)?)))
     }
 
     /// The next number of a linear congruential generator.
