@@ -216,7 +216,7 @@ fn give_routes(
         // installed once that route goes away, for example when its network is disconnected.
         let is_taken = same_destination(present, &route).is_some_and(|former| {
             !has_same_path(former, &route)
-                && former_copy.is_none_or(|former| !has_same_path(former, former))
+                && former_copy.is_none_or(|copy| !has_same_path(copy, former))
         });
         if is_taken {
             continue;
