@@ -352,7 +352,8 @@ fn is_applied_already(change: &Change, errno: Errno) -> bool {
     match change {
         // EINVAL: the namespace was deleted.
         Change::DeleteOrphanMacvlan { .. } => matches!(errno, Errno::ENODEV | Errno::EINVAL),
-        Change::DeleteAddress { .. } => errno == Errno::EADDRNOTAVAIL,
+        // ENXIO: the kernel has removed IPv6 from the device, because its MTU became too small.
+        Change::DeleteAddress { .. } => matches!(errno, Errno::EADDRNOTAVAIL | Errno::ENXIO),
         Change::DeleteNeighbour { .. } | Change::DeleteFdb { .. } | Change::DeleteRule { .. } => {
             errno == Errno::ENOENT
         }

@@ -216,6 +216,22 @@ fn an_mtu_that_is_too_small_for_ipv6_is_named() {
 }
 
 #[test(namespaces)]
+fn an_address_that_vanishes_with_ipv6_needs_no_deletion() {
+    let netlink = Netlink::open_in(&netns()).unwrap();
+    let address: IpNet = "fd00::1/64".parse().unwrap();
+
+    for link in [
+        Link::bridge().with_address(address),
+        Link::bridge().with_mtu(1279_u32),
+    ] {
+        let mut desired = Desired::default();
+        desired.links.insert(name("ob1"), link);
+        let report = netlink.reconcile(&common::ownership(), &desired).unwrap();
+        assert!(report.is_ok(), "{report}");
+    }
+}
+
+#[test(namespaces)]
 fn a_pinned_namespace_can_be_opened_by_name() {
     let made = netns();
     let dir = tempfile::tempdir().unwrap();
