@@ -4,6 +4,7 @@
 //! |---|---|---|---|---|
 //! | yes | | up | stays | stay |
 //! | no | yes | away | stays | stay until the leader's timeout |
+//! | no | connections, but no echoes | unreachable | ends | stay until the leader's timeout |
 //! | no | no | silent | ends | are replaced |
 //!
 //! Every node runs this state machine, so traffic avoids a silent host even when there is no leader.
@@ -57,7 +58,8 @@ pub struct AbsentMembers {
     /// Nodes that have failed: their hosts are silent, or the leader has marked them as down.
     pub dead: BTreeSet<NodeId>,
     /// Nodes whose hosts are silent but may be fine, either because another manager can reach them, or
-    /// because gossip has not seen them since it started and they may still be booting.
+    /// because gossip has not seen them since it started and they may still be booting. Also nodes whose
+    /// hosts respond but do not forward.
     pub unreachable: BTreeSet<NodeId>,
     /// Nodes that have announced that they are leaving.
     pub left: BTreeSet<NodeId>,
@@ -71,6 +73,9 @@ pub enum HostAnswer {
     /// An echo could not be tried, but the host accepted or refused a connection. This is weaker
     /// evidence, because a rebooted host refuses connections too.
     Connection,
+    /// The host accepted or refused a connection, but returned no echo. A firewall reload may have
+    /// deleted its rules, in which case its tasks still run and its next daemon reconnects them.
+    NotForwarding,
     /// No response.
     Silence,
 }
@@ -90,6 +95,8 @@ struct Peer {
     /// Whether the leader has marked the node as down.
     is_down: bool,
     is_silent: bool,
+    /// Whether the host has lost its rules since its last echo.
+    lacks_rules: bool,
     /// The last report of another manager that reaches the host, while it is recent.
     reported: Option<Instant>,
     next_check: Instant,
@@ -193,7 +200,11 @@ impl Liveness {
         };
 
         match answer {
-            HostAnswer::Echo => peer.is_silent = false,
+            HostAnswer::Echo => {
+                peer.is_silent = false;
+                peer.lacks_rules = false;
+            }
+            HostAnswer::NotForwarding => peer.lacks_rules = true,
             // A host that was silent may have lost its tasks. Only its daemon can tell.
             HostAnswer::Connection => {}
             HostAnswer::Silence => peer.is_silent = true,
@@ -246,7 +257,9 @@ impl Liveness {
                 Daemon::Suspected => continue,
                 Daemon::Left => &mut absent.left,
                 Daemon::Dead if has_failed && !is_cut_off => &mut absent.dead,
-                Daemon::Dead | Daemon::Unseen if has_failed => &mut absent.unreachable,
+                Daemon::Dead | Daemon::Unseen if has_failed || peer.lacks_rules => {
+                    &mut absent.unreachable
+                }
                 Daemon::Dead | Daemon::Unseen => &mut absent.away,
             };
             nodes.insert(*node);
@@ -287,6 +300,7 @@ impl Peer {
             daemon,
             is_down: false,
             is_silent: false,
+            lacks_rules: false,
             reported: None,
             next_check,
         }

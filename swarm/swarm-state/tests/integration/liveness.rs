@@ -44,6 +44,25 @@ fn a_restart_does_not_give_a_silent_host_its_traffic_back() {
 }
 
 #[test]
+fn a_host_without_its_rules_loses_its_traffic_but_is_dead_only_once_it_was_silent() {
+    let (assignment, peer) = two_nodes();
+    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    liveness.set_nodes(now, &assignment, &[dead(peer)]);
+
+    for (answer, gets_traffic, is_dead) in [
+        (HostAnswer::NotForwarding, false, false),
+        (HostAnswer::Echo, true, false),
+        (HostAnswer::Silence, false, true),
+        (HostAnswer::NotForwarding, false, true),
+    ] {
+        liveness.handle_answer(now, peer, answer);
+        let absent = liveness.absent_members();
+        assert_eq!(absent.gets_traffic(peer), gets_traffic, "{answer:?}");
+        assert_eq!(absent.dead.contains(&peer), is_dead, "{answer:?}");
+    }
+}
+
+#[test]
 fn only_an_echo_brings_a_silent_host_back() {
     let (assignment, peer) = two_nodes();
     let (mut liveness, mut now) = (Liveness::default(), Instant::now());

@@ -1,6 +1,6 @@
 //! Asks whether another host's kernel answers, whatever its daemon does.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, pin::pin, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use swarm_state::{NodeId, worker::HostAnswer};
@@ -15,7 +15,7 @@ pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetw
     let mut silences = 0;
     while silences < SILENCES_IN_A_ROW {
         match check_host(cluster, network, node).await {
-            HostAnswer::Silence => silences += 1,
+            HostAnswer::Silence | HostAnswer::NotForwarding => silences += 1,
             // A node that has left has removed its networks, but its host still refuses connections.
             HostAnswer::Connection if cluster.absent.borrow().left.contains(&node) => return,
             HostAnswer::Echo | HostAnswer::Connection => {
@@ -31,12 +31,24 @@ pub(super) async fn check_host(
     network: &NodeNetwork,
     node: NodeId,
 ) -> HostAnswer {
-    // `None` means that no echo could be tried, so fall back on a TCP connection.
-    match network.data_plane.echo(node.as_str()).await {
+    // The two checks overlap, so that a dead host does not take twice as long to detect. An echo
+    // normally returns before the first connection is tried.
+    let mut echo = pin!(network.data_plane.echo(node.as_str()));
+    let mut connection = pin!(async {
+        sleep(ECHO_HEAD_START).await;
+        answers_connections(cluster, network, node).await
+    });
+    let (has_echoed, is_alive) = tokio::select! {
+        has_echoed = &mut echo => (has_echoed, has_echoed == Some(true) || connection.await),
+        is_alive = &mut connection => (echo.await, is_alive),
+    };
+
+    // `None` means that no echo could be tried.
+    match has_echoed {
         Some(true) => HostAnswer::Echo,
-        Some(false) => HostAnswer::Silence,
-        None if answers_connections(cluster, network, node).await => HostAnswer::Connection,
-        None => HostAnswer::Silence,
+        Some(false) if is_alive => HostAnswer::NotForwarding,
+        None if is_alive => HostAnswer::Connection,
+        Some(false) | None => HostAnswer::Silence,
     }
 }
 
@@ -88,5 +100,6 @@ async fn answers_connections(cluster: &ClusterWatch, network: &NodeNetwork, node
 /// A busy host can miss a single check.
 const SILENCES_IN_A_ROW: u32 = 2;
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+const ECHO_HEAD_START: Duration = Duration::from_millis(20);
 const CONNECTION_ATTEMPTS: u32 = 4;
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(125);
