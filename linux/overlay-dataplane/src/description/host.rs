@@ -50,14 +50,14 @@ pub struct HostProfile {
     /// unanswered.
     #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) lacks_kernel_vxlan: bool,
-    /// The addresses of its external interfaces, up to [`Self::MAX_ADDRESSES`].
+    /// The addresses at which other machines may reach it, up to [`Self::MAX_ADDRESSES`].
     #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) addresses: BTreeSet<IpAddr>,
 }
 
 impl HostProfile {
-    /// Keeps a serialised profile small enough for one datagram.
-    pub(crate) const MAX_ADDRESSES: usize = 16;
+    /// Keeps a serialised profile below 48 KiB.
+    pub(crate) const MAX_ADDRESSES: usize = 1024;
 
     /// Whether clients can reach the host over IPv6.
     #[must_use]

@@ -141,7 +141,7 @@ pub(crate) fn is_external(interface: &Interface) -> bool {
     interface.master.is_none() && interface.name.as_str() != "lo" && !is_own_link(interface)
 }
 
-fn is_own_link(interface: &Interface) -> bool {
+pub(crate) fn is_own_link(interface: &Interface) -> bool {
     let group = netlink::ownership().group();
     interface.group == group || interface.group == group.in_other_namespaces()
 }

@@ -16,13 +16,13 @@ use overlay_linux::{
 
 use crate::{
     kernel::{
-        host::{external_interfaces, is_external, networks_of_others},
+        host::{external_interfaces, is_external, is_own_link, networks_of_others},
         netlink,
         routing_mesh::uplinks,
     },
     model::{
         link_names,
-        underlay::{Bridge, HostIpv6, IpForwarding, ProbeResults, Underlay, Uplink},
+        underlay::{Bridge, HostIpv6, IpForwarding, ProbeResults, Underlay, Uplink, is_reachable},
     },
 };
 
@@ -41,10 +41,13 @@ impl Underlay {
 
         let mut devices = external_interfaces(&interfaces);
         let mut addresses = BTreeSet::new();
+        let mut other_addresses = BTreeSet::new();
         for interface in &interfaces {
+            let ips = interface.addresses.iter().map(IpNet::addr);
             if devices.contains(interface.name.as_str()) {
-                let ips = interface.addresses.iter().map(IpNet::addr);
                 addresses.extend(ips.map(|ip| (ip, interface.name.to_string())));
+            } else if !is_own_link(interface) {
+                other_addresses.extend(ips.filter(is_reachable));
             }
         }
 
@@ -82,6 +85,7 @@ impl Underlay {
             path: ProbeResults::default(),
             devices,
             addresses,
+            other_addresses,
             networks: [in_use.attached, in_use.routed].concat(),
             tunnel_devices,
             bridges,

@@ -27,6 +27,9 @@ pub(crate) struct Underlay {
     pub(crate) devices: BTreeSet<String>,
     /// The addresses on those interfaces, each with the name of its interface.
     pub(crate) addresses: BTreeSet<(IpAddr, String)>,
+    /// The addresses on the remaining interfaces that are not ours, such as a service address on `lo`.
+    /// Published ports are open there too.
+    pub(crate) other_addresses: BTreeSet<IpAddr>,
     /// The networks that the host has specific routes to, excluding ours.
     pub(crate) networks: Vec<IpNet>,
     /// The `devices` on which tunnel packets can arrive, regardless of the return route.
@@ -103,7 +106,7 @@ pub(crate) struct ProbeResults {
 
 impl Underlay {
     pub(crate) fn has_address(&self, addr: IpAddr) -> bool {
-        self.addresses.iter().any(|(own, _)| *own == addr)
+        self.addresses.iter().any(|(own, _)| *own == addr) || self.other_addresses.contains(&addr)
     }
 
     /// This host's addresses that other hosts can use, with their interfaces.
@@ -128,7 +131,8 @@ impl Underlay {
         let addresses = self
             .reachable()
             .filter(|(_, device)| self.bridges.get(device) != Some(&Bridge::Containers))
-            .map(|(ip, _)| *ip);
+            .map(|(ip, _)| *ip)
+            .chain(self.other_addresses.iter().copied());
 
         // Put the tunnel address first so that truncation never drops it.
         let addresses = [self.addr]

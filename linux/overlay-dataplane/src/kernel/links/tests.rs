@@ -129,6 +129,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
             path: Default::default(),
             devices: Default::default(),
             addresses: Default::default(),
+            other_addresses: Default::default(),
             tunnel_devices: Default::default(),
             bridges: Default::default(),
             forwarding: Default::default(),

@@ -241,6 +241,10 @@ impl Lab {
         let mut restricted = publish("restricted", 8078);
         restricted.access = open().publish_from("198.51.100.0/24, fd98:100::/64".parse().unwrap());
         self.add(1, 67, &[], Some(restricted), |_| {});
+
+        let mut for_outsiders = publish("for-outsiders", 8076);
+        for_outsiders.access = open().allow_from("none".parse().unwrap());
+        self.add(1, 68, &[], Some(for_outsiders), |_| {});
     }
 
     fn add(
@@ -299,6 +303,11 @@ fn add_second_network(cluster: &Cluster, node: usize, setup: Setup) -> Arc<NetNs
     let own = 100 + node;
     let other = 101 - node;
     let peer = 11 - node;
+
+    if node == 1 {
+        let add = "ip addr add 198.51.101.$n/32 dev lo; ip addr add fd98:101::$n/128 dev lo";
+        shell(host, &format!("for n in $(seq 101 120); do {add}; done"));
+    }
 
     let machine = add_neighbour(host, "lan2");
     shell(
@@ -400,7 +409,9 @@ fn describe_cluster(cluster: &Cluster, setup: Setup) {
             Duration::from_secs(20),
             || {
                 let profile = cluster.sync(node).profile.clone()?;
-                format!("{profile:?}").contains("fd98").then_some(profile)
+                let text = format!("{profile:?}").replace('}', ",");
+                text.contains(&format!("fd98:10{node}::1,"))
+                    .then_some(profile)
             },
         );
         cluster.update_all(|state| state.set_host(node.to_string(), host.clone()));

@@ -55,10 +55,12 @@ pub(super) enum Column {
     Protected,
     /// A published port whose `publish-from` lists only the second network of node 0.
     Restricted,
+    /// A published port with `allow-from=none`, at the last of many addresses on `lo` of node 1.
+    Alias,
 }
 
 impl Column {
-    pub(super) const ALL: [Self; 20] = [
+    pub(super) const ALL: [Self; 21] = [
         Self::Own,
         Self::Spare,
         Self::Other,
@@ -79,6 +81,7 @@ impl Column {
         Self::Exposed,
         Self::Protected,
         Self::Restricted,
+        Self::Alias,
     ];
 }
 
@@ -141,6 +144,12 @@ pub(super) fn all(lab: &Lab) -> Vec<Target> {
         &NODES[0][..2],
         8078,
         &lab.workloads[&67],
+    );
+    add(
+        Column::Alias,
+        &["198.51.101.120", "fd98:101::120"],
+        8076,
+        &lab.workloads[&68],
     );
     add(Column::Host, &NODES[0], PORT, lab.node(0));
     add(
@@ -272,7 +281,7 @@ fn udp_ports(node: &NetNs) -> impl Iterator<Item = u16> {
     let ports = sockets
         .lines()
         .map(|port| u16::from_str_radix(port, 16).unwrap());
-    let ports: Vec<u16> = ports.filter(|port| !(8077..=8089).contains(port)).collect();
+    let ports: Vec<u16> = ports.filter(|port| !(8075..=8089).contains(port)).collect();
     ports.into_iter()
 }
 
