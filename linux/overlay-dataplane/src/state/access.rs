@@ -55,7 +55,7 @@ impl State {
                 // Other hosts do not know about this host port, so they do not filter their workloads' connections to
                 // it. Those arrive masqueraded, and can only be rejected as a whole.
                 let access = PortAccess {
-                    refuses_hosts: policy.allow_from.is_some(),
+                    refuses_hosts: true,
                     ..self.access_to(port, &policy, self.service_of(workload))
                 };
                 ports.insert(port.key(), access);

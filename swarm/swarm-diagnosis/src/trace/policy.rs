@@ -147,9 +147,17 @@ impl Check<'_> {
         let source = &self.path.source;
         let policy = server.policy.clone();
 
-        if self.is_remote_host_port() && source.client.is_none() && policy.allow_from.is_some() {
+        if self.is_remote_host_port()
+            && source.client.is_none()
+            && policy.restricts_published_ports()
+        {
+            let rule = if policy.allow_from.is_some() {
+                AccessRule::AllowFrom
+            } else {
+                AccessRule::PublishFrom
+            };
             let subject = "other nodes on its mode=host ports".to_owned();
-            return Some(Denial::new(server, AccessRule::AllowFrom, subject, None));
+            return Some(Denial::new(server, rule, subject, None));
         }
 
         let is_remote = source.host.id != self.path.entry.id;

@@ -245,6 +245,11 @@ impl Lab {
         let mut for_outsiders = publish("for-outsiders", 8076);
         for_outsiders.access = open().allow_from("none".parse().unwrap());
         self.add(1, 68, &[], Some(for_outsiders), |_| {});
+
+        self.add(1, 69, &[], None, |workload| {
+            workload.host_ports = host_ports(8075);
+            workload.access = Some(open().publish_from("192.0.2.0/24, fd99::/64".parse().unwrap()));
+        });
     }
 
     fn add(

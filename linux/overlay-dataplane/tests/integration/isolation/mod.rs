@@ -28,22 +28,22 @@ use crate::{
 /// Node 0 has a container engine, which has made it a router. Node 1 was not a router before.
 /// The confined tasks have `allow-to=none`, and are the only clients that the protected workloads allow.
 const MATRIX: &str = "
-source           own spare other gateway tunnel socket control loopback host broadcast published limited local unpublished container outside unrouted exposed protected restricted alias
-task             yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no
-user-space-task  yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no
-encrypted-task   yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no
-guarded-task     yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no
-guarded-in-user  yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no
-virtual-machine  yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no
-internal-task    yes yes   no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      no        no         no
-confined-task    yes no    no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      yes       no         no
-confined-in-user yes no    no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      yes       no         no
-container        -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    -           -         yes     no       no      -         no         yes
-host-process     -   -     no    yes     no     no     yes     yes      yes  yes       yes       yes     yes   yes         yes       yes     no       yes     -         yes        yes
-lan              -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    yes         yes       -       no       no      -         no         yes
-second-network   -   -     no    no      no     no     yes     no       yes  yes       yes       yes     no    yes         yes       yes     no       no      -         yes        yes
-peer-data-plane  -   -     -     -       yes    no     -       -        -    -         -         -       -     -           -         -       no       -       -         -          -
-reply            -   -     -     -       no     -      -       -        -    -         yes       -       -     -           -         -       -        -       -         -          -
+source           own spare other gateway tunnel socket control loopback host broadcast published limited local unpublished container outside unrouted exposed protected restricted alias host-mode
+task             yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no    no
+user-space-task  yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no    no
+encrypted-task   yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no    no
+guarded-task     yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no    no
+guarded-in-user  yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no    no
+virtual-machine  yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no         no    no
+internal-task    yes yes   no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      no        no         no    no
+confined-task    yes no    no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      yes       no         no    no
+confined-in-user yes no    no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      yes       no         no    no
+container        -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    -           -         yes     no       no      -         no         yes   no
+host-process     -   -     no    yes     no     no     yes     yes      yes  yes       yes       yes     yes   yes         yes       yes     no       yes     -         yes        yes   no
+lan              -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    yes         yes       -       no       no      -         no         yes   yes
+second-network   -   -     no    no      no     no     yes     no       yes  yes       yes       yes     no    yes         yes       yes     no       no      -         yes        yes   no
+peer-data-plane  -   -     -     -       yes    no     -       -        -    -         -         -       -     -           -         -       no       -       -         -          -     -
+reply            -   -     -     -       no     -      -       -        -    -         yes       -       -     -           -         -       -        -       -         -          -     -
 ";
 
 #[test(namespaces, programs("ip", "nft", "sysctl"))]

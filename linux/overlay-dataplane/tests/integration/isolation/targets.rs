@@ -57,10 +57,12 @@ pub(super) enum Column {
     Restricted,
     /// A published port with `allow-from=none`, at the last of many addresses on `lo` of node 1.
     Alias,
+    /// A host port of node 1 whose `publish-from` lists the LAN of the nodes.
+    HostMode,
 }
 
 impl Column {
-    pub(super) const ALL: [Self; 21] = [
+    pub(super) const ALL: [Self; 22] = [
         Self::Own,
         Self::Spare,
         Self::Other,
@@ -82,6 +84,7 @@ impl Column {
         Self::Protected,
         Self::Restricted,
         Self::Alias,
+        Self::HostMode,
     ];
 }
 
@@ -151,6 +154,7 @@ pub(super) fn all(lab: &Lab) -> Vec<Target> {
         8076,
         &lab.workloads[&68],
     );
+    add(Column::HostMode, &NODES[1][..2], 8075, &lab.workloads[&69]);
     add(Column::Host, &NODES[0], PORT, lab.node(0));
     add(
         Column::Unpublished,
