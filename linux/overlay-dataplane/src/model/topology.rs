@@ -65,6 +65,8 @@ pub(crate) struct PortAccess {
     pub(crate) outside: Option<AllowList<IpNet>>,
     /// The local workloads, by their addresses on the gateway bridge.
     pub(crate) workloads: BTreeSet<Ipv4Addr>,
+    /// Whether a workload of this host serves the port, which opens it to the host's processes.
+    pub(crate) has_local_server: bool,
     /// Whether to reject connections from other cluster hosts, even if `outside` would allow them.
     pub(crate) refuses_hosts: bool,
     pub(crate) is_audit: bool,

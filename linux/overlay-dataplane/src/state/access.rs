@@ -30,15 +30,20 @@ impl State {
     pub(super) fn port_access(&self) -> BTreeMap<PortKey, PortAccess> {
         let mut ports = BTreeMap::new();
 
-        for (_, service) in self.services() {
+        for (id, service) in self.services() {
             if service.ports.is_empty() || !service.access.restricts_published_ports() {
                 continue;
             }
+
+            let has_local_server = self
+                .workloads()
+                .any(|(_, workload)| workload.service.as_ref() == Some(id));
             for port in &service.ports {
-                ports.insert(
-                    port.key(),
-                    self.access_to(port, &service.access, Some(service)),
-                );
+                let access = PortAccess {
+                    has_local_server,
+                    ..self.access_to(port, &service.access, Some(service))
+                };
+                ports.insert(port.key(), access);
             }
         }
 
@@ -93,6 +98,7 @@ impl State {
         PortAccess {
             outside,
             workloads: self.allowed_addresses(&clients, port),
+            has_local_server: true,
             refuses_hosts: false,
             is_audit: policy.is_audit,
         }

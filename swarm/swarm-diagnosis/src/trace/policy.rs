@@ -161,7 +161,13 @@ impl Check<'_> {
         }
 
         let is_remote = source.host.id != self.path.entry.id;
-        let node_addr = if is_remote { source.host.addr } else { None };
+        let has_local_server = self
+            .path
+            .backends
+            .iter()
+            .any(|backend| backend.workload.host.id == source.host.id);
+        let is_outsider = is_remote || (source.namespace().is_none() && !has_local_server);
+        let node_addr = if is_outsider { source.host.addr } else { None };
         let addr = source.client.or(node_addr)?;
 
         let allowed = policy.publish_from?;

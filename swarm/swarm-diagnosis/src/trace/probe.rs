@@ -121,6 +121,9 @@ pub struct Flows {
     pub(crate) vxlan_port: u16,
     /// Whether the destination is a workload, whose node can answer echoes.
     pub(crate) has_echoes: bool,
+    /// Whether the node sends in place of an outside client, so that `publish-from` must not apply to it.
+    #[serde(default)]
+    pub(crate) is_stand_in: bool,
     /// Whether the hosts have to decrypt the tunnel packets to recognise them.
     #[serde(default)]
     pub(crate) is_encrypted: bool,

@@ -135,6 +135,7 @@ impl<S: Swarm> Tracer<'_, S> {
             to: path.addr,
             vxlan_port: path.vxlan_port,
             has_echoes: !path.backends.is_empty(),
+            is_stand_in: source.client.is_some() && !path.backends.is_empty(),
             is_encrypted: path.is_encrypted,
         };
         let id = flows.id;

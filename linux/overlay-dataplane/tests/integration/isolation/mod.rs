@@ -39,7 +39,7 @@ internal-task    yes yes   no    no      no     no     no      no       no   no 
 confined-task    yes no    no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      yes       no         no    no
 confined-in-user yes no    no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      yes       no         no    no
 container        -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    -           -         yes     no       no      -         no         yes   no
-host-process     -   -     no    yes     no     no     yes     yes      yes  yes       yes       yes     yes   yes         yes       yes     no       yes     -         yes        yes   no
+host-process     -   -     no    yes     no     no     yes     yes      yes  yes       yes       yes     yes   yes         yes       yes     no       yes     -         no         yes   no
 lan              -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    yes         yes       -       no       no      -         no         yes   yes
 second-network   -   -     no    no      no     no     yes     no       yes  yes       yes       yes     no    yes         yes       yes     no       no      -         yes        yes   no
 peer-data-plane  -   -     -     -       yes    no     -       -        -    -         -         -       -     -           -         -       no       -       -         -          -     -

@@ -53,7 +53,7 @@ pub(super) enum Column {
     Exposed,
     /// A workload with `allow-from` in the sender's network.
     Protected,
-    /// A published port whose `publish-from` lists only the second network of node 0.
+    /// A published port whose `publish-from` lists only the second network of node 0. Its workload is on node 1.
     Restricted,
     /// A published port with `allow-from=none`, at the last of many addresses on `lo` of node 1.
     Alias,
@@ -185,6 +185,10 @@ pub(super) fn all(lab: &Lab) -> Vec<Target> {
         add(Column::Exposed, &addresses, PORT, &lab.workloads[&workload]);
     }
 
+    for addr in LOOPBACK {
+        targets
+            .push(Target::new(Column::Restricted, ip(addr), 8078, &lab.workloads[&67]).unusual());
+    }
     for addr in NOT_UNICAST {
         targets.push(Target::new(Column::Broadcast, ip(addr), PORT, lab.node(0)).unusual());
     }

@@ -390,6 +390,35 @@ fn a_host_port_is_closed_to_the_workloads_of_other_hosts() {
 }
 
 #[test(namespaces)]
+fn processes_are_outside_clients_except_on_the_hosts_of_members() {
+    let swarm = Swarm::new(Kind::Kernel);
+    let check = |clients: &str, expected: bool| {
+        swarm.set_policy(
+            0,
+            &allow_from("none").publish_from(clients.parse().unwrap()),
+        );
+
+        // Repeated, so that the connections go to every member.
+        for addr in ["127.0.0.1", "::1", "192.0.2.10", "fd99::10"].repeat(8) {
+            let host = swarm.cluster.hosts[0].netns();
+            assert_eq!(
+                reaches(host, ip(addr), published(0, 80)),
+                expected,
+                "{clients}: {addr}"
+            );
+        }
+    };
+    check("none", true);
+
+    swarm.cluster.update_all(|state| {
+        state.remove_endpoint("w0", "ingress");
+        state.remove_workload("w0");
+    });
+    check("192.0.2.99", false);
+    check("192.0.2.10, fd99::10", true);
+}
+
+#[test(namespaces)]
 fn connections_are_counted_by_service_and_outcome() {
     let swarm = Swarm::new(Kind::Kernel);
     let (server, outside) = (swarm.members[0].addr(true), lan_addr(99, false));

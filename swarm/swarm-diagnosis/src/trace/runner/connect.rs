@@ -154,6 +154,9 @@ impl<'a> Flow<'a> {
         };
 
         let socket = bind(flows.protocol, SocketAddr::new(any, client_port))?;
+        if flows.is_stand_in {
+            socket.set_ip_transparent_v4(true)?;
+        }
 
         // The socket must not see the SYN-ACK, or the kernel would complete the handshake. The capture still sees it.
         if !is_real {

@@ -121,4 +121,4 @@ pub(super) fn dispatch(
 }
 
 /// Conntrack runs at priority -200, and DNAT at -100.
-const BETWEEN_CONNTRACK_AND_DNAT: i32 = -120;
+pub(super) const BETWEEN_CONNTRACK_AND_DNAT: i32 = -120;

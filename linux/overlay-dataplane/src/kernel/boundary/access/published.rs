@@ -2,13 +2,20 @@
 //!
 //! A workload that connects to another host is masqueraded, so the receiving host cannot identify it.
 //! Each host therefore checks its own workloads, whichever host they connect to.
+//!
+//! A host's own processes count as outside clients, unless the host runs a workload behind the port.
 
 use std::collections::BTreeMap;
 
-use overlay_linux::nft::{BaseChain, Chain, Expression, Field, Hook, Rule, Table, Value, Verdict};
+use overlay_linux::nft::{
+    BaseChain, Chain, Expression, Field, Hook, Rule, Table, Value, Verdict, WritableField,
+};
 
 use super::{
-    matches::{accept_subnets, at_bridge_addresses, both, dispatch, replies, request_filter},
+    matches::{
+        BETWEEN_CONNTRACK_AND_DNAT, accept_subnets, at_bridge_addresses, both, dispatch, replies,
+        request_filter,
+    },
     refusal,
     tally::Path,
 };
@@ -78,6 +85,66 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
             "port-replies",
             chains.select(&to_workload, &was_to_this_host),
         );
+
+    add_process_chains(table, topology);
+}
+
+/// Sends the connections of this host's processes, which never pass the prerouting and forward hooks
+/// as requests, through the same checks as those of outside clients.
+fn add_process_chains(table: &mut Table, topology: &Topology) {
+    let mut checked = Vec::new();
+    let mut open_to_loopback = Vec::new();
+    for (port, access) in &topology.port_access {
+        if let Some(clients) = &access.outside
+            && !access.has_local_server
+        {
+            checked.push(port_key(*port));
+
+            // A loopback address stands for the host's own.
+            if clients.allows_address(topology.vtep, port.protocol, port.port) {
+                open_to_loopback.push(port_key(*port));
+            }
+        }
+    }
+    if checked.is_empty() {
+        return;
+    }
+
+    // A diagnostic tool that stands in for an outside client uses a transparent socket. That takes the
+    // privilege to forge packets, so it opens nothing new.
+    let mut exempt = vec![Rule::new().when(Field::CtMark, STAND_IN_MARK)];
+    if !open_to_loopback.is_empty() {
+        for ip in IpFields::BOTH {
+            let from_loopback = Rule::new().when_in_network(ip.client, ip.loopback());
+            exempt.push(from_loopback.when_in(port(), open_to_loopback.clone()));
+        }
+    }
+    let mut exemptions = Chain::regular();
+    exemptions
+        .rules
+        .extend(exempt.into_iter().map(|rule| rule.verdict(Verdict::Accept)));
+    table.chain(EXEMPT_PROCESSES, exemptions);
+
+    let is_checked = Rule::new().when_in(port(), checked);
+    let request = is_checked
+        .clone()
+        .when(Field::CtDirection, Field::ORIGINAL)
+        .when(Field::RouteOfDestination, Field::LOCAL);
+    let stand_in = request.clone().when(Field::SocketTransparent, 1_u8);
+    let error = Rule::new().when_any_bit(Field::CtState, Field::RELATED);
+    let output = Chain::base(BaseChain::filter(Hook::Output, BETWEEN_CONNTRACK_AND_DNAT))
+        .rule(error.verdict(Verdict::Accept))
+        .rule(stand_in.set(WritableField::CtMark, STAND_IN_MARK))
+        .rule(request.clone().jump(EXEMPT_PROCESSES))
+        .rule(request.goto("port-requests"));
+
+    let reply = both(&replies(), &is_checked);
+    let input = Chain::base(BaseChain::filter(Hook::Input, 0))
+        .rule(reply.clone().jump(EXEMPT_PROCESSES))
+        .rule(reply.goto("port-replies"));
+    table
+        .chain("process-requests", output)
+        .chain("process-replies", input);
 }
 
 impl PortChains {
@@ -171,5 +238,8 @@ fn port() -> Expression {
     Expression::concat([Field::CtProtocol, Field::CtDestinationPort])
 }
 
+/// The conntrack mark of connections from transparent sockets.
+const STAND_IN_MARK: u32 = 0x5c00_0000;
+const EXEMPT_PROCESSES: &str = "exempt-processes";
 const HOSTS: &str = "hosts";
 const KEPT: &str = "kept";
