@@ -37,7 +37,8 @@ pub struct Host {
 ///
 /// Distribute it to the other hosts as [`Host::profile`]. With the default profile, published ports
 /// work over IPv4 only, and workloads are blocked from the control ports only at [`Host::vtep`] and
-/// [`Host::control_addr`]. An incorrect profile affects only those two things and
+/// [`Host::control_addr`]. A host with an outdated description may then also send clients to the
+/// workload that has inherited an ingress address. An incorrect profile affects only those things and
 /// [echoes](crate::DataPlane::echo).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -50,6 +51,9 @@ pub struct HostProfile {
     /// unanswered.
     #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) lacks_kernel_vxlan: bool,
+    /// Whether the host accepts mesh requests at MAC addresses that identify their workload.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub(crate) has_request_macs: bool,
     /// The addresses at which other machines may reach it, up to [`Self::MAX_ADDRESSES`].
     #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) addresses: BTreeSet<IpAddr>,

@@ -86,6 +86,8 @@ pub(crate) struct IngressNetwork {
 pub(crate) struct IngressEndpoint {
     pub(crate) address: Ipv4Addr,
     pub(crate) mac: MacAddr,
+    /// Where hosts send requests once they know this host's profile. Until then they use `mac`.
+    pub(crate) request_mac: MacAddr,
 }
 
 /// An overlay network on this host.

@@ -9,7 +9,7 @@ use overlay_linux::link::RemoteEndpoint;
 use super::{EndpointKey, State, UpdateError, claims};
 use crate::{
     Endpoint, HostId, Interface, NetworkId, ObjectId, Peer, PortKey, Service, WorkloadId,
-    kernel::multicast,
+    kernel::{multicast, routing_mesh},
     model::tables::{Member, Tables},
 };
 
@@ -154,7 +154,7 @@ impl State {
             self.changed_ports.extend(port_keys(&backend));
             network.changed_vips.extend(backend.vips);
         }
-        self.set_remote_entries(&endpoint, false);
+        self.set_remote_entries(&key.workload, &endpoint, false);
         self.set_member_entries(&key.workload, &endpoint, false);
 
         let owner = ObjectId::Endpoint(key.workload.clone());
@@ -171,7 +171,7 @@ impl State {
     }
 
     fn insert_endpoint(&mut self, workload: WorkloadId, endpoint: Endpoint) {
-        self.set_remote_entries(&endpoint, true);
+        self.set_remote_entries(&workload, &endpoint, true);
         self.set_member_entries(&workload, &endpoint, true);
         let Some(network) = self.networks.get_mut(&endpoint.interface.network) else {
             return;
@@ -205,7 +205,7 @@ impl State {
     }
 
     /// Adds or removes the FDB and neighbour entries of an endpoint on another host.
-    fn set_remote_entries(&mut self, endpoint: &Endpoint, is_present: bool) {
+    fn set_remote_entries(&mut self, workload: &WorkloadId, endpoint: &Endpoint, is_present: bool) {
         if endpoint.host == self.this_host {
             return;
         }
@@ -217,13 +217,19 @@ impl State {
         };
 
         let Interface { addresses, mac, .. } = &endpoint.interface;
-        for ip in multicast::with_link_local(addresses.iter().copied(), *mac) {
+        let mac = if network.network.is_ingress() && host.profile.has_request_macs {
+            routing_mesh::request_mac(workload, *mac)
+        } else {
+            *mac
+        };
+
+        for ip in multicast::with_link_local(addresses.iter().copied(), mac) {
             if ip.is_ipv6() && !self.has_ipv6 {
                 continue;
             }
             let entry = RemoteEndpoint {
                 ip,
-                mac: *mac,
+                mac,
                 vtep: host.vtep,
             };
             network.set_remote(entry, is_present);

@@ -160,6 +160,7 @@ impl State {
                     routing_mesh::ipv4_of(&interface.addresses).map(|address| IngressEndpoint {
                         address,
                         mac: interface.mac,
+                        request_mac: routing_mesh::request_mac(id, interface.mac),
                     });
                 continue;
             }

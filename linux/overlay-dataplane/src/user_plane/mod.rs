@@ -335,6 +335,7 @@ fn add_hosts_of_mesh(table: &mut Network, topology: &Topology, ingress: &Ingress
         .filter_map(|workload| workload.ingress)
     {
         table.add_local(port, endpoint.mac, []);
+        table.add_local(port, endpoint.request_mac, []);
     }
 
     // Skip the source check: only the host sends through this port, and its packets carry client

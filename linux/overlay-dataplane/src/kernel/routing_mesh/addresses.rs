@@ -16,6 +16,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use overlay_linux::link::IpVersion;
 
+use crate::{MacAddr, WorkloadId, kernel::probe_rules::presence::fnv1a};
+
 /// Whether these subnets can yield mesh addresses, which takes exactly one IPv4 subnet no larger
 /// than a /8.
 pub(crate) fn is_usable_ingress(subnets: &[IpNet]) -> bool {
@@ -41,6 +43,18 @@ pub(crate) fn mesh_addr(host: Ipv4Addr, workload: Ipv4Addr, version: IpVersion) 
         Ipv4Addr::from_bits(host.to_bits() ^ workload.to_bits()),
         version,
     )
+}
+
+/// The MAC address to which other hosts send a workload's requests, given that of its ingress endpoint.
+///
+/// It depends on the workload's id, so a host with outdated tables cannot reach whoever has inherited
+/// the endpoint's addresses. All versions must compute the same value.
+pub(crate) fn request_mac(workload: &WorkloadId, endpoint: MacAddr) -> MacAddr {
+    let [.., a, b, c] = fnv1a(workload.as_str().as_bytes()).to_be_bytes();
+
+    // The last two bytes are normally those of the IP address, which rules out collisions within a /16.
+    let [.., d, e] = endpoint.octets();
+    MacAddr::new([0x0a, a, b, c, d, e])
 }
 
 /// All mesh addresses.
@@ -112,6 +126,12 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_mac_address_for_requests_never_changes() {
+        let mac = request_mac(&"a".into(), MacAddr::from_ipv4([10, 0, 0, 9].into()));
+        assert_eq!(mac.to_string(), "0a:01:ec:8c:00:09");
     }
 
     fn bits(addr: IpAddr) -> u128 {

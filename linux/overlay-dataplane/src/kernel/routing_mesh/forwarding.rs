@@ -46,7 +46,9 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &Li
 
             let name = format!("to-{}", endpoint.address);
             table.chain(name.clone(), requests(topology, endpoint, link_index));
-            by_mac = by_mac.verdict(endpoint.mac, Verdict::Goto(name));
+            for mac in [endpoint.mac, endpoint.request_mac] {
+                by_mac = by_mac.verdict(mac, Verdict::Goto(name.clone()));
+            }
             let rules = replies(topology, endpoint, ingress_device);
             from_workload.rules.extend(rules);
         }

@@ -28,6 +28,8 @@
 //! them apart, frames on the gateway interface carry W's MAC address as their destination in both
 //! directions.
 //!
+//! In the tunnel, requests go to W's [`request_mac`] instead, which no later holder of 10.0.0.9 has.
+//!
 //! If X selects a local workload, or the port is a host port, the tunnel is skipped: the DNAT
 //! target is the workload's address on the gateway bridge, and everything else is the same.
 //!
@@ -48,7 +50,7 @@ use overlay_linux::nft::Ruleset;
 pub(crate) use self::{
     addresses::{
         LOOPBACK_CLIENT, host_addr, ipv4_of, is_usable_ingress, mesh_addr, mesh_network,
-        neighbour_addr,
+        neighbour_addr, request_mac,
     },
     entry::kept_ports,
     port_maps::{Destinations, key as port_key},

@@ -2,6 +2,7 @@
 
 mod model;
 mod smuggling;
+mod stale_hosts;
 mod swarm;
 
 use std::{
