@@ -2,23 +2,27 @@
 
 use overlay_linux::{
     link::IpVersion,
-    nft::{BaseChain, Chain, Field, Hook, NatTarget, Rule, Ruleset, Statement},
+    nft::{BaseChain, Chain, Expression, Field, Hook, NatTarget, Rule, Ruleset, Statement},
 };
 
 use crate::{
-    kernel::routing_mesh::LOOPBACK_CLIENT,
-    model::{ip_fields::IpFields, link_names::GATEWAY_BRIDGE, topology::Topology},
+    kernel::routing_mesh::{LOOPBACK_CLIENT, port_key},
+    model::{
+        ip_fields::IpFields,
+        link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
+        topology::Topology,
+    },
 };
 
 pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
     for &ip in topology.gateway.ip_versions() {
         ruleset
             .table(ip.table(TABLE))
-            .chain("masquerade", chain(ip));
+            .chain("masquerade", chain(topology, ip));
     }
 }
 
-fn chain(ip: IpFields) -> Chain {
+fn chain(topology: &Topology, ip: IpFields) -> Chain {
     let from_workload = Rule::new().when(Field::IifName, GATEWAY_BRIDGE);
 
     // `curl 127.0.0.1:8080` needs a source address that a workload can reply to.
@@ -34,9 +38,26 @@ fn chain(ip: IpFields) -> Chain {
         IpVersion::V6 => Statement::SourceNat(NatTarget::address(LOOPBACK_CLIENT)),
     };
 
-    Chain::base(BaseChain::nat(Hook::Postrouting, 100))
+    let mut chain = Chain::base(BaseChain::nat(Hook::Postrouting, 100))
         .rule(from_workload.then(Statement::Masquerade))
-        .rule(from_loopback.then(snat))
+        .rule(from_loopback.then(snat));
+
+    // The workload's host checks `publish_from` again, and would not know that we have exempted a process.
+    let restricted: Vec<_> = topology
+        .port_access
+        .iter()
+        .filter(|(_, access)| access.outside.is_some())
+        .map(|(port, _)| port_key(*port))
+        .collect();
+    if !restricted.is_empty() {
+        let port = Expression::concat([Field::CtProtocol, Field::CtDestinationPort]);
+        let from_process = Rule::new()
+            .when(Field::Iif, 0_u32)
+            .when(Field::OifName, INGRESS_DEVICE)
+            .when_in(port, restricted);
+        chain.rules.push(from_process.then(Statement::Masquerade));
+    }
+    chain
 }
 
 const TABLE: &str = "swarm-gateway";

@@ -72,6 +72,14 @@ pub(crate) struct PortAccess {
     pub(crate) is_audit: bool,
 }
 
+/// Target ports of a workload that are open to the same clients of the routing mesh.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct MeshAccess {
+    pub(crate) ports: BTreeSet<PortKey>,
+    /// `None` means all.
+    pub(crate) clients: Option<AllowList<IpNet>>,
+}
+
 /// The ingress network, as this host sees it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct IngressNetwork {
@@ -137,6 +145,8 @@ pub(crate) struct LocalWorkload {
     pub(crate) namespace_dns_servers: Vec<IpAddr>,
     /// `None` if it serves no port of the routing mesh.
     pub(crate) ingress: Option<IngressEndpoint>,
+    /// What other hosts may send to it through the routing mesh. `None` if it names no service.
+    pub(crate) mesh_access: Option<Vec<MeshAccess>>,
     /// Its interfaces in overlay networks.
     pub(crate) interfaces: Vec<LocalInterface>,
     pub(crate) host_ports: Vec<PublishedPort>,

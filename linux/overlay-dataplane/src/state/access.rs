@@ -5,10 +5,13 @@ use std::{
     net::Ipv4Addr,
 };
 
+use ipnet::IpNet;
+
 use super::State;
 use crate::{
     AccessPolicy, AllowList, Permission, PortKey, PublishedPort, Service, Workload,
-    model::topology::PortAccess,
+    kernel::routing_mesh,
+    model::topology::{MeshAccess, PortAccess},
 };
 
 impl State {
@@ -69,34 +72,50 @@ impl State {
         ports
     }
 
+    /// The ports that a workload's service publishes, with their clients. A removed service has none.
+    pub(super) fn mesh_access(&self, workload: &Workload) -> Option<Vec<MeshAccess>> {
+        workload.service.as_ref()?;
+        let (_, ingress) = self.networks().find(|(_, network)| network.is_ingress())?;
+        let Some(service) = self.service_of(workload) else {
+            return Some(Vec::new());
+        };
+
+        let mut by_clients: BTreeMap<_, BTreeSet<PortKey>> = BTreeMap::new();
+        for port in &service.ports {
+            let clients =
+                outside_clients(&service.access, port).filter(|_| !service.access.is_audit);
+            by_clients
+                .entry(clients)
+                .or_default()
+                .insert(PortKey::new(port.protocol, port.target));
+        }
+
+        // Only the entry host can tell its own workloads and processes apart, so we rely on its check.
+        let mut all = Vec::new();
+        for (mut clients, ports) in by_clients {
+            if let Some(clients) = &mut clients {
+                for peer in routing_mesh::masqueraded_clients(&ingress.subnets) {
+                    clients.push(Permission { peer, ports: None });
+                }
+            }
+            all.push(MeshAccess { ports, clients });
+        }
+        Some(all)
+    }
+
     fn access_to(
         &self,
         port: &PublishedPort,
         policy: &AccessPolicy,
         service: Option<&Service>,
     ) -> PortAccess {
-        // Keep only the entries that cover this port. Dropping their port ranges lets ports with the same clients share
-        // a chain.
-        let outside = policy.publish_from.as_ref().map(|list| {
-            let covering = list
-                .entries()
-                .iter()
-                .filter(|entry| entry.covers(port.protocol, port.published));
-            covering
-                .map(|permission| Permission {
-                    peer: permission.peer,
-                    ports: None,
-                })
-                .collect()
-        });
-
         // If the policy has only `publish_from`, the list starts out empty, so the only workloads that may use the port
         // are the service's own.
         let mut clients = policy.allow_from.clone().unwrap_or_default();
         add_own_service(&mut clients, service);
 
         PortAccess {
-            outside,
+            outside: outside_clients(policy, port),
             workloads: self.allowed_addresses(&clients, port),
             has_local_server: true,
             refuses_hosts: false,
@@ -121,6 +140,23 @@ impl State {
         }
         addresses
     }
+}
+
+/// The entries of `publish_from` that cover a port. Dropping their port ranges lets ports with the same
+/// clients share their rules.
+fn outside_clients(policy: &AccessPolicy, port: &PublishedPort) -> Option<AllowList<IpNet>> {
+    let clients = policy
+        .publish_from
+        .as_ref()?
+        .entries()
+        .iter()
+        .filter(|entry| entry.covers(port.protocol, port.published))
+        .map(|entry| Permission {
+            peer: entry.peer,
+            ports: None,
+        })
+        .collect();
+    Some(clients)
 }
 
 fn add_own_service(clients: &mut AllowList<String>, service: Option<&Service>) {

@@ -194,6 +194,7 @@ impl State {
             dns_addr: workload.dns_addr,
             namespace_dns_servers: workload.namespace_dns_servers.clone(),
             ingress,
+            mesh_access: ingress.and_then(|_| self.mesh_access(workload)),
             interfaces,
             host_ports: self.served_host_ports(id, attached),
             runtime_holds_ports: workload.runtime_holds_ports,

@@ -102,6 +102,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         namespace_dns_servers: Vec::new(),
         host_access: crate::HostAccess::GatewayOnly,
         ingress: None,
+        mesh_access: None,
         interfaces: vec![LocalInterface {
             name: "eth0".parse().unwrap(),
             network: "app".into(),

@@ -70,6 +70,16 @@ pub(crate) fn host_addr(host: Ipv4Addr, version: IpVersion) -> IpAddr {
     with_prefix(HOST_PREFIX, host, version)
 }
 
+/// The sources with which the workloads and processes of entry hosts arrive, given the ingress subnets.
+pub(crate) fn masqueraded_clients(subnets: &[IpNet]) -> Vec<IpNet> {
+    let mut clients = vec![
+        IpNet::new_assert(HOST_PREFIX.into(), 96),
+        LOOPBACK_CLIENT.into(),
+    ];
+    clients.extend(subnets.iter().filter(|subnet| subnet.addr().is_ipv4()));
+    clients
+}
+
 /// The bits that distinguish the addresses of the ingress network.
 pub(super) const fn host_part(addr: Ipv4Addr) -> u32 {
     addr.to_bits() & 0x00ff_ffff

@@ -11,8 +11,12 @@ use overlay_linux::nft::{
     Type, Verdict, VerdictMapRef, WritableField,
 };
 
-use super::{LOOPBACK_CLIENT, TABLE, addresses::reply_key, mesh_network, neighbour_addr};
+use super::{
+    LOOPBACK_CLIENT, TABLE, addresses::reply_key, host_addr, mesh_addr, mesh_network,
+    neighbour_addr,
+};
 use crate::{
+    AccessPolicy,
     kernel::link_indexes::LinkIndexes,
     model::{
         link_names::{INGRESS_DEVICE, gateway_link_name, name},
@@ -39,13 +43,16 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &Li
         // Each endpoint needs both directions: a chain that requests for its MAC address jump to,
         // and rules on the workload's link that send its replies back into the tunnel.
         let mut from_workload = ingress_chain(link.as_str());
-        for endpoint in namespace.mesh_endpoints() {
-            let Some(ingress_device) = ingress_device else {
-                break;
+        for workload in &namespace.workloads {
+            let (Some(endpoint), Some(ingress_device)) = (workload.ingress, ingress_device) else {
+                continue;
             };
 
             let name = format!("to-{}", endpoint.address);
-            table.chain(name.clone(), requests(topology, endpoint, link_index));
+            table.chain(
+                name.clone(),
+                requests(topology, endpoint, &workload.access, link_index),
+            );
             for mac in [endpoint.mac, endpoint.request_mac] {
                 by_mac = by_mac.verdict(mac, Verdict::Goto(name.clone()));
             }
@@ -74,8 +81,17 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &Li
     *ruleset.table(TableKey::netdev(TABLE)) = table;
 }
 
-fn requests(topology: &Topology, endpoint: IngressEndpoint, link_index: u32) -> Chain {
+fn requests(
+    topology: &Topology,
+    endpoint: IngressEndpoint,
+    access: &AccessPolicy,
+    link_index: u32,
+) -> Chain {
     let mut chain = Chain::regular();
+    if access.restricts_published_ports() && !access.is_audit {
+        chain.rules = drop_clients_of_down_hosts(topology, endpoint);
+    }
+
     for ip in topology.gateway.ip_versions() {
         chain.rules.push(Rule::new().then(Statement::Forward {
             device: link_index.into(),
@@ -83,6 +99,37 @@ fn requests(topology: &Topology, endpoint: IngressEndpoint, link_index: u32) -> 
         }));
     }
     chain
+}
+
+/// Only the entry host can check its own workloads and processes against a policy, and one that is
+/// down no longer learns of changes.
+fn drop_clients_of_down_hosts(topology: &Topology, endpoint: IngressEndpoint) -> Vec<Rule> {
+    let down: Vec<_> = topology
+        .peers
+        .values()
+        .filter(|peer| peer.is_down)
+        .filter_map(|peer| peer.ingress_addr)
+        .collect();
+    if down.is_empty() {
+        return Vec::new();
+    }
+
+    let mut rules = Vec::new();
+    for ip in topology.gateway.ip_versions() {
+        let destinations = down
+            .iter()
+            .map(|host| mesh_addr(*host, endpoint.address, ip.version));
+        let sources = down
+            .iter()
+            .map(|host| host_addr(*host, ip.version))
+            .chain([LOOPBACK_CLIENT])
+            .filter(|source| ip.matches(*source));
+        let request = Rule::new()
+            .when_in(ip.destination, destinations)
+            .when_in(ip.source, sources);
+        rules.push(request.verdict(Verdict::Drop));
+    }
+    rules
 }
 
 /// Forwards a workload's replies to the entry host, which is computed from their source address.

@@ -19,6 +19,36 @@ fn a_stale_host_does_not_reach_the_heir_of_an_ingress_address() {
     assert_closed(&cluster);
 }
 
+#[test(namespaces)]
+fn a_stale_host_opens_neither_a_former_port_nor_a_revoked_permission() {
+    let cluster = with_stale_host();
+    update(&cluster, |state| state.set_service("web", web(81)));
+    assert_closed(&cluster);
+
+    let publish_from = |clients: &str| {
+        let mut service = web(80);
+        service.access.publish_from = Some(clients.parse().unwrap());
+        update(&cluster, |state| state.set_service("web", service));
+    };
+    publish_from("192.0.2.98");
+    assert_closed(&cluster);
+    publish_from("192.0.2.99:8080, fd99::99");
+    assert_open(&cluster);
+
+    // The host's own clients are trusted until it is declared down.
+    let stale = cluster.hosts[0].netns();
+    expect("web 10.0.0.1", || ask(stale, ip("127.0.0.1"), 8080));
+    update(&cluster, |state| {
+        let mut host = state.hosts().next().unwrap().1.clone();
+        host.is_down = true;
+        state.set_host("0", host);
+    });
+    for addr in ["127.0.0.1", "::1"] {
+        assert_eq!(ask(stale, ip(addr), 8080), None, "{addr}");
+    }
+    assert_open(&cluster);
+}
+
 /// Host 1 serves port 8080, and the data plane of host 0 has stopped.
 fn with_stale_host() -> Cluster {
     let cluster = Cluster::new(2);

@@ -5,6 +5,7 @@
 //! | `allow_from` | the server's namespace | both data planes deliver there, with the client's own address, which the source guard has verified |
 //! | `allow_to` | the host, on the gateway bridge | the workload cannot change these rules |
 //! | `publish_from`, and `allow_from` for published ports | the host that the client contacts, before DNAT | later a workload cannot be told from an outside client |
+//! | `publish_from` again | the server's namespace | the host that the client contacts may be out of date |
 //!
 //! We check every packet from the client, not just the first, so revoking a permission cuts off its
 //! connections without a conntrack scan. A TCP server stalls once its client is blocked, but other
@@ -14,6 +15,7 @@
 mod clients;
 mod destinations;
 mod matches;
+mod mesh;
 mod published;
 mod refusal;
 pub(crate) mod tally;
@@ -61,7 +63,7 @@ pub(super) fn add_namespace_table(
     topology: &Topology,
     namespace: &LocalNamespace,
 ) {
-    if namespace.interfaces().next().is_none() {
+    if namespace.interfaces().next().is_none() && namespace.mesh_endpoints().next().is_none() {
         return;
     }
     let table = ruleset.table(TableKey::inet(TABLE));
@@ -81,6 +83,7 @@ pub(super) fn add_namespace_table(
     table.chain("count-incoming", counting(Hook::Prerouting, incoming));
 
     clients::add_chains(table, topology, namespace);
+    mesh::add_chains(table, topology, namespace);
 }
 
 /// A NAT chain sees only the first packet of each connection, and only if the filters have let it

@@ -234,7 +234,7 @@ fn outside_chain(table: &mut Table, access: &PortAccess) -> Chain {
     chain.rule(refuse)
 }
 
-fn port() -> Expression {
+pub(super) fn port() -> Expression {
     Expression::concat([Field::CtProtocol, Field::CtDestinationPort])
 }
 
