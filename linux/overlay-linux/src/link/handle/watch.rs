@@ -78,7 +78,10 @@ impl Netlink {
         let Some(mut watch) = self.current_watch() else {
             return;
         };
-        if watch.namespaces.contains_key(&netns.inode()) {
+
+        // Both ends of a veth pair may be in our own namespace. Its notifications carry no nsid, so a
+        // cached copy would never be invalidated.
+        if **netns == self.netns || watch.namespaces.contains_key(&netns.inode()) {
             return;
         }
 
