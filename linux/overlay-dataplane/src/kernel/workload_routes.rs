@@ -23,7 +23,10 @@ use crate::{
         host_access, multicast, netlink,
         routing_mesh::{delivery, mesh_network},
     },
-    model::topology::{LocalNamespace, LocalWorkload, Topology},
+    model::{
+        link_names,
+        topology::{LocalNamespace, LocalWorkload, Topology},
+    },
 };
 
 /// The result of [`sync`].
@@ -41,6 +44,13 @@ pub(crate) fn sync(
     namespace: &LocalNamespace,
 ) -> Result<SyncedRoutes, LinkError> {
     let netlink = Netlink::open_in(&namespace.netns).map_err(netlink::open_error)?;
+
+    // The DNS server listens on the loopback device.
+    let loopback = link_names::name("lo");
+    if !netlink.is_up(&loopback)? {
+        netlink.set_up(&loopback)?;
+    }
+
     let mut desired = Desired::default();
     let records = namespace
         .workloads
