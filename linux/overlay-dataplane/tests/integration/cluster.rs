@@ -96,9 +96,16 @@ impl Cluster {
 
     /// Replaces the data plane of a host by a new one with the same description.
     pub(crate) fn restart_plane(&mut self, host: usize) {
+        self.restart_plane_with(host, |_| {});
+    }
+
+    pub(crate) fn restart_plane_with(&mut self, host: usize, configure: impl Fn(&mut Config)) {
         block_on(self.planes[host].stop());
 
-        let plane = self.start_plane_with(host, |config| config.is_paused = true);
+        let plane = self.start_plane_with(host, |config| {
+            config.is_paused = true;
+            configure(config);
+        });
         self.planes[host].update(|old| plane.update(|new| std::mem::swap(old, new)));
         self.planes[host] = plane;
         self.planes[host].resume();

@@ -33,6 +33,7 @@ mod policies;
 mod presence;
 mod programs;
 mod published_ports;
+mod repairs;
 mod restarts;
 mod samples;
 mod shared_namespaces;
