@@ -14,6 +14,10 @@ use crate::api::handlers::networks::lookup::{find_own, is_predefined};
 use crate::api::json::Fields as _;
 
 /// The result of looking up a container.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "one per request, and usually the large one"
+)]
 pub(crate) enum Container {
     /// An engine container, with its `inspect` output.
     OfEngine(Engine, Value),

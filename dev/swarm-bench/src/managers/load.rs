@@ -124,14 +124,14 @@ pub(crate) fn post(path: &str, body: &str) -> String {
 /// The length of an answer with its head; `None` while the head is incomplete.
 fn answer_len(answer: &[u8]) -> Option<usize> {
     let head = answer.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
-    let lines = answer.get(..head)?.split(|byte| *byte == b'\n');
     let name = b"content-length:";
-    let value = lines
-        .filter(|line| {
+    let value = answer
+        .get(..head)?
+        .split(|byte| *byte == b'\n')
+        .find(|line| {
             line.get(..name.len())
                 .is_some_and(|start| start.eq_ignore_ascii_case(name))
         })
-        .next()
         .and_then(|line| line.get(name.len()..));
     let len = value.and_then(|value| {
         std::str::from_utf8(value)

@@ -1,5 +1,10 @@
 //! The integration tests of swarm-sim.
-#![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
+#![allow(
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    reason = "tests"
+)]
 #![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
 
 #[macro_use]

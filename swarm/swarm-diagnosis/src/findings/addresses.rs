@@ -7,7 +7,7 @@ use crate::wording::wording;
 
 /// Reports each address that may be mistyped. The control plane address is verified as soon as another node
 /// joins, so it is only reported while this node is alone.
-pub(crate) fn examine(addresses: &NodeAddresses, may_have_peers: bool) -> Vec<Finding> {
+pub fn examine(addresses: &NodeAddresses, may_have_peers: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !addresses.control.is_confirmed && !may_have_peers {
         findings.push(unconfirmed(

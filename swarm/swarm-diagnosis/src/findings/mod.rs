@@ -3,7 +3,7 @@
 //! Findings are computed from the node's current state and never stored, so they disappear when the problem
 //! does. `Node::findings` lists their sources.
 
-pub(crate) mod addresses;
+pub mod addresses;
 pub(crate) mod data_plane;
 pub mod disk;
 pub mod duplicates;

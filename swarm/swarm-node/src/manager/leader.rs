@@ -30,9 +30,9 @@ impl FailedCommand {
 
         // Any leader change can interrupt a command, and persistent causes are reported as findings.
         if error.kind == RequestErrorKind::Unavailable {
-            tracing::info!(%command, error = %wording().message(&error), "a leader command was interrupted");
+            tracing::info!(%command, error = %wording().message(error), "a leader command was interrupted");
         } else {
-            tracing::warn!(%command, error = %wording().message(&error), "a leader command failed");
+            tracing::warn!(%command, error = %wording().message(error), "a leader command failed");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Selects a node's [addresses](crate::addresses). Errors that Docker also has use Docker's wording.
+//! Selects a node's [addresses](swarm_io::addresses).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

@@ -191,9 +191,13 @@ impl Drop for Owner {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use swarm_state::RequestErrorKind;
+    use tokio::time::timeout;
 
     use super::*;
+    use crate::errors::closed;
 
     #[test]
     #[tokio::main(flavor = "current_thread")]

@@ -13,9 +13,9 @@ use swarm_diagnosis::{
 };
 #[cfg(feature = "tasks")]
 use swarm_state::AssignedTask;
-use swarm_state::{Assignment, NodeId, TaskId};
 #[cfg(feature = "manager")]
 use swarm_state::worker::AbsentMembers;
+use swarm_state::{Assignment, NodeId, TaskId};
 use tokio::sync::watch;
 
 use super::{

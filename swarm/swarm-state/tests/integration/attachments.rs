@@ -30,6 +30,7 @@ fn all_nodes_of_a_network_learn_an_attachment_and_no_others() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn a_refused_request_names_its_cause_and_changes_nothing() {
     let (mut world, _) = swarm();
     world.create_network(json!({"Name": "closed"}));

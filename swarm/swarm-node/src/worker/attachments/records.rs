@@ -259,7 +259,7 @@ fn file(dir: &Path, id: TaskId) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attachment::{AttachOptions, HostPort};
+    use crate::{AttachOptions, HostPort};
 
     #[test]
     fn a_failed_write_leaves_no_draft() {

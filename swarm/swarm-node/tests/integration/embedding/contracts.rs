@@ -280,6 +280,7 @@ impl<'a> Subject<'a> {
         self.machine.run(join_all(checks));
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table of all calls")]
     fn calls<'b>(&'b self, situation: Situation, sandbox: &Sandbox) -> Vec<Call<'b>> {
         use Needs::{Cluster, Leader, Manager, ManagerAndLeader, Nothing};
 
