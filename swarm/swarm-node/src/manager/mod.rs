@@ -26,6 +26,7 @@ pub(crate) mod forced_options;
 mod leader;
 #[cfg(feature = "unstable")]
 mod log_reader;
+mod log_throttle;
 mod logs;
 mod nat;
 mod node_requests;

@@ -27,6 +27,7 @@ use tokio::{
 };
 
 use super::{
+    log_throttle::LogThrottle,
     node_requests::NodeRequests,
     state_machine::{MemberContext, ReplicatedState, admit, decode_reply},
     store_throttle::StoreThrottle,
@@ -75,6 +76,7 @@ pub(crate) struct ManagerCore {
     pub(crate) duplicates: Duplicates,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) node_requests: NodeRequests,
+    pub(super) log_throttle: LogThrottle,
     pub(super) store_throttle: StoreThrottle,
     /// The commit index at the start, up to which the log is replayed even without a leader.
     pub(super) saved_commit: u64,
@@ -154,6 +156,7 @@ impl ManagerCore {
             duplicates: Duplicates::default(),
             address_book: Mutex::default(),
             node_requests: NodeRequests::default(),
+            log_throttle: LogThrottle::default(),
             store_throttle: StoreThrottle::new(),
             #[cfg(feature = "unstable")]
             leader_logs: Mutex::default(),
@@ -286,7 +289,22 @@ impl ManagerCore {
     /// leader, and Raft retries it across elections and leadership transfers.
     pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
         let command = operation.at(clock::now()).with_random(clock::random);
-        match self.raft.propose(encode(&command)?).await {
+        self.propose_entry(encode(&command)?).await
+    }
+
+    /// Like [`propose`](Self::propose), on behalf of a node that we do not trust. Waits for its rate limit.
+    pub(super) async fn propose_for(
+        &self,
+        node: NodeId,
+        operation: Operation,
+    ) -> Result<Reply, RequestError> {
+        let entry = encode(&operation.at(clock::now()).with_random(clock::random))?;
+        self.log_throttle.pace(node, entry.len()).await;
+        self.propose_entry(entry).await
+    }
+
+    async fn propose_entry(&self, entry: Vec<u8>) -> Result<Reply, RequestError> {
+        match self.raft.propose(entry).await {
             Ok(applied) => decode_reply(&applied.reply).inspect(log_lifted_policies),
             Err(error) => Err(self.request_error(&error)),
         }

@@ -489,6 +489,10 @@ async fn renew(
         return refuse(UNKNOWN_NODE);
     };
     let node = peer.node_id;
+
+    // Each renewal appends a small entry. Waiting here holds up one of the node's few connections, whereas
+    // background tasks could pile up.
+    manager.log_throttle.pace(node, 0).await;
     let has_expired = !peer.is_valid_at(clock::system_now());
 
     // Stale state is dangerous in these two cases. It could grant rights that the node has lost, or wrongly

@@ -154,7 +154,7 @@ async fn run(
     let messages = manager.node_requests.open(session, logs);
 
     let registered = tokio::select! {
-        registered = manager.propose(register) => registered,
+        registered = manager.propose_for(node, register) => registered,
         error = keep_alive(&mut connection) => Err(RequestError::new(RequestErrorKind::Unavailable, error.to_string())),
     };
     if let Err(error) = registered {
@@ -280,7 +280,10 @@ async fn read_loop(
                 }
 
                 let update = Operation::UpdateTaskStatuses { node, updates };
-                manager.propose(update).await.map_err(SessionEnd::Store)?;
+                manager
+                    .propose_for(node, update)
+                    .await
+                    .map_err(SessionEnd::Store)?;
             }
             WorkerMessage::Request(request) => {
                 let _ = requests.send(request).await;
@@ -336,7 +339,9 @@ async fn report_findings(
         state: NodeState::Ready,
         message,
     }];
-    manager.propose(Operation::SetNodeStatus { nodes }).await?;
+    manager
+        .propose_for(node, Operation::SetNodeStatus { nodes })
+        .await?;
     Ok(())
 }
 
@@ -358,7 +363,7 @@ async fn report_routes(manager: &ManagerCore, node: NodeId, networks: HostNetwor
     }
 
     let report = Operation::ReportRoutes { node, networks };
-    if let Err(error) = manager.propose(report).await {
+    if let Err(error) = manager.propose_for(node, report).await {
         tracing::warn!(%node, error = %wording().message(&error), "ignoring the node's routes");
     }
 }

@@ -114,7 +114,7 @@ async fn update_attachments(
             dormant: Vec::new(),
             spares: Vec::new(),
         };
-        manager.propose(first).await?;
+        manager.propose_for(node, first).await?;
     }
 
     let update = Operation::UpdateAttachments {
@@ -122,7 +122,7 @@ async fn update_attachments(
         detach,
         attach,
     };
-    let ReplyValue::Refused(refused) = manager.propose(update).await?.value else {
+    let ReplyValue::Refused(refused) = manager.propose_for(node, update).await?.value else {
         return Ok(Response::Refused(Vec::new()));
     };
     Ok(Response::Refused(refused))
@@ -150,7 +150,7 @@ async fn reserve(
             dormant,
             spares,
         };
-        manager.propose(reserve).await?;
+        manager.propose_for(node, reserve).await?;
     }
     Ok(Response::Refused(Vec::new()))
 }
@@ -181,7 +181,7 @@ async fn report_attachments(
 
     if is_allowed && !reports.is_empty() {
         let report = Operation::ReportAttachments { node, reports };
-        manager.propose(report).await?;
+        manager.propose_for(node, report).await?;
     }
     Ok(Response::Refused(Vec::new()))
 }
@@ -199,7 +199,7 @@ async fn start_again(
 
     // The plan is skipped without an error if one of the reconciler's plans is applied first, so check that the new
     // task exists.
-    manager.propose(Operation::Plan { steps }).await?;
+    manager.propose_for(node, Operation::Plan { steps }).await?;
     if manager.read(|state| state.task(new).is_none()) {
         let text = format!("cannot start task {ended} again: the swarm is busy; try again");
         return Err(RequestError::new(RequestErrorKind::Unavailable, text));
