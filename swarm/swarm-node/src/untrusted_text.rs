@@ -1,4 +1,4 @@
-//! Removes control characters from the text that nodes report.
+//! Removes control characters from the text that nodes report, and limits its size.
 //!
 //! The `docker` command prints what the API returns without escaping it, so a compromised worker
 //! could otherwise control the terminal of an administrator. The leader applies these functions
@@ -12,15 +12,19 @@ use swarm_diagnosis::untrusted_text::{is_control, printable};
 use swarm_state::spec::NodeDescription;
 use swarm_state::{RequestError, RequestErrorKind, object::TaskStatus};
 
-/// Rejects a host name with control characters. It is not cleaned like other text, because
-/// constraints and commands identify the node by it.
+/// Rejects a host name that is too long or has control characters. It is not cleaned like other text,
+/// because constraints and commands identify the node by it.
 pub(crate) fn check_hostname(hostname: &str) -> Result<(), RequestError> {
-    if !hostname.contains(is_control) {
+    let fault = if hostname.contains(is_control) {
+        "contains control characters".to_owned()
+    } else if hostname.len() > MAX_HOSTNAME_LEN {
+        format!("is longer than {MAX_HOSTNAME_LEN} bytes")
+    } else {
         return Ok(());
-    }
+    };
 
     let text = format!(
-        "the host name {:?} contains control characters; change it and restart the daemon",
+        "the host name {:?} {fault}; change it and restart the daemon",
         String::from_iter(hostname.chars().take(MAX_QUOTED_LEN))
     );
     Err(RequestError::new(RequestErrorKind::InvalidArgument, text))
@@ -62,6 +66,15 @@ pub(crate) fn clean_task_status(status: &mut TaskStatus) {
     for port in &mut status.port_status {
         port.name = clean(&port.name);
     }
+
+    // The state limits the number of ports but not their size, and every snapshot includes them.
+    let mut total = 0;
+    status.port_status.retain(|port| {
+        total += serde_json::to_vec(port)
+            .expect("a port is plain data")
+            .len();
+        total <= MAX_PORT_STATUS_SIZE
+    });
 }
 
 #[cfg(feature = "manager")]
@@ -83,6 +96,10 @@ fn clean(text: &str) -> String {
 
 /// The cluster state truncates a task's message and error to this length.
 const MAX_STATUS_LEN: usize = 1024;
+/// Enough bytes of JSON for the 1,024 ports that the cluster state keeps for a task.
+const MAX_PORT_STATUS_SIZE: usize = 128 << 10;
+/// The limit of DNS. There has to be one, because every node receives the names of all others.
+const MAX_HOSTNAME_LEN: usize = 255;
 /// The longest host name that Linux allows.
 const MAX_QUOTED_LEN: usize = 64;
 
@@ -94,13 +111,40 @@ mod tests {
 
     #[test]
     fn a_description_with_a_hostile_host_name_is_rejected() {
-        for hostname in ["n1\nFORGED", "n1\x1b[2J", "n1\u{9b}", "n1\u{202e}"] {
+        let long = "n".repeat(MAX_HOSTNAME_LEN + 1);
+        for hostname in [
+            long.as_str(),
+            "n1\nFORGED",
+            "n1\x1b[2J",
+            "n1\u{9b}",
+            "n1\u{202e}",
+        ] {
             let mut description = NodeDescription {
                 hostname: hostname.to_owned(),
                 ..NodeDescription::default()
             };
             let error = clean_description(&mut description).unwrap_err();
             assert!(!error.message.contains(is_control), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn the_ports_of_a_task_cannot_bloat_the_state() {
+        for (name_len, reported, kept) in [(30, 1024, 1024), (100_000, 3, 1), (200_000, 1, 0)] {
+            let port = json!({
+                "Name": "n".repeat(name_len),
+                "Protocol": "tcp",
+                "TargetPort": 65_535,
+                "PublishedPort": 65_535,
+                "PublishMode": "host",
+            });
+            let mut status = TaskStatus {
+                port_status: vec![serde_json::from_value(port).unwrap(); reported],
+                ..TaskStatus::default()
+            };
+
+            clean_task_status(&mut status);
+            assert_eq!(status.port_status.len(), kept);
         }
     }
 

@@ -36,7 +36,7 @@ impl Node {
 
 impl Builder {
     /// Sets the name that peers see for this node. Defaults to the system's hostname. `init` and `join`
-    /// reject a name with control characters.
+    /// reject a name that has control characters or is longer than 255 bytes.
     pub fn hostname(mut self, hostname: impl Into<String>) -> Self {
         self.config.hostname = hostname.into();
         self
