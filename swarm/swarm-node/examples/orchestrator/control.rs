@@ -108,7 +108,10 @@ async fn list_jobs(node: &Node) -> Result<String> {
             lines.push(format!("{job} is waiting for a host"));
             continue;
         };
+
+        // A compromised worker could put escape sequences for the user's terminal into its report.
         let report = state.get(&reports(host.id), job).unwrap_or("no report");
+        let report = report.replace(char::is_control, " ");
         lines.push(format!("{job} on {}: {report}", host.hostname));
     }
     Ok(lines.join("\n"))
