@@ -8,8 +8,8 @@ use crate::{
     model::{Id, Role, Workload},
 };
 
-/// The cluster-wide calls of a [`Node`]: workloads, labels, tickets and recovery. Their preconditions are
-/// explained there.
+/// The cluster-wide calls of a [`Node`]: workloads, labels, tickets and recovery. The documentation of
+/// [`Node`] explains their preconditions.
 ///
 /// ```no_run
 /// # async fn example(node: swarm_node::Node, peer: swarm_node::Id) -> Result<(), swarm_node::Error> {

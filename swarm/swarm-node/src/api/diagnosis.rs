@@ -92,7 +92,7 @@ impl Node {
     }
 
     /// Follows a connection with real probes, through DNS, policies, load balancing and tunnels, up to the reply
-    /// or the step that fails. It has up to six rounds of at most 4 s.
+    /// or the step that fails. It takes up to six rounds of at most 4 s each.
     ///
     /// - **Repeating** and **cancelling:** safe. The servers see connections without data, or datagrams of white space.
     /// - **Needs:** a manager and a leader.
