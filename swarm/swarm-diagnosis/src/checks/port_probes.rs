@@ -1,4 +1,4 @@
-//! Probes the ports of the other nodes in rounds, for the [findings about links](crate::findings::links).
+//! Probes the ports of the other nodes in rounds, for the findings about links.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

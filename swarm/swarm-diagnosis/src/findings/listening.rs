@@ -5,7 +5,7 @@
 //! | has a target port | that port only on loopback | 7 s |
 //! | has a target port | other ports, or the other protocol | 15 s: the program may still start |
 //! | has a target port | none | 20 s |
-//! | has only networks | TCP ports, but all on loopback | 15 s, unless the service has [`LOOPBACK_LABEL`] |
+//! | has only networks | TCP ports, but all on loopback | 15 s, unless the service has the label `loopback-only` |
 //!
 //! While an update is waiting for a task, the task is reported only if its sockets differ from its
 //! predecessor's.

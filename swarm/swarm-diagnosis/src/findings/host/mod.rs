@@ -1,5 +1,5 @@
 //! Problems of the host that only a node can see. Its firewall, kernel tables and open files are
-//! checked by the [data plane](super::data_plane).
+//! checked by the data plane.
 
 pub(crate) mod certificate;
 pub mod clock;
