@@ -310,8 +310,12 @@ fn add_second_network(cluster: &Cluster, node: usize, setup: Setup) -> Arc<NetNs
     let peer = 11 - node;
 
     if node == 1 {
-        let add = "ip addr add 198.51.101.$n/32 dev lo; ip addr add fd98:101::$n/128 dev lo";
-        shell(host, &format!("for n in $(seq 101 120); do {add}; done"));
+        // One batch, because a series of changes would use up the data plane's budget for repairs.
+        let add = "echo addr add 198.51.101.$n/32 dev lo; echo addr add fd98:101::$n/128 dev lo";
+        shell(
+            host,
+            &format!("for n in $(seq 101 120); do {add}; done | ip -batch -"),
+        );
     }
 
     let machine = add_neighbour(host, "lan2");
