@@ -34,9 +34,10 @@ fn everything_in_the_router_of_a_virtual_machine_is_repaired() {
 
     let mut taps = fs::read_dir(cluster.state_dir(0).join("taps")).unwrap();
     let router = NetNs::open(&taps.next().unwrap().unwrap().path().join("netns")).unwrap();
-    damage_each(&router, is_left_to_workload, || {
-        assert_connected(&cluster, &client)
-    });
+
+    // The link to the guest inherits its MTU from the TAP device, and the data plane never sets it.
+    let is_foreign = |item: &str| is_left_to_workload(item) || item.contains("guest mtu");
+    damage_each(&router, is_foreign, || assert_connected(&cluster, &client));
 }
 
 fn damage_host_and_workload(kind: Kind) {
