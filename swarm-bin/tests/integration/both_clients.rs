@@ -102,10 +102,8 @@ fn both_clients_have_the_same_effects_and_print_the_same_tables() {
 #[test]
 fn our_client_has_the_options_that_messages_suggest() {
     let mut sources = String::new();
-    for name in ["swarm-docker", "swarm-node", "swarm-state"] {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../swarm")
-            .join(name);
+    for name in ["daemon/swarm-docker", "swarm/swarm-state"] {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name);
         read_sources(&dir.join("src"), &mut sources);
     }
 
