@@ -33,7 +33,7 @@ fn everything_in_the_router_of_a_virtual_machine_is_repaired() {
     serve(guest.netns(), "web");
 
     let mut taps = fs::read_dir(cluster.state_dir(0).join("taps")).unwrap();
-    let router = NetNs::open(&taps.next().unwrap().unwrap().path().join("netns")).unwrap();
+    let router = NetNs::open(taps.next().unwrap().unwrap().path().join("netns")).unwrap();
 
     // The link to the guest inherits its MTU from the TAP device, and the data plane never sets it.
     let is_foreign = |item: &str| is_left_to_workload(item) || item.contains("guest mtu");
