@@ -70,7 +70,7 @@ impl InProcessNode {
         }
     }
 
-    /// Starts new threads, after a crash of the present ones.
+    /// Starts new threads, after the current ones have crashed.
     pub fn restart(&mut self) {
         self.crash();
 

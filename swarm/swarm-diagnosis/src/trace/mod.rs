@@ -259,7 +259,7 @@ impl Remedy {
         }
     }
 
-    /// Advice that is complete by itself, with the program's commands for it if it has any.
+    /// Self-contained advice, with the program's commands for it if it has any.
     pub(crate) fn suggest(advice: impl Into<String>, commands: &[Command<'_>]) -> Self {
         let lines: Option<Vec<String>> = commands
             .iter()
