@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment};
+use super::types::{AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment};
 use crate::object::{AttachmentGrant, Config, Secret};
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 

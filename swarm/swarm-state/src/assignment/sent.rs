@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::changes::{AssignmentChanges, ListChanges};
-use super::{
-    Assignment, SharedParts, assigned_networks, attachments, configs, network_ids, secrets,
-    services, set_releases, settings, tasks, without_nodes,
+use super::build::{
+    assigned_networks, attachments, network_ids, services, set_releases, settings, without_nodes,
 };
+use super::changes::{AssignmentChanges, ListChanges};
+use super::shared::SharedParts;
+use super::tasks::{configs, secrets, tasks};
+use super::types::Assignment;
 use crate::table::Affected;
 use crate::{AssignedNode, AssignedService, NetworkId, NodeId, ServiceId, State};
 

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{assigned_service, managers, nodes};
+use super::nodes::{managers, nodes};
+use super::services::assigned_service;
 use crate::{AssignedNode, AssignedService, NetworkId, NodeId, ServiceId, State};
 
 /// A cache of the shared parts, derived entirely from the state.

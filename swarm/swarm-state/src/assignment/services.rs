@@ -1,0 +1,121 @@
+//! What a node learns about the services in its networks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::tasks::service_name_of;
+use super::types::{AssignedService, ServiceTask};
+use crate::object::{NetworkAttachment, Service, Task};
+use crate::spec::{
+    AccessPolicy, EndpointMode, LbPolicy, MAX_HOSTNAME_LEN, PublishOn, ServiceSpec, has_actions,
+};
+use crate::{NetworkId, ServiceId, State};
+
+/// `None` if the service does not concern nodes in these networks.
+pub(super) fn assigned_service(
+    state: &State,
+    id: ServiceId,
+    networks: &BTreeSet<NetworkId>,
+) -> Option<Arc<AssignedService>> {
+    let tasks = tasks_of_service(state, id, networks);
+    let Some(service) = state.service(id) else {
+        return removed_service(state, tasks).map(Arc::new);
+    };
+
+    let aliases = aliases(service, networks);
+    if tasks.is_empty() && aliases.is_empty() && !service.endpoint.spec.has_ingress_ports() {
+        return None;
+    }
+
+    Some(Arc::new(AssignedService {
+        id,
+        name: service.spec.name.clone(),
+        mode: service.endpoint.spec.mode(),
+        virtual_ips: service.endpoint.virtual_ips.clone(),
+        ports: service.endpoint.ports.clone(),
+        aliases,
+        publish_on: PublishOn::of_service(&service.spec).unwrap_or_default(),
+        lb_policy: LbPolicy::of_service(&service.spec).unwrap_or_default(),
+        tasks,
+        stack: service.spec.stack().cloned(),
+        access: state.access_of(service),
+        is_removed: false,
+    }))
+}
+
+/// Describes a removed service from what its remaining tasks know; `None` if there are none.
+fn removed_service(state: &State, tasks: Vec<ServiceTask>) -> Option<AssignedService> {
+    let task = state.tasks.get(&tasks.first()?.id)?;
+    let container = task.spec.container_spec.as_ref();
+    let stack = container.and_then(|container| container.labels.get(ServiceSpec::STACK_LABEL));
+
+    Some(AssignedService {
+        id: task.service_id,
+        name: service_name_of(task).to_owned(),
+        mode: EndpointMode::Vip,
+        virtual_ips: Vec::new(),
+        ports: Vec::new(),
+        aliases: BTreeMap::new(),
+        publish_on: PublishOn::default(),
+        lb_policy: LbPolicy::default(),
+        tasks,
+        stack: stack.cloned(),
+        access: AccessPolicy::default(),
+        is_removed: true,
+    })
+}
+
+/// The tasks of a service that have not ended, with their attachments to `networks`.
+fn tasks_of_service(
+    state: &State,
+    service: ServiceId,
+    networks: &BTreeSet<NetworkId>,
+) -> Vec<ServiceTask> {
+    let mut tasks = Vec::new();
+    for task in state.tasks_of(service).filter(|task| !task.has_ended()) {
+        let Some(node) = task.node_id else { continue };
+        let attachments = task
+            .networks
+            .iter()
+            .filter(|attachment| networks.contains(&attachment.network_id));
+        let networks: Vec<NetworkAttachment> = attachments.cloned().collect();
+        if !networks.is_empty() {
+            tasks.push(ServiceTask {
+                id: task.id,
+                container_name: task.container_name(),
+                hostname: hostname(state, task),
+                node,
+                networks,
+            });
+        }
+    }
+    tasks
+}
+
+fn hostname(state: &State, task: &Task) -> Option<String> {
+    let specified = task.specified_hostname();
+    let hostname = if has_actions(specified) {
+        // Managers of version 0.2 did not store the result.
+        let stored = task.filled_hostname.clone();
+        stored.or_else(|| state.fill_hostname(task))?
+    } else {
+        specified.to_owned()
+    };
+
+    (1..=MAX_HOSTNAME_LEN)
+        .contains(&hostname.len())
+        .then_some(hostname)
+}
+
+/// The networks of a service that are among `networks`, with its additional names there.
+fn aliases(service: &Service, networks: &BTreeSet<NetworkId>) -> BTreeMap<NetworkId, Vec<String>> {
+    let mut aliases = BTreeMap::new();
+    for target in service.spec.task_networks() {
+        if let Ok(id) = target.target.parse()
+            && networks.contains(&id)
+        {
+            aliases.insert(id, target.aliases.clone());
+        }
+    }
+    aliases
+}

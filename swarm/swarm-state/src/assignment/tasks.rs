@@ -1,0 +1,99 @@
+//! A node's own tasks, with the secrets and configs that they may read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::types::{AssignedTask, Rollout};
+use crate::object::{Config, Secret, Task, TaskState};
+use crate::spec::{FailureAction, UpdateOrder};
+use crate::{NodeId, ServiceId, State};
+
+pub(super) fn tasks(state: &State, node: NodeId) -> Vec<AssignedTask> {
+    let mut rollouts = BTreeMap::new();
+    let mut tasks = Vec::new();
+    for task in state.tasks_on(node) {
+        if task.status.state < TaskState::Assigned || task.has_ended() {
+            continue;
+        }
+
+        let mut assigned = assigned_task(state, task);
+
+        // The rollout depends on the service's other tasks. Leaving it out once this task is running means
+        // that their changes do not cause it to be sent again.
+        if task.status.state < TaskState::Running {
+            assigned.rollout = *rollouts
+                .entry(task.service_id)
+                .or_insert_with(|| rollout(state, task.service_id));
+        }
+        tasks.push(assigned);
+    }
+    tasks
+}
+
+fn rollout(state: &State, id: ServiceId) -> Rollout {
+    let Some(service) = state.service(id) else {
+        return Rollout::default();
+    };
+
+    let config = service.update_config();
+    let others_serve = state.tasks_of(id).any(Task::is_serving);
+    let is_replacing = service.is_updating() || service.move_order() == UpdateOrder::StartFirst;
+    let can_recover = others_serve || config.failure_action() == FailureAction::Rollback;
+    Rollout {
+        others_serve,
+        replaces_others: others_serve && is_replacing,
+        tolerates_closed_ports: !service.has_unfinished_update() || !can_recover,
+        monitor: config.monitor().duration(),
+    }
+}
+
+fn assigned_task(state: &State, task: &Task) -> AssignedTask {
+    let service = state.service(task.service_id);
+    let name = service.map_or_else(|| service_name_of(task), |service| &service.spec.name);
+
+    AssignedTask {
+        task: task.clone(),
+        service_name: name.to_owned(),
+        access: service
+            .map(|service| state.access_of(service))
+            .unwrap_or_default(),
+        is_service_removed: service.is_none(),
+        rollout: Rollout::default(),
+        registry_auth: service.and_then(|service| service.spec.registry_auth.clone()),
+        service_labels: service
+            .map(|service| service.spec.labels.clone())
+            .unwrap_or_default(),
+    }
+}
+
+/// A task's name is `SERVICE.SLOT`, so it still tells the name of a service that was removed.
+pub(super) fn service_name_of(task: &Task) -> &str {
+    task.name
+        .rsplit_once('.')
+        .map_or("", |(service, _)| service)
+}
+
+pub(super) fn secrets(state: &State, tasks: &[AssignedTask]) -> Vec<Secret> {
+    let containers = tasks
+        .iter()
+        .filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
+    let ids: BTreeSet<_> = containers
+        .flat_map(|container| &container.secrets)
+        .filter_map(|secret| secret.secret_id.parse().ok())
+        .collect();
+    ids.into_iter()
+        .filter_map(|id| state.secret(id).cloned())
+        .collect()
+}
+
+pub(super) fn configs(state: &State, tasks: &[AssignedTask]) -> Vec<Config> {
+    let containers = tasks
+        .iter()
+        .filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
+    let ids: BTreeSet<_> = containers
+        .flat_map(|container| &container.configs)
+        .filter_map(|config| config.config_id.parse().ok())
+        .collect();
+    ids.into_iter()
+        .filter_map(|id| state.config(id).cloned())
+        .collect()
+}
