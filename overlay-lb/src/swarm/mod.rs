@@ -20,7 +20,9 @@ mod policy;
 mod view;
 mod vip;
 
-pub use access::{AccessPolicy, AccessRule, AllowList, AllowListError, Permission, PortRange};
+pub use access::{
+    AccessPolicy, AccessRule, AllowList, AllowListError, Permission, PolicyClient, PortRange,
+};
 pub use endpoint::{Endpoint, NamedPort, Phase, PortKey, PublishedPort};
 pub use mesh::{PortTable, ServingTask};
 pub use policy::ServicePolicy;

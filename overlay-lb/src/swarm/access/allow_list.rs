@@ -5,6 +5,7 @@ use core::net::IpAddr;
 
 use ipnet::IpNet;
 
+use super::client::PolicyClient;
 use crate::Protocol;
 
 /// The services or subnets that a policy allows. The default list is empty and allows nothing.
@@ -12,6 +13,10 @@ use crate::Protocol;
 /// The string form is either `none` or up to 1,024 comma-separated entries of the form
 /// `PEER[:PORT[-LAST][/PROTOCOL]]`. The protocol defaults to `tcp`, and an entry without a port
 /// allows every port and protocol.
+///
+/// Among subnets, `internet` stands for all public addresses. Among services, `STACK/*` stands for a
+/// stack, `swarm.host` for the hosts that the network is exposed to, and `*` for any workload. The forms
+/// `./NAME`, `./*` and `/NAME` are for a control plane to resolve, and match nobody as they are.
 ///
 /// ```
 /// use ipnet::IpNet;
@@ -58,12 +63,18 @@ impl<P> AllowList<P> {
 }
 
 impl AllowList<String> {
-    /// Whether the workloads of a service may connect to this port.
+    /// Whether the workloads of a service outside any stack may connect to this port.
     #[must_use]
     pub fn allows_service(&self, name: &str, protocol: Protocol, port: u16) -> bool {
+        self.allows_client(PolicyClient::Service { name, stack: None }, protocol, port)
+    }
+
+    /// Whether a workload may connect to this port.
+    #[must_use]
+    pub fn allows_client(&self, client: PolicyClient<'_>, protocol: Protocol, port: u16) -> bool {
         self.0
             .iter()
-            .any(|entry| entry.peer == name && entry.covers(protocol, port))
+            .any(|entry| client.matches(&entry.peer) && entry.covers(protocol, port))
     }
 }
 

@@ -1,6 +1,8 @@
 //! Access policies: who may connect to a service, and where it may connect.
 
 mod allow_list;
+mod client;
+mod internet;
 mod syntax;
 
 use alloc::string::String;
@@ -8,6 +10,7 @@ use alloc::string::String;
 use ipnet::IpNet;
 
 pub use allow_list::{AllowList, Permission, PortRange};
+pub use client::PolicyClient;
 pub use syntax::AllowListError;
 
 /// Restricts the connections of a service or workload. The default allows everything.

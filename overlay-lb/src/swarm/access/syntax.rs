@@ -1,11 +1,13 @@
 //! The string form of allow lists, used by both labels and serde.
 
 use alloc::string::{String, ToString};
+use alloc::{vec, vec::Vec};
 use core::{fmt, net::IpAddr, str::FromStr};
 
 use ipnet::IpNet;
 
-use super::{AllowList, Permission, PortRange};
+use super::client::{ANYONE, HOST};
+use super::{AllowList, Permission, PortRange, internet};
 use crate::Protocol;
 
 /// A syntax error in an [`AllowList`].
@@ -24,6 +26,9 @@ pub struct AllowListError {
 /// A part of the input, and what is wrong with it.
 type Mistake<'t> = (&'t str, &'static str);
 
+/// The permissions that one entry stands for.
+type Parsed<'t, P> = Result<Vec<Permission<P>>, Mistake<'t>>;
+
 impl FromStr for AllowList<String> {
     type Err = AllowListError;
 
@@ -36,29 +41,21 @@ impl FromStr for AllowList<IpNet> {
     type Err = AllowListError;
 
     fn from_str(text: &str) -> Result<Self, AllowListError> {
-        let example = "203.0.113.0/24, 192.0.2.7:443/tcp, [2001:db8::/32]:53/udp";
+        let example = "203.0.113.0/24, 192.0.2.7:443/tcp, [2001:db8::/32]:53/udp, internet:443";
         parse_list(text, subnet_entry, example)
     }
 }
 
 fn parse_list<P>(
     text: &str,
-    parse_entry: fn(&str) -> Result<Permission<P>, Mistake<'_>>,
+    parse_entry: fn(&str) -> Parsed<'_, P>,
     example: &'static str,
 ) -> Result<AllowList<P>, AllowListError> {
     if text.trim() == NONE {
         return Ok(AllowList::default());
     }
 
-    let entries = text.split(',').map(str::trim).enumerate();
-    let list = entries.map(|(index, entry)| match entry {
-        "" => Err((entry, "is empty; write none to allow nothing")),
-        NONE => Err((entry, "cannot be combined with other entries")),
-        _ if index >= MAX_ENTRIES => Err((entry, "is beyond the limit of 1,024 entries")),
-        _ => parse_entry(entry),
-    });
-
-    list.collect::<Result<_, _>>().map_err(|(part, problem)| {
+    parse_entries(text, parse_entry).map_err(|(part, problem)| {
         // Every part is a slice of the text, so the difference of the pointers is its offset.
         let offset = part.as_ptr().addr() - text.as_ptr().addr();
         let before = &text[..offset];
@@ -71,17 +68,40 @@ fn parse_list<P>(
     })
 }
 
-fn service_entry(entry: &str) -> Result<Permission<String>, Mistake<'_>> {
+fn parse_entries<P>(
+    text: &str,
+    parse_entry: fn(&str) -> Parsed<'_, P>,
+) -> Result<AllowList<P>, Mistake<'_>> {
+    let mut permissions = Vec::new();
+    for (index, entry) in text.split(',').map(str::trim).enumerate() {
+        permissions.extend(match entry {
+            "" => Err((entry, "is empty; write none to allow nothing")),
+            NONE => Err((entry, "cannot be combined with other entries")),
+            _ if index >= MAX_ENTRIES => Err((entry, "is beyond the limit of 1,024 entries")),
+            _ => parse_entry(entry),
+        }?);
+
+        if permissions.len() > MAX_PERMISSIONS {
+            return Err((
+                entry,
+                "makes the list too long; combine the ports of internet into ranges",
+            ));
+        }
+    }
+    Ok(permissions.into_iter().collect())
+}
+
+fn service_entry(entry: &str) -> Parsed<'_, String> {
     let (name, ports) = match entry.split_once(':') {
         Some((name, ports)) => (name, Some(ports)),
         None => (entry, None),
     };
 
-    let has_valid_characters = name
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
-    if !(1..=63).contains(&name.len()) || !has_valid_characters {
-        return Err((name, "is not the name of a service"));
+    if !is_client(name) {
+        return Err((
+            name,
+            "is not the name of a service, STACK/*, swarm.host or *",
+        ));
     }
 
     // In `api:80,443`, the user almost certainly meant a second port, not a service named 443.
@@ -89,13 +109,27 @@ fn service_entry(entry: &str) -> Result<Permission<String>, Mistake<'_>> {
         return Err((name, "is a port without a service; repeat the name"));
     }
 
-    Ok(Permission {
+    Ok(vec![Permission {
         peer: name.to_string(),
         ports: ports.map(port_range).transpose()?,
-    })
+    }])
 }
 
-fn subnet_entry(entry: &str) -> Result<Permission<IpNet>, Mistake<'_>> {
+fn is_client(text: &str) -> bool {
+    let name = match text.split_once('/') {
+        None if text == ANYONE || text == HOST => return true,
+        Some((".", ANYONE)) => return true,
+        Some((name, ANYONE) | ("" | ".", name)) => name,
+        Some(_) | None => text,
+    };
+
+    (1..=63).contains(&name.len())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
+}
+
+fn subnet_entry(entry: &str) -> Parsed<'_, IpNet> {
     // An IPv6 address contains colons, so it needs brackets before a port.
     let (subnet, ports) = if let Some(rest) = entry.strip_prefix('[') {
         let unclosed = (entry, "needs \"]:\" and a port after the address");
@@ -108,6 +142,10 @@ fn subnet_entry(entry: &str) -> Result<Permission<IpNet>, Mistake<'_>> {
         }
     };
 
+    if subnet == INTERNET {
+        return Ok(internet_at(ports.map(port_range).transpose()?));
+    }
+
     let peer = subnet
         .parse::<IpNet>()
         .or_else(|_| subnet.parse::<IpAddr>().map(IpNet::from))
@@ -116,10 +154,15 @@ fn subnet_entry(entry: &str) -> Result<Permission<IpNet>, Mistake<'_>> {
         return Err((subnet, "is not the first address of its subnet"));
     }
 
-    Ok(Permission {
-        peer,
-        ports: ports.map(port_range).transpose()?,
-    })
+    let ports = ports.map(port_range).transpose()?;
+    Ok(vec![Permission { peer, ports }])
+}
+
+fn internet_at(ports: Option<PortRange>) -> Vec<Permission<IpNet>> {
+    internet::subnets()
+        .into_iter()
+        .map(|peer| Permission { peer, ports })
+        .collect()
 }
 
 fn port_range(text: &str) -> Result<PortRange, Mistake<'_>> {
@@ -152,10 +195,36 @@ fn port(text: &str) -> Result<u16, Mistake<'_>> {
     port.ok_or((text, "is not a port from 1 to 65535"))
 }
 
-impl<P> fmt::Display for AllowList<P>
-where
-    Permission<P>: fmt::Display,
-{
+/// Writes `internet` again wherever the list has the subnets that the word expands to.
+impl fmt::Display for AllowList<IpNet> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut rest = self.entries();
+        if rest.is_empty() {
+            return f.write_str(NONE);
+        }
+
+        let mut separator = "";
+        while let Some((entry, others)) = rest.split_first() {
+            if entry.peer == internet::FIRST
+                && let Some(others) = rest.strip_prefix(internet_at(entry.ports).as_slice())
+            {
+                let word = Permission {
+                    peer: INTERNET.to_string(),
+                    ports: entry.ports,
+                };
+                write!(f, "{separator}{word}")?;
+                rest = others;
+            } else {
+                write!(f, "{separator}{entry}")?;
+                rest = others;
+            }
+            separator = ", ";
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for AllowList<String> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some((first, others)) = self.entries().split_first() else {
             return f.write_str(NONE);
@@ -222,4 +291,7 @@ where
 }
 
 const NONE: &str = "none";
+const INTERNET: &str = "internet";
 const MAX_ENTRIES: usize = 1024;
+/// Leaves room for at least 16 entries of `internet`.
+const MAX_PERMISSIONS: usize = 4096;
