@@ -30,6 +30,12 @@ pub struct Endpoint {
     /// and access policies still treat it as a member.
     #[cfg_attr(feature = "serde", serde(default))]
     pub is_unlisted: bool,
+    /// Whether the endpoint stands for its host, which access policies call `swarm.host`.
+    #[cfg_attr(
+        feature = "serde",
+        serde(default, skip_serializing_if = "std::ops::Not::not")
+    )]
+    pub is_for_host: bool,
     /// The endpoint's DNS name, which defaults to the workload's id. A name of the form
     /// `SERVICE.N.TEXT` also resolves as `N.SERVICE`.
     pub name: Option<String>,
@@ -75,6 +81,7 @@ impl Endpoint {
             interface,
             service: None,
             is_unlisted: false,
+            is_for_host: false,
             name: None,
             aliases: Vec::new(),
             hostnames: Vec::new(),

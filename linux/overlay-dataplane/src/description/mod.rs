@@ -24,8 +24,8 @@ pub use overlay_core::{
 pub use overlay_lb::{
     Protocol,
     swarm::{
-        AccessPolicy, AccessRule, AllowList, AllowListError, NamedPort, Permission, Phase, PortKey,
-        PortRange, PublishedPort, ServicePolicy,
+        AccessPolicy, AccessRule, AllowList, AllowListError, NamedPort, Permission, Phase,
+        PolicyClient, PortKey, PortRange, PublishedPort, ServicePolicy,
     },
 };
 pub use overlay_linux::{link::LinkName, netns::NetNs};

@@ -5,7 +5,7 @@ use std::{
 
 use ipnet::IpNet;
 
-use super::{AccessPolicy, NamedPort, Protocol, PublishedPort, ServicePolicy};
+use super::{AccessPolicy, NamedPort, PolicyClient, Protocol, PublishedPort, ServicePolicy};
 use crate::NetworkId;
 
 /// A named group of workloads, made up of the [`Endpoint`](super::Endpoint)s that refer to it.
@@ -86,6 +86,14 @@ pub struct PublishOn {
 }
 
 impl Service {
+    /// How access policies see the service's members.
+    pub(crate) fn as_client(&self) -> PolicyClient<'_> {
+        PolicyClient::Service {
+            name: &self.name,
+            stack: self.stack.as_deref(),
+        }
+    }
+
     /// Creates a service with the given name, and no VIPs or ports.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 
 use super::State;
 use crate::{
-    AccessPolicy, AllowList, Permission, PortKey, PublishedPort, Service, Workload,
+    AccessPolicy, AllowList, Permission, PolicyClient, PortKey, PublishedPort, Service, Workload,
     kernel::routing_mesh,
     model::topology::{MeshAccess, PortAccess},
 };
@@ -24,9 +24,42 @@ impl State {
 
         let mut policy = effective.cloned().unwrap_or_default();
         if let Some(clients) = &mut policy.allow_from {
+            self.expand_groups(clients);
             add_own_service(clients, service);
         }
         policy
+    }
+
+    /// Adds an entry for each client that a stack or `*` includes, because the rules know a client by one name.
+    fn expand_groups(&self, clients: &mut AllowList<String>) {
+        let mut groups = clients.entries().to_vec();
+        groups.retain(|entry| PolicyClient::is_group(&entry.peer));
+
+        for group in groups {
+            let services = self.services().map(|(_, service)| service.as_client());
+            for client in services.chain([PolicyClient::Host]) {
+                if client.matches(&group.peer) {
+                    clients.push(Permission {
+                        peer: client.name().to_owned(),
+                        ports: group.ports,
+                    });
+                }
+            }
+        }
+    }
+
+    /// Whether the policy of a local workload includes this service through its stack or `*`.
+    pub(super) fn is_in_listed_group(&self, client: &Service) -> bool {
+        self.workloads()
+            .filter_map(|(_, workload)| {
+                let inherited = self.service_of(workload).map(|service| &service.access);
+                workload.access.as_ref().or(inherited)
+            })
+            .flat_map(|policy| &policy.allow_from)
+            .flat_map(AllowList::entries)
+            .any(|entry| {
+                PolicyClient::is_group(&entry.peer) && client.as_client().matches(&entry.peer)
+            })
     }
 
     /// The published ports that some clients may not use.
@@ -131,8 +164,10 @@ impl State {
     ) -> BTreeSet<Ipv4Addr> {
         let mut addresses = BTreeSet::new();
         for attached in self.workloads.values() {
-            if let Some(service) = self.service_of(&attached.workload)
-                && clients.allows_service(&service.name, port.protocol, port.target)
+            let client = self
+                .service_of(&attached.workload)
+                .map_or(PolicyClient::Standalone, Service::as_client);
+            if clients.allows_client(client, port.protocol, port.target)
                 && let Some(namespace) = self.namespaces.get(&attached.netns.inode())
             {
                 addresses.extend([attached.bridge_addr, namespace.bridge_addr]);

@@ -8,7 +8,8 @@ use overlay_linux::link::RemoteEndpoint;
 
 use super::{EndpointKey, State, UpdateError, claims};
 use crate::{
-    Endpoint, HostId, Interface, NetworkId, ObjectId, Peer, PortKey, Service, WorkloadId,
+    Endpoint, HostId, Interface, NetworkId, ObjectId, Peer, PolicyClient, PortKey, Service,
+    WorkloadId,
     kernel::{multicast, routing_mesh},
     model::tables::{Member, Tables},
 };
@@ -252,9 +253,14 @@ impl State {
             .service
             .as_ref()
             .and_then(|id| self.services.get(id));
+        let client = match service {
+            Some(state) => state.service.as_client(),
+            None if endpoint.is_for_host => PolicyClient::Host,
+            None => PolicyClient::Standalone,
+        };
         let member = Arc::new(Member {
             peer: Peer::of(workload, endpoint.service.as_ref()),
-            service_name: service.map(|state| state.service.name.clone()),
+            service_name: Some(client.name().to_owned()),
         });
         for ip in multicast::with_link_local(addresses.iter().copied(), *mac) {
             network

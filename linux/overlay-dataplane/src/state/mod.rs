@@ -374,7 +374,11 @@ impl State {
         let is_local = self
             .workloads()
             .any(|(_, workload)| workload.service.as_ref() == Some(id));
-        if service.publish_on.is_some() || !service.access.is_open() || is_local {
+        if service.publish_on.is_some()
+            || !service.access.is_open()
+            || is_local
+            || self.is_in_listed_group(service)
+        {
             self.topology_version += 1;
         }
     }
