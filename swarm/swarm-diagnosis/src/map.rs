@@ -217,9 +217,15 @@ impl MapService {
     ) -> Self {
         let clients = clients.iter().filter_map(|(peer, ports)| match peer {
             MapPeer::Service(name) => Some(Permission {
-                peer: state.name_for_policy(service, name)?.to_owned(),
+                peer: state.name_for_policy(service, name),
                 ports: Some(*ports),
             }),
+            MapPeer::Attachment(name) if name == swarm_state::AttachRequest::HOST_NAME => {
+                Some(Permission {
+                    peer: name.clone(),
+                    ports: Some(*ports),
+                })
+            }
             MapPeer::Attachment(_) | MapPeer::Address(_) => None,
         });
 

@@ -1,4 +1,4 @@
-//! How access policies identify clients: by service name in a label, and by address on the wire.
+//! The policy that applies to a service, how its clients are recognised on the wire, and how changes are reported.
 
 use std::hash::Hasher;
 use std::net::Ipv4Addr;
@@ -6,42 +6,40 @@ use std::net::Ipv4Addr;
 use fnv::FnvHasher;
 use overlay_core::MacAddr;
 
-use crate::object::{NetworkAttachment, Service};
-use crate::spec::{AccessPolicy, AccessRule, Labels, Permission, ServiceSpec, set_access};
+use crate::object::{Network, NetworkAttachment, Service};
+use crate::spec::{AccessPolicy, AccessRule, AllowList, Labels, PolicyDefault, set_access};
 use crate::table::Key;
-use crate::{Change, ObjectKind, ReplyValue, ServiceId, State};
+use crate::{Change, NetworkId, ServiceId, State};
 
 impl State {
-    /// Returns a service's policy, with stack-relative client names resolved to full service names.
+    /// Returns a service's policy, with the default of its networks, and with full names for its clients.
     pub fn access_of(&self, service: &Service) -> AccessPolicy {
         let mut policy = service.spec.access();
-        policy.allow_from = policy.allow_from.map(|clients| {
-            let entries = clients.entries().iter().map(|entry| Permission {
-                peer: self.client_name(service, &entry.peer),
-                ports: entry.ports,
-            });
-            entries.collect()
-        });
+        policy.allow_from = policy
+            .allow_from
+            .map(|clients| self.resolve_clients(service, &clients));
+        if self.closing_network(service).is_some() {
+            policy.allow_from = Some(AllowList::default());
+        }
         policy
     }
 
-    /// Returns the names in a service's `allow-from` that do not match any service.
-    pub fn unknown_clients(&self, service: &Service) -> Vec<String> {
-        let clients = self.access_of(service).allow_from.unwrap_or_default();
-        let names = clients.entries().iter().map(|entry| entry.peer.clone());
+    /// Returns the closed network because of which a service without `allow-from` admits nobody.
+    pub fn closing_network(&self, service: &Service) -> Option<&Network> {
+        if service
+            .spec
+            .labels
+            .contains_key(AccessRule::AllowFrom.label())
+        {
+            return None;
+        }
 
-        let mut unknown: Vec<String> = names.filter(|name| !self.services.has_name(name)).collect();
-        unknown.sort();
-        unknown.dedup();
-        unknown
-    }
-
-    /// Returns the name that `server` must list in `allow-from` to admit the service `client`, or `None` if a service
-    /// in the server's own stack shadows it.
-    pub fn name_for_policy<'n>(&self, server: &Service, client: &'n str) -> Option<&'n str> {
-        [server.spec.name_for_policy(client), client]
-            .into_iter()
-            .find(|name| self.client_name(server, name) == client)
+        service
+            .spec
+            .task_networks()
+            .iter()
+            .filter_map(|network| self.network(network.target.parse().ok()?))
+            .find(|network| PolicyDefault::is_closed(&network.spec.labels))
     }
 
     /// Makes the MAC address of a new interface depend on its `holder`, if a service or an
@@ -52,11 +50,7 @@ impl State {
     /// derived from the IP address alone, as it normally is, the next workload to receive the IP
     /// address would inherit the client's permissions on that node.
     pub(crate) fn bind_mac(&self, interface: &mut NetworkAttachment, holder: &str) {
-        // Dormant attachments count too, because their nodes can start them without a leader.
-        let protected = Key::ProtectedIn(interface.network_id);
-        if self.services.find(&protected).next().is_none()
-            && self.grants(&protected).next().is_none()
-        {
+        if !self.has_protected_members(interface.network_id) {
             return;
         }
 
@@ -70,90 +64,40 @@ impl State {
         interface.mac = MacAddr::new([NetworkAttachment::BOUND_MAC_PREFIX, a, b, c, d, e]);
     }
 
-    /// Keeps the short name of a removed service from passing to a namesake outside its stack.
-    pub(crate) fn remember_client(&mut self, client: &ServiceSpec) {
-        // Managers that predate the store do not know this step either, and all must reach the same state.
-        if self.check_store_support().is_err() {
-            return;
+    /// Whether a member of the network may have `allow-from`, be it its own or the default.
+    fn has_protected_members(&self, network: NetworkId) -> bool {
+        // Dormant attachments count too, because their nodes can start them without a leader.
+        let protected = Key::ProtectedIn(network);
+        if self.services.find(&protected).next().is_some()
+            || self.grants(&protected).next().is_some()
+        {
+            return true;
         }
 
-        for id in self.servers_in_stack_of(client) {
-            self.services.update(&id, |server| {
-                server.removed_clients.insert(client.name.clone())
-            });
-        }
+        // A service in a closed network is closed in its other networks too.
+        self.networks.find(&Key::Closed).any(|closed| {
+            closed.id == network
+                || self
+                    .services
+                    .find(&Key::Network(closed.id))
+                    .flat_map(|service| service.spec.task_networks())
+                    .any(|other| other.target == network.as_str())
+        })
     }
 
-    /// Reports the policies in which a stack's new service takes the place of one outside the stack.
-    ///
-    /// It has to, because a stack's services are created in any order, and a server that happens to come
-    /// first must not end up admitting a stranger.
-    pub(crate) fn report_hidden_clients(
-        &self,
-        changes: &mut Vec<Change>,
-        client: &ServiceSpec,
-    ) -> ReplyValue {
-        let name = client.name.as_str();
-
-        let mut warnings = Vec::new();
-        for id in self.servers_in_stack_of(client) {
-            let Some(server) = self.service(id) else {
-                continue;
-            };
-            let short = server.spec.name_for_policy(name);
-            if !self.services.has_name(short) || server.removed_clients.contains(name) {
-                continue;
-            }
-
-            let mut change = Change::updated(ObjectKind::Service, id, &server.spec.name);
-            change.add_detail("client", short, name);
-            changes.push(change);
-            warnings.push(format!(
-                "allow-from of service {} now admits {name} instead of {short}",
-                server.spec.name
-            ));
-        }
-
-        if warnings.is_empty() {
-            ReplyValue::Done
-        } else {
-            ReplyValue::Warning(warnings.join("; "))
-        }
-    }
-
-    /// The services that list `client` without the prefix of their common stack.
-    fn servers_in_stack_of(&self, client: &ServiceSpec) -> Vec<ServiceId> {
-        let key = Key::Client(client.name.clone());
-        self.services
-            .find(&key)
-            .filter(|server| shares_stack(client, server))
-            .map(|server| server.id)
-            .collect()
-    }
-
-    /// Resolves a name in the server's `allow-from`, preferring a service of the server's own stack.
-    fn client_name(&self, server: &Service, name: &str) -> String {
-        let Some(prefixed) = server.spec.name_in_stack(name) else {
-            return name.to_owned();
+    /// What is enforced for a service, in the words of events. `closed` stands for the default of a network.
+    pub(crate) fn policy_summary(&self, id: ServiceId) -> String {
+        let Some(service) = self.service(id) else {
+            debug_assert!(false, "only existing services are updated");
+            return String::new();
         };
 
-        let key = Key::Name(prefixed.clone());
-        let is_in_stack = self
-            .services
-            .find(&key)
-            .any(|client| shares_stack(&client.spec, server));
-        if is_in_stack || server.removed_clients.contains(&prefixed) {
-            prefixed
-        } else {
-            name.to_owned()
+        let lists = enforced_lists(&self.access_of(service));
+        match self.closing_network(service) {
+            Some(_) => lists.replacen(AccessRule::AllowFrom.label(), CLOSED, 1),
+            None => lists,
         }
     }
-}
-
-/// Whether a client whose name has the prefix of the server's stack counts as part of it. The prefix
-/// alone is ambiguous: `shop_edge_proxy` may be `proxy` in the stack `shop_edge`.
-fn shares_stack(client: &ServiceSpec, server: &Service) -> bool {
-    client.stack().is_none() || client.stack() == server.spec.stack()
 }
 
 impl NetworkAttachment {
@@ -176,17 +120,25 @@ impl Change {
             .details
             .iter()
             .find(|(name, ..)| name == POLICY_DETAIL)?;
-        let lifted: Vec<&str> = AccessRule::ALL
-            .into_iter()
-            .map(|rule| rule.label())
-            .filter(|label| before.contains(label) && !after.contains(label))
-            .collect();
+        let is_lifted = |word: &str| before.contains(word) && !after.contains(word);
+        let allow_from = AccessRule::AllowFrom.label();
+
+        let mut lifted = AccessRule::ALL.map(AccessRule::label).to_vec();
+        lifted.retain(|label| is_lifted(label));
+        if is_lifted(CLOSED) && !after.contains(allow_from) {
+            lifted.push("a closed network");
+        }
         if lifted.is_empty() {
             return None;
         }
 
+        let effect = if is_lifted(allow_from) && after.contains(CLOSED) {
+            "admits nobody, because it is in a closed network and has lost"
+        } else {
+            "is no longer restricted by"
+        };
         Some(format!(
-            "service {} is no longer restricted by {}; if that is a mistake, restore its policy \
+            "service {} {effect} {}; if that is a mistake, restore its policy \
              labels, in the stack file if it has one",
             self.name,
             lifted.join(" and ")
@@ -194,8 +146,8 @@ impl Change {
     }
 
     /// Records which lists were enforced before and after an update.
-    pub(crate) fn add_policy(&mut self, before: &AccessPolicy, after: &AccessPolicy) {
-        self.add_detail_if_changed(POLICY_DETAIL, enforced_lists(before), enforced_lists(after));
+    pub(crate) fn add_policy(&mut self, before: String, after: String) {
+        self.add_detail_if_changed(POLICY_DETAIL, before, after);
     }
 }
 
@@ -213,4 +165,5 @@ fn enforced_lists(policy: &AccessPolicy) -> String {
     labels.into_keys().collect::<Vec<_>>().join("+")
 }
 
+const CLOSED: &str = PolicyDefault::Closed.as_str();
 const POLICY_DETAIL: &str = "policy";

@@ -6,6 +6,7 @@ use overlay_core::MacAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::object::AttachmentGrant;
+use crate::spec::PolicyClient;
 use crate::{RequestError, RequestErrorKind, TaskId};
 
 /// A request for one attachment, sent in
@@ -42,6 +43,13 @@ pub struct AttachRequest {
     pub is_running: bool,
 }
 
+impl AttachmentGrant {
+    /// Whether the attachment exposes its network to its node's host.
+    pub fn is_for_host(&self) -> bool {
+        self.owner == AttachRequest::HOST_OWNER
+    }
+}
+
 impl AttachRequest {
     /// The maximum number of requests, and of ids to detach, in one operation.
     pub const MAX_PER_OPERATION: usize = 32;
@@ -49,7 +57,7 @@ impl AttachRequest {
     /// The owner of the attachments through which a node's host reaches networks.
     pub const HOST_OWNER: &str = "swarm:host";
     /// The name of those attachments. No service can have it.
-    pub const HOST_NAME: &str = "swarm.host";
+    pub const HOST_NAME: &str = PolicyClient::Host.name();
 
     /// Whether the request is on behalf of the node's host and asks only for addresses.
     #[must_use]

@@ -13,7 +13,7 @@ use crate::object::{
 };
 use crate::spec::{
     Availability, ConfigSpec, IpamConfig, Labels, NetworkSpec, NodeDescription, NodeRole, NodeSpec,
-    NodeState, SecretSpec, ServiceSpec, SwarmSpec,
+    NodeState, PolicyDefault, SecretSpec, ServiceSpec, SwarmSpec,
 };
 use crate::store::Batch;
 use crate::{AttachRequest, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
@@ -281,6 +281,11 @@ pub enum Operation {
     GrowNetwork {
         id: NetworkId,
         subnet: Box<IpamConfig>,
+    },
+    /// Closes or opens a network. Propose it only after [`State::check_labels`](crate::State::check_labels).
+    SetPolicyDefault {
+        id: NetworkId,
+        default: PolicyDefault,
     },
     RemoveNetwork {
         id: NetworkId,

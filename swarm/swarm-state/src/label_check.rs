@@ -11,21 +11,31 @@ impl State {
     /// versions have to agree.
     ///
     /// # Errors
-    /// `InvalidArgument` if a label fails [`LabelPlace::check`].
+    /// `InvalidArgument` if a label fails [`LabelPlace::check`]. `FailedPrecondition` if a node is too
+    /// old for a policy, or if a name in another service's policy would change its meaning.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "few operations carry labels"
     )]
     pub fn check_labels(&self, operation: &Operation) -> Result<(), RequestError> {
+        self.check_policy_support(operation)?;
+
         let (labels, before) = match operation {
-            Operation::CreateService { spec, .. } => return check_service(spec, None),
+            Operation::CreateService { spec, .. } => {
+                self.check_takeover(spec)?;
+                return check_service(spec, None);
+            }
             Operation::UpdateService {
                 id,
                 spec,
                 rollback: false,
                 ..
             } => {
+                self.check_takeover(spec)?;
                 return check_service(spec, self.service(*id).map(|service| &service.spec));
+            }
+            Operation::CreateNetwork { spec, .. } if !spec.ingress => {
+                return check_new(LabelPlace::Network, &spec.labels, None);
             }
             Operation::CreateNetwork { spec, .. } => (&spec.labels, None),
             Operation::CreateSecret { spec, .. } => (&spec.labels, None),
@@ -59,7 +69,25 @@ fn check_service(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(),
         LabelPlace::Task,
         &only_on_containers(spec),
         before.map(only_on_containers).as_ref(),
+    )?;
+    check_new(
+        LabelPlace::Other,
+        &on_volumes(spec),
+        before.map(on_volumes).as_ref(),
     )
+}
+
+/// The labels of the volumes that a service's tasks create.
+fn on_volumes(spec: &ServiceSpec) -> Labels {
+    spec.task_template
+        .container_spec
+        .iter()
+        .filter_map(|container| container.extra.get("Mounts")?.as_array())
+        .flatten()
+        .filter_map(|mount| mount.pointer("/VolumeOptions/Labels")?.as_object())
+        .flatten()
+        .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
+        .collect()
 }
 
 /// Stack files often give a service and its containers the same labels, which is harmless.

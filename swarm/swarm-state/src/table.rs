@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::object::{AttachmentGrant, Config, Network, Node, Secret, Service, Task};
-use crate::spec::{FixedAddresses, Protocol};
+use crate::spec::{FixedAddresses, PolicyDefault, Protocol};
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 
 /// A property by which objects can be found.
@@ -17,6 +17,8 @@ pub(crate) enum Key {
     Name(String),
     /// The ingress network.
     Ingress,
+    /// Networks that are closed by default.
+    Closed,
     /// Nodes with a container engine.
     Engine,
     /// A published port of a service.
@@ -25,7 +27,8 @@ pub(crate) enum Key {
     Published,
     /// Services with the label `task-addresses`.
     FixedTaskAddresses,
-    /// Services in a stack whose `allow-from` would mean a service with this name.
+    /// Services in a stack whose `allow-from` would mean a service with this name. A leading `/` marks
+    /// the name as it is listed, without the prefix of the stack.
     Client(String),
     /// Services and attachments in this network that have an `allow-from` list.
     ProtectedIn(NetworkId),
@@ -390,6 +393,9 @@ impl Indexed for Network {
         if self.is_ingress() {
             keys.push(Key::Ingress);
         }
+        if PolicyDefault::is_closed(&self.spec.labels) {
+            keys.push(Key::Closed);
+        }
         keys
     }
 }
@@ -410,6 +416,9 @@ impl Indexed for Service {
         if let Some(clients) = self.spec.access().allow_from {
             for client in clients.entries() {
                 keys.extend(self.spec.name_in_stack(&client.peer).map(Key::Client));
+                if self.spec.stack().is_some() {
+                    keys.push(Key::Client(format!("/{}", client.peer)));
+                }
             }
             for network in self.spec.task_networks() {
                 keys.extend(network.target.parse().ok().map(Key::ProtectedIn));

@@ -1,7 +1,7 @@
 //! A policy that does not allow a connection, and the command that would change that.
 
 use overlay_dataplane::{AccessPolicy, AccessRule};
-use swarm_state::object::Service;
+use swarm_state::object::{Network, Service};
 
 use super::{Remedy, Step, StepKind, text::shell_word};
 use crate::wording::{Command, wording};
@@ -11,6 +11,8 @@ pub(super) struct Owner<'a> {
     pub(super) name: &'a str,
     pub(super) service: Option<&'a Service>,
     pub(super) policy: AccessPolicy,
+    /// The network whose default stands in for a missing `allow-from`.
+    pub(super) closed_by: Option<&'a Network>,
 }
 
 /// An allow list that denies a connection.
@@ -22,6 +24,8 @@ pub(crate) struct Denial {
     rule: AccessRule,
     /// The label's value. `None` if the port is closed by `publish-from` rather than by this label.
     label: Option<String>,
+    /// The name of the closed network, if its default denies the connection.
+    closed_by: Option<String>,
     /// Who or what is not allowed.
     subject: String,
     /// The entry that would allow it; `None` if no entry can.
@@ -54,6 +58,10 @@ impl Denial {
                 .is_some_and(|service| service.spec.stack().is_some()),
             rule,
             label,
+            closed_by: owner
+                .closed_by
+                .filter(|_| rule == AccessRule::AllowFrom)
+                .map(|network| network.spec.name.clone()),
             subject,
             entry,
             is_audit: policy.is_audit,
@@ -66,11 +74,14 @@ impl Denial {
         let key = self.rule.label();
         let setting = if self.is_service { "label" } else { "policy" };
 
-        let configured = match &self.label {
-            Some(label) => {
+        let configured = match (&self.closed_by, &self.label) {
+            (Some(network), _) => format!(
+                "{owner} is in the closed network {network}, and has no {key} that allows {subject}"
+            ),
+            (None, Some(label)) => {
                 format!("{owner} has the {setting} {key}={label}, which does not allow {subject}")
             }
-            None => {
+            (None, None) => {
                 format!(
                     "{owner} has the {setting} publish-from, and no {key} that allows {subject}"
                 )
@@ -88,7 +99,7 @@ impl Denial {
 
     fn remedy(&self) -> Remedy {
         // A first `allow-from` would cut off all the other clients in the service's networks.
-        if self.label.is_none() {
+        if self.label.is_none() && self.closed_by.is_none() {
             return Remedy::advice(
                 "Connect to the service's name instead of its published port, through a network that both are in",
             );

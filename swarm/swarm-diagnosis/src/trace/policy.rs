@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use ipnet::IpNet;
-use overlay_dataplane::{AccessRule, Permission, PortRange, Protocol};
+use overlay_dataplane::{AccessRule, Permission, PolicyClient, PortRange, Protocol};
 use swarm_state::{NodeId, State, object::Service, spec};
 
 use super::{
@@ -72,18 +72,26 @@ fn owner_of<'a>(
         .get(&workload.host.id)?
         .policies
         .get(&workload.id)?;
+    let closed_by = state
+        .attachments()
+        .get(&workload.id)
+        .filter(|attachment| !attachment.has_own_allow_from())
+        .and_then(|attachment| state.network(attachment.interface.network_id))
+        .filter(|network| spec::PolicyDefault::is_closed(&network.spec.labels));
     Some(Owner {
+        closed_by,
         name: &workload.name,
         service: None,
         policy: policy.clone(),
     })
 }
 
-fn service_owner<'a>(state: &State, service: &'a Service) -> Owner<'a> {
+fn service_owner<'a>(state: &'a State, service: &'a Service) -> Owner<'a> {
     Owner {
         name: &service.spec.name,
         service: Some(service),
         policy: state.access_of(service),
+        closed_by: state.closing_network(service),
     }
 }
 
@@ -112,31 +120,32 @@ impl Check<'_> {
 
     fn unlisted_client(&self, server: &Owner<'_>) -> Option<Denial> {
         let ports = PortRange::single(self.protocol, self.path.target_port);
-        let Some(client) = self.client.as_ref().and_then(|client| client.service) else {
-            let subject = format!("{}, which belongs to no service", self.path.source.name());
-            return Some(Denial::new(server, AccessRule::AllowFrom, subject, None));
+        let source = self.path.source.workload.as_ref();
+        let is_host = source
+            .and_then(|source| self.state.attachments().get(&source.id))
+            .is_some_and(|attachment| attachment.is_for_host());
+        let client = match self.client.as_ref().and_then(|client| client.service) {
+            Some(own) if server.service.is_some_and(|service| service.id == own.id) => return None,
+            Some(service) => service.spec.as_client(),
+            None if is_host => PolicyClient::Host,
+            None => PolicyClient::Standalone,
         };
 
-        let name = &client.spec.name;
         let clients = server.policy.allow_from.clone().unwrap_or_default();
-        if server
-            .service
-            .is_some_and(|service| service.id == client.id)
-            || clients.allows_service(name, ports.protocol, ports.first)
-        {
+        if clients.allows_client(client, ports.protocol, ports.first) {
             return None;
         }
+        if client == PolicyClient::Standalone {
+            let subject = format!("{}, which belongs to no service", self.path.source.name());
+            return Some(Denial::new(server, AccessRule::AllowFrom, subject, None));
+        }
 
-        let peer = server.service.map_or(Some(name.as_str()), |service| {
-            self.state.name_for_policy(service, name)
-        });
-        let entry = peer.map(|peer| {
-            Permission {
-                peer: peer.to_owned(),
-                ports: Some(ports),
-            }
-            .to_string()
-        });
+        let name = client.name();
+        let peer = match server.service {
+            Some(service) => self.state.name_for_policy(service, name),
+            None => name.to_owned(),
+        };
+        let entry = Some(format!("{peer}:{ports}"));
         let subject = format!("{name} on port {ports}");
         Some(Denial::new(server, AccessRule::AllowFrom, subject, entry))
     }

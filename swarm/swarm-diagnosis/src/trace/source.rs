@@ -206,7 +206,7 @@ fn stand_in(state: &State, destination: &Destination) -> Option<Host> {
         destination
             .find_published(&service.endpoint.ports)
             .is_some()
-            && service.spec.access().restricts_published_ports()
+            && state.access_of(service).restricts_published_ports()
     });
 
     let running = state.nodes().values().filter(|node| node.may_be_running());

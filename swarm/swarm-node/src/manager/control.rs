@@ -56,8 +56,14 @@ pub(super) async fn serve(
             node,
             raft_id,
             addr,
-            ..
-        } => reply_to(add_member(&manager, node, raft_id, addr).await),
+            supports_store,
+        } => {
+            if !supports_store && let Err(error) = manager.read(State::check_older_node) {
+                ControlReply::Rejected(error)
+            } else {
+                reply_to(add_member(&manager, node, raft_id, addr).await)
+            }
+        }
         ControlRequest::LeaveRaft { node } => reply_to(remove_member(&manager, node).await),
     };
 

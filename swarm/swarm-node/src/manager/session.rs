@@ -112,6 +112,13 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         return;
     }
 
+    if !description.supports_store
+        && let Err(error) = manager.read(State::check_older_node)
+    {
+        tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
+        return;
+    }
+
     // A cloned host has the same certificate as the original, so the certificate alone does not prove that
     // this is the node.
     let session = match open(&manager, Claim { node, addr, moved }) {

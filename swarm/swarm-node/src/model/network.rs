@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use swarm_state::object;
 use swarm_state::{
     AssignedNetwork,
-    spec::{IpamConfig, IpamSpec, NetworkSpec},
+    spec::{IpamConfig, IpamSpec, NetworkSpec, PolicyDefault},
 };
 
 use super::Id;
@@ -31,6 +31,9 @@ pub struct NetworkOptions {
     /// Whether to cut workloads off from everything outside the network.
     #[serde(default)]
     pub internal: bool,
+    /// Whether workloads admit nobody unless their [`AccessPolicy`](crate::AccessPolicy) has `allow_from`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closed: bool,
     /// Whether to enable IPv6 alongside IPv4. Implied by an IPv6 subnet.
     #[serde(default)]
     pub ipv6: bool,
@@ -52,6 +55,9 @@ pub struct Network {
     pub encrypted: bool,
     /// Whether workloads are cut off from everything outside the network.
     pub internal: bool,
+    /// Whether workloads admit nobody unless their [`AccessPolicy`](crate::AccessPolicy) has `allow_from`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closed: bool,
     /// The subnets allocated to the network.
     pub subnets: Vec<IpNet>,
 }
@@ -63,6 +69,7 @@ impl NetworkOptions {
             name: name.into(),
             encrypted: false,
             internal: false,
+            closed: false,
             ipv6: false,
             subnets: Vec::new(),
         }
@@ -79,6 +86,13 @@ impl NetworkOptions {
     #[must_use]
     pub const fn internal(mut self) -> Self {
         self.internal = true;
+        self
+    }
+
+    /// Makes workloads without `allow_from` admit nobody.
+    #[must_use]
+    pub const fn closed(mut self) -> Self {
+        self.closed = true;
         self
     }
 
@@ -118,6 +132,12 @@ impl NetworkOptions {
         if self.encrypted {
             spec.options.insert("encrypted".to_owned(), String::new());
         }
+        if self.closed {
+            spec.labels.insert(
+                PolicyDefault::LABEL.to_owned(),
+                PolicyDefault::Closed.to_string(),
+            );
+        }
         spec
     }
 
@@ -129,6 +149,9 @@ impl NetworkOptions {
         }
         if self.internal && !network.internal {
             return Some("is not internal".to_owned());
+        }
+        if self.closed && !network.closed {
+            return Some("is not closed".to_owned());
         }
         if self.ipv6 && !network.subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
             return Some("has no IPv6".to_owned());
@@ -150,6 +173,7 @@ impl Network {
             name: network.spec.name.clone(),
             encrypted: network.keys.is_some(),
             internal: network.spec.internal,
+            closed: PolicyDefault::is_closed(&network.spec.labels),
             subnets: network.subnets.iter().map(|subnet| subnet.net).collect(),
         }
     }
@@ -160,6 +184,7 @@ impl Network {
             name: network.name.clone(),
             encrypted: network.keyring.is_some(),
             internal: network.internal,
+            closed: PolicyDefault::is_closed(&network.labels),
             subnets: network.subnets.iter().map(|subnet| subnet.net).collect(),
         }
     }

@@ -1,6 +1,6 @@
 //! Creates a swarm with this node as its first manager.
 
-use swarm_state::{NodeId, RequestError};
+use swarm_state::{NodeId, RequestError, RequestErrorKind, spec::LabelPlace};
 
 use super::{RawNode, active::ActiveNode, advertise};
 use crate::{
@@ -36,6 +36,12 @@ impl RawNode {
     }
 
     async fn init_now(&self, request: &InitRequest) -> Result<NodeId, RequestError> {
+        for (key, value) in &request.spec.labels {
+            LabelPlace::Other
+                .check(key, value)
+                .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))?;
+        }
+
         // Outside a swarm, `force_new_cluster` is just an ordinary `init`.
         match self.membership().check_not_in_swarm() {
             Err(_) if request.force_new_cluster => return self.force_new_cluster(request).await,

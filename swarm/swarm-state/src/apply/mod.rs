@@ -13,6 +13,7 @@ mod names;
 mod network;
 mod node;
 mod plan;
+mod policy_default;
 mod ports;
 mod reservation;
 mod routes;
@@ -134,6 +135,7 @@ impl State {
 
             CreateNetwork { id, spec } => self.create_network(changes, *id, spec, random.next()),
             GrowNetwork { id, subnet } => self.grow_network(changes, *id, subnet),
+            SetPolicyDefault { id, default } => self.set_policy_default(changes, *id, *default),
             RemoveNetwork { id } => self.remove_network(changes, *id),
             RotateNetworkKeys { id, grace } => {
                 self.rotate_keys(changes, *id, *grace, random.next())

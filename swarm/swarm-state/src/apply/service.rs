@@ -35,6 +35,11 @@ impl State {
             return Err(RequestError::rpc(RequestErrorKind::AlreadyExists, text));
         }
 
+        // The check before the proposal misses concurrent requests, but older managers do not repeat it.
+        if self.check_store_support().is_ok() {
+            self.check_takeover(spec)?;
+        }
+
         let service = Service {
             id,
             meta: Meta::new(self.index, self.now),
@@ -52,7 +57,7 @@ impl State {
         self.allocate_and_store(service, spec)?;
 
         changes.push(Change::created(ObjectKind::Service, id, &spec.name));
-        Ok(self.report_hidden_clients(changes, spec))
+        Ok(ReplyValue::Done)
     }
 
     /// With `rollback`, the service returns to its previous specification, and `spec` is ignored.
@@ -197,9 +202,16 @@ impl State {
         let mut change = Change::updated(ObjectKind::Service, service.id, &service.spec.name);
         change.add_detail_if_changed("replicas", replicas(&service.spec), replicas(spec));
         change.add_detail_if_changed("image", image(&service.spec), image(spec));
-        change.add_policy(&service.spec.access(), &spec.access());
 
+        let id = service.id;
+        let policy_before = self.policy_summary(id);
+        let in_former_stack = (service.spec.stack() != spec.stack()).then(|| service.spec.clone());
         self.allocate_and_store(service, spec)?;
+        if let Some(former) = in_former_stack {
+            self.remember_client(&former);
+        }
+
+        change.add_policy(policy_before, self.policy_summary(id));
         changes.push(change);
         Ok(())
     }

@@ -15,8 +15,8 @@ use crate::object::{
     Task, VirtualIp,
 };
 use crate::spec::{
-    AccessPolicy, Availability, EndpointMode, Labels, LbPolicy, NodeRole, PortConfig, PublishOn,
-    RegistryAuth, ServiceSpec, is_default,
+    AccessPolicy, Availability, EndpointMode, Labels, LbPolicy, NodeRole, PolicyDefault,
+    PortConfig, PublishOn, RegistryAuth, ServiceSpec, is_default,
 };
 use crate::{
     DetachedNetwork, NetworkId, NodeId, QuarantinedAddress, ServiceId, State, TaskId, Timestamp,
@@ -164,6 +164,13 @@ impl Assignment {
                 .tasks
                 .iter()
                 .all(|assigned| assigned.task.attachment(network).is_none())
+    }
+
+    /// Whether this is one of the node's networks, and is closed by default.
+    pub fn is_closed(&self, id: NetworkId) -> bool {
+        self.networks
+            .iter()
+            .any(|network| network.id == id && PolicyDefault::is_closed(&network.labels))
     }
 
     /// Returns the service with this id.

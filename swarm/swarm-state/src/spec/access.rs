@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use overlay_lb::swarm::{AccessPolicy, AccessRule, AllowList, AllowListError};
+use overlay_lb::swarm::{AccessPolicy, AccessRule, AllowList, AllowListError, PolicyClient};
 
 use super::{KeywordError, Labels, NetworkTarget, ServiceSpec, keywords};
 
@@ -13,6 +13,14 @@ keywords! {
         Enforce = "enforce",
         /// Such connections are counted, but allowed.
         Audit = "audit",
+    }
+
+    /// The value of a network's label `policy-default`, which applies to members without `allow-from`.
+    PolicyDefault {
+        /// They admit everyone in their networks, as in Docker.
+        Open = "open",
+        /// They admit nobody, as with `allow-from=none`.
+        Closed = "closed",
     }
 }
 
@@ -42,11 +50,28 @@ pub enum AccessLabelError {
     /// The tasks use the host's network, where policies cannot tell them from other processes.
     #[error("a service on the host network cannot have an access policy; use the host's firewall")]
     HostNetwork,
+    /// A name that depends on the server's stack is used outside a stack.
+    #[error(
+        "label allow-from: {name:?} works only for a service in a stack; write the client's full name, or STACK/*"
+    )]
+    NoStack { name: String },
 }
 
 impl PolicyMode {
     /// `docker service create --label allow-from=api --label policy-mode=audit …`
     pub const LABEL: &str = "policy-mode";
+}
+
+impl PolicyDefault {
+    /// `docker network create -d overlay --label policy-default=closed …`
+    pub const LABEL: &str = "policy-default";
+
+    /// Whether a network with these labels is closed.
+    pub fn is_closed(labels: &Labels) -> bool {
+        labels
+            .get(Self::LABEL)
+            .is_some_and(|value| value == Self::Closed.as_str())
+    }
 }
 
 /// Parses the policy in these labels.
@@ -66,7 +91,23 @@ pub fn parse_access(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
     policy.allow_to = list(labels, AccessRule::AllowTo).transpose()?;
     policy.publish_from = list(labels, AccessRule::PublishFrom).transpose()?;
     policy.is_audit = mode(labels).map_err(AccessLabelError::Mode)? == PolicyMode::Audit;
+
+    if !labels.contains_key(ServiceSpec::STACK_LABEL)
+        && let Some(name) = listed_clients(&policy).find(|name| name.starts_with(['.', '/']))
+    {
+        let name = name.to_owned();
+        return Err(AccessLabelError::NoStack { name });
+    }
     Ok(policy)
+}
+
+/// The names of the clients in a policy.
+pub(crate) fn listed_clients(policy: &AccessPolicy) -> impl Iterator<Item = &str> {
+    policy
+        .allow_from
+        .iter()
+        .flat_map(AllowList::entries)
+        .map(|entry| entry.peer.as_str())
 }
 
 /// Replaces the labels of a policy.
@@ -117,6 +158,14 @@ impl ServiceSpec {
     /// The name of the stack that the service belongs to.
     pub fn stack(&self) -> Option<&String> {
         self.labels.get(Self::STACK_LABEL)
+    }
+
+    /// How the policies of other services see this one.
+    pub fn as_client(&self) -> PolicyClient<'_> {
+        PolicyClient::Service {
+            name: &self.name,
+            stack: self.stack().map(String::as_str),
+        }
     }
 
     /// The label in which `docker stack deploy` stores the name of the stack.

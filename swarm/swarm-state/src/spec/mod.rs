@@ -25,7 +25,8 @@ mod swarm;
 mod task;
 mod template;
 
-pub use access::{AccessLabelError, PolicyMode, parse_access, set_access};
+pub(crate) use access::listed_clients;
+pub use access::{AccessLabelError, PolicyDefault, PolicyMode, parse_access, set_access};
 pub use container::{ConfigReference, ContainerSpec, DnsConfig, FileTarget, SecretReference};
 pub use endpoint::{EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode};
 pub use fixed_addresses::{FixedAddressError, FixedAddresses};
@@ -39,7 +40,7 @@ pub use node::{
     Availability, ContainerEngine, EngineDescription, EnginePlugin, NodeDescription, NodeRole,
     NodeSpec, NodeState, TlsInfo,
 };
-pub use overlay_lb::swarm::{AccessPolicy, AccessRule, AllowList, Permission};
+pub use overlay_lb::swarm::{AccessPolicy, AccessRule, AllowList, Permission, PolicyClient};
 pub use own_labels::{IgnoredLabelError, LabelPlace};
 pub(crate) use placeholders::{MAX_HOSTNAME_LEN, has_actions};
 pub use placeholders::{PlaceholderError, Placeholders, TemplateData};

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use super::{FixedAddresses, LbPolicy, PolicyMode, PublishOn, ServiceSpec};
+use super::{FixedAddresses, LbPolicy, PolicyDefault, PolicyMode, PublishOn, ServiceSpec};
 
 /// What a label is on, which decides whether it has an effect.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -14,7 +14,9 @@ pub enum LabelPlace {
     Task,
     /// A standalone container, which can have an access policy.
     Container,
-    /// A network, node, secret or config, or the swarm.
+    /// An overlay network other than the ingress network, which can be closed.
+    Network,
+    /// Anything else, such as a node, secret, volume or image, or the swarm.
     Other,
 }
 
@@ -36,6 +38,14 @@ pub enum IgnoredLabelError {
         "label {key:?} would have no effect here; {meant} is a label of services (deploy.labels in a stack file)"
     )]
     Misplaced { key: String, meant: &'static str },
+    /// The label that closes a network is on something else.
+    #[error(
+        "label {key:?} would have no effect here; policy-default is a label of overlay networks other than ingress"
+    )]
+    NotOnNetwork { key: String },
+    /// The label that closes a network has an unknown value.
+    #[error("label policy-default must be closed or open")]
+    UnknownDefault,
 }
 
 impl LabelPlace {
@@ -53,9 +63,15 @@ impl LabelPlace {
             return Ok(());
         };
 
+        let is_for_network = meant == PolicyDefault::LABEL;
+        if is_for_network && self != Self::Network {
+            return Err(IgnoredLabelError::NotOnNetwork { key });
+        }
+
         let works_here = match self {
             Self::Service => true,
             Self::Container => POLICY_LABELS.contains(&meant),
+            Self::Network => is_for_network,
             Self::Task | Self::Other => false,
         };
         if !works_here {
@@ -63,6 +79,9 @@ impl LabelPlace {
         }
         if key != meant {
             return Err(IgnoredLabelError::Misspelled { key, meant });
+        }
+        if is_for_network && (value.is_empty() || value.parse::<PolicyDefault>().is_err()) {
+            return Err(IgnoredLabelError::UnknownDefault);
         }
         Ok(())
     }
@@ -105,6 +124,14 @@ fn is_synonym(word: &str, label: &str) -> bool {
         PolicyMode::LABEL => {
             ["policy", "accesspolicy", "accesspolicymode", "accessmode"].contains(&word)
         }
+        PolicyDefault::LABEL => {
+            is_compound(
+                rule,
+                &["default"],
+                &["policy", "access", "deny", "closed", "allowfrom"],
+            ) || is_compound(word, &["deny", "closed"], &["default", "bydefault"])
+                || ["policy", "accesspolicy", "accessdefault", "closed"].contains(&word)
+        }
         LbPolicy::LABEL => is_compound(
             word,
             &["lb", "loadbalancer", "loadbalancing"],
@@ -130,6 +157,9 @@ fn suits(value: &str, label: &str) -> bool {
     match label {
         PublishOn::LABEL => has_address || !value.starts_with(|c: char| c.is_ascii_digit()),
         PolicyMode::LABEL => value.eq_ignore_ascii_case("audit"),
+        PolicyDefault::LABEL => ["", "closed", "close", "deny", "none", "true"]
+            .iter()
+            .any(|word| value.eq_ignore_ascii_case(word)),
         LbPolicy::LABEL => !value.is_empty() && value.parse::<LbPolicy>().is_ok(),
         FixedAddresses::VIRTUAL_IP_LABEL | FixedAddresses::TASKS_LABEL => has_address,
         _ => true,
@@ -145,7 +175,8 @@ fn is_compound(word: &str, starts: &[&str], ends: &[&str]) -> bool {
 
 /// The labels that make up an access policy.
 const POLICY_LABELS: [&str; 4] = ["allow-from", "allow-to", "publish-from", PolicyMode::LABEL];
-const OTHER_LABELS: [&str; 6] = [
+const OTHER_LABELS: [&str; 7] = [
+    PolicyDefault::LABEL,
     PublishOn::LABEL,
     LbPolicy::LABEL,
     FixedAddresses::VIRTUAL_IP_LABEL,

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
 use swarm_state::object::{AttachmentReport, NetworkAttachment};
+use swarm_state::spec::PolicyDefault;
 use swarm_state::{Operation, ServiceId, assignment};
 
 use crate::support::{World, web};
@@ -14,15 +15,22 @@ fn a_label_that_looks_like_ours_works_or_is_rejected_before_the_proposal() {
     let misspelled = "publish_on=lo Publish-On=lo published-on=lo allowed-from=api allowFrom=api \
         published-from=none deny-from=api swarm.allow-from=api com.docker.swarm.allow_to=none \
         policy.allow-to=none allow-from:api= allow-from.2=api virtual_ip=x task-address=10.0.0.9 \
-        lb_policy=x lb-polcy=prefer-local policy_mode=audit policy=audit";
+        lb_policy=x lb-polcy=prefer-local policy_mode=audit policy=audit \
+        default-policy=closed policy_default=closed default-deny=true policy=closed closed=true \
+        policy-default=deny policy-default=";
     let foreign = "team=shop db-policy=daily backup-policy=daily published-on=2025-01-31 vip=true \
         caddy.reverse_proxy.lb_policy=first traefik.allow-from=x allowed-users=x mode=audit \
         com.docker.stack.namespace=shop com.docker.compose.service=api service=api";
 
     let mut world = World::new(1);
+    upgrade(&mut world);
     let id = world.create_service(service("db", &json!({"LB-Policy": "old"}), &[]));
     for (labels, expected) in [
         (ours, [true, false, false]),
+        (
+            "policy-default=closed policy-default=open",
+            [false, false, true],
+        ),
         (misspelled, [false; 3]),
         (foreign, [true; 3]),
     ] {
@@ -148,22 +156,9 @@ fn a_name_means_the_service_of_the_own_stack_even_after_its_removal() {
     world.ok(Operation::RemoveService { id });
     assert_eq!(clients(&world), "api:80/tcp");
 
-    let manager = world.state.node(world.nodes[0]).unwrap().clone();
-    let mut description = Box::new(manager.description);
-    description.supports_store = true;
-    world.ok(Operation::RegisterNode {
-        id: manager.id,
-        description,
-        addr: manager.status.addr.unwrap(),
-        data_path_addr: None,
-    });
-
-    world.create_service(web("api", 1, 0, &[]));
-    let id = ServiceId::from_random(world.bits());
-    let spec = serde_json::from_str(&web("shop_api", 1, 0, &[])).unwrap();
-    let reply = world.ok(Operation::CreateService { id, spec });
-    assert!(format!("{:?}", reply.value).contains("admits shop_api instead of api"));
-
+    upgrade(&mut world);
+    let id = world.create_service(web("shop_api", 1, 0, &[]));
+    world.create_service(web("api", 1, 0, &["net"]));
     world.ok(Operation::RemoveService { id });
     world.scale(db, 1);
     assert_eq!(clients(&world), "shop_api:80/tcp");
@@ -252,7 +247,7 @@ fn a_stack_hides_a_plain_name_but_not_the_name_of_another_stacks_service() {
     // A suggested label must never allow a different service than the one that was observed.
     let names =
         ["shop_api", "api", "shop_edge_proxy"].map(|name| world.state.name_for_policy(db, name));
-    assert_eq!(names, [Some("api"), None, Some("shop_edge_proxy")]);
+    assert_eq!(names, ["api", "/api", "shop_edge_proxy"]);
 }
 
 #[test]
@@ -394,6 +389,121 @@ fn mac_addresses_also_protect_the_policy_of_an_attachment() {
         spares: Vec::new(),
     });
     assert!(has_bound_mac(&mut world, "fourth"));
+}
+
+#[test]
+fn a_stacks_new_service_cannot_take_over_the_name_of_an_outside_client() {
+    let mut world = World::new(1);
+    upgrade(&mut world);
+    world.create_network(json!({"Name": "net"}));
+    let labels = json!({"allow-from": "api", "com.docker.stack.namespace": "shop"});
+    let db = world.create_service(service("shop_db", &labels, &["net"]));
+    let outside = world.create_service(web("api", 1, 0, &["net"]));
+
+    let create = Operation::CreateService {
+        id: ServiceId::from_random(world.bits()),
+        spec: serde_json::from_str(&web("shop_api", 1, 0, &["net"])).unwrap(),
+    };
+    assert!(world.state.check_labels(&create).is_err());
+    assert!(world.refused(create.clone()).contains("write ./api"));
+
+    world.ok(Operation::RemoveService { id: outside });
+    world.scale(db, 2);
+    assert!(world.refused(create.clone()).contains("write ./api"));
+
+    let explicit = "/api, ./api, ./*, edge/*, swarm.host, *";
+    world.update_service(db, |spec| {
+        drop(spec.labels.insert("allow-from".into(), explicit.into()))
+    });
+    world.ok(create);
+
+    let db = world.state.service(db).unwrap();
+    let clients = world.state.access_of(db).allow_from.unwrap();
+    assert_eq!(
+        clients.to_string(),
+        "api, shop_api, shop/*, edge/*, swarm.host, *"
+    );
+    assert_eq!(world.state.unknown_clients(db), ["api", "edge/*"]);
+}
+
+#[test]
+fn a_closed_network_closes_its_services_and_says_when_that_ends() {
+    let mut world = World::new(1);
+    let network =
+        world.create_network(json!({"Name": "net", "Labels": {"policy-default": "closed"}}));
+    world.create_network(json!({"Name": "other"}));
+    let id = world.create_service(service("db", &json!({}), &["net", "other"]));
+    assert!(world.state.check_older_node().is_err());
+
+    let neighbour = world.create_service(web("neighbour", 1, 0, &["other"]));
+    world.settle();
+    assert_eq!(
+        world.running(neighbour)[0].networks[0].mac.octets()[0],
+        0x0e
+    );
+
+    for (labels, network, expected) in [
+        (json!({"allow-from": "api"}), "net", "Done"),
+        (json!({}), "net", "admits nobody"),
+        (json!({}), "other", "restricted by a closed network"),
+        (json!({}), "net", "Done"),
+        (
+            json!({"policy-mode": "audit"}),
+            "net",
+            "restricted by a closed network",
+        ),
+        (json!({}), "net", "Done"),
+    ] {
+        let reply = world.ok(Operation::UpdateService {
+            id,
+            version: world.state.service(id).unwrap().meta.version,
+            spec: serde_json::from_value(service("db", &labels, &[network])).unwrap(),
+            rollback: false,
+        });
+        assert!(format!("{:?}", reply.value).contains(expected), "{reply:?}");
+    }
+
+    let reply = world.ok(Operation::SetPolicyDefault {
+        id: network,
+        default: PolicyDefault::Open,
+    });
+    assert!(reply.changes[1].policy_warning().is_some());
+    assert!(world.state.check_older_node().is_ok());
+}
+
+#[test]
+fn newer_policies_and_older_nodes_exclude_each_other() {
+    for labels in [
+        json!({"allow-to": "internet"}),
+        json!({"allow-from": "shop/*"}),
+        json!({"allow-from": "swarm.host"}),
+    ] {
+        let mut world = World::new(2);
+        let create = Operation::CreateService {
+            id: ServiceId::from_random(world.bits()),
+            spec: serde_json::from_value(service("db", &labels, &[])).unwrap(),
+        };
+        assert!(world.state.check_labels(&create).is_err());
+
+        upgrade(&mut world);
+        world.state.check_labels(&create).unwrap();
+        world.ok(create);
+        assert!(world.state.check_older_node().is_err());
+    }
+}
+
+fn upgrade(world: &mut World) {
+    for id in world.nodes.clone() {
+        let node = world.state.node(id).unwrap().clone();
+        let mut description = Box::new(node.description);
+        description.supports_store = true;
+        world.ok(Operation::RegisterNode {
+            id,
+            description,
+            addr: node.status.addr.unwrap(),
+            data_path_addr: None,
+        });
+    }
 }
 
 fn service(name: &str, labels: &Value, networks: &[&str]) -> Value {

@@ -229,6 +229,14 @@ impl AttachOptions {
             return Err(invalid(text.to_owned()));
         }
 
+        if self.name == AttachRequest::HOST_NAME && !self.is_for_host() {
+            let text = format!(
+                "the name {} stands for the host in access policies; choose another",
+                self.name
+            );
+            return Err(invalid(text));
+        }
+
         let mut labels = Labels::new();
         set_access(&mut labels, &self.access);
         parse_access(&labels)

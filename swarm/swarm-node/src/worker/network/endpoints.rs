@@ -149,7 +149,18 @@ impl EndpointIndex {
         }
 
         for service in added_services {
-            state.set_service(service.id.as_str(), describe::service(service));
+            let mut described = describe::service(service);
+
+            // The managers may no longer know the stack, whose permissions the stopping tasks still need.
+            if service.is_removed
+                && let Some((_, known)) = state
+                    .services()
+                    .find(|(id, _)| id.as_str() == service.id.as_str())
+            {
+                described.stack.clone_from(&known.stack);
+            }
+
+            state.set_service(service.id.as_str(), described);
             if service.mode == EndpointMode::Dnsrr {
                 self.round_robin.insert(service.id);
             }
@@ -462,6 +473,7 @@ impl Assigned {
                     .position(|alias| *alias == attachment.name);
                 endpoint.name = position.map(|at| endpoint.aliases.remove(at));
                 endpoint.service = attachment.service_id.map(|id| id.as_str().into());
+                endpoint.is_for_host = attachment.is_for_host();
 
                 // A draining task is still used for published ports as a last resort. A drained attachment
                 // must receive nothing at all, so map it to a phase that never serves.

@@ -83,6 +83,7 @@ fn nodes_with_protected_servers(
     for member in &assignment.attachments {
         let service = member.service_id.and_then(|id| assignment.service(id));
         let is_protected = member.has_own_allow_from()
+            || assignment.is_closed(member.interface.network_id)
             || service.is_some_and(|service| service.access.allow_from.is_some());
         if is_protected && member.is_active() && networks.contains(&member.interface.network_id) {
             nodes.insert(member.node_id);

@@ -109,6 +109,17 @@ impl LocalWorkload {
             (Some(settings), _) => settings.access(id, assignment, state),
             (None, assignment) => Some(access_of_task(id, assignment, state)),
         };
+
+        // The managers apply a network's default to services, but never see the policy of an attachment.
+        if let Some(assignment) = assignment
+            && let Some(attachment) = assignment.attachment(id)
+            && attachment.service_id.is_none()
+            && !attachment.is_for_host()
+            && assignment.is_closed(attachment.interface.network_id)
+        {
+            let policy = workload.access.get_or_insert_default();
+            policy.allow_from.get_or_insert_default();
+        }
         workload
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use overlay_linux::netns::NetNs;
 use serde_json::json;
-use swarm_node::ErrorKind;
+use swarm_node::{AccessPolicy, ErrorKind, NetworkOptions};
 use test_harness::wait_until;
 
 use super::{Container, ask, set};
@@ -59,6 +59,29 @@ fn the_host_reaches_exposed_networks_and_containers_resolve_the_names_of_its_bri
 
     only_a_manager_exposes_a_network_that_is_not_attachable(&cluster);
     both_servers_answer_for_both_networks(&host, &near, far_addr);
+}
+
+#[test(slow, namespaces)]
+fn an_attachment_in_a_closed_network_admits_the_host_only_if_it_lists_it() {
+    let cluster = Cluster::with_workers(1);
+    cluster.ensure_network(NetworkOptions::new("app").closed());
+    let (listing, plain) = (Container::serving("listing"), Container::serving("plain"));
+    let policy = AccessPolicy::default().allow_from("swarm.host:80".parse().unwrap());
+    let plain_addr = cluster.attach(0, plain.options("app")).addresses[0].addr();
+    let listing_addr = cluster
+        .attach(0, listing.options("app").access(policy))
+        .addresses[0]
+        .addr();
+
+    let host = cluster.run(1, async { NetNs::current().unwrap() });
+    cluster
+        .call(1, async |node| node.expose("app").await)
+        .unwrap();
+    wait_until("the host is admitted", TIMEOUT, || {
+        ask(&host, (listing_addr, 80).into()).is_ok()
+    });
+    assert!(ask(&host, (plain_addr, 80).into()).is_err());
+    assert!(ask(&plain.netns, (listing_addr, 80).into()).is_err());
 }
 
 fn only_a_manager_exposes_a_network_that_is_not_attachable(cluster: &Cluster) {

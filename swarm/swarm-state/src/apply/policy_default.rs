@@ -1,0 +1,77 @@
+//! Closes and opens existing networks.
+
+use super::{invalid_argument, not_found};
+use crate::spec::PolicyDefault;
+use crate::state::STORE_FORMAT;
+use crate::table::Key;
+use crate::{Change, NetworkId, ObjectKind, ReplyValue, RequestError, State};
+
+impl State {
+    pub(super) fn set_policy_default(
+        &mut self,
+        changes: &mut Vec<Change>,
+        id: NetworkId,
+        default: PolicyDefault,
+    ) -> Result<ReplyValue, RequestError> {
+        // Like a write to the store, this entry would stop an older manager, so none may join from now on.
+        self.format = self.format.max(STORE_FORMAT);
+
+        let network = self
+            .network(id)
+            .ok_or_else(|| not_found(ObjectKind::Network, id))?;
+        if network.is_ingress() {
+            return Err(invalid_argument(
+                "the ingress network has no default policy; limit published ports with publish-from",
+            ));
+        }
+        let former = if PolicyDefault::is_closed(&network.spec.labels) {
+            PolicyDefault::Closed
+        } else {
+            PolicyDefault::Open
+        };
+        if former == default {
+            return Ok(ReplyValue::Done);
+        }
+
+        let mut change = Change::updated(ObjectKind::Network, id, &network.spec.name);
+        change.add_detail(PolicyDefault::LABEL, former.as_str(), default.as_str());
+        changes.push(change);
+
+        let members: Vec<_> = self
+            .services
+            .find(&Key::Network(id))
+            .map(|service| (service.id, self.policy_summary(service.id)))
+            .collect();
+        self.networks.update(&id, |network| {
+            network
+                .spec
+                .labels
+                .insert(PolicyDefault::LABEL.to_owned(), default.to_string());
+            network.meta.update(self.index, self.now);
+        });
+
+        let mut affected = Vec::new();
+        for (id, before) in members {
+            let after = self.policy_summary(id);
+
+            // `get_mut` marks the service as changed, so that its assignments are rebuilt.
+            if let Some(service) = self.services.get_mut(&id)
+                && before != after
+            {
+                let mut change = Change::updated(ObjectKind::Service, id, &service.spec.name);
+                change.add_policy(before, after);
+                changes.push(change);
+                affected.push(service.spec.name.clone());
+            }
+        }
+        if affected.is_empty() {
+            return Ok(ReplyValue::Done);
+        }
+
+        affected.sort();
+        let names = affected.join(", ");
+        Ok(ReplyValue::Warning(format!(
+            "these services have no allow-from, and are now {default} to all others: {names}"
+        )))
+    }
+}

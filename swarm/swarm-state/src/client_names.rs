@@ -1,0 +1,174 @@
+//! What the names in a service's `allow-from` mean, and the rules that keep that meaning stable.
+//!
+//! In a stack, `api` can be the stack's own service or one outside. Once it has meant either, it never
+//! passes to the other. `./api` and `/api` choose one explicitly.
+
+use crate::object::Service;
+use crate::spec::{AllowList, Permission, PolicyClient, ServiceSpec, listed_clients};
+use crate::table::Key;
+use crate::{RequestError, RequestErrorKind, ServiceId, State};
+
+impl State {
+    /// Returns the names in a service's `allow-from` that do not match any service.
+    pub fn unknown_clients(&self, service: &Service) -> Vec<String> {
+        let mut unknown: Vec<String> = listed_clients(&service.spec.access())
+            .map(|name| self.client_name(service, name))
+            .filter(|name| !self.has_client(name))
+            .collect();
+        unknown.sort();
+        unknown.dedup();
+        unknown
+    }
+
+    /// Returns the name that `server` must list in `allow-from` to admit the service `client`.
+    pub fn name_for_policy(&self, server: &Service, client: &str) -> String {
+        [server.spec.name_for_policy(client), client]
+            .into_iter()
+            .find(|name| self.client_name(server, name) == client)
+            .map_or_else(|| format!("/{client}"), str::to_owned)
+    }
+
+    /// Replaces the names that depend on the server's stack with full ones.
+    pub(crate) fn resolve_clients(
+        &self,
+        server: &Service,
+        clients: &AllowList<String>,
+    ) -> AllowList<String> {
+        // A stack's name is arbitrary text. A result that no service can have must not reach the nodes,
+        // which would fail to parse it.
+        clients
+            .entries()
+            .iter()
+            .map(|entry| Permission {
+                peer: self.client_name(server, &entry.peer),
+                ports: entry.ports,
+            })
+            .filter(|entry| is_single_name(&entry.peer))
+            .collect()
+    }
+
+    /// Keeps the name of a service that is removed, or leaves its stack, from passing to a namesake.
+    pub(crate) fn remember_client(&mut self, client: &ServiceSpec) {
+        // Managers that predate the store do not know this step either, and all must reach the same state.
+        if self.check_store_support().is_err() {
+            return;
+        }
+
+        for id in self.servers_in_stack_of(client) {
+            self.services.update(&id, |server| {
+                server.removed_clients.insert(client.name.clone())
+            });
+        }
+
+        let absolute = format!("/{}", client.name);
+        let servers: Vec<ServiceId> = self
+            .services
+            .find(&Key::Client(absolute.clone()))
+            .filter(|server| can_reach(client, server))
+            .map(|server| server.id)
+            .collect();
+        for id in servers {
+            self.services.update(&id, |server| {
+                server.removed_clients.insert(absolute.clone())
+            });
+        }
+    }
+
+    /// Rejects a stack's service if it would take over an entry that admits a service outside the stack.
+    ///
+    /// Letting the entry keep its meaning would not be safe either. A stack's services are created in any
+    /// order, so a server that happens to come first would go on admitting a stranger, unnoticed.
+    pub(crate) fn check_takeover(&self, client: &ServiceSpec) -> Result<(), RequestError> {
+        let name = client.name.as_str();
+        let servers = self.servers_in_stack_of(client);
+
+        for server in servers.into_iter().filter_map(|id| self.service(id)) {
+            let short = server.spec.name_for_policy(name);
+            let has_namesake = server.removed_clients.contains(&format!("/{short}"))
+                || self
+                    .services
+                    .find(&Key::Name(short.to_owned()))
+                    .any(|namesake| can_reach(&namesake.spec, server));
+
+            if has_namesake && self.client_name(server, short) != name {
+                let server = &server.spec.name;
+                let text = format!(
+                    "{name} would take over the entry {short} in allow-from of service {server}, which means \
+                     the service {short} outside the stack; first update that label of {server}, and its stack \
+                     file: write ./{short} for {name}, or /{short} for the other service"
+                );
+                return Err(RequestError::rpc(
+                    RequestErrorKind::FailedPrecondition,
+                    text,
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn has_client(&self, name: &str) -> bool {
+        if PolicyClient::is_group(name) {
+            self.services
+                .values()
+                .any(|service| service.spec.as_client().matches(name))
+        } else {
+            PolicyClient::Host.matches(name) || self.services.has_name(name)
+        }
+    }
+
+    /// The services that list `client` without the prefix of their common stack.
+    fn servers_in_stack_of(&self, client: &ServiceSpec) -> Vec<ServiceId> {
+        let key = Key::Client(client.name.clone());
+        self.services
+            .find(&key)
+            .filter(|server| shares_stack(client, server))
+            .map(|server| server.id)
+            .collect()
+    }
+
+    /// Resolves a name in the server's `allow-from`, preferring a service of the server's own stack.
+    fn client_name(&self, server: &Service, name: &str) -> String {
+        let Some(stack) = server.spec.stack() else {
+            return name.to_owned();
+        };
+        let prefixed = match name.split_once('/') {
+            Some((".", "*")) => return format!("{stack}/*"),
+            Some((".", own)) => return format!("{stack}_{own}"),
+            Some(("", full)) => return full.to_owned(),
+            Some(_) => return name.to_owned(),
+            None => format!("{stack}_{name}"),
+        };
+
+        let key = Key::Name(prefixed.clone());
+        let is_in_stack = self
+            .services
+            .find(&key)
+            .any(|client| shares_stack(&client.spec, server));
+        if is_in_stack || server.removed_clients.contains(&prefixed) {
+            prefixed
+        } else {
+            name.to_owned()
+        }
+    }
+}
+
+/// Whether a client whose name has the prefix of the server's stack counts as part of it. The prefix
+/// alone is ambiguous: `shop_edge_proxy` may be `proxy` in the stack `shop_edge`.
+fn shares_stack(client: &ServiceSpec, server: &Service) -> bool {
+    client.stack().is_none() || client.stack() == server.spec.stack()
+}
+
+/// Whether listing the client makes any difference to the server.
+fn can_reach(client: &ServiceSpec, server: &Service) -> bool {
+    let networks = server.spec.task_networks();
+    !server.endpoint.ports.is_empty()
+        || client
+            .task_networks()
+            .iter()
+            .any(|own| networks.iter().any(|other| other.target == own.target))
+}
+
+fn is_single_name(text: &str) -> bool {
+    text.parse::<AllowList<String>>()
+        .is_ok_and(|list| matches!(list.entries(), [entry] if entry.peer == text))
+}
