@@ -167,4 +167,4 @@ pub(crate) async fn read_body(
 }
 
 /// Maximum size of a request body. The largest valid one contains a config of 1000 KiB in base 64.
-const BODY_LIMIT: usize = 4 << 20;
+pub(crate) const BODY_LIMIT: usize = 4 << 20;

@@ -36,7 +36,7 @@ pub(crate) async fn forward_or(
     next: Next,
 ) -> Result<Response, ApiError> {
     match app.engine() {
-        Some(engine) => engine.forward(request).await,
+        Some(engine) => engine.forward(labels::checked(request).await?).await,
         None => Ok(next.run(request).await),
     }
 }

@@ -139,6 +139,10 @@ fn errors_say_once_what_to_do() {
     let (_, error) = master.request("POST", "/swarm/init", "{}");
     assert_eq!(error.matches("specify one with").count(), 1, "{error}");
 
+    let labelled = r#"{"Spec": {"Labels": {"policy-default": "closed"}}}"#;
+    let (_, error) = master.request("POST", "/swarm/init", labelled);
+    assert!(error.contains("would have no effect"), "{error}");
+
     master.output_of("swarm init --advertise-addr 192.168.99.100");
     for network in ["none", "bridge"] {
         let output = master.run(&format!("service create -d --network {network} hello"));

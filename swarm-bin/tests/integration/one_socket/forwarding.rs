@@ -95,6 +95,24 @@ fn images_and_volumes(node: &Machine) {
     node.sh("docker run --name ended -v data:/data built cp /big /data");
     assert_eq!(node.sh("docker volume ls -q"), "data");
 
+    for command in [
+        "docker volume create --label allow-from=api",
+        "docker network create --label policy-default=closed local",
+        "DOCKER_BUILDKIT=0 docker build --label allow_to=none context",
+        "docker commit --change 'LABEL team=\"a b\" allow-to=none' ended",
+        "docker create --label allowed-from=api busybox",
+        "docker create --mount dst=/data,volume-label=allow-to=none busybox",
+        "docker service create -d --mount dst=/data,volume-label=allow-to=none busybox",
+    ] {
+        expect_error(node, command, "would have no effect");
+    }
+    expect_error(
+        node,
+        "docker run --label allow-to=none busybox true",
+        "only in overlay networks",
+    );
+    node.sh("docker volume create --label team=shop other; docker volume rm other");
+
     node.sh("docker system df");
     node.sh("docker container prune -f --filter label=other; docker inspect ended");
     node.sh("docker container prune -f; docker volume rm data; docker image prune -f");
