@@ -1,8 +1,8 @@
-//! Access policies while tasks start.
+//! Access policies while tasks start, and in closed networks.
 
 use std::time::Duration;
 
-use test_harness::wait_for;
+use test_harness::{wait_for, wait_until};
 
 use crate::common::{Cluster, User};
 
@@ -29,6 +29,60 @@ fn the_first_packet_of_a_new_client_is_never_dropped() {
         });
         assert_eq!(logs.matches("Connection refused").count(), 2, "{logs}");
     }
+}
+
+#[test(slow, programs("curl", "docker", "nsenter"))]
+fn a_closed_network_admits_only_the_listed_stacks_and_hosts() {
+    let cluster = Cluster::start(User::current(), 2);
+    cluster.create_swarm("worker");
+    let run = |line: &str| cluster.swarm_bin(0, line).expect_success();
+    let add_client = |name: &str, stack: &str| {
+        run(&format!(
+            "service create -d --network app --name {name} --constraint node.role==manager \
+             --label com.docker.stack.namespace={stack} hello"
+        ))
+    };
+    let expect = |client: &str, text: &str| {
+        wait_until(
+            &format!("{client}: {text}"),
+            Duration::from_secs(60),
+            || {
+                let output = cluster.swarm_bin(
+                    0,
+                    &format!("enter {client} -- curl -sv -m 3 10.5.0.50:8080"),
+                );
+                (output.stdout + &output.stderr).contains(text)
+            },
+        );
+    };
+
+    run("network create --subnet 10.5.0.0/24 --label policy-default=closed app");
+    run(
+        "service create -d --network app --name db --constraint node.role==worker \
+         --label allow-from=shop/*:8080,swarm.host --label task-addresses=10.5.0.50 hello",
+    );
+    run("network expose app");
+    expect("swarm.host", "hello from db");
+
+    // The server's node learns of these services only after it has applied the policy.
+    add_client("shop_api", "shop");
+    add_client("shop_edge_api", "shop_edge");
+    expect("shop_api", "hello from db");
+    expect("shop_edge_api", "refused");
+
+    run("service update -d --label-rm allow-from db");
+    expect("shop_api", "refused");
+    expect("swarm.host", "refused");
+    let trace = cluster.swarm_bin(0, "trace shop_api db:8080").stdout;
+    assert!(trace.contains("db is in the closed network app"), "{trace}");
+    assert!(trace.contains("allow-from=shop_api:8080/tcp"), "{trace}");
+
+    run("network open app");
+    expect("shop_edge_api", "hello from db");
+    run("network close app");
+    expect("shop_edge_api", "refused");
+    run("service update -d --label-add allow-from=* db");
+    expect("shop_edge_api", "hello from db");
 }
 
 /// A swarm whose worker runs `db`, which only `api` may reach.

@@ -94,10 +94,10 @@ pub struct AddArgs {
     /// DNS server for names outside the swarm [default: the host's servers]
     #[arg(long = "dns", value_name = "IP")]
     dns_servers: Vec<IpAddr>,
-    /// Accepts connections only from these services, such as "api:5432/tcp, backup"
+    /// Accepts connections only from these services, such as "api:5432/tcp, STACK/*, swarm.host"
     #[arg(long, value_name = "SERVICES", conflicts_with = "service")]
     allow_from: Option<String>,
-    /// Limits connections leaving the swarm to these destinations, such as "192.0.2.0/24:443/tcp" or "none"
+    /// Limits connections leaving the swarm to these destinations, such as "192.0.2.0/24:443/tcp", "internet" or "none"
     #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
     allow_to: Option<String>,
     /// Limits the published ports to these external clients

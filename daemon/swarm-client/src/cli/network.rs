@@ -94,6 +94,22 @@ Examples:
         /// The new subnet
         subnet: String,
     },
+    /// Makes a network's services and containers admit nobody unless they have the label allow-from
+    #[command(after_help = "\
+This cuts off open connections too, so first give the services the labels that `map --labels` suggests. Published ports
+stay open to outside clients. To close a network from the start, create it with --label policy-default=closed.
+
+Examples:
+  swarm-bin network close backend")]
+    Close {
+        /// ID or name
+        network: String,
+    },
+    /// Undoes `network close`
+    Open {
+        /// ID or name
+        network: String,
+    },
     /// Gives this host access to a network's workloads, virtual IPs and DNS names
     #[command(after_help = "\
 The network stays exposed, even across reboots, until you run `network unexpose`. Other machines gain no access to it, and
@@ -210,6 +226,8 @@ impl NetworkCommand {
                 print_warnings(&client.post(&path, &body).await?);
                 out::line(network);
             }
+            Self::Close { network } => set_default(&client, &network, "closed").await?,
+            Self::Open { network } => set_default(&client, &network, "open").await?,
             Self::Expose { network, output } => {
                 let path = format!("/attachments/host/{}", encode(&network));
                 output.print(&client.post(&path, &Value::Null).await?, host_access);
@@ -233,6 +251,13 @@ impl NetworkCommand {
 
         Ok(())
     }
+}
+
+async fn set_default(client: &Client, network: &str, default: &str) -> Result<(), ClientError> {
+    let path = format!("/networks/{}/policy-default", encode(network));
+    print_warnings(&client.post(&path, &json!(default)).await?);
+    out::line(network);
+    Ok(())
 }
 
 /// Explains how to use an exposed network. We only suggest the resolver settings, as they are the

@@ -134,6 +134,7 @@ fn network_routes(app: &AppState) -> Router<AppState> {
         )
         .route("/networks/{id}/connect", post(networks::connect))
         .route("/networks/{id}/disconnect", post(networks::disconnect))
+        .route("/networks/{id}/policy-default", post(networks::set_default)) // extension
         .route("/networks/{id}/grow", post(networks::grow)) // extension
         .route("/networks/{id}/rotate-keys", post(networks::rotate_keys)) // extension
         .route("/ipam/audit", get(ipam::audit)) // extension

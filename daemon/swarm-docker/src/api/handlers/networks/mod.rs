@@ -12,7 +12,9 @@ use axum::http::StatusCode;
 use overlay_core::mtu;
 use overlay_core::wire::IpVersion;
 use serde::{Deserialize, Serialize};
-use swarm_state::spec::{IpamConfig, NETWORK_OPTIONS, NetworkSpec, NetworkTarget, max_mtu};
+use swarm_state::spec::{
+    IpamConfig, NETWORK_OPTIONS, NetworkSpec, NetworkTarget, PolicyDefault, max_mtu,
+};
 use swarm_state::{NetworkId, Operation, RequestErrorKind};
 
 use crate::api::app::{AppState, warning};
@@ -183,7 +185,7 @@ pub(crate) async fn grow(
     State(app): State<AppState>,
     Path(term): Path<String>,
     Spec(subnet): Spec<IpamConfig>,
-) -> Result<Json<GrowResponse>, ApiError> {
+) -> Result<Json<UpdateResponse>, ApiError> {
     let network = lookup::find(lookup::all(&app), &term, "")?;
     let Ok(id) = network.id.parse::<NetworkId>() else {
         let text = format!(
@@ -199,7 +201,39 @@ pub(crate) async fn grow(
             subnet: Box::new(subnet),
         })
         .await?;
-    Ok(Json(GrowResponse {
+    Ok(Json(UpdateResponse {
+        warning: warning(reply).unwrap_or_default(),
+    }))
+}
+
+/// `POST /networks/{id}/policy-default`: closes or opens a network. The body is `"closed"` or `"open"`.
+/// An extension: Docker cannot change a network's labels.
+pub(crate) async fn set_default(
+    State(app): State<AppState>,
+    Path(term): Path<String>,
+    Body(body): Body<serde_json::Value>,
+) -> Result<Json<UpdateResponse>, ApiError> {
+    let Some(&default) = PolicyDefault::ALL
+        .iter()
+        .find(|default| body == default.as_str())
+    else {
+        return Err(ApiError::bad_request(
+            r#"the body must be "closed" or "open""#,
+        ));
+    };
+    let network = lookup::find(lookup::all(&app), &term, "")?;
+    let Ok(id) = network.id.parse::<NetworkId>() else {
+        let text = format!(
+            "network {} has no access policies: it is not an overlay network",
+            network.name
+        );
+        return Err(ApiError::bad_request(text));
+    };
+
+    let reply = app
+        .propose(Operation::SetPolicyDefault { id, default })
+        .await?;
+    Ok(Json(UpdateResponse {
         warning: warning(reply).unwrap_or_default(),
     }))
 }
@@ -489,10 +523,10 @@ pub(crate) struct ConnectRequest {
     container: String,
 }
 
-/// The response from [`grow`].
+/// The response from [`grow`] and [`set_default`].
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct GrowResponse {
+pub(crate) struct UpdateResponse {
     /// Describes any correction made to the request, such as clearing host bits.
     warning: String,
 }
