@@ -54,6 +54,10 @@ pub struct Endpoint {
     pub policy: ServicePolicy,
     /// Where the task is in its lifecycle.
     pub phase: Phase,
+    /// Whether the service has been removed. Nothing will replace its draining tasks, so they stay
+    /// behind its VIPs, and keep every name that no other endpoint has.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub is_service_removed: bool,
 }
 
 /// A port that is open on every node, and the port on which the task listens.
@@ -106,7 +110,7 @@ pub enum Phase {
     /// The task receives new flows.
     Ready,
     /// The task keeps its existing flows. It only receives new ones through published ports, and
-    /// only while no task is ready.
+    /// only while no task is ready. See [`Endpoint::is_service_removed`] for an exception.
     Draining,
     /// The task has exited.
     Gone,
@@ -131,7 +135,13 @@ impl Endpoint {
             named_ports: Vec::new(),
             policy: ServicePolicy::default(),
             phase,
+            is_service_removed: false,
         }
+    }
+
+    /// Whether the task is draining, but is all that the clients of its removed service have left.
+    pub(super) const fn is_last_resort(&self) -> bool {
+        self.is_service_removed && matches!(self.phase, Phase::Draining)
     }
 
     /// Whether the task receives new flows.
@@ -143,7 +153,7 @@ impl Endpoint {
     /// Whether DNS answers with the task's own addresses.
     #[must_use]
     pub fn is_discoverable(&self) -> bool {
-        matches!(self.phase, Phase::Discoverable | Phase::Ready)
+        matches!(self.phase, Phase::Discoverable | Phase::Ready) || self.is_last_resort()
     }
 }
 

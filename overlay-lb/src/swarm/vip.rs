@@ -43,7 +43,10 @@ impl View {
 
         let mut ready = Vec::new();
         let mut preferred = Vec::new();
-        for task in tasks.iter().filter(|task| task.takes_new_flows()) {
+        for task in tasks
+            .iter()
+            .filter(|task| task.takes_new_flows() || task.is_last_resort())
+        {
             for &addr in &task.addresses {
                 if addr.is_ipv4() == vip.is_ipv4() {
                     ready.push((task.id.as_str(), addr));

@@ -9,6 +9,33 @@ use overlay_lb::swarm::dns::{
 use overlay_lb::swarm::{Endpoint, NamedPort, Phase, View};
 
 #[test]
+fn a_removed_service_keeps_its_vip_and_the_names_that_nobody_else_has() {
+    let mut blue = with_phase(Phase::Draining, task("blue", 1));
+    blue.is_service_removed = true;
+    let mut green = without_vip("green", 2);
+    green.aliases.clone_from(&blue.aliases);
+
+    let view = View::new([blue.clone(), green]);
+    assert_eq!(
+        view.virtual_ip(blue.vips[0]).unwrap().backends,
+        blue.addresses
+    );
+    assert_eq!(ask(&view, "blue"), addresses(&["10.0.1.2"], VIP_TTL_S));
+    for (name, expected) in [
+        ("tasks.blue", "10.0.1.101"),
+        ("blue.1.x", "10.0.1.101"),
+        ("alias-of-blue", "10.0.1.102"),
+        ("tasks.alias-of-blue", "10.0.1.102"),
+    ] {
+        assert_eq!(
+            ask(&view, name),
+            addresses(&[expected], TASK_TTL_S),
+            "{name}"
+        );
+    }
+}
+
+#[test]
 fn a_service_is_its_virtual_ip() {
     let view = View::new([task("web", 1), task("web", 2)]);
     for name in ["web", "WEB", "web.", "alias-of-web"] {

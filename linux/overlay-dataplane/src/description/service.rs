@@ -60,6 +60,11 @@ pub struct Service {
     /// [`Workload::service`](super::Workload::service).
     #[cfg_attr(feature = "serde", serde(default))]
     pub access: AccessPolicy,
+
+    /// Set while the last members of a removed service stop. Although they are draining, they stay behind
+    /// its VIPs, and keep every DNS name that no other endpoint has.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub is_removed: bool,
 }
 
 /// Limits published ports to some interfaces or addresses of a host. The default allows none.
@@ -107,6 +112,7 @@ impl Service {
             policy: ServicePolicy::default(),
             named_ports: Vec::new(),
             access: AccessPolicy::default(),
+            is_removed: false,
         }
     }
 

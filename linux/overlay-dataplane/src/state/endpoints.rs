@@ -365,6 +365,7 @@ fn add_service(backend: &mut swarm::Endpoint, service: &Service, network: &Netwo
     backend.service_name.clone_from(&service.name);
     backend.stack.clone_from(&service.stack);
     backend.policy = service.policy;
+    backend.is_service_removed = service.is_removed;
     backend.named_ports.clone_from(&service.named_ports);
 
     if let Some(vips) = service.vips.get(network) {

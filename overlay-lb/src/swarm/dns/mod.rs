@@ -378,9 +378,15 @@ fn in_stack<'v>(
     tasks: impl Iterator<Item = &'v Endpoint>,
     stack: Option<&str>,
 ) -> Vec<&'v Endpoint> {
-    tasks
+    let mut tasks: Vec<&Endpoint> = tasks
         .filter(|task| stack.is_none() || task.stack.as_deref() == stack)
-        .collect()
+        .collect();
+
+    // A removed service yields the name to its successor, or to the services that it shared it with.
+    if tasks.iter().any(|task| !task.is_service_removed) {
+        tasks.retain(|task| !task.is_service_removed);
+    }
+    tasks
 }
 
 fn discoverable_tasks(tasks: &[&Endpoint]) -> Found {
@@ -397,7 +403,9 @@ fn discoverable_tasks(tasks: &[&Endpoint]) -> Found {
 }
 
 fn starting_and_ready_tasks(tasks: &[&Endpoint]) -> Found {
-    let tasks = tasks.iter().filter(|task| task.phase <= Phase::Ready);
+    let tasks = tasks
+        .iter()
+        .filter(|task| task.phase <= Phase::Ready || task.is_last_resort());
     Found {
         addrs: tasks.flat_map(|task| &task.addresses).copied().collect(),
         ttl_s: TASK_TTL_S,
