@@ -48,7 +48,7 @@ use self::{
     attachments::Attachments,
     cluster::ClusterWatch,
     leader_requests::LeaderRequests,
-    network::{NodeNetwork, gossip, host_routes, release_acks, saved_endpoints},
+    network::{NodeNetwork, gossip, host_routes, release_acks, retries, saved_endpoints},
     recovery::{StartWorkerError, recover},
     reports::ReportSenders,
     session::{Session, clock_check, managers::ManagerAccess},
@@ -296,6 +296,7 @@ impl Worker {
 
         let routes = reports.host_routes.clone();
         group.spawn_loop("host routes", host_routes::run(network(), routes));
+        group.spawn_loop("workload retries", retries::run(network()));
 
         let epoch = managers.credentials().epoch;
         let release_seq = reports.release_seq.clone();

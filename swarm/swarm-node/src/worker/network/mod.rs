@@ -18,6 +18,7 @@ pub(super) mod introduction;
 pub(super) mod liveness;
 mod profiles;
 pub(super) mod release_acks;
+pub(super) mod retries;
 pub(super) mod saved_endpoints;
 mod seeds;
 mod traffic;
@@ -88,6 +89,8 @@ struct Described {
     endpoints: EndpointIndex,
     profiles: Profiles,
     workloads: BTreeMap<TaskId, LocalWorkload>,
+    /// The workloads whose latest description the data plane has rejected.
+    rejected: BTreeSet<TaskId>,
 }
 
 impl NodeNetwork {
@@ -309,6 +312,8 @@ impl NodeNetwork {
             let plane = &network.data_plane;
             if let Err(error) = plane.update(|state| state.set_workload(id.as_str(), workload)) {
                 tracing::warn!(workload = %id, %error, "the data plane rejected a workload");
+                described.rejected.insert(id);
+                network.changes.send_replace(());
             }
         })
         .await;
@@ -532,6 +537,7 @@ impl Described {
             let workload = local.describe(*task, Some(assignment), state);
             if let Err(error) = state.set_workload(task.as_str(), workload) {
                 tracing::warn!(%task, %error, "the data plane rejected a workload");
+                self.rejected.insert(*task);
             }
         }
     }
