@@ -258,6 +258,11 @@ impl State {
                 object_addresses.insert((key, vip_owner(service.id), vip.addr.addr()));
             }
         }
+        for &id in self.removed_services.keys() {
+            for vip in self.remaining_vips(id) {
+                object_addresses.insert((network_key(vip.network), vip_owner(id), vip.addr.addr()));
+            }
+        }
 
         object_addresses
     }

@@ -88,7 +88,7 @@ impl RawNode {
         // An assignment also names the published services of other networks, but not their networks.
         for assigned in &assignment.services {
             let service = Service::of_assigned(&assignment, assigned);
-            if !service.networks.is_empty() {
+            if !assigned.is_removed && !service.networks.is_empty() {
                 known.services.retain(|other| other.name != service.name);
                 known.services.push(service);
             }

@@ -142,7 +142,7 @@ fn with_service(state: &State, task: &Task) -> AssignedTask {
         task: task.clone(),
         service_name: spec.map(|spec| spec.name.clone()).unwrap_or_default(),
         service_labels: spec.map(|spec| spec.labels.clone()).unwrap_or_default(),
-        is_service_removed: spec.is_none(),
+        is_service_unknown: spec.is_none(),
         registry_auth: None,
         access: AccessPolicy::default(),
     }

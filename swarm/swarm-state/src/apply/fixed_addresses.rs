@@ -119,6 +119,7 @@ impl State {
             Some(task) => {
                 !task.should_run() || (task.service_id == service.id && task.slot == slot)
             }
+            None if self.removed_holder_of(addr).is_some() => true,
             None => matches!(
                 self.ipam.explain(addr).state,
                 AddressState::Free { .. } | AddressState::Quarantined { .. }
@@ -181,6 +182,7 @@ impl State {
         // A redeployed stack needs its VIP back immediately. Skipping the quarantine is safe, because
         // no frame is ever addressed to a VIP, so stale entries cannot misdirect traffic.
         for &addr in &wanted {
+            self.reclaim_vip(network, addr);
             if let AddressState::Quarantined { release_seq, .. } = self.ipam.explain(addr).state {
                 let network = network_key(network);
                 self.apply_to_ipam(&IpamCommand::EndQuarantine {

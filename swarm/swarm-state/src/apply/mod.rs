@@ -15,6 +15,7 @@ mod node;
 mod plan;
 mod policy_default;
 mod ports;
+mod removed_services;
 mod reservation;
 mod routes;
 mod secret;

@@ -113,10 +113,12 @@ impl State {
     ) -> Result<ReplyValue, RequestError> {
         let service = self
             .services
-            .remove(&id)
+            .share(&id)
             .ok_or_else(|| not_found(ObjectKind::Service, id))?;
+        self.retire_service(&service);
+        self.services.remove(&id);
+
         self.remember_client(&service.spec);
-        self.release_all(vip_owner(id));
         self.release_ports(&service.endpoint);
         self.release_members(&service);
         self.touch_policies_naming(&service.spec.name);

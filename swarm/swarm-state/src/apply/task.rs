@@ -298,6 +298,7 @@ impl State {
 
         self.release_all(task_owner(id));
         if let Some(task) = self.tasks.remove(&id) {
+            self.forget_service_if_stopped(task.service_id);
             changes.push(Change::removed(ObjectKind::Task, id, &task.name));
         }
         true
@@ -375,6 +376,10 @@ impl State {
     /// Releases the addresses of an ended task, and those of its node that only this task needed.
     fn release_addresses(&mut self, changes: &mut Vec<Change>, id: TaskId) {
         self.release_all(task_owner(id));
+        if let Some(task) = self.tasks.get(&id) {
+            self.forget_service_if_stopped(task.service_id);
+        }
+
         let node = self.tasks.update(&id, |task| {
             // Keep the addresses for display, but out of `networks`, from which assignments are built.
             task.former_networks.append(&mut task.networks);

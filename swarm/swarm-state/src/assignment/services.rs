@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use super::tasks::service_name_of;
 use super::types::{AssignedService, ServiceTask};
-use crate::object::{NetworkAttachment, Service, Task};
+use crate::object::{NetworkAttachment, Task};
 use crate::spec::{
-    AccessPolicy, EndpointMode, LbPolicy, MAX_HOSTNAME_LEN, PublishOn, ServiceSpec, has_actions,
+    AccessPolicy, EndpointMode, LbPolicy, MAX_HOSTNAME_LEN, NetworkTarget, PublishOn, ServiceSpec,
+    has_actions,
 };
 use crate::{NetworkId, ServiceId, State};
 
@@ -19,10 +20,10 @@ pub(super) fn assigned_service(
 ) -> Option<Arc<AssignedService>> {
     let tasks = tasks_of_service(state, id, networks);
     let Some(service) = state.service(id) else {
-        return removed_service(state, tasks).map(Arc::new);
+        return removed_service(state, tasks, networks).map(Arc::new);
     };
 
-    let aliases = aliases(service, networks);
+    let aliases = aliases(service.spec.task_networks(), networks);
     if tasks.is_empty() && aliases.is_empty() && !service.endpoint.spec.has_ingress_ports() {
         return None;
     }
@@ -43,17 +44,22 @@ pub(super) fn assigned_service(
     }))
 }
 
-/// Describes a removed service from what its remaining tasks know; `None` if there are none.
-fn removed_service(state: &State, tasks: Vec<ServiceTask>) -> Option<AssignedService> {
+/// Describes a removed service; `None` if it has no tasks left in these networks. With older managers, only
+/// what its tasks know is available.
+fn removed_service(
+    state: &State,
+    tasks: Vec<ServiceTask>,
+    networks: &BTreeSet<NetworkId>,
+) -> Option<AssignedService> {
     let task = state.tasks.get(&tasks.first()?.id)?;
     let container = task.spec.container_spec.as_ref();
     let stack = container.and_then(|container| container.labels.get(ServiceSpec::STACK_LABEL));
 
-    Some(AssignedService {
+    let mut service = AssignedService {
         id: task.service_id,
         name: service_name_of(task).to_owned(),
         mode: EndpointMode::Vip,
-        virtual_ips: Vec::new(),
+        virtual_ips: state.remaining_vips(task.service_id).cloned().collect(),
         ports: Vec::new(),
         aliases: BTreeMap::new(),
         publish_on: PublishOn::default(),
@@ -62,7 +68,14 @@ fn removed_service(state: &State, tasks: Vec<ServiceTask>) -> Option<AssignedSer
         stack: stack.cloned(),
         access: AccessPolicy::default(),
         is_removed: true,
-    })
+    };
+    if let Some(kept) = state.removed_services.get(&service.id) {
+        service.mode = kept.mode;
+        service.aliases = aliases(&kept.networks, networks);
+        service.stack = kept.labels.get(ServiceSpec::STACK_LABEL).cloned();
+        service.access.clone_from(&kept.access);
+    }
+    Some(service)
 }
 
 /// The tasks of a service that have not ended, with their attachments to `networks`.
@@ -108,9 +121,12 @@ fn hostname(state: &State, task: &Task) -> Option<String> {
 }
 
 /// The networks of a service that are among `networks`, with its additional names there.
-fn aliases(service: &Service, networks: &BTreeSet<NetworkId>) -> BTreeMap<NetworkId, Vec<String>> {
+fn aliases(
+    targets: &[NetworkTarget],
+    networks: &BTreeSet<NetworkId>,
+) -> BTreeMap<NetworkId, Vec<String>> {
     let mut aliases = BTreeMap::new();
-    for target in service.spec.task_networks() {
+    for target in targets {
         if let Ok(id) = target.target.parse()
             && networks.contains(&id)
         {

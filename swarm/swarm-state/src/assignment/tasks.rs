@@ -47,21 +47,32 @@ fn rollout(state: &State, id: ServiceId) -> Rollout {
 }
 
 fn assigned_task(state: &State, task: &Task) -> AssignedTask {
-    let service = state.service(task.service_id);
-    let name = service.map_or_else(|| service_name_of(task), |service| &service.spec.name);
+    let Some(service) = state.service(task.service_id) else {
+        return task_of_removed_service(state, task);
+    };
 
     AssignedTask {
         task: task.clone(),
-        service_name: name.to_owned(),
-        access: service
-            .map(|service| state.access_of(service))
-            .unwrap_or_default(),
-        is_service_removed: service.is_none(),
+        service_name: service.spec.name.clone(),
+        access: state.access_of(service),
+        is_service_unknown: false,
         rollout: Rollout::default(),
-        registry_auth: service.and_then(|service| service.spec.registry_auth.clone()),
-        service_labels: service
-            .map(|service| service.spec.labels.clone())
-            .unwrap_or_default(),
+        registry_auth: service.spec.registry_auth.clone(),
+        service_labels: service.spec.labels.clone(),
+    }
+}
+
+fn task_of_removed_service(state: &State, task: &Task) -> AssignedTask {
+    let kept = state.removed_services.get(&task.service_id);
+
+    AssignedTask {
+        task: task.clone(),
+        service_name: service_name_of(task).to_owned(),
+        access: kept.map(|kept| kept.access.clone()).unwrap_or_default(),
+        is_service_unknown: kept.is_none(),
+        rollout: Rollout::default(),
+        registry_auth: None,
+        service_labels: kept.map(|kept| kept.labels.clone()).unwrap_or_default(),
     }
 }
 

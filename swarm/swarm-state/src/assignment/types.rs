@@ -259,8 +259,9 @@ pub struct AssignedTask {
     /// The service's policy, as [`State::access_of`] returns it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access: AccessPolicy,
-    /// Set if the service no longer exists, so that its labels and policy are unknown.
-    pub is_service_removed: bool,
+    /// Set if the service was removed and its labels and policy were not kept, as with older managers.
+    #[serde(rename = "is_service_removed")]
+    pub is_service_unknown: bool,
     /// The service's credentials for the registry.
     pub registry_auth: Option<RegistryAuth>,
     /// The context in which the task starts. Reset to the default once it is running.
@@ -349,8 +350,8 @@ pub struct AssignedService {
     /// The service's policy, as [`State::access_of`] returns it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access: AccessPolicy,
-    /// Set if the service no longer exists, and is listed only so that its tasks keep their networks and
-    /// their permissions as clients while they stop. It has no VIPs or ports, and its policy is unknown.
+    /// Set if the service no longer exists, and is listed only so that its tasks keep their networks,
+    /// names and permissions while they stop. It publishes no ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_removed: bool,
 }

@@ -4,6 +4,7 @@ mod detachment;
 mod former_attachments;
 pub(crate) mod loads;
 mod plan_cache;
+mod removed_service;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +15,7 @@ pub(crate) use self::detachment::Detachment;
 pub(crate) use self::former_attachments::FormerAttachment;
 use self::former_attachments::FormerAttachments;
 use self::plan_cache::PlanCache;
+pub(crate) use self::removed_service::RemovedService;
 use crate::object::{
     AttachmentGrant, Cluster, Config, HostNetworks, KeyRotation, Network, Node, Secret, Service,
     Task,
@@ -55,6 +57,9 @@ pub struct State {
     pub(crate) nodes: Table<NodeId, Node>,
     pub(crate) networks: Table<NetworkId, Network>,
     pub(crate) services: Table<ServiceId, Service>,
+    /// Removed services whose tasks are still stopping.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) removed_services: BTreeMap<ServiceId, RemovedService>,
     #[serde(with = "stored_tasks")]
     pub(crate) tasks: Table<TaskId, Task>,
     pub(crate) attachments: Table<TaskId, AttachmentGrant>,
@@ -106,6 +111,7 @@ impl State {
             nodes: Table::new(),
             networks: Table::new(),
             services: Table::new(),
+            removed_services: BTreeMap::new(),
             tasks: Table::new(),
             attachments: Table::new(),
             reservations: Table::new(),
@@ -134,6 +140,7 @@ impl State {
             nodes: self.nodes.without_index(),
             networks: self.networks.without_index(),
             services: self.services.without_index(),
+            removed_services: self.removed_services.clone(),
             tasks: self.tasks.without_index(),
             attachments: self.attachments.without_index(),
             reservations: self.reservations.without_index(),

@@ -78,7 +78,7 @@ pub enum Condition {
     /// The other nodes in the workload's networks have confirmed that they no longer send it new
     /// connections, or the wait has timed out.
     PeersConfirmed,
-    /// The other nodes in the workload's networks have confirmed that they send it connections, or the
+    /// All nodes in the workload's networks, including its own, send it connections, or the
     /// wait has timed out.
     PeersServe,
 }

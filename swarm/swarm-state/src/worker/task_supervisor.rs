@@ -134,7 +134,7 @@ enum Stage {
     AwaitingHealth,
     /// Until the program listens, and its endpoints are published as ready.
     AwaitingPorts,
-    /// Waiting for all nodes to use this task, so that the one it replaces can stop safely.
+    /// Waiting for all nodes to use this task, because it is the first one or replaces another.
     AwaitingPeers,
     Running,
     /// Waiting for all nodes to stop sending new connections, before the stop signal is sent.
@@ -404,7 +404,8 @@ impl TaskSupervisor {
             return;
         };
         let verdict = self.listeners.judge(assigned, wait.since, now);
-        let replaces_others = assigned.rollout.replaces_others;
+        let is_first = !assigned.rollout.others_serve && !assigned.task.networks.is_empty();
+        let awaits_peers = is_first || assigned.rollout.replaces_others;
         wait.deadline = verdict.next_change;
 
         // A task that does not serve yet still gets its DNS names, because some programs resolve their own
@@ -419,8 +420,8 @@ impl TaskSupervisor {
         }
         self.follow_endpoints();
 
-        // Reporting the task as running lets the managers stop the one it replaces. If there is one, wait
-        // until the other nodes actually use this task.
+        // Reporting the task as running lets the managers stop the one it replaces, and tells the
+        // clients of a new service that its VIP works. In both cases, wait until all nodes use this task.
         if let Some(missing) = describe(&verdict.missing) {
             let message = format!("waiting for the program to listen on {missing}");
             let error = describe(&verdict.overdue).map(|ports| {
@@ -432,7 +433,7 @@ impl TaskSupervisor {
                 container: self.container.clone(),
                 ..error_status(TaskState::Starting, &message, error.unwrap_or_default())
             });
-        } else if self.endpoints.is_ready() && replaces_others {
+        } else if self.endpoints.is_ready() && awaits_peers {
             let action = TaskAction::Await(Condition::PeersServe);
             self.begin(Stage::AwaitingPeers, action);
         } else if self.endpoints.is_ready() {

@@ -34,6 +34,7 @@ mod placement;
 mod quarantine;
 mod reconcile;
 mod rejections;
+mod removed_services;
 mod reservations;
 mod routes;
 mod snapshots;

@@ -144,6 +144,7 @@ fn keyring(assigned: &object::Keyring) -> Result<Keyring, KeyError> {
 pub(super) fn service(assigned: &AssignedService) -> Service {
     let mut service = Service::new(&assigned.name);
     service.stack.clone_from(&assigned.stack);
+    service.is_removed = assigned.is_removed;
     service.publish_on = publish_on(&assigned.publish_on);
     service.policy = assigned.lb_policy.into();
     service.access.clone_from(&assigned.access);

@@ -131,10 +131,31 @@ impl EndpointIo {
                 Condition::PeersConfirmed => {
                     io.wait_for_peers(PhaseChange::Draining, &networks).await
                 }
-                Condition::PeersServe => io.wait_for_peers(PhaseChange::Ready, &networks).await,
+                Condition::PeersServe => {
+                    tokio::join!(
+                        io.wait_for_peers(PhaseChange::Ready, &networks),
+                        io.wait_for_own_rules(&networks)
+                    );
+                }
             }
             condition
         })
+    }
+
+    /// Waits until this node's VIPs lead to the workload. It learns of its own records through gossip too.
+    async fn wait_for_own_rules(&self, networks: &[NetworkId]) {
+        if networks.is_empty() {
+            return;
+        }
+
+        let applied = async {
+            let mut tables = self.network.changes();
+            while !self.network.is_ready_everywhere(self.id) && tables.changed().await.is_ok() {}
+            self.network.data_plane.sync().await;
+        };
+        if timeout(CONFIRMATION_TIMEOUT, applied).await.is_err() {
+            tracing::warn!(task = %self.id, "this node's load balancer does not use a ready task yet");
+        }
     }
 
     async fn wait_for_peers(&self, phase: PhaseChange, networks: &[NetworkId]) {

@@ -403,7 +403,7 @@ impl EndpointIndex {
         let mut endpoint = Endpoint::new(node.as_str(), describe::interface(network));
         endpoint.aliases.clone_from(&network.aliases);
         endpoint.phase = phase(record);
-        assigned.complete(&mut endpoint);
+        assigned.complete(&mut endpoint, record);
 
         // Clients of a service in DNS round-robin mode connect to whatever its name resolves to, so a
         // member that does not listen keeps only its own names.
@@ -447,7 +447,7 @@ impl Assigned {
     }
 
     /// Fills in the fields that differ between tasks and attachments.
-    fn complete(&self, endpoint: &mut Endpoint) {
+    fn complete(&self, endpoint: &mut Endpoint, record: &Record) {
         match self {
             Self::Task(service, position) => {
                 let task = service.tasks.get(*position);
@@ -459,9 +459,10 @@ impl Assigned {
                 endpoint.service = Some(service.id.as_str().into());
 
                 // A new service may take the name before this task's node has heard of the removal.
-                if service.is_removed
-                    && matches!(endpoint.phase, Phase::Discoverable | Phase::Ready)
-                {
+                // Saved records, which are stale, do not tell a draining task from a starting one.
+                let has_started = matches!(endpoint.phase, Phase::Discoverable | Phase::Ready)
+                    || (endpoint.phase == Phase::Starting && record.stale);
+                if service.is_removed && has_started {
                     endpoint.phase = Phase::Draining;
                 }
             }

@@ -173,7 +173,7 @@ impl AttachmentSettings {
 /// A task keeps its last policy while it stops. If even that is not known, it gets the strictest one.
 fn access_of_task(id: TaskId, assignment: Option<&Assignment>, state: &State) -> AccessPolicy {
     match assignment.and_then(|assignment| assignment.task(id)) {
-        Some(assigned) if !assigned.is_service_removed => assigned.access.clone(),
+        Some(assigned) if !assigned.is_service_unknown => assigned.access.clone(),
         Some(_) | None => present_access(id, state).unwrap_or_else(AccessPolicy::closed),
     }
 }
@@ -214,8 +214,8 @@ fn add_task(workload: &mut Workload, assigned: &AssignedTask) {
 
 /// Where the host ports of a task are open; `None` means at all addresses.
 fn limit_of(assigned: &AssignedTask) -> Option<PublishOn> {
-    // We no longer know a removed service's restrictions, so fail closed.
-    if assigned.is_service_removed {
+    // Older managers forget a removed service's restrictions, so fail closed.
+    if assigned.is_service_unknown {
         return Some(PublishOn::default());
     }
 

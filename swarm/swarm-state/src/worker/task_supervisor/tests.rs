@@ -28,7 +28,14 @@ fn published_ports_open_when_the_program_listens_and_the_rules_are_in_place() {
     assert_eq!(run.outputs(), ["Await(DataPlaneSynced)"]);
 
     run.reach(Condition::DataPlaneSynced);
-    assert_eq!(run.outputs(), ["Ready in front ingress", "Running"]);
+    assert_eq!(
+        run.outputs(),
+        ["Ready in front ingress", "Await(PeersServe)"]
+    );
+
+    // It is the first task, so until now the VIP has refused connections on some nodes.
+    run.reach(Condition::PeersServe);
+    assert_eq!(run.outputs(), ["Running"]);
 }
 
 #[test]
@@ -421,7 +428,7 @@ fn assigned_task() -> AssignedTask {
         task,
         service_name: "web".to_owned(),
         service_labels: Labels::default(),
-        is_service_removed: false,
+        is_service_unknown: false,
         registry_auth: None,
         rollout: Rollout::default(),
         access: Default::default(),
