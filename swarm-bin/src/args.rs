@@ -80,6 +80,7 @@ enum Command {
     Doctor(DoctorArgs),
     Trace(cli::TraceArgs),
     Map(cli::MapArgs),
+    Policies(cli::PoliciesArgs),
     Enter(EnterArgs),
     #[command(subcommand)]
     Swarm(cli::SwarmCommand),
@@ -154,6 +155,7 @@ impl Cli {
             Command::DemoClient(args) => args.run()?,
             Command::DoctorProbe(args) => return Ok(args.run()),
             Command::Map(args) => run_client(host, |client| args.run(client))?,
+            Command::Policies(args) => run_client(host, |client| args.run(client))?,
             Command::Swarm(command) => run_client(host, |client| command.run(client))?,
             Command::Node(command) => run_client(host, |client| command.run(client))?,
             Command::Network(command) => run_client(host, |client| command.run(client))?,

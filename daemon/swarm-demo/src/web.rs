@@ -68,6 +68,7 @@ impl WebPort {
             .route("/diagnosis", get(forward_get))
             .route("/services/{service}/{part}", get(forward_get))
             .route("/map", get(forward_get))
+            .route("/policies", get(forward_get))
             .route("/trace", post(forward_post))
             .with_state(Arc::new(demo));
 

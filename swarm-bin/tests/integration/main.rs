@@ -38,6 +38,7 @@ mod overload;
 mod package;
 mod plugins;
 mod policies;
+mod policy_status;
 mod readme;
 mod readme_example;
 mod recovery;

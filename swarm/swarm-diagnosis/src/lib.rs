@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`checks`] | collects facts about a [`LocalNode`] periodically, into its [`Diagnostics`] |
 //! | [`findings`] | turns facts and the cluster state into problems with remedies |
+//! | [`policies`] | compares the access policies with those that the nodes have applied |
 //! | [`trace`] | follows one connection with real probes |
 //! | [`wording`] | has the texts that a program can replace with its own commands |
 //!
@@ -24,6 +25,7 @@ pub mod findings;
 mod link;
 mod local_node;
 mod map;
+pub mod policies;
 mod report;
 pub mod trace;
 pub mod untrusted_text;

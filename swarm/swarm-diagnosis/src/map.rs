@@ -9,7 +9,7 @@ use overlay_dataplane::{
 };
 use serde::{Deserialize, Serialize};
 use swarm_state::{
-    NodeId, State,
+    NodeId, State, Timestamp,
     object::Service,
     spec::{Labels, NetworkTarget, set_access},
 };
@@ -44,6 +44,9 @@ pub struct MapEntry {
     pub audited: u64,
     /// The attempts that were refused.
     pub denied: u64,
+    /// When the last connection or attempt was counted, which is up to a minute after it was made.
+    /// `None` if only nodes with an older version have seen any.
+    pub last_seen: Option<Timestamp>,
 }
 
 /// One end of a connection.
@@ -64,6 +67,8 @@ pub enum MapPeer {
 pub struct MapService {
     /// The name of the service.
     pub name: String,
+    /// The stack that it belongs to.
+    pub stack: Option<String>,
     /// The labels of the service's current policy.
     pub labels: Labels,
     /// The labels that allow the connections that have passed, and nothing else. Denied attempts are
@@ -75,12 +80,22 @@ pub struct MapService {
 /// Identifies one entry of the map.
 type Edge = (MapPeer, MapPeer, Protocol, u16, AccessRule);
 
-/// The connections that were opened, audited and denied.
-type Counts = [u64; 3];
+/// What all nodes together have counted for one entry.
+#[derive(Default)]
+struct Counts {
+    opened: u64,
+    audited: u64,
+    denied: u64,
+    last_seen: Option<Timestamp>,
+}
 
 impl ConnectionMap {
     /// Sums up the nodes' responses, leaving out services that have been removed.
-    pub fn new(state: &State, answers: &BTreeMap<NodeId, Vec<Connections>>) -> Self {
+    pub fn new(
+        state: &State,
+        now: Timestamp,
+        answers: &BTreeMap<NodeId, Vec<Connections>>,
+    ) -> Self {
         let mut totals: BTreeMap<Edge, Counts> = BTreeMap::new();
         for seen in answers.values().flatten() {
             let Some(client) = MapPeer::new(state, &seen.client) else {
@@ -90,12 +105,8 @@ impl ConnectionMap {
                 continue;
             };
 
-            // The counts come from untrusted nodes, so the sums must not overflow.
             let edge = (client, server, seen.protocol, seen.port, seen.rule);
-            let [opened, audited, denied] = totals.entry(edge).or_default();
-            *opened = opened.saturating_add(seen.opened);
-            *audited = audited.saturating_add(seen.audited);
-            *denied = denied.saturating_add(seen.denied);
+            totals.entry(edge).or_default().add(now, seen);
         }
 
         // A node that reports the maximum number of entries has probably had to drop some.
@@ -118,9 +129,30 @@ impl ConnectionMap {
     }
 }
 
+impl Counts {
+    /// The numbers come from untrusted nodes, so nothing here may overflow.
+    fn add(&mut self, now: Timestamp, seen: &Connections) {
+        self.opened = self.opened.saturating_add(seen.opened);
+        self.audited = self.audited.saturating_add(seen.audited);
+        self.denied = self.denied.saturating_add(seen.denied);
+
+        // Nodes report an age rather than a time, because their clocks may be wrong.
+        let last_seen = seen
+            .idle_time
+            .and_then(|age| i64::try_from(age.as_nanos()).ok())
+            .map(|age| Timestamp::from_nanos(now.as_nanos().saturating_sub(age)));
+        self.last_seen = self.last_seen.max(last_seen);
+    }
+}
+
 impl MapEntry {
     fn new(((client, server, protocol, port, rule), counts): (Edge, Counts)) -> Self {
-        let [opened, audited, denied] = counts;
+        let Counts {
+            opened,
+            audited,
+            denied,
+            last_seen,
+        } = counts;
         Self {
             client,
             server,
@@ -132,6 +164,7 @@ impl MapEntry {
             allowed: opened.saturating_sub(audited),
             audited,
             denied,
+            last_seen,
         }
     }
 }
@@ -161,7 +194,7 @@ type Needs<'t> = BTreeSet<(&'t MapPeer, PortRange)>;
 
 fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
     let mut needs: BTreeMap<(&str, AccessRule), Needs<'_>> = BTreeMap::new();
-    for ((client, server, protocol, port, rule), [opened, audited, _]) in totals {
+    for ((client, server, protocol, port, rule), counts) in totals {
         // `allow-to` is a label of the client, whereas the other two belong to the server.
         let (owner, other) = match rule {
             AccessRule::AllowTo => (client, server),
@@ -171,7 +204,7 @@ fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
         // Connections within a service are always allowed, so they need no entry.
         if let MapPeer::Service(name) = owner
             && owner != other
-            && (*opened > 0 || *audited > 0)
+            && (counts.opened > 0 || counts.audited > 0)
         {
             // Port 0 stands for all the ports that were not counted individually, so allow the whole range.
             let ports = match *port {
@@ -245,6 +278,7 @@ impl MapService {
 
         Self {
             name: service.spec.name.clone(),
+            stack: service.spec.stack().cloned(),
             labels,
             suggested_labels,
         }

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use super::{ClientError, OutputArgs};
+use super::{ClientError, OutputArgs, ago::ago, scope::Scope};
 use crate::api::{Client, items, number, text};
-use crate::out;
 use crate::table::Table;
+use crate::{clock, out};
 
 /// Shows which services talk to each other, and suggests access policies
 #[derive(Clone, Debug, clap::Args)]
@@ -17,9 +17,12 @@ entry 25 hours after its last connection, and all entries when their daemon rest
   AUDITED   connections that have passed only because of the label policy-mode=audit
   DENIED    attempts that a policy has refused
 
+LAST SEEN is when the last of them was counted, up to a minute after it was made.
+
 Examples:
   swarm-bin map                # look at the whole swarm
   swarm-bin map db             # only the connections from and to one service
+  swarm-bin map --stack shop   # the connections within, into and out of a stack
   swarm-bin map --labels db    # the labels for a stack file, under deploy.labels
   swarm-bin map --json")]
 pub struct MapArgs {
@@ -28,9 +31,8 @@ pub struct MapArgs {
     /// Prints the labels that allow exactly the connections that have passed
     #[arg(long)]
     labels: bool,
-    /// Only these services [default: all]
-    #[arg(value_name = "SERVICE")]
-    services: Vec<String>,
+    #[command(flatten)]
+    scope: Scope,
 }
 
 impl MapArgs {
@@ -38,12 +40,10 @@ impl MapArgs {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer or is not a manager, or a service does not exist.
+    /// The daemon does not answer or is not a manager, or a service or stack does not exist.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         let mut map = client.get("/diagnosis/map").await?;
-        if !self.services.is_empty() {
-            self.select(&mut map)?;
-        }
+        self.scope.limit(&mut map)?;
 
         let incomplete: Vec<_> = items(&map, "/incomplete_nodes")
             .iter()
@@ -60,39 +60,18 @@ impl MapArgs {
             .print(&map, if self.labels { labels } else { table });
         Ok(())
     }
-
-    fn select(&self, map: &mut Value) -> Result<(), ClientError> {
-        let known = items(map, "/services");
-        if let Some(missing) = self
-            .services
-            .iter()
-            .find(|name| known.iter().all(|service| text(service, "/name") != *name))
-        {
-            let service = missing.clone();
-            return Err(ClientError::NoSuchService { service });
-        }
-
-        for (list, names) in [
-            ("services", &["/name"][..]),
-            ("connections", &["/client/name", "/server/name"]),
-        ] {
-            if let Some(Value::Array(entries)) = map.get_mut(list) {
-                entries.retain(|entry| {
-                    names.iter().any(|at| {
-                        self.services
-                            .iter()
-                            .any(|service| service == text(entry, at))
-                    })
-                });
-            }
-        }
-        Ok(())
-    }
 }
 
 fn table(map: &Value) -> String {
     let mut table = Table::new([
-        "CLIENT", "SERVER", "PORT", "ALLOWED", "AUDITED", "DENIED", "LABEL",
+        "CLIENT",
+        "SERVER",
+        "PORT",
+        "ALLOWED",
+        "AUDITED",
+        "DENIED",
+        "LABEL",
+        "LAST SEEN",
     ]);
     for entry in items(map, "/connections") {
         table.row([
@@ -103,6 +82,7 @@ fn table(map: &Value) -> String {
             number(entry, "/audited").to_string(),
             number(entry, "/denied").to_string(),
             text(entry, "/rule").to_owned(),
+            ago(text(entry, "/last_seen"), clock::unix_seconds()),
         ]);
     }
     table.render()

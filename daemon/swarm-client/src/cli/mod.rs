@@ -14,6 +14,8 @@ mod lookup;
 mod map;
 mod network;
 mod node;
+mod policies;
+mod scope;
 mod security;
 mod service;
 mod service_options;
@@ -41,6 +43,7 @@ pub use logs::LogsArgs;
 pub use map::MapArgs;
 pub use network::NetworkCommand;
 pub use node::{Availability, NodeCommand, NodeUpdateArgs};
+pub use policies::PoliciesArgs;
 pub use service::ServiceCommand;
 pub use swarm::{Role, SwarmCommand, default_spec};
 pub use system::{InfoArgs, VersionArgs, describe_engine};
@@ -64,6 +67,8 @@ pub enum ClientError {
     NotReplicated { service: String },
     #[error("no such service: {service}; `swarm-bin service ls` lists all services")]
     NoSuchService { service: String },
+    #[error("no such stack: {stack}; `docker stack ls` lists all stacks")]
+    NoSuchStack { stack: String },
     #[error("no such attachment on this node: {attachment}; `swarm-bin attachment ls` lists them")]
     NoSuchAttachment { attachment: String },
     #[error("{text:?} is not a valid host port; use [IP:]PORT:TARGET[/PROTOCOL], such as 8080:80")]

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use swarm_node::{
     Node,
     diagnosis::{Trace, TraceRequest},
-    unstable::diagnosis::ConnectionMap,
+    unstable::diagnosis::{ConnectionMap, policies::PolicyStatus},
 };
 use tokio::sync::Mutex;
 
@@ -38,6 +38,7 @@ pub fn api<S>(node: Node) -> Router<S> {
         .route("/overview", get(overview))
         .route("/diagnosis", get(diagnosis))
         .route("/map", get(map))
+        .route("/policies", get(policies))
         .route("/services/{service}/tasks", get(tasks))
         .route("/services/{service}/logs", get(logs))
         .route("/trace", post(trace))
@@ -49,7 +50,7 @@ pub fn api<S>(node: Node) -> Router<S> {
 struct ApiState {
     node: Node,
     diagnosis: Arc<SharedDiagnosis>,
-    /// Ensures that only one trace or connection map runs at a time.
+    /// Ensures that only one trace, connection map or policy check runs at a time.
     tracing: Arc<Mutex<()>>,
 }
 
@@ -79,6 +80,11 @@ async fn diagnosis(State(api): State<ApiState>) -> impl IntoResponse {
 async fn map(State(api): State<ApiState>) -> Result<Json<ConnectionMap>, ApiError> {
     let _turn = api.tracing.lock().await;
     Ok(Json(api.node.raw().map().await?))
+}
+
+async fn policies(State(api): State<ApiState>) -> Result<Json<PolicyStatus>, ApiError> {
+    let _turn = api.tracing.lock().await;
+    Ok(Json(api.node.raw().policies().await?))
 }
 
 async fn tasks(

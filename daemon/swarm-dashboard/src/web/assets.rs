@@ -46,6 +46,7 @@ const FILES: &[(&str, &str)] = files![
     "views/networks.js",
     "views/nodes.js",
     "views/parts.js",
+    "views/policies.js",
     "views/services.js",
     "views/trace.js",
 ];

@@ -108,6 +108,7 @@ fn diagnosis_routes() -> Router<AppState> {
     Router::new()
         .route("/diagnosis", get(diagnosis::swarm))
         .route("/diagnosis/map", get(diagnosis::map))
+        .route("/diagnosis/policies", get(diagnosis::policies))
         .route("/diagnosis/node", get(diagnosis::node))
         .route("/diagnosis/trace", post(diagnosis::trace))
         .route("/diagnosis/workloads/{name}", get(diagnosis::workload))

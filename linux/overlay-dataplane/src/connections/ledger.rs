@@ -31,6 +31,9 @@ pub struct Connections {
     /// The connections that a policy in audit mode would have denied. It is at least 1 if an older
     /// connection is still in use.
     pub audited: u64,
+    /// The time since one of the counts last grew. The counters are read once a minute, so the
+    /// connection may be that much older. `None` in the entries of an older version.
+    pub idle_time: Option<Duration>,
 }
 
 /// Identifies one total.
@@ -165,6 +168,7 @@ impl Ledger {
                     opened: total.opened,
                     denied: total.denied,
                     audited: total.audited,
+                    idle_time: Some(total.last_seen.elapsed()),
                 }));
             }
         }

@@ -13,7 +13,11 @@ fn the_map_shows_allowed_and_denied_connections_and_suggests_labels() {
     cluster
         .docker(0, "network create -d overlay app")
         .expect_success();
-    for service in ["api", "guest", "db --label allow-from=api"] {
+    for service in [
+        "api",
+        "guest --label com.docker.stack.namespace=visitors",
+        "db --label allow-from=api",
+    ] {
         let create = format!(
             "service create -q --network app --constraint node.role==manager --name {service} hello"
         );
@@ -33,6 +37,21 @@ fn the_map_shows_allowed_and_denied_connections_and_suggests_labels() {
     browser.wait_for_count(".connection-map path.bad", 1);
     browser.wait_for_text(".list .badge.bad", "1");
     browser.wait_for_text(".list code", r#"allow-from: "api:8080/tcp""#);
+
+    browser.wait_for_count(".list time", 2);
+
+    // The guest is alone in its stack.
+    browser.click("option[value=visitors]");
+    browser.wait_for_count(".connection-map path.good", 0);
+    browser.wait_for_count(".connection-map path.bad", 1);
+    browser.click("option[value='']");
+
+    browser.click("nav a[href*=policies]");
+    browser.wait_for_text(".list .badge.good", "enforced");
+    browser.wait_for_count(".list .badge.plain", 2);
+    browser.wait_for_text(".panel p", "Applied on 2 of 2 nodes.");
+    browser.click("nav a[href*='view=map']");
+    browser.wait_for_count(".connection-map path.good", 1);
 
     // Selecting the first client hides the connections of the other one.
     browser.click(".connection-map a.service");

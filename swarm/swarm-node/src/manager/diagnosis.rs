@@ -4,8 +4,6 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-#[cfg(feature = "unstable")]
-use swarm_diagnosis::ConnectionMap;
 use swarm_diagnosis::{
     ClusterReport, NodeAnswer,
     findings::{Finding, sanitize, swarm},
@@ -15,6 +13,8 @@ use swarm_diagnosis::{
         tracer::{Swarm, Tracer},
     },
 };
+#[cfg(feature = "unstable")]
+use swarm_diagnosis::{ConnectionMap, policies::PolicyStatus};
 use swarm_state::{NodeId, RequestError, State};
 
 use super::raft_member::ManagerCore;
@@ -68,7 +68,30 @@ impl ManagerCore {
                 lists.insert(node, list);
             }
         }
-        Ok(self.read(|state| ConnectionMap::new(state, &lists)))
+        Ok(self.read(|state| ConnectionMap::new(state, clock::now(), &lists)))
+    }
+
+    #[cfg(feature = "unstable")]
+    pub(crate) async fn policies(&self) -> Result<PolicyStatus, RequestError> {
+        let nodes: Vec<NodeId> = self.read(|state| {
+            state
+                .nodes()
+                .values()
+                .filter(|node| PolicyStatus::can_ask(node))
+                .map(|node| node.id)
+                .collect()
+        });
+
+        // Under an older leader, which could not pass the question on, no node is known to support it.
+        let mut applied = BTreeMap::new();
+        if !nodes.is_empty() {
+            for (node, answer) in self.ask_nodes(nodes, Question::Policies).await? {
+                if let Answer::Policies(policies) = answer {
+                    applied.insert(node, policies);
+                }
+            }
+        }
+        Ok(self.read(|state| PolicyStatus::new(state, &applied)))
     }
 
     pub(crate) async fn trace(&self, request: &TraceRequest) -> Result<Trace, RequestError> {

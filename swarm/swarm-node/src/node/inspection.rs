@@ -1,10 +1,11 @@
-//! The diagnostics that only the daemon offers: the map of connections, and a way into a workload's network.
+//! The diagnostics that only the daemon offers: the map of connections, the status of policies, and a way into a workload's network.
 
 use std::collections::BTreeSet;
 
 use swarm_diagnosis::{
     ConnectionMap, NodeReport, WorkloadNetwork,
     findings::{Finding, swarm},
+    policies::PolicyStatus,
     trace::workload::Workload,
     wording::wording,
 };
@@ -41,6 +42,15 @@ impl RawNode {
     pub async fn map(&self) -> Result<ConnectionMap, RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
         self.manager()?.map().await
+    }
+
+    /// Asks all nodes which access policies they have applied. It takes at most about 4 s.
+    ///
+    /// # Errors
+    /// This node is not a manager, or there is no leader.
+    pub async fn policies(&self) -> Result<PolicyStatus, RequestError> {
+        self.wait_for_role(NodeRole::Manager).await;
+        self.manager()?.policies().await
     }
 
     /// Returns a local workload's network so that a process can [enter](WorkloadNetwork::enter) it. `term` is

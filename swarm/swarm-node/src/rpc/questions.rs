@@ -4,6 +4,7 @@ use overlay_dataplane::Connections;
 use serde::{Deserialize, Serialize};
 use swarm_diagnosis::{
     NodeReport,
+    policies::AppliedPolicies,
     trace::probe::{Envelope, ProbeResult},
 };
 
@@ -13,6 +14,8 @@ pub(crate) enum Question {
     Report,
     Trace(Envelope),
     Connections,
+    /// Only for nodes that pass `PolicyStatus::can_ask`.
+    Policies,
 }
 
 /// Untrusted, like everything from a worker.
@@ -22,6 +25,7 @@ pub(crate) enum Answer {
     Report(NodeReport),
     Trace(ProbeResult),
     Connections(Vec<Connections>),
+    Policies(AppliedPolicies),
 }
 
 impl Answer {
@@ -31,6 +35,7 @@ impl Answer {
         match self {
             Self::Report(report) => report.sanitize(nodes),
             Self::Connections(list) => list.truncate(Connections::MAX_PER_HOST),
+            Self::Policies(policies) => policies.sanitize(),
             // Trace results are not stored, and their strings are cleaned where they are quoted.
             Self::Trace(_) => {}
         }

@@ -27,6 +27,11 @@ export const state = {
   mapError: null,
   /** The name of the only service or address whose connections are shown. */
   mapSelection: null,
+  /** The policies and the nodes that have applied them, loaded like the map. */
+  policies: null,
+  policiesError: null,
+  /** The stack to which the map and the policies are limited, unless empty. */
+  stack: "",
   search: "",
   linkMetric: "roundTrip",
   trace: { source: "", destination: "", isRunning: false, result: null, error: null },
@@ -51,8 +56,8 @@ export function start(listener) {
   poll(refreshOverview);
   poll(refreshDiagnosis);
   poll(refreshLogs);
-  poll(refreshMap);
-  addEventListener("hashchange", refreshMap);
+  poll(refreshOpenView);
+  addEventListener("hashchange", refreshOpenView);
   poll(refreshDemo);
 }
 
@@ -129,12 +134,14 @@ async function refreshDiagnosis() {
   }
 }
 
-async function refreshMap() {
-  if (route().view !== "map") return MAP_INTERVAL_MS;
+/** These views put a question to every node, so each is loaded only while it is open. */
+async function refreshOpenView() {
+  const { view } = route();
+  if (!["map", "policies"].includes(view)) return MAP_INTERVAL_MS;
   try {
-    change({ map: await request("map"), mapError: null });
+    change({ [view]: await request(view), [`${view}Error`]: null });
   } catch (error) {
-    change({ map: null, mapError: error.message });
+    change({ [view]: null, [`${view}Error`]: error.message });
   }
   return MAP_INTERVAL_MS;
 }

@@ -7,7 +7,7 @@ use axum::{
 use serde::Serialize;
 use swarm_node::{
     diagnosis::{Diagnosis, Trace, TraceRequest},
-    unstable::diagnosis::{ConnectionMap, NodeReport, WorkloadNetwork},
+    unstable::diagnosis::{ConnectionMap, NodeReport, WorkloadNetwork, policies::PolicyStatus},
 };
 
 use crate::api::{app::AppState, error::ApiError, extract::RawBody, view::state_name};
@@ -37,6 +37,11 @@ pub(crate) async fn node(State(app): State<AppState>) -> Json<NodeReportView> {
 /// Which service has connected to which.
 pub(crate) async fn map(State(app): State<AppState>) -> Result<Json<ConnectionMap>, ApiError> {
     Ok(Json(app.node.raw().map().await?))
+}
+
+/// The policy of each service, and the nodes that have not applied it.
+pub(crate) async fn policies(State(app): State<AppState>) -> Result<Json<PolicyStatus>, ApiError> {
+    Ok(Json(app.node.raw().policies().await?))
 }
 
 /// Traces a connection. A failing connection is a normal result, not an HTTP error.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use swarm_diagnosis::{
     Diagnostics,
+    policies::AppliedPolicies,
     trace::runner::{self, watch::Watches},
 };
 use swarm_io::blocking;
@@ -25,6 +26,7 @@ pub(super) async fn answer(
         Question::Connections => {
             Answer::Connections(blocking(move || network.data_plane.connections()).await)
         }
+        Question::Policies => Answer::Policies(AppliedPolicies::read(&network.data_plane).await),
         Question::Trace(probe) => {
             let files = move |id| name_files(&cluster, &network, id);
             Answer::Trace(runner::run(&diagnostics, watches, files, probe).await)

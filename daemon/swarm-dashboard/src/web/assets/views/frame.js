@@ -11,6 +11,7 @@ import { mapView } from "./map.js";
 import { networksView } from "./networks.js";
 import { nodeDetails, nodesView } from "./nodes.js";
 import { hasProblem, isShortOfTasks } from "./parts.js";
+import { policiesView } from "./policies.js";
 import { serviceDetails, servicesView } from "./services.js";
 import { traceView } from "./trace.js";
 
@@ -19,6 +20,7 @@ const VIEWS = new Map([
   ["services", servicesView],
   ["networks", networksView],
   ["map", mapView],
+  ["policies", policiesView],
   ["links", linksView],
   ["findings", findingsView],
   ["trace", traceView],

@@ -1,9 +1,9 @@
 // The connection map: a diagram of who talks to whom, the counts, and suggested policy labels.
 
 import { h } from "../dom.js";
-import { count, plural, shortened } from "../format.js";
+import { count, plural, shortened, time } from "../format.js";
 import { change, matches, state } from "../store.js";
-import { badge, empty, panel, row, table } from "./parts.js";
+import { badge, empty, isInSelectedStack, panel, policyLabels, row, stackSelector, table } from "./parts.js";
 
 const WIDTH = 560;
 const COLUMN_WIDTH = 150;
@@ -19,13 +19,24 @@ export function mapView() {
   const { map, mapError } = state;
   if (!map) return h("p.empty", null, mapError ?? "Asking the nodes…");
 
-  const entries = map.connections.filter(entryMatches);
+  const services = map.services.filter(isInSelectedStack);
+  const entries = connectionsOf(services, map.connections).filter(entryMatches);
+  const selector = stackSelector(map.services);
   const missing = map.incomplete_nodes.join(", ");
   const notice = missing && h("div.notice.warning", null, `Connections on these nodes may be missing: ${missing}.`);
-  if (entries.length === 0) return [notice, empty("No connections yet. The nodes count them all the time.")];
+  if (entries.length === 0) return [selector, notice, empty("No connections yet. The nodes count them all the time.")];
 
-  const overview = h("div.stack", null, drawing(entries), policies(map.services));
-  return h("div.stack", null, notice, h("div.map-columns", null, overview, counts(entries)));
+  const overview = h("div.stack", null, drawing(entries), policies(services));
+  return h("div.stack", null, selector, notice, h("div.map-columns", null, overview, counts(entries)));
+}
+
+/** The connections of a stack include those that enter or leave it. */
+function connectionsOf(services, entries) {
+  if (!state.stack) return entries;
+
+  const names = new Set(services.map((service) => service.name));
+  const isListed = (peer) => peer.kind === "service" && names.has(peer.name);
+  return entries.filter((entry) => isListed(entry.client) || isListed(entry.server));
 }
 
 function entryMatches(entry) {
@@ -135,13 +146,14 @@ function counts(entries) {
       count(it.allowed),
       it.audited > 0 ? badge("warning", count(it.audited)) : "0",
       it.denied > 0 ? badge("bad", count(it.denied)) : "0",
+      it.last_seen ? h("time", null, time(Date.parse(it.last_seen))) : "–",
     ),
   );
 
   const more = entries.length - MAX_ROWS;
   return panel(
     "Connections",
-    table(["Client", "Server", "Port", "Allowed", "Audited", "Denied"], rows),
+    table(["Client", "Server", "Port", "Allowed", "Audited", "Denied", "Last seen"], rows),
     more > 0 && h("p.muted", null, `${plural(more, "more row")}; use the search.`),
   );
 }
@@ -150,11 +162,8 @@ function policies(services) {
   const selected = services.filter((it) => (state.mapSelection ? it.name === state.mapSelection : matches(it.name)));
   if (selected.length === 0 || selected.length > MAX_POLICIES) return null;
 
-  const rows = selected.map((it) => row(it.name, it.name, labels(it.labels), labels(it.suggested_labels)));
+  const rows = selected.map((it) =>
+    row(it.name, it.name, policyLabels(it.labels, "none"), policyLabels(it.suggested_labels, "none")),
+  );
   return panel("Policies", table(["Service", "Current labels", "Suggested from observed traffic"], rows));
-}
-
-function labels(byKey) {
-  const lines = Object.entries(byKey).map(([key, value]) => h("div", null, h("code", null, `${key}: "${value}"`)));
-  return lines.length > 0 ? lines : h("span.muted", null, "open");
 }

@@ -3,7 +3,7 @@
 import { h } from "../dom.js";
 import { count } from "../format.js";
 import { detailsLink, route } from "../route.js";
-import { matches, state } from "../store.js";
+import { change, matches, state } from "../store.js";
 
 /** The tone of each condition of a workload. */
 const TONES = {
@@ -42,6 +42,26 @@ export function row(key, ...cells) {
 export function facts(...pairs) {
   const present = pairs.filter(([, value]) => value?.length > 0);
   return h("dl.facts", null, present.map(([name, value]) => [h("dt", null, name), h("dd", null, value)]));
+}
+
+/** The lists of a policy as in a stack file, or `fallback` if there are none. */
+export function policyLabels(byKey, fallback) {
+  const lines = Object.entries(byKey).map(([key, value]) => h("div", null, h("code", null, `${key}: "${value}"`)));
+  return lines.length > 0 ? lines : h("span.muted", null, fallback);
+}
+
+/** The selected stack stays on offer after its removal, so that the user can see why the view is empty. */
+export function stackSelector(services) {
+  const stacks = new Set([state.stack, ...services.map((service) => service.stack)].filter(Boolean));
+  if (stacks.size === 0) return null;
+
+  const options = ["", ...[...stacks].sort()].map((value) => h("option", { key: value, value }, value || "All"));
+  const onchange = (event) => change({ stack: event.target.value, mapSelection: null });
+  return h("label.inline", null, "Stack", h("select", { value: state.stack, onchange }, options));
+}
+
+export function isInSelectedStack(service) {
+  return !state.stack || service.stack === state.stack;
 }
 
 export function meter(done, total, color) {
