@@ -69,7 +69,16 @@ impl Netlink {
         // it resurfaces in any step that needs one of those names.
         let _ = self.finish_deletions(ownership.group());
 
-        let observed = self.observe(ownership, desired)?;
+        // The kernel creates an address's local routes only along with the address, so delete it and
+        // let the plan add it again. Look twice, because a dump can miss a route while others change.
+        let (mut observed, suspects) = self.observe_with_unrouted(ownership, desired)?;
+        if !suspects.is_empty() {
+            let (_, mut deletions) = self.observe_with_unrouted(ownership, desired)?;
+            deletions.retain(|deletion| suspects.contains(deletion));
+            self.apply(&deletions).log_changes();
+            observed = self.observe(ownership, desired)?;
+        }
+
         let report = self.apply(&plan(ownership, &observed, desired));
         report.log_changes();
         Ok(report)

@@ -262,6 +262,18 @@ pub(super) fn route(message: &RouteMessage) -> Option<RawRoute> {
     })
 }
 
+/// The link and destination of a local, broadcast or multicast route.
+pub(super) fn receiving_route(message: &RouteMessage) -> Option<(u32, IpAddr)> {
+    let attributes = &message.attributes;
+    let index = first!(attributes, RouteAttribute::Oif(index) => Some(*index))?;
+    let dest = first!(attributes, RouteAttribute::Destination(addr) => route_addr(addr))?;
+
+    // Before Linux 5.11, the route to `ff00::/8` had the type "unicast".
+    let header = &message.header;
+    let is_for_groups = dest.is_multicast() && header.destination_prefix_length == 8;
+    (header.kind != RouteType::Unicast || is_for_groups).then_some((index, dest))
+}
+
 pub(super) fn rule(message: &RuleMessage) -> Option<Rule> {
     let header = &message.header;
     let attributes = &message.attributes;

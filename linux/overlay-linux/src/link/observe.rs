@@ -3,16 +3,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use netlink_packet_route::route::RouteProtocol;
 use overlay_core::MacAddr;
 
-use super::decode::RawLink;
+use super::decode::{RawLink, RawRoute};
 use super::desired::{Desired, FdbEntry, NeighbourKey};
-use super::device::LinkKind;
+use super::device::{LinkKind, Macvlan};
 use super::error::LinkError;
 use super::group::LinkGroup;
 use super::handle::Netlink;
-use super::handle::lists::{LinkTable, PolicyRules};
+use super::handle::lists::{LinkTable, PolicyRules, RawRoutes};
 use super::handle::other_namespaces::OtherNamespaces;
 use super::name::LinkName;
 use super::observed::{Observed, ObservedKind, ObservedLink};
+use super::op::{Change, Op};
 use super::ownership::Ownership;
 use super::route::Route;
 use super::sysctl;
@@ -25,6 +26,15 @@ impl Netlink {
     ///
     /// Fails if this namespace, or another one that contains a desired link, cannot be read.
     pub fn observe(&self, ownership: &Ownership, desired: &Desired) -> Result<Observed, LinkError> {
+        Ok(self.observe_with_unrouted(ownership, desired)?.0)
+    }
+
+    /// Also returns the steps that delete the desired addresses whose kernel routes are missing.
+    pub(super) fn observe_with_unrouted(
+        &self,
+        ownership: &Ownership,
+        desired: &Desired,
+    ) -> Result<(Observed, Vec<Op>), LinkError> {
         self.close_others(desired);
 
         let table = self.link_table()?;
@@ -34,7 +44,10 @@ impl Netlink {
         let orphan_macvlans = others.orphan_macvlans(&table, group, desired)?;
         let neighbours = self.observe_neighbours(&table, group, desired)?;
         let fdb = self.observe_fdb(&table, group, desired)?;
-        let routes = self.observe_routes(&table, ownership, desired)?;
+
+        let routes = self.raw_routes()?;
+        let unrouted = Self::delete_unrouted(&table, &routes, &others, &links, desired);
+        let routes = Self::observe_routes(&table, routes.unicast, ownership, desired);
 
         // The kernel's rule for the local table can be moved, see `Ownership::with_rules`.
         let PolicyRules {
@@ -48,7 +61,7 @@ impl Netlink {
         let sysctls = sysctl::read(self.netns(), desired.sysctls.keys())
             .map_err(|error| LinkError::new("read /proc/sys", None, error))?;
 
-        Ok(Observed {
+        let observed = Observed {
             links,
             orphan_macvlans,
             neighbours,
@@ -56,7 +69,42 @@ impl Netlink {
             routes,
             rules,
             sysctls,
-        })
+        };
+        Ok((observed, unrouted))
+    }
+
+    fn delete_unrouted(
+        table: &LinkTable,
+        routes: &RawRoutes,
+        others: &OtherNamespaces<'_>,
+        links: &BTreeMap<LinkName, ObservedLink>,
+        desired: &Desired,
+    ) -> Vec<Op> {
+        let mut deletions = Vec::new();
+        for (dev, address) in table.unrouted_addresses(routes) {
+            if links.contains_key(&dev)
+                && let Some(link) = desired.links.get(&dev)
+                && link.kind != LinkKind::Existing
+                && link.addresses.contains(&address)
+            {
+                deletions.push(Op::new(Change::DeleteAddress { dev, address }));
+            }
+        }
+
+        for link in links.keys().filter_map(|name| desired.links.get(name)) {
+            let (LinkKind::Veth(link) | LinkKind::Macvlan(Macvlan { link, .. })) = &link.kind
+            else {
+                continue;
+            };
+            deletions.extend(others.unrouted_addresses(link).map(|address| Op {
+                netns: Some(link.netns.clone()),
+                change: Change::DeleteAddress {
+                    dev: link.name.clone(),
+                    address,
+                },
+            }));
+        }
+        deletions
     }
 
     fn observe_links(
@@ -151,11 +199,11 @@ impl Netlink {
     }
 
     fn observe_routes(
-        &self,
         table: &LinkTable,
+        routes: Vec<RawRoute>,
         ownership: &Ownership,
         desired: &Desired,
-    ) -> Result<BTreeSet<Route>, LinkError> {
+    ) -> BTreeSet<Route> {
         let desired_dests: BTreeSet<_> = desired
             .routes
             .iter()
@@ -164,7 +212,7 @@ impl Netlink {
 
         // In our own tables every route is ours. Elsewhere, the protocol number alone is not proof,
         // because all owners share it.
-        Ok(table.owned_routes(self.raw_routes()?, |raw, link| {
+        table.owned_routes(routes, |raw, link| {
             let has_our_protocol = raw.protocol == RouteProtocol::from(Ownership::PROTOCOL);
             let is_desired = desired_dests.contains(&(raw.route.table, raw.route.dest));
             let is_over_owned_link =
@@ -172,6 +220,6 @@ impl Netlink {
 
             ownership.owns_table(raw.route.table)
                 || (has_our_protocol && (is_desired || is_over_owned_link))
-        }))
+        })
     }
 }

@@ -65,7 +65,7 @@ impl Netlink {
     /// Fails if the netlink dump does.
     pub fn routes_of_all_tables(&self) -> Result<Vec<Route>, LinkError> {
         let table = self.link_table()?;
-        let mut routes = self.raw_routes()?;
+        let mut routes = self.raw_routes()?.unicast;
         routes.sort_by_key(|raw| (raw.route.dest, raw.metric));
         Ok(routes.into_iter().map(|raw| table.route(raw)).collect())
     }

@@ -1,9 +1,10 @@
 //! Dumps the kernel's links, addresses, routes, rules and neighbours.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::neighbour::NeighbourMessage;
 use netlink_packet_route::route::{RouteMessage, RouteProtocol};
 use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
@@ -27,6 +28,16 @@ pub(in crate::link) struct LinkTable {
     pub(in crate::link) addresses: BTreeMap<u32, BTreeSet<IpNet>>,
     /// The addresses that have our protocol number, with the indexes of their links.
     pub(in crate::link) own_addresses: BTreeSet<(u32, IpNet)>,
+    /// The IPv6 addresses that the kernel has not finished setting up.
+    tentative: BTreeSet<(u32, IpNet)>,
+}
+
+/// The routes of both IP versions in all tables.
+#[derive(Debug, Default)]
+pub(in crate::link) struct RawRoutes {
+    pub(in crate::link) unicast: Vec<RawRoute>,
+    /// The links and destinations of the routes that the kernel adds along with an address.
+    receiving: BTreeSet<(u32, IpAddr)>,
 }
 
 impl LinkTable {
@@ -53,6 +64,31 @@ impl LinkTable {
             dev: raw.index.and_then(|index| self.name(index)).cloned(),
             ..raw.route
         }
+    }
+
+    /// The addresses that have lost one of the kernel's routes by which they receive packets.
+    pub(in crate::link) fn unrouted_addresses(
+        &self,
+        routes: &RawRoutes,
+    ) -> BTreeSet<(LinkName, IpNet)> {
+        let mut unrouted = BTreeSet::new();
+        for link in self.links.values().filter(|link| link.up) {
+            for &address in self.addresses.get(&link.index).into_iter().flatten() {
+                let shared = match address {
+                    IpNet::V4(_) => (address.prefix_len() < 31).then(|| address.broadcast()),
+                    IpNet::V6(_) => Some(Ipv6Addr::from_bits(0xff << 120).into()),
+                };
+                let is_routed = shared
+                    .into_iter()
+                    .chain([address.addr()])
+                    .all(|dest| routes.receiving.contains(&(link.index, dest)));
+
+                if !is_routed && !self.tentative.contains(&(link.index, address)) {
+                    unrouted.insert((link.name.clone(), address));
+                }
+            }
+        }
+        unrouted
     }
 
     /// The routes for which `is_owned` returns true, without those that the kernel has added.
@@ -96,6 +132,9 @@ impl Netlink {
                 && let Some((index, address)) = decode::address(&message)
             {
                 table.addresses.entry(index).or_default().insert(address);
+                if message.header.flags.contains(AddressHeaderFlags::Tentative) {
+                    table.tentative.insert((index, address));
+                }
 
                 let ours = AddressAttribute::Protocol(Ownership::PROTOCOL.into());
                 if message.attributes.contains(&ours) {
@@ -107,15 +146,15 @@ impl Netlink {
         Ok(table)
     }
 
-    /// The unicast routes of both IP versions in all tables.
-    pub(in crate::link) fn raw_routes(&self) -> Result<Vec<RawRoute>, LinkError> {
-        let mut routes = Vec::new();
+    pub(in crate::link) fn raw_routes(&self) -> Result<RawRoutes, LinkError> {
+        let mut routes = RawRoutes::default();
         for ip_version in [IpVersion::V4, IpVersion::V6] {
             let mut request = RouteMessage::default();
             request.header.address_family = address_family(ip_version);
             for message in self.list_of("routes", &Message::GetRoute(request))? {
                 if let Message::NewRoute(message) = message {
-                    routes.extend(decode::route(&message));
+                    routes.unicast.extend(decode::route(&message));
+                    routes.receiving.extend(decode::receiving_route(&message));
                 }
             }
         }

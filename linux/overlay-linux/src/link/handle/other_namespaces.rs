@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::nsid::NsidMessage;
 use netlink_packet_route::route::RouteProtocol;
@@ -16,6 +17,7 @@ use crate::link::device::{LinkKind, Macvlan, NetnsLink};
 use crate::link::encode;
 use crate::link::error::LinkError;
 use crate::link::group::LinkGroup;
+use crate::link::name::LinkName;
 use crate::link::observed::{ObservedKind, ObservedLink, ObservedNetnsLink, OrphanMacvlan};
 use crate::link::ownership::Ownership;
 use crate::link::route::Route;
@@ -32,6 +34,7 @@ pub(in crate::link) struct OtherNamespaces<'n> {
 pub(in crate::link) struct OtherNamespace {
     table: LinkTable,
     routes: BTreeSet<Route>,
+    unrouted: BTreeSet<(LinkName, IpNet)>,
     /// The nsid by which that namespace refers to ours.
     our_nsid: Option<i32>,
     /// The nsid by which we refer to that namespace. If `None`, one may have been assigned since.
@@ -159,6 +162,19 @@ impl<'n> OtherNamespaces<'n> {
         Ok(orphans)
     }
 
+    /// The addresses of a desired link that have lost the kernel's routes, if its namespace was read.
+    pub(in crate::link) fn unrouted_addresses(
+        &self,
+        desired: &NetnsLink,
+    ) -> impl Iterator<Item = IpNet> {
+        self.namespaces
+            .get(&desired.netns.inode())
+            .into_iter()
+            .flat_map(|namespace| &namespace.unrouted)
+            .filter(|(name, address)| *name == desired.name && desired.addresses.contains(address))
+            .map(|(_, address)| *address)
+    }
+
     fn namespace(&mut self, netns: &Arc<NetNs>) -> Result<&OtherNamespace, LinkError> {
         let entry = match self.namespaces.entry(netns.inode()) {
             Entry::Occupied(entry) => return Ok(entry.into_mut()),
@@ -179,15 +195,18 @@ impl<'n> OtherNamespaces<'n> {
 impl OtherNamespace {
     fn read(netlink: &Netlink, ours: &Netlink) -> Result<Self, LinkError> {
         let table = netlink.link_table()?;
+        let routes = netlink.raw_routes()?;
+        let unrouted = table.unrouted_addresses(&routes);
 
         let protocol = RouteProtocol::from(Ownership::PROTOCOL);
-        let routes = table.owned_routes(netlink.raw_routes()?, |raw, _| {
+        let routes = table.owned_routes(routes.unicast, |raw, _| {
             raw.protocol == protocol && is_route_of_link(&raw.route)
         });
 
         Ok(Self {
             table,
             routes,
+            unrouted,
             our_nsid: netlink.nsid(ours.netns())?,
             nsid: ours.nsid(netlink.netns())?,
         })
@@ -217,6 +236,7 @@ impl OtherNamespace {
         Ok(Self {
             table,
             routes: BTreeSet::new(),
+            unrouted: BTreeSet::new(),
             our_nsid,
             nsid: Some(nsid),
         })
@@ -307,7 +327,7 @@ fn lower_device<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::link::{Link, LinkName};
+    use crate::link::Link;
 
     /// Otherwise the links in it would be created again, and tasks would lose their connections.
     #[test]
