@@ -37,7 +37,7 @@ pub struct Config {
     /// The DNS servers for names outside of the cluster. `None`, the default, means those in the
     /// host's `/etc/resolv.conf`.
     pub dns_servers: Option<Vec<IpAddr>>,
-    /// How often to check the kernel for drift. Defaults to 5 s.
+    /// How often to check the kernel for drift. Defaults to 5 s. Slow checks stretch it up to twelvefold.
     ///
     /// Most changes made by other software are repaired sooner, because the kernel sends a
     /// notification. With more than 16 namespaces, the host's configuration is read back only after

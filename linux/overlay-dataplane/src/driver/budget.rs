@@ -22,7 +22,7 @@ impl Budget {
     pub(crate) const REPAIRS: Self = Self {
         divisor: 20,
         burst: Duration::from_secs(1),
-        max_delay: Duration::MAX,
+        max_delay: Duration::from_secs(5),
         balanced: None,
     };
 
@@ -40,7 +40,7 @@ impl Budget {
         // A pass is paid off after `divisor` times its own duration. Capping the debt keeps the
         // delay after one very slow pass within `max_delay`.
         let debt = self.debt(now) + pass * self.divisor;
-        let max_debt = self.max_delay.saturating_add(self.burst * self.divisor);
+        let max_debt = self.max_delay + self.burst * self.divisor;
         self.balanced = Some(now + debt.min(max_debt));
     }
 
@@ -78,10 +78,11 @@ mod tests {
     }
 
     #[test]
-    fn a_very_slow_pass_delays_the_next_update_by_two_seconds() {
+    fn a_very_slow_pass_delays_the_next_one_only_by_seconds() {
         let now = tokio::time::Instant::now().into_std();
-        let mut budget = Budget::UPDATES;
-        budget.spend(now, Duration::from_secs(60));
-        assert_eq!(budget.delay(now), Duration::from_secs(2));
+        for (mut budget, seconds) in [(Budget::REPAIRS, 5), (Budget::UPDATES, 2)] {
+            budget.spend(now, Duration::from_secs(60));
+            assert_eq!(budget.delay(now), Duration::from_secs(seconds));
+        }
     }
 }

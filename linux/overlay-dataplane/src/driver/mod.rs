@@ -482,8 +482,9 @@ impl Driver<'_> {
             Cause::Notification => self.kernel.spend(elapsed),
             Cause::Timer => {
                 // Back off when checks are slow, so that they do not add to the load of a
-                // struggling host.
-                let pause = self.shared.config.check_interval.max(elapsed * 20);
+                // struggling host. The limit keeps one stalled check from suspending all repairs.
+                let interval = self.shared.config.check_interval;
+                let pause = (elapsed * 20).clamp(interval, interval.saturating_mul(12));
                 self.next_check = Instant::now() + pause;
                 self.schedule.record_read(elapsed);
             }
