@@ -19,6 +19,7 @@ use overlay_linux::link::{Interface, IpVersion, Netlink};
 use crate::{
     kernel::host::is_external,
     model::{
+        link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
         topology::Topology,
         underlay::{IpForwarding, Setting},
     },
@@ -78,6 +79,15 @@ pub(crate) fn enable(topology: &Topology) -> io::Result<usize> {
             && Setting::read(host_path(ip.version)) == Setting::Off
         {
             set_all(forwarding, ip.version, "2")?;
+            changes += 1;
+        }
+    }
+
+    // IPv4 forwarding can also be turned off for a single device. Ours need not exist yet.
+    for device in [GATEWAY_BRIDGE, INGRESS_DEVICE] {
+        let path = interface_path(IpVersion::V4, device);
+        if fs::read_to_string(&path).is_ok_and(|value| value.trim() == "0") {
+            write(&path, "2")?;
             changes += 1;
         }
     }

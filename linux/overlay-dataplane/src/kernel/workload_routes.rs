@@ -2,7 +2,7 @@
 //!
 //! The main table belongs to the workload, so we install each route only once. If the workload
 //! later replaces or deletes it, for example to send everything through a VPN, we must not undo
-//! that.
+//! that. The router of a virtual machine is the exception, because all of it is ours.
 //!
 //! To remember what was installed, even across a restart, we keep a copy of each route in a table
 //! that no rule selects. The kernel deletes the copy along with its link or source address, so a
@@ -61,12 +61,15 @@ pub(crate) fn sync(
     // A missing record means that its link was recreated. In that case the kernel has removed the
     // routes with a source address on the old link from the main table, but left their copies.
     let present = netlink.routes_of_all_tables()?;
-    let has_new_link = records.take(1).any(|first| !present.contains(&first));
+    let has_new_link = records.take(1).any(|first| {
+        same_destination(&present, &first).is_none_or(|record| record.dev != first.dev)
+    });
     let routes = initial_routes(topology, namespace);
     let withdrawals = withdrawals(&routes, &present);
 
-    // Errors from these two steps are returned only at the end, so that they do not keep our own tables from being
+    // Errors from these steps are returned only at the end, so that they do not keep our own tables from being
     // updated.
+    let restored = restore_router(&netlink, namespace, &routes, &present);
     let given = give_routes(&netlink, routes, &present, has_new_link);
     let withdrawn = count_changes(netlink.apply(&withdrawals));
 
@@ -88,7 +91,7 @@ pub(crate) fn sync(
     let owned = reconcile(&netlink, &desired)?;
 
     Ok(SyncedRoutes {
-        changes: given? + withdrawn? + owned,
+        changes: restored? + given? + withdrawn? + owned,
         default_sources,
     })
 }
@@ -112,7 +115,17 @@ pub(crate) fn address_owners(routes: &[Route]) -> impl Iterator<Item = (Ipv4Addr
 fn address_record(workload: &LocalWorkload) -> Option<Route> {
     let dest = IpNet::from(IpAddr::from(workload.bridge_addr));
     let first = workload.interfaces.first()?;
-    Some(Route::on_link(dest, first.name.clone()).in_table(ADDRESS_OWNERS))
+
+    // With this source, the kernel rejects the record while the address is missing. Otherwise the
+    // next pass would conclude that the workload itself has deleted the routes from that address.
+    Some(Route {
+        src: first
+            .addresses
+            .iter()
+            .map(IpNet::addr)
+            .find(IpAddr::is_ipv4),
+        ..Route::on_link(dest, first.name.clone()).in_table(ADDRESS_OWNERS)
+    })
 }
 
 /// Makes address resolution outlast a restart of the user-space data plane, which answers ARP and
@@ -205,6 +218,39 @@ fn initial_routes(topology: &Topology, namespace: &LocalNamespace) -> Vec<Route>
         routes.extend([to_gateway, default].map(|route| Route { src, ..route }));
     }
     routes
+}
+
+/// If the namespace is a virtual machine's router, puts back its subnet routes and those of `routes`
+/// that were deleted or replaced. Returns how many there were.
+fn restore_router(
+    netlink: &Netlink,
+    namespace: &LocalNamespace,
+    routes: &[Route],
+    present: &[Route],
+) -> Result<usize, LinkError> {
+    if namespace
+        .workloads
+        .iter()
+        .all(|workload| workload.tap.is_none())
+    {
+        return Ok(0);
+    }
+
+    let mut needed = routes.to_vec();
+    for interface in namespace.interfaces() {
+        needed.extend(interface.addresses.iter().map(|address| Route {
+            src: Some(address.addr()).filter(IpAddr::is_ipv4),
+            ..Route::on_link(address.trunc(), interface.name.clone())
+        }));
+    }
+
+    needed.retain(|route| {
+        same_destination(present, route).is_none_or(|other| !has_same_path(other, route))
+    });
+    for route in &needed {
+        netlink.set_unowned_route(route)?;
+    }
+    Ok(needed.len())
 }
 
 /// Installs the routes that have not been installed before, and returns how many there were.

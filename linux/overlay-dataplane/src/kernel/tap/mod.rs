@@ -101,6 +101,8 @@ struct Guest<'a> {
     addresses: &'a [IpNet],
     /// The router's interface in the overlay network.
     overlay_link: &'a LinkName,
+    /// The router's interface on the gateway bridge, unless the network is internal.
+    gateway_link: Option<&'a LinkName>,
     /// The address at which its DNS server listens in the router.
     dns_addr: Ipv4Addr,
 }

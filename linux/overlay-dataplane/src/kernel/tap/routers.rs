@@ -9,7 +9,7 @@ use std::{
 
 use ipnet::IpNet;
 use overlay_linux::{
-    link::{LinkName, Netlink},
+    link::{Change, LinkName, Netlink, Op},
     nft::Nft,
 };
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     DataPlaneFailure, FailedObject, Report, WorkloadId,
-    kernel::host::link_index,
+    kernel::{host::link_index, namespace},
     model::{
         link_names::{GUEST_LINK, name},
         topology::{DesiredState, LocalWorkload, OverlayNetwork, Topology},
@@ -116,9 +116,13 @@ impl Routers {
         let Some(link) = state.topology.interfaces(workload).next() else {
             return Ok(None);
         };
+        let namespace = state.topology.namespaces.get(&workload.netns.inode());
         let guest = Guest {
             addresses: &link.interface.addresses,
             overlay_link: &link.interface.name,
+            gateway_link: namespace
+                .filter(|namespace| namespace.is_on_gateway_bridge())
+                .map(|namespace| &namespace.gateway_interface),
             dns_addr: workload.dns_addr,
         };
         let members = state.tables.members.get(&link.interface.network);
@@ -134,6 +138,7 @@ impl Routers {
         if known.is_none() {
             // The pins come first, because they are how the jail is found and cleaned up later.
             self.pin(tap, workload);
+            report.changes += restore_mtu(tap, workload)?;
             if let Some(netns) = tap.jail_netns() {
                 report.changes += jail::connect(netns, &tap.device, workload)?;
             }
@@ -179,6 +184,39 @@ impl Routers {
     }
 }
 
+/// Raises the MTU of the link to the guest if it was lowered, and returns the number of changes.
+///
+/// This is not part of the desired link, because the VMM may lower the TAP device's MTU at any time,
+/// and the kernel rejects a larger one for the macvlan.
+fn restore_mtu(
+    tap: &LocalTap,
+    workload: &LocalWorkload,
+) -> Result<usize, Box<dyn Error + Send + Sync>> {
+    let router = Netlink::open_in(&workload.netns)?;
+    let link = router.interface(GUEST_LINK)?;
+    let Some(link) = link.filter(|link| link.mtu < u32::from(tap.mtu)) else {
+        return Ok(0);
+    };
+
+    let outside = match tap.jail_netns() {
+        Some(jail) => Netlink::open_in(jail)?,
+        None => Netlink::open()?,
+    };
+    let device = outside.interface(tap.device.as_str())?;
+    let Some(device) = device.filter(|device| device.mtu > link.mtu) else {
+        return Ok(0);
+    };
+
+    let change = Change::SetMtu {
+        name: link.name,
+        mtu: device.mtu,
+    };
+    match router.apply(&[Op::new(change)]).failed.pop() {
+        Some((_, error)) => Err(error.into()),
+        None => Ok(1),
+    }
+}
+
 /// Configures the calling thread's namespace as a router, and returns the number of changes.
 fn configure(
     guest: Guest<'_>,
@@ -196,6 +234,7 @@ fn configure(
         .reconcile(&rules::ruleset(guest, indexes, senders))?
         .ops
         .len();
+    namespace::shorten_time_wait_timeout();
 
     let netlink = Netlink::open()?;
     let outcome = netlink.reconcile(&routing::ownership(), &routing::desired(guest))?;

@@ -75,6 +75,17 @@ fn add_sysctls(desired: &mut Desired, guest: Guest<'_>) {
         "0",
     );
 
+    // `ip_forward` overwrites the setting of each link only when its own value changes.
+    for link in [&name(GUEST_LINK), overlay_link]
+        .into_iter()
+        .chain(guest.gateway_link)
+    {
+        set_sysctl(desired, &format!("net/ipv4/conf/{link}/forwarding"), "1");
+    }
+
+    // The host drops an ARP request whose sender address belongs to another interface.
+    set_sysctl(desired, "net/ipv4/conf/all/arp_announce", "2");
+
     // Don't answer the guest's duplicate address probes (RFC 5227).
     set_sysctl(
         desired,
@@ -101,6 +112,9 @@ fn add_sysctls(desired: &mut Desired, guest: Guest<'_>) {
 
     if has_ipv6(guest.addresses) {
         set_sysctl(desired, "net/ipv6/conf/all/forwarding", "1");
+        for link in [GUEST_LINK, overlay_link.as_str()] {
+            set_sysctl(desired, &format!("net/ipv6/conf/{link}/forwarding"), "1");
+        }
         set_sysctl(desired, "net/ipv6/conf/all/proxy_ndp", "1");
         set_sysctl(
             desired,

@@ -1,5 +1,7 @@
 //! Lists what a data plane has created, damages each item in turn, and waits for the repair.
 
+mod sysctls;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -11,6 +13,7 @@ use std::{
 use overlay_dataplane::{NetNs, Network, Protocol, Service, Vni};
 use test_harness::scaled;
 
+use self::sysctls::Sysctls;
 use crate::{
     cluster::{Cluster, Kind},
     programs::{ask, expect, ip, serve, shell},
@@ -35,8 +38,11 @@ fn everything_in_the_router_of_a_virtual_machine_is_repaired() {
     let mut taps = fs::read_dir(cluster.state_dir(0).join("taps")).unwrap();
     let router = NetNs::open(taps.next().unwrap().unwrap().path().join("netns")).unwrap();
 
-    // The link to the guest inherits its MTU from the TAP device, and the data plane never sets it.
-    let is_foreign = |item: &str| is_left_to_workload(item) || item.contains("guest mtu");
+    // These only follow from forwarding, or have no effect while it is on.
+    let is_foreign = |item: &str| {
+        is_unused_forwarding(item, &["/guest/", "/eth0/", "ipv4/conf/eth1/"])
+            || contains_any(item, &["accept_ra", "accept_redirects"])
+    };
     damage_each(&router, is_foreign, || assert_connected(&cluster, &client));
 }
 
@@ -45,11 +51,6 @@ fn damage_host_and_workload(kind: Kind) {
     let server = cluster.add_workload(0, 11, &[0, 1], Some("web"));
     serve(&server, "web");
 
-    let is_of_host = |item: &str| {
-        [" eth1", " lo ", "proto kernel"]
-            .iter()
-            .any(|part| item.contains(part))
-    };
     let check = || assert_connected(&cluster, &client);
     damage_each(cluster.hosts[0].netns(), is_of_host, check);
     damage_each(&server, is_left_to_workload, check);
@@ -58,7 +59,7 @@ fn damage_host_and_workload(kind: Kind) {
 /// Host 0 checks its kernel often, and host 1 has a client of the service `web`.
 fn cluster_with_client(kind: Kind) -> (Cluster, Arc<NetNs>) {
     let mut cluster = Cluster::new(2);
-    cluster.restart_plane_with(0, |config| config.check_interval = POLL_INTERVAL);
+    cluster.restart_plane_with(0, |config| config.check_interval = CHECK_INTERVAL);
     cluster.add_dual_stack_network(1, kind);
 
     let mut ingress = Network::ingress(Vni::new(4096).unwrap(), "10.0.0.0/24".parse().unwrap());
@@ -77,9 +78,48 @@ fn cluster_with_client(kind: Kind) -> (Cluster, Arc<NetNs>) {
     (cluster, client)
 }
 
-/// A workload may change its ordinary routes. Ours are in numbered tables.
+/// The host's own devices and defaults, and what the kernel adds to ours without our relying on it.
+fn is_of_host(item: &str) -> bool {
+    let has_addresses = contains_any(item, &[" swarm-gateway ", " swarm-ingress "]);
+
+    contains_any(
+        item,
+        &[
+            " eth1",
+            " lo ",
+            "accept_ra # from 2",
+            "::/64 dev swarm-gateway",
+        ],
+    ) || (item.contains("ff00::/8") && !has_addresses)
+        || is_unused_forwarding(
+            item,
+            &["ipv4/conf/swarm-gateway/", "ipv4/conf/swarm-ingress/"],
+        )
+}
+
+/// A workload may change its ordinary routes, and the sysctls for which we only set initial values.
+/// This one has no IPv6 address on `eth0`.
 fn is_left_to_workload(item: &str) -> bool {
-    item.contains(" route ") && (!item.contains(" table ") || item.contains(" table local "))
+    (item.contains(" route ") && !item.contains(" table "))
+        || contains_any(
+            item,
+            &[
+                "ff00::/9",
+                "ff00::/8 dev eth0",
+                "arp_announce",
+                "accept_ra",
+                "time_wait",
+            ],
+        )
+}
+
+/// The kernel copies `forwarding` to every device, but it only matters where routed packets arrive.
+fn is_unused_forwarding(item: &str, routing_devices: &[&str]) -> bool {
+    item.contains("/forwarding") && !item.contains("/all/") && !contains_any(item, routing_devices)
+}
+
+fn contains_any(item: &str, parts: &[&str]) -> bool {
+    parts.iter().any(|part| item.contains(part))
 }
 
 fn assert_connected(cluster: &Cluster, client: &NetNs) {
@@ -94,7 +134,8 @@ fn assert_connected(cluster: &Cluster, client: &NetNs) {
 /// Foreign items are not damaged, but they too must come back if they vanish along with one of ours.
 fn damage_each(netns: &NetNs, is_foreign: impl Fn(&str) -> bool, check_traffic: impl Fn()) {
     check_traffic();
-    let intact = inventory(netns);
+    let sysctls = Sysctls::changed_in(netns);
+    let intact = inventory(netns, &sysctls, &SECTIONS);
 
     let mut damaged = 0;
     for item in intact.iter().filter(|item| !is_foreign(item)) {
@@ -110,19 +151,33 @@ fn damage_each(netns: &NetNs, is_foreign: impl Fn(&str) -> bool, check_traffic: 
             "{item}: {error}"
         );
         eprintln!("{item}");
-        wait_for_repair(netns, &intact, item);
+        wait_for_repair(netns, &sysctls, &intact, item);
         check_traffic();
         damaged += 1;
     }
+
+    wait_for_repair(netns, &sysctls, &intact, "everything");
     assert!(damaged > 30, "{intact:#?}");
+    for kind in ["echo ", " elements", " delete local "] {
+        assert!(intact.iter().any(|item| item.contains(kind)), "{kind}");
+    }
 }
 
-fn wait_for_repair(netns: &NetNs, intact: &BTreeSet<String>, damage: &str) {
+fn wait_for_repair(netns: &NetNs, sysctls: &Sysctls, intact: &BTreeSet<String>, damage: &str) {
+    // Listing takes most of the time, so leave out what this damage and its repair cannot affect.
+    let sections = match section_of(damage) {
+        "links" => &SECTIONS[..],
+        _ if damage.contains(" table local") => &SECTIONS,
+        section => &[section],
+    };
+    let mut intact = intact.clone();
+    intact.retain(|item| sections.contains(&section_of(item)));
+
     let deadline = Instant::now() + scaled(Duration::from_secs(30));
     loop {
         thread::sleep(POLL_INTERVAL);
-        let present = inventory(netns);
-        let differences: Vec<_> = present.symmetric_difference(intact).collect();
+        let present = inventory(netns, sysctls, sections);
+        let differences: Vec<_> = present.symmetric_difference(&intact).collect();
         if differences.is_empty() {
             return;
         }
@@ -133,11 +188,29 @@ fn wait_for_repair(netns: &NetNs, intact: &BTreeSet<String>, damage: &str) {
     }
 }
 
-fn inventory(netns: &NetNs) -> BTreeSet<String> {
-    shell(netns, include_str!("inventory.sh"))
-        .lines()
-        .map(str::to_owned)
-        .collect()
+fn section_of(item: &str) -> &'static str {
+    match item {
+        _ if item.starts_with("echo") => "sysctls",
+        _ if item.starts_with("nft") => "firewall",
+        _ if item.starts_with("ip -") => "routes",
+        _ => "links",
+    }
 }
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+fn inventory(netns: &NetNs, sysctls: &Sysctls, sections: &[&str]) -> BTreeSet<String> {
+    let mut items = BTreeSet::new();
+    for section in sections {
+        if *section == "sysctls" {
+            items.extend(sysctls.inventory(netns));
+        } else {
+            let script = format!("{}\n{section}", include_str!("inventory.sh"));
+            items.extend(shell(netns, &script).lines().map(str::to_owned));
+        }
+    }
+    items
+}
+
+/// All but the last are functions in `inventory.sh`.
+const SECTIONS: [&str; 4] = ["links", "routes", "firewall", "sysctls"];
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
