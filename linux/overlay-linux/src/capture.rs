@@ -5,6 +5,7 @@
 
 use std::{
     io::{self, IoSliceMut},
+    num::NonZeroU16,
     ops::RangeInclusive,
     os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd},
     time::Duration,
@@ -50,21 +51,29 @@ pub struct Captured {
 }
 
 impl Capture {
-    /// Captures packets from or to `ports` on all interfaces, including those inside unencrypted
+    /// Captures packets from or to every `step`th of `ports` on all interfaces, including those inside unencrypted
     /// VXLAN. Like `tcpdump`, it sees incoming packets before the firewall and outgoing ones after it.
     ///
     /// # Errors
     /// The process lacks `CAP_NET_RAW`.
-    pub fn on_interfaces(ports: &RangeInclusive<u16>, vxlan_port: u16) -> io::Result<Self> {
+    pub fn on_interfaces(
+        ports: &RangeInclusive<u16>,
+        step: NonZeroU16,
+        vxlan_port: u16,
+    ) -> io::Result<Self> {
         let mut filter = FIND_TRANSPORT_HEADER.to_vec();
-        filter.extend(accept_ports(0, ports));
+
+        // The source port of a tunnel packet is a hash, which may well be one of `ports`.
+        filter.push(statement(LOAD_U16_AT_X, 2));
+        filter.push(jump(IF_EQUAL, vxlan_port.into(), 2 * PORT_CHECK_LEN, 0));
+        filter.extend(accept_ports(0, ports, step));
 
         // The outer ports did not match, so look inside the packet if it is VXLAN.
         filter.extend(require_tunnel(vxlan_port, VXLAN_FLAGS));
 
         // UDP, VXLAN and Ethernet take 30 bytes, and an IPv4 or IPv6 header follows.
-        filter.extend(accept_ports(30 + 20, ports));
-        filter.extend(accept_ports(30 + 40, ports));
+        filter.extend(accept_ports(30 + 20, ports, step));
+        filter.extend(accept_ports(30 + 40, ports, step));
         Self::open(
             AddressFamily::Packet,
             SockType::Datagram,
@@ -90,13 +99,14 @@ impl Capture {
         )
     }
 
-    /// Captures incoming packets from or to `ports` once they have passed routing, NAT and the
+    /// Captures incoming packets from or to every `step`th of `ports` once they have passed routing, NAT and the
     /// firewall, just before the kernel looks for their socket.
     ///
     /// # Errors
     /// The process lacks `CAP_NET_RAW`, or the kernel does not support the IP version.
     pub fn at_sockets(
         ports: &RangeInclusive<u16>,
+        step: NonZeroU16,
         version: IpVersion,
         transport: Transport,
     ) -> io::Result<Self> {
@@ -110,7 +120,7 @@ impl Capture {
             IpVersion::V4 => (AddressFamily::Inet, FIND_TRANSPORT_HEADER.to_vec()),
             IpVersion::V6 => (AddressFamily::Inet6, vec![statement(SET_X, 0)]),
         };
-        filter.extend(accept_ports(0, ports));
+        filter.extend(accept_ports(0, ports, step));
 
         let capture = Self::open(family, SockType::Raw, protocol, filter)?;
         if version == IpVersion::V6 {
@@ -228,13 +238,19 @@ pub fn path_mtu(socket: BorrowedFd<'_>, version: IpVersion) -> io::Result<usize>
     Ok(mtu as usize)
 }
 
-/// Accepts the packet if either port of the header at `X + offset` is in the range.
-fn accept_ports(offset: u32, ports: &RangeInclusive<u16>) -> Vec<FilterInstruction> {
-    let checks = [offset, offset + 2].map(|offset| {
+/// Accepts the packet if either port of the header at `X + offset` is selected.
+fn accept_ports(
+    offset: u32,
+    ports: &RangeInclusive<u16>,
+    step: NonZeroU16,
+) -> Vec<FilterInstruction> {
+    let checks: [[_; PORT_CHECK_LEN as usize]; 2] = [offset, offset + 2].map(|offset| {
         [
             statement(LOAD_U16_AT_X, offset),
-            jump(IF_AT_LEAST, (*ports.start()).into(), 0, 2),
-            jump(IF_GREATER, (*ports.end()).into(), 1, 0),
+            jump(IF_AT_LEAST, (*ports.start()).into(), 0, 4),
+            jump(IF_GREATER, (*ports.end()).into(), 3, 0),
+            statement(MODULO, step.get().into()),
+            jump(IF_EQUAL, (*ports.start() % step).into(), 0, 1),
             ACCEPT,
         ]
     });
@@ -273,6 +289,7 @@ const FIND_TRANSPORT_HEADER: [FilterInstruction; 4] = [
     jump(IF_AT_LEAST, 0x60, 1, 0),
     statement(SET_X_TO_IPV4_HEADER_LEN, 0),
 ];
+const PORT_CHECK_LEN: u8 = 6;
 const ACCEPT: FilterInstruction = statement(RETURN, 0xffff);
 const REJECT: FilterInstruction = statement(RETURN, 0);
 
@@ -284,6 +301,7 @@ const IF_GREATER: u16 = 0x25;
 const LOAD_U8: u16 = 0x30;
 const IF_AT_LEAST: u16 = 0x35;
 const LOAD_U16_AT_X: u16 = 0x48;
+const MODULO: u16 = 0x94;
 const SET_X_TO_IPV4_HEADER_LEN: u16 = 0xb1;
 
 const VXLAN_FLAGS: u16 = 0x0800;

@@ -30,7 +30,7 @@
 //! | [`notifications`] | change notifications for links, addresses, routes and nf_tables |
 //! | [`conntrack`] | connection tracking: list and delete entries |
 //! | [`firewall`] | which rule of another program drops a packet |
-//! | [`capture`], [`address_conflict`] | packet captures and ARP probes, for diagnosis |
+//! | [`capture`], [`address_conflict`] | packet captures and probes for duplicate addresses, for diagnosis |
 //! | [`sockets`] | the sockets on which programs listen |
 //! | [`proc_net`] | the kernel's counters in `/proc/net` |
 //! | [`userspace`] | the user-space data plane: plain or encrypted overlays without VXLAN devices |

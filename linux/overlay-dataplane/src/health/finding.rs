@@ -57,6 +57,8 @@ pub enum Cause {
     FullNeighbourTable,
     /// The process has nearly reached its limit of file descriptors.
     TooManyOpenFiles,
+    /// Another machine answers ARP or neighbour discovery for an address of the host.
+    DuplicateAddress,
 }
 
 impl<C> Finding<C> {

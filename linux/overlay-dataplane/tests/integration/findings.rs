@@ -5,7 +5,7 @@ use std::{fs, process::Command, time::Duration};
 use overlay_dataplane::{Cause, Finding, HostId, PortKey, Protocol, health::ClusterView};
 use test_harness::wait_until;
 
-use crate::cluster::Cluster;
+use crate::{cluster::Cluster, programs::shell};
 
 const CONTROL_PORT: u16 = 7000;
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -98,6 +98,28 @@ fn an_uplink_that_does_not_forward_is_found() {
         objects(plane.findings(), Cause::ForwardingDisabled),
         ["eth1"]
     );
+}
+
+#[test(slow, namespaces, programs("ip"))]
+fn a_second_owner_of_the_hosts_address_is_found_with_both_ip_versions() {
+    let clusters = [
+        (Cluster::new(1), "192.0.2.10"),
+        (Cluster::with_ipv6_underlay(1), "fd99::10"),
+    ];
+    for (cluster, addr) in &clusters {
+        shell(
+            &cluster.client,
+            &format!("ip address add {addr} dev eth1 nodad"),
+        );
+    }
+
+    for (cluster, addr) in &clusters {
+        let duplicates = || objects(cluster.planes[0].findings(), Cause::DuplicateAddress);
+        wait_until("it is found", TIMEOUT, || duplicates() == [*addr]);
+
+        shell(&cluster.client, "ip address flush dev eth1");
+        wait_until("the finding ends", TIMEOUT, || duplicates().is_empty());
+    }
 }
 
 fn objects(findings: Vec<Finding>, cause: Cause) -> Vec<String> {

@@ -168,11 +168,17 @@ fn disks_limits_and_clocks_are_named() {
     expect_healthy(&cluster);
 }
 
-#[test(slow, root, programs("docker", "nsenter", "curl", "conntrack"))]
-fn full_conntrack_tables_are_named() {
+#[test(
+    slow,
+    root,
+    programs("docker", "nsenter", "curl", "conntrack", "nft", "sysctl")
+)]
+fn filters_on_a_client_and_full_conntrack_tables_are_named() {
     let cluster = healthy_swarm(User::Root, 1, 1);
     let host = cluster.nodes[0].pid;
     let task = task_process(&cluster, "master");
+
+    super::trace::expect_filters_on_the_client_noticed(&cluster);
 
     for (pid, text) in [(host, "of this host is"), (task, "of task web.")] {
         fill_conntrack(pid);

@@ -201,6 +201,38 @@ fn a_cause_is_reported_with_its_evidence() {
     expect_faults_of_hosts_explained(cluster);
 }
 
+/// A trace has the source ports and the user of a real client. Only root can run a task as another user.
+pub(super) fn expect_filters_on_the_client_noticed(cluster: &Cluster) {
+    let create = "service create -d --name app --network front --user 1234:567 \
+        --constraint node.hostname==master host:///bin/sleep 600";
+    cluster.docker(0, create).expect_success();
+    wait_for_tasks(cluster, "app");
+    wait_for_backends(cluster, "app", "web", 2);
+
+    let drop_only = |packets: &str| {
+        let chain = format!("chain c {{ type filter hook output priority 0; {packets} drop; }}");
+        let rules = format!("table ip own; delete table ip own; table ip own {{ {chain}; }}");
+        run(cluster, 0, &format!("swarm-bin enter app -- nft '{rules}'"));
+    };
+    for (packets, kind) in [
+        ("tcp sport 32768-60999", "request"),
+        ("tcp sport 50000-53000", "request"),
+        ("tcp dport 8080 meta skuid 1234", "request"),
+        ("tcp dport 8080 meta skgid 567", "request"),
+        ("meta skuid 1234", "dns"),
+    ] {
+        drop_only(packets);
+        expect_failure(cluster, 0, "app web:8080", kind, "");
+    }
+
+    let narrow = "sysctl net.ipv4.ip_local_port_range='8000 8200'";
+    run(cluster, 0, &format!("swarm-bin enter app -- {narrow}"));
+    for packets in ["tcp sport != 8000-8200", "tcp dport 8080 meta skuid 0"] {
+        drop_only(packets);
+        expect_connection(cluster, 0, "app web:8080");
+    }
+}
+
 /// The captures lose track of a connection whose port changes, although it works.
 fn expect_nat_to_be_no_failure(cluster: &Cluster) {
     let chain = "chain c { type nat hook postrouting priority 90; oifname eth1 tcp dport 8080 masquerade fully-random; }";

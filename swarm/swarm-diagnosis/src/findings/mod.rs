@@ -99,6 +99,8 @@ pub enum Cause {
     FullNeighbourTable,
     /// The daemon has nearly reached its limit of file descriptors.
     TooManyOpenFiles,
+    /// Another machine answers ARP or neighbour discovery for an address of the host.
+    DuplicateAddress,
     /// The host's clock differs from that of the leader.
     ClockSkew,
     /// The node's certificate is not valid, or will soon expire, and is not renewed.
@@ -131,6 +133,7 @@ pub(crate) fn from_data_plane(finding: overlay_dataplane::Finding) -> Finding {
         DataPlaneCause::FullConntrack => Cause::FullConntrack,
         DataPlaneCause::FullNeighbourTable => Cause::FullNeighbourTable,
         DataPlaneCause::TooManyOpenFiles => Cause::TooManyOpenFiles,
+        DataPlaneCause::DuplicateAddress => Cause::DuplicateAddress,
         _ => Cause::DataPlaneFailure,
     })
 }

@@ -23,7 +23,7 @@ pub(crate) enum LossCause {
     NoRoute { to: IpAddr },
     /// A route lookup for the packet failed the reverse path check.
     ReversePathFilter { from: IpAddr, device: String },
-    /// Another machine replied to an ARP probe.
+    /// Another machine replied to an ARP probe or a neighbour solicitation.
     DuplicateAddress { addr: IpAddr, mac: String },
     /// A capture or the kernel found this many corrupt packets.
     Corruption { packets: u64 },
@@ -79,8 +79,9 @@ impl LossCause {
                 ),
             ),
             Self::DuplicateAddress { addr, mac } => Remedy::advice(format!(
-                "Another machine ({mac}) answers ARP for {addr}, the address of {place}. Give one of \
-                 them a different address"
+                "Another machine ({mac}) answers {} for {addr}, the address of {place}. Give one of \
+                 them a different address",
+                if addr.is_ipv4() { "ARP" } else { "NDP" }
             )),
 
             Self::Corruption { packets } => Remedy::advice(format!(

@@ -19,6 +19,7 @@ pub(crate) mod judge;
 pub(crate) mod names;
 pub(crate) mod path;
 mod policy;
+mod ports;
 pub mod probe;
 pub(crate) mod remedies;
 pub mod runner;

@@ -11,7 +11,7 @@ use overlay_dataplane::AccessPolicy;
 use serde::{Deserialize, Serialize};
 use swarm_state::{NetworkId, TaskId, spec::Protocol};
 
-use super::{Direction, cause::LossCause};
+use super::{Direction, cause::LossCause, ports::ClientPorts};
 
 /// The maximum number of flows from one source.
 pub(crate) const MAX_FLOWS: usize = 256;
@@ -50,6 +50,8 @@ pub enum Probe {
     Connect {
         flows: Flows,
         namespace: Option<TaskId>,
+        /// The workload whose user opens them.
+        workload: Option<TaskId>,
         targets: Vec<SocketAddr>,
     },
     Inspect(InspectRequest),
@@ -65,6 +67,7 @@ pub enum ProbeResult {
     Lookup {
         resolution: Option<Resolution>,
         proxy: Option<String>,
+        ephemeral_ports: Option<RangeInclusive<u16>>,
     },
     HasAddress(bool),
     Watching,
@@ -115,9 +118,12 @@ pub struct Flows {
     pub(crate) id: u64,
     pub(crate) protocol: Protocol,
     /// Each flow has its own client port, which is the one field that NAT normally preserves.
-    pub(crate) client_ports: RangeInclusive<u16>,
+    #[serde(flatten)]
+    pub(crate) client_ports: ClientPorts,
     /// The address that an ordinary client connects to.
     pub(crate) to: SocketAddr,
+    /// The port in the backends. Older managers do not send it.
+    pub(crate) target_port: Option<u16>,
     pub(crate) vxlan_port: u16,
     /// Whether the destination is a workload, whose node can answer echoes.
     pub(crate) has_echoes: bool,
@@ -305,7 +311,26 @@ impl From<Probe> for Envelope {
     }
 }
 
+impl Flows {
+    pub(crate) fn is_server_port(&self, port: u16) -> bool {
+        port == self.to.port() || Some(port) == self.target_port
+    }
+
+    /// Server ports are left out, or a port number would no longer tell requests from replies.
+    pub(crate) fn is_client_port(&self, port: u16) -> bool {
+        self.client_ports.contains(port) && !self.is_server_port(port)
+    }
+}
+
 impl Attempt {
+    pub(crate) fn requests(&self) -> impl DoubleEndedIterator<Item = PacketId> {
+        self.replies.keys().map(|&kind| PacketId {
+            port: self.client_port,
+            kind,
+            direction: Direction::Request,
+        })
+    }
+
     pub(crate) fn opening(&self) -> Option<&ProbeReply> {
         self.replies.get(&PacketKind::Opening)
     }
@@ -359,6 +384,19 @@ impl fmt::Display for Filter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn consecutive_ports_keep_their_wire_format() {
+        let old = serde_json::json!({
+            "id": 1, "protocol": Protocol::Tcp, "client_ports": {"start": 61100, "end": 61103},
+            "to": "10.0.0.1:80", "vxlan_port": 4789, "has_echoes": true,
+        });
+        let flows = Flows::deserialize(&old).unwrap();
+        assert_eq!(flows.client_ports.scattered().count(), 4);
+
+        let new = serde_json::to_value(flows).unwrap();
+        assert_eq!(new.get("client_ports"), old.get("client_ports"));
+    }
 
     #[test]
     fn the_messages_of_other_versions_are_parsed_as_unknown() {

@@ -5,7 +5,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     ops::RangeInclusive,
-    sync::{LazyLock, Mutex, PoisonError},
 };
 
 use futures_util::future::{join_all, try_join_all};
@@ -18,6 +17,7 @@ use super::{
     names,
     path::Path,
     policy,
+    ports::ClientPorts,
     probe::{
         Attempt, Flows, InspectRequest, Inspection, MAX_FLOWS, Probe, ProbeReply, ProbeResult,
         ResolveRequest,
@@ -43,6 +43,14 @@ pub trait Swarm: Sync {
 /// Traces connections in a swarm.
 #[derive(Debug)]
 pub struct Tracer<'a, S>(pub &'a S);
+
+/// What a client in the source knows before it connects.
+#[derive(Default)]
+struct Lookup {
+    /// The destination's addresses, or none if a step failed.
+    addresses: Vec<IpAddr>,
+    ephemeral_ports: Option<RangeInclusive<u16>>,
+}
 
 impl<S: Swarm> Tracer<'_, S> {
     /// Traces from every source, and returns the worst result.
@@ -82,21 +90,21 @@ impl<S: Swarm> Tracer<'_, S> {
         destination: &Destination,
         steps: &mut Vec<Step>,
     ) -> Result<(), RequestError> {
-        let addresses = self.resolve(source, destination, steps).await?;
+        let lookup = self.resolve(source, destination, steps).await?;
 
-        let Some(addr) = names::preferred(&addresses) else {
+        let Some(addr) = names::preferred(&lookup.addresses) else {
             return Ok(());
         };
-        steps.extend(self.connect(source, destination, addr, &addresses).await?);
+        steps.extend(self.connect(source, destination, addr, &lookup).await?);
 
         // A client that prefers IPv6 falls back at once if it is refused, but hangs if its packets
         // are lost. Outside the swarm, not reaching an IPv6 address is too common to mention.
         if addr.is_ipv4()
             && !steps.iter().any(Step::has_failed)
-            && let Some(&ipv6) = addresses.iter().find(|address| address.is_ipv6())
+            && let Some(&ipv6) = lookup.addresses.iter().find(|address| address.is_ipv6())
             && self.0.read(|state| names::is_in_swarm(state, ipv6))
             && let Some(mut step) = self
-                .connect(source, destination, ipv6, &addresses)
+                .connect(source, destination, ipv6, &lookup)
                 .await?
                 .pop()
             && step.has_failed()
@@ -110,29 +118,29 @@ impl<S: Swarm> Tracer<'_, S> {
         Ok(())
     }
 
-    /// Sends the flows to `addr`, one of the destination's `addresses`. Returns the steps after DNS.
+    /// Sends the flows to `addr`, one of the destination's addresses. Returns the steps after DNS.
     async fn connect(
         &self,
         source: &Source,
         destination: &Destination,
         addr: IpAddr,
-        addresses: &[IpAddr],
+        lookup: &Lookup,
     ) -> Result<Vec<Step>, RequestError> {
         let node = self.node_with(source, addr).await;
         let planned = self
             .0
-            .read(|state| Path::plan(state, source, destination, addr, addresses, node));
+            .read(|state| Path::plan(state, source, destination, addr, &lookup.addresses, node));
         let mut path = match planned {
             Ok(path) => path,
             Err(step) => return Ok(vec![*step]),
         };
 
-        let targets = path.targets();
         let flows = Flows {
             id: rand::random(),
             protocol: destination.protocol,
-            client_ports: client_ports(targets.len(), [destination.port, path.target_port]),
+            client_ports: ClientPorts::allocate(lookup.ephemeral_ports.clone()),
             to: path.addr,
+            target_port: Some(path.target_port),
             vxlan_port: path.vxlan_port,
             has_echoes: !path.backends.is_empty(),
             is_stand_in: source.client.is_some() && !path.backends.is_empty(),
@@ -146,7 +154,8 @@ impl<S: Swarm> Tracer<'_, S> {
         let probe = Probe::Connect {
             flows,
             namespace: source.namespace(),
-            targets,
+            workload: source.workload.as_ref().map(|workload| workload.id),
+            targets: path.targets(),
         };
         let mut attempts = match self.0.probe(source.host.id, probe).await? {
             Some(ProbeResult::Attempts(attempts)) if !attempts.is_empty() => attempts,
@@ -182,13 +191,13 @@ impl<S: Swarm> Tracer<'_, S> {
         Ok(evidence.judge())
     }
 
-    /// Adds the steps up to DNS. Returns the destination's addresses, or none if a step failed.
+    /// Adds the steps up to DNS.
     async fn resolve(
         &self,
         source: &Source,
         destination: &Destination,
         steps: &mut Vec<Step>,
-    ) -> Result<Vec<IpAddr>, RequestError> {
+    ) -> Result<Lookup, RequestError> {
         let literal = self.0.read(|state| names::without_dns(state, destination));
         let probe = Probe::Resolve(ResolveRequest {
             workload: source.workload.as_ref().map(|workload| workload.id),
@@ -198,9 +207,14 @@ impl<S: Swarm> Tracer<'_, S> {
             needs_dns: literal.is_none(),
         });
         let result = self.0.probe(source.host.id, probe).await?;
-        let Some(ProbeResult::Lookup { resolution, proxy }) = result else {
+        let Some(ProbeResult::Lookup {
+            resolution,
+            proxy,
+            ephemeral_ports,
+        }) = result
+        else {
             steps.push(cannot_probe(source, result));
-            return Ok(Vec::new());
+            return Ok(Lookup::default());
         };
 
         if destination.protocol == Protocol::Tcp {
@@ -208,7 +222,10 @@ impl<S: Swarm> Tracer<'_, S> {
         }
         if let Some((step, addr)) = literal {
             steps.push(step);
-            return Ok(vec![addr]);
+            return Ok(Lookup {
+                addresses: vec![addr],
+                ephemeral_ports,
+            });
         }
 
         let mut resolution = resolution.unwrap_or_default();
@@ -220,7 +237,10 @@ impl<S: Swarm> Tracer<'_, S> {
             resolution.addresses.clear();
         }
         steps.push(step);
-        Ok(resolution.addresses)
+        Ok(Lookup {
+            addresses: resolution.addresses,
+            ephemeral_ports,
+        })
     }
 
     /// The node that has this address. The managers only store the advertised addresses, so for any
@@ -331,30 +351,6 @@ impl<S: Swarm> Tracer<'_, S> {
     }
 }
 
-/// Allocates ports in rotation, so that concurrent traces do not count each other's packets and a
-/// new trace does not inherit the conntrack entries of the previous one.
-fn client_ports(count: usize, server_ports: [u16; 2]) -> RangeInclusive<u16> {
-    static NEXT: LazyLock<Mutex<u16>> =
-        LazyLock::new(|| Mutex::new(rand::random_range(FIRST_CLIENT_PORT..u16::MAX)));
-
-    let count = u16::try_from(count.clamp(1, MAX_FLOWS)).unwrap_or(1);
-    let mut next = NEXT.lock().unwrap_or_else(PoisonError::into_inner);
-    loop {
-        let first = if next.checked_add(count).is_some() {
-            *next
-        } else {
-            FIRST_CLIENT_PORT
-        };
-        *next = first + count;
-
-        // Skip a range that contains a server port, or a port number would no longer tell requests from replies.
-        let ports = first..=*next - 1;
-        if !server_ports.iter().any(|port| ports.contains(port)) {
-            return ports;
-        }
-    }
-}
-
 /// The step for a source that could not run a probe.
 fn cannot_probe(source: &Source, result: Option<ProbeResult>) -> Step {
     let node = &source.host.name;
@@ -381,8 +377,6 @@ fn cannot_probe(source: &Source, result: Option<ProbeResult>) -> Step {
     step.on(node).failed(remedy)
 }
 
-/// Above Linux's default range of ephemeral ports, and above the ports of the periodic tunnel probes.
-const FIRST_CLIENT_PORT: u16 = 61_100;
 /// More than fit into a DNS response.
 const MAX_ADDRESSES: usize = 1024;
 const MAX_CANDIDATES: usize = 256;

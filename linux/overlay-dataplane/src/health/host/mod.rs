@@ -1,4 +1,4 @@
-//! Read-only checks of the host's firewall, sysctls, conntrack and neighbour tables, and open-file limit.
+//! Read-only checks of the host's firewall, addresses, sysctls, conntrack and neighbour tables, and open-file limit.
 
 mod firewall;
 mod kernel_tables;
@@ -7,6 +7,7 @@ mod open_files;
 use std::{collections::BTreeMap, fs};
 
 use overlay_linux::{
+    address_conflict,
     firewall::{Blocker, Device, Firewall},
     link::{IpVersion, Netlink},
 };
@@ -16,13 +17,7 @@ use self::{
     kernel_tables::{KernelTables, WorkloadTables},
 };
 use super::cluster_view::ClusterView;
-use crate::{
-    Cause, Finding, HostId, WorkloadId,
-    model::{
-        link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
-        topology::Topology,
-    },
-};
+use crate::{Cause, Finding, HostId, WorkloadId, model::topology::Topology};
 
 /// Runs the checks in rounds, and holds what one round needs from the previous one.
 #[derive(Debug)]
@@ -31,6 +26,7 @@ pub(crate) struct HostChecks {
     workload_tables: WorkloadTables,
     /// Cached, because looking for them takes milliseconds on a host with many workloads.
     uplinks: Option<Uplinks>,
+    rounds_until_probe: usize,
     previous: HostProblems,
 }
 
@@ -50,6 +46,7 @@ impl HostChecks {
             kernel_tables: KernelTables::new(),
             workload_tables: WorkloadTables::default(),
             uplinks: None,
+            rounds_until_probe: 0,
             previous: HostProblems::default(),
         }
     }
@@ -107,9 +104,8 @@ impl HostChecks {
                 );
             }
         }
-        for device in [device, GATEWAY_BRIDGE, INGRESS_DEVICE] {
-            findings.extend(examine_sysctl(device));
-        }
+        findings.extend(examine_sysctl(device));
+        findings.extend(self.probe_addresses(&uplinks, topology.peers.len()));
 
         // Cache the uplinks only while all is well, because the round that confirms a problem must not rely on outdated
         // routes. Without a peer they are only a guess, so they are not cached either.
@@ -117,6 +113,23 @@ impl HostChecks {
             self.uplinks = Some(uplinks);
         }
         problems.findings.append(&mut findings);
+    }
+
+    fn probe_addresses(&mut self, uplinks: &Uplinks, peers: usize) -> Vec<Finding> {
+        if self.rounds_until_probe > 0 {
+            self.rounds_until_probe -= 1;
+            return Vec::new();
+        }
+
+        let mut own = vec![&uplinks.control, &uplinks.tunnels];
+        own.dedup_by_key(|uplink| uplink.addr);
+        let findings: Vec<_> = own.into_iter().filter_map(examine_address).collect();
+
+        // Probes are broadcasts, so the whole cluster sends at most ten per second and network.
+        if findings.is_empty() {
+            self.rounds_until_probe = 2 + peers / 50;
+        }
+        findings
     }
 }
 
@@ -177,6 +190,21 @@ fn find_uplinks(topology: &Topology) -> Option<Uplinks> {
     };
 
     Some(Uplinks { control, tunnels })
+}
+
+fn examine_address(Uplink { device, addr }: &Uplink) -> Option<Finding> {
+    let mac = address_conflict::other_owner(device, *addr).ok()??;
+    let protocol = if addr.is_ipv4() { "ARP" } else { "NDP" };
+
+    let finding = Finding::new(
+        Cause::DuplicateAddress,
+        format!(
+            "another machine ({mac}) answers {protocol} for {addr} on {device}, so packets for this \
+             node may go to that duplicate address"
+        ),
+        "Give one of them a different address",
+    );
+    Some(finding.about(addr.to_string()))
 }
 
 /// Whether the host routes the IPv4 packets that arrive on this device. The data plane sets only

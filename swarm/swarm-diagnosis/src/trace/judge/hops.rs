@@ -214,11 +214,7 @@ fn intended_backend<'a>(
     attempt: &Attempt,
 ) -> Option<&'a Backend> {
     let path = &evidence.path;
-    let packet = PacketId {
-        port: attempt.client_port,
-        kind: *attempt.replies.keys().next()?,
-        direction: Direction::Request,
-    };
+    let packet = attempt.requests().next()?;
 
     // The DNAT of a VIP happens inside the source's namespace, so the capture there already shows the backend's
     // address.

@@ -14,12 +14,9 @@ use std::collections::BTreeMap;
 use swarm_state::{NodeId, TaskId};
 
 use super::{
-    Checkpoint, Direction, Step, StepKind,
+    Checkpoint, Step, StepKind,
     path::{Backend, Path, Route},
-    probe::{
-        Attempt, Examination, HostPacket, Inspection, Namespace, PacketId, ProbeReply, Recording,
-        Tap,
-    },
+    probe::{Attempt, Examination, HostPacket, Inspection, Namespace, ProbeReply, Recording, Tap},
     remedies,
     workload::{Host, Workload},
 };
@@ -185,22 +182,22 @@ impl Evidence {
         backends
     }
 
-    /// The backend that a flow arrived at.
+    /// The backend that a flow arrived at. A real client may have used the same port for another
+    /// backend, but has sent no echoes.
     fn receiver(&self, attempt: &Attempt) -> Option<&Backend> {
-        self.path
-            .backends
-            .iter()
-            .find(|backend| self.has_seen(backend, attempt, Tap::In))
+        attempt.requests().rev().find_map(|packet| {
+            self.path.backends.iter().find(|backend| {
+                self.recording_of(backend)
+                    .is_some_and(|recording| recording.sighting(packet, Tap::In).is_some())
+            })
+        })
     }
 
     fn has_seen(&self, backend: &Backend, attempt: &Attempt, tap: Tap) -> bool {
-        let mut packets = attempt.replies.keys().map(|&kind| PacketId {
-            port: attempt.client_port,
-            kind,
-            direction: Direction::Request,
-        });
         self.recording_of(backend).is_some_and(|recording| {
-            packets.any(|packet| recording.sighting(packet, tap).is_some())
+            attempt
+                .requests()
+                .any(|packet| recording.sighting(packet, tap).is_some())
         })
     }
 

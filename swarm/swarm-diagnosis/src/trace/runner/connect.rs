@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     io::{self, Read as _},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsFd as _,
     slice,
     time::{Duration, Instant},
@@ -51,12 +51,27 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
     forget_closed_flows(flows);
 
     let version = IpVersion::of(flows.to.ip());
-    let mut capture = Capture::at_sockets(&flows.client_ports, version, transport(flows.protocol))?;
-    let mut waiting = flows.client_ports.clone().zip(targets).take(MAX_FLOWS);
+    let ports = &flows.client_ports;
+    let mut capture = Capture::at_sockets(
+        &ports.range,
+        ports.step(),
+        version,
+        transport(flows.protocol),
+    )?;
+
+    // Like the kernel, pass over the ports that other sockets have.
+    let mut waiting = ports
+        .scattered()
+        .filter(|port| flows.is_client_port(*port))
+        .map(|port| (port, bind(flows, port)))
+        .filter(
+            |(_, socket)| !matches!(socket, Err(error) if error.kind() == io::ErrorKind::AddrInUse),
+        )
+        .zip(targets);
 
     let mut contacted = Vec::new();
     let mut running: Vec<Flow<'_>> = Vec::new();
-    let mut attempts = Vec::new();
+    let mut attempts = BTreeMap::new();
     let start = clock::instant();
     let mut last_start = start;
 
@@ -74,24 +89,20 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
         }
 
         let finished = running.extract_if(.., |flow| flow.poll(now));
-        attempts.extend(finished.map(Flow::close));
+        attempts
+            .extend(finished.map(|flow| ((flow.start, flow.attempt.client_port), flow.close())));
 
         // Flows run one at a time unless replies are late, which keeps the server's SYN queue short.
         if (running.is_empty() || now >= last_start + FLOW_INTERVAL)
             && now < start + TIMEOUT
-            && let Some((port, &to)) = waiting.next()
+            && let Some(((port, socket), &to)) = waiting.next()
         {
-            match Flow::open(flows, port, to, !contacted.contains(&to)) {
-                Ok(flow) => running.push(flow),
-                // Another socket has this client port, so skip the flow.
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse => continue,
-                Err(error) => return Err(error),
-            }
+            let is_real = !contacted.contains(&to);
+            running.push(Flow::open(flows, socket?, port, to, is_real)?);
             contacted.push(to);
             last_start = now;
         } else if running.is_empty() {
-            attempts.sort_by_key(|attempt| attempt.client_port);
-            return Ok(attempts);
+            return Ok(attempts.into_values().collect());
         } else {
             // ICMP errors show only on the flows' own sockets, which are checked at this interval.
             let is_sending = now < last_start + 2 * FLOW_INTERVAL;
@@ -118,23 +129,27 @@ fn forget_closed_flows(flows: &Flows) {
         return;
     };
 
-    // Binding fails while a socket uses the port. It does not prove that the address is local, because
-    // `ip_nonlocal_bind` may be set, and forwarded connections must keep their entries.
+    // Binding fails while a socket uses the port. Forwarded connections must keep their entries too.
     let _ = conntrack.delete_matching_at_port(
         IpVersion::of(flows.to.ip()),
         protocol,
         flows.to.port(),
         |entry| {
-            let client = SocketAddr::new(entry.original.source, entry.original.source_port);
-            flows.client_ports.contains(&client.port())
-                && own.contains(&client.ip())
-                && bind(flows.protocol, client).is_ok()
+            let port = entry.original.source_port;
+            flows.is_client_port(port)
+                && own.contains(&entry.original.source)
+                && bind(flows, port).is_ok()
         },
     );
 }
 
-fn bind(protocol: Protocol, addr: SocketAddr) -> io::Result<Socket> {
-    let kind = if protocol == Protocol::Udp {
+fn bind(flows: &Flows, port: u16) -> io::Result<Socket> {
+    let addr: SocketAddr = if flows.to.is_ipv4() {
+        (Ipv4Addr::UNSPECIFIED, port).into()
+    } else {
+        (Ipv6Addr::UNSPECIFIED, port).into()
+    };
+    let kind = if flows.protocol == Protocol::Udp {
         Type::DGRAM
     } else {
         Type::STREAM
@@ -145,15 +160,14 @@ fn bind(protocol: Protocol, addr: SocketAddr) -> io::Result<Socket> {
 }
 
 impl<'a> Flow<'a> {
-    fn open(flows: &'a Flows, client_port: u16, to: SocketAddr, is_real: bool) -> io::Result<Self> {
+    fn open(
+        flows: &'a Flows,
+        socket: Socket,
+        client_port: u16,
+        to: SocketAddr,
+        is_real: bool,
+    ) -> io::Result<Self> {
         let is_udp = flows.protocol == Protocol::Udp;
-        let any: IpAddr = if to.is_ipv4() {
-            Ipv4Addr::UNSPECIFIED.into()
-        } else {
-            Ipv6Addr::UNSPECIFIED.into()
-        };
-
-        let socket = bind(flows.protocol, SocketAddr::new(any, client_port))?;
         if flows.is_stand_in {
             socket.set_ip_transparent_v4(true)?;
         }

@@ -1,6 +1,6 @@
 //! Asks the host's kernel what it does with a packet that went missing there.
 
-use std::net::IpAddr;
+use std::{fs, net::IpAddr, ops::RangeInclusive};
 
 use overlay_core::wire::protocol::{TCP, UDP};
 use overlay_dataplane::{
@@ -75,7 +75,12 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
     let mut clue = None;
     let cause = match (passage, netlink.route_of(&query).ok()?) {
         // A packet that never arrived may have gone to another machine that claims our address.
-        (Passage::Expected, _) => duplicate_address(&netlink, interface, to.ip()),
+        (Passage::Expected, _) => {
+            let mac = address_conflict::other_owner(device, to.ip())
+                .ok()??
+                .to_string();
+            Some(LossCause::DuplicateAddress { addr: to.ip(), mac })
+        }
         (_, RouteDecision::ReversePathFilter) => Some(LossCause::ReversePathFilter {
             from: from.ip(),
             device: device.to_owned(),
@@ -128,6 +133,13 @@ pub(super) fn own_addresses() -> Vec<IpAddr> {
     addresses.map(|address| address.addr()).collect()
 }
 
+/// The ports from which the kernel picks a client's, with either IP version.
+pub(super) fn ephemeral_ports() -> Option<RangeInclusive<u16>> {
+    let text = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
+    let (first, last) = text.trim().split_once('\t')?;
+    Some(first.parse().ok()?..=last.parse().ok()?)
+}
+
 fn owner(interfaces: &[Interface], addr: IpAddr) -> Option<&Interface> {
     interfaces
         .iter()
@@ -157,34 +169,6 @@ fn route_clue(
         && netlink.neighbour_mac(dev, next_hop).ok()?.is_none();
     is_unresolved.then(|| {
         format!("has no MAC address for its next hop {next_hop} on {dev} (see \"ip neigh\")")
-    })
-}
-
-fn duplicate_address(netlink: &Netlink, interface: &Interface, addr: IpAddr) -> Option<LossCause> {
-    let IpAddr::V4(ipv4) = addr else {
-        return None;
-    };
-    let mac = address_conflict::other_owner(interface.name.as_str(), ipv4).ok()??;
-
-    // A router with proxy ARP answers for every address.
-    if netlink
-        .routes()
-        .ok()?
-        .into_iter()
-        .filter_map(|route| route.via)
-        .any(|router| {
-            netlink
-                .neighbour_mac(&interface.name, router)
-                .ok()
-                .flatten()
-                == Some(mac)
-        })
-    {
-        return None;
-    }
-    Some(LossCause::DuplicateAddress {
-        addr,
-        mac: mac.to_string(),
     })
 }
 

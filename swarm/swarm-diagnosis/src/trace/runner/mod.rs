@@ -22,7 +22,7 @@ use overlay_linux::firewall::Transport;
 use swarm_io::blocking;
 use swarm_state::{TaskId, spec::Protocol};
 
-use self::{decrypt::TunnelKeys, watch::Watches};
+use self::{decrypt::TunnelKeys, process::Process, watch::Watches};
 use super::probe::{Envelope, Probe, ProbeResult};
 use crate::{Diagnostics, LocalNode};
 
@@ -74,9 +74,12 @@ pub async fn run(
         Probe::Connect {
             flows,
             namespace,
+            workload,
             targets,
         } => {
-            let attempts = run_in(node, namespace, move || connect::run(&flows, &targets));
+            let attempts = run_as(node, namespace, workload, move || {
+                connect::run(&flows, &targets)
+            });
             attempts.await.flatten().map(ProbeResult::Attempts)
         }
         Probe::Inspect(request) => Ok(ProbeResult::Inspection(
@@ -105,6 +108,21 @@ async fn run_in<R: Send + 'static>(
         })?,
     };
     blocking(move || netns.run(work)).await
+}
+
+/// Like [`run_in`], but the sockets of `work` belong to the user of `workload`.
+async fn run_as<R: Send + 'static>(
+    node: &LocalNode,
+    namespace: Option<TaskId>,
+    workload: Option<TaskId>,
+    work: impl FnOnce() -> R + Send + 'static,
+) -> io::Result<R> {
+    let local = node.clone();
+    run_in(node, namespace, move || {
+        workload.and_then(|id| Process::of_workload(&local, id)?.adopt_user());
+        work()
+    })
+    .await
 }
 
 const fn transport(protocol: Protocol) -> Transport {

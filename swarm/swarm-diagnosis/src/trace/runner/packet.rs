@@ -101,9 +101,7 @@ impl<'a> Packet<'a> {
             (self.from.port(), Direction::Request),
             (self.to.port(), Direction::Reply),
         ];
-        let (port, direction) = ends
-            .into_iter()
-            .find(|end| flows.client_ports.contains(&end.0))?;
+        let (port, direction) = ends.into_iter().find(|end| flows.is_client_port(end.0))?;
         if (self.protocol == UDP) != (flows.protocol == Protocol::Udp) {
             return None;
         }

@@ -5,9 +5,14 @@ use std::{
     fs::{self, File},
     io::{self, Read as _},
     os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
+    sync::LazyLock,
 };
 
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::{
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    sys::prctl,
+    unistd::{setfsgid, setfsuid},
+};
 use swarm_state::TaskId;
 
 use crate::LocalNode;
@@ -38,6 +43,19 @@ impl Process {
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok().map(Self))
             .filter(|process| is_inside(process) && process.identity("root") != host_root)
             .max_by_key(|process| process.0)
+    }
+
+    /// Gives the process's user and group to all sockets that the calling thread opens from now on,
+    /// because firewall and routing rules can match them. The thread keeps its network capabilities.
+    pub(super) fn adopt_user(self) -> Option<()> {
+        // Changing a thread's user disables core dumps for the whole daemon, which has to be undone.
+        static IS_DUMPABLE: LazyLock<bool> = LazyLock::new(|| prctl::get_dumpable() == Ok(true));
+        let is_dumpable = *IS_DUMPABLE;
+
+        let owner = fs::metadata(format!("/proc/{}", self.0)).ok()?;
+        setfsgid(owner.gid().into());
+        setfsuid(owner.uid().into());
+        prctl::set_dumpable(is_dumpable).ok()
     }
 
     /// The variables that the process was started with.

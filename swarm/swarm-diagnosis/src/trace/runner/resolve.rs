@@ -13,7 +13,7 @@ use swarm_io::blocking;
 use swarm_state::TaskId;
 use tokio::time::timeout;
 
-use super::{NameFiles, process::Process, proxy, run_in};
+use super::{NameFiles, examine, process::Process, proxy, run_as, run_in};
 use crate::{
     LocalNode, clock,
     trace::{
@@ -79,14 +79,20 @@ pub(super) async fn run(
         _ if !needs_dns => None,
         Some(files) => {
             let resolver = Resolver::new(&files.resolv_conf, &environment);
-            let lookup = run_in(node, namespace, move || {
+            let lookup = run_as(node, namespace, workload, move || {
                 resolver.resolve(&host, &files.hosts, swarm_server)
             });
             Some(lookup.await?)
         }
         None => Some(resolve_on_host(node, host).await),
     };
-    Ok(ProbeResult::Lookup { resolution, proxy })
+
+    let ephemeral_ports = run_in(node, namespace, examine::ephemeral_ports).await?;
+    Ok(ProbeResult::Lookup {
+        resolution,
+        proxy,
+        ephemeral_ports,
+    })
 }
 
 async fn resolve_on_host(node: &LocalNode, name: String) -> Resolution {

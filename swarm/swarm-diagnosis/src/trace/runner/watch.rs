@@ -67,17 +67,19 @@ impl Watches {
         namespace: Option<TaskId>,
         keys: Option<TunnelKeys>,
     ) -> io::Result<()> {
-        let ports = &flows.client_ports;
+        let ports = &flows.client_ports.range;
+        let step = flows.client_ports.step();
         let mut watches = self.lock();
         watches.retain(|watch| !watch.thread.is_finished());
-        if watches.len() >= MAX_WATCHES || ports.len() > MAX_FLOWS {
+        if watches.len() >= MAX_WATCHES || ports.len() > MAX_FLOWS * usize::from(step.get()) {
             return Err(io::Error::other("too many traces are running"));
         }
 
         let captures = [
-            Capture::on_interfaces(ports, flows.vxlan_port)?,
+            Capture::on_interfaces(ports, step, flows.vxlan_port)?,
             Capture::at_sockets(
                 ports,
+                step,
                 IpVersion::of(flows.to.ip()),
                 transport(flows.protocol),
             )?,
@@ -254,6 +256,17 @@ impl Recorder {
             return None;
         }
 
+        // Real clients use the same ports for other servers. A workload may redirect its port, though.
+        let is_ours = match id.direction {
+            Direction::Request => {
+                tap == Tap::Delivered || self.flows.is_server_port(packet.to.port())
+            }
+            Direction::Reply => self.flows.is_server_port(packet.from.port()),
+        };
+        if !is_ours && id.kind == PacketKind::Opening && self.flows.target_port.is_some() {
+            return None;
+        }
+
         let is_intact = packet.is_intact(id) && !is_tunnel_corrupt;
         let device = captured.interface.and_then(|index| self.device_name(index));
         let sighting = self.sightings.entry((id, tap)).or_insert_with(|| Sighting {
@@ -276,12 +289,11 @@ impl Recorder {
         }
         sighting.count = sighting.count.saturating_add(is_intact.into());
 
-        // Only the first intact copy is answered, and only once it has passed the workload's firewall.
+        // An echo is only answered once it has passed the workload's firewall.
         let is_echo = id.direction == Direction::Request && id.kind != PacketKind::Opening;
         if is_echo
             && tap == Tap::Delivered
             && is_intact
-            && sighting.count == 1
             && !self.is_host
             && let Err(error) = packet.send_echo(Direction::Reply, packet.payload.len())
         {
