@@ -28,8 +28,6 @@ pub struct Cluster {
     pub nodes: Vec<RunningNode>,
     /// The client that sends the requests.
     pub client: RunningNode,
-    /// Extra hosts that do not run a daemon.
-    pub others: Vec<RunningNode>,
 }
 
 /// A running node or client, represented by PID 1 of its PID namespace.
@@ -42,29 +40,22 @@ pub struct RunningNode {
 }
 
 impl Cluster {
-    /// Starts `count` nodes, the client and the `others`, keeping their files under `dir`. The daemons share the
+    /// Starts `count` nodes and the client, keeping their files under `dir`. The daemons share the
     /// container engine listening on `engine`. This does not wait for them to become ready.
     ///
     /// # Errors
     ///
     /// Fails if a namespace, link or process cannot be created.
-    pub fn start(
-        dir: &Path,
-        count: u8,
-        others: Vec<DemoNode>,
-        engine: Option<&Path>,
-    ) -> Result<Self, DemoError> {
+    pub fn start(dir: &Path, count: u8, engine: Option<&Path>) -> Result<Self, DemoError> {
         let mut lab = Lab::new()?;
         let nodes = start_all(&mut lab, DemoNode::nodes(dir, count), engine)?;
         let client = RunningNode::start(&mut lab, DemoNode::client(dir), None)?;
-        let others = start_all(&mut lab, others, None)?;
         Ok(Self {
             lab,
             engine: engine.map(Path::to_owned),
             firewall: Firewall::default(),
             nodes,
             client,
-            others,
         })
     }
 

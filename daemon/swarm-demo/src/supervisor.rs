@@ -149,7 +149,7 @@ impl SupervisorArgs {
     ) -> Result<(), DemoError> {
         let mut scenario = Scenario::new(self.requests).with_timeout(self.timeout);
         let engine = self.engine.as_deref();
-        let cluster = cluster.insert(Cluster::start(&self.dir, self.nodes, Vec::new(), engine)?);
+        let cluster = cluster.insert(Cluster::start(&self.dir, self.nodes, engine)?);
         if self.bare {
             scenario.wait_for_daemons(cluster).await?;
         } else {

@@ -51,7 +51,7 @@ impl DemoNode {
     }
 
     /// Returns a host that runs no daemon, with the address 192.168.99.`host`.
-    pub fn without_daemon(dir: &Path, name: &str, host: u8) -> Self {
+    fn without_daemon(dir: &Path, name: &str, host: u8) -> Self {
         let addr = Ipv4Addr::new(192, 168, 99, host);
         Self {
             dir: dir.join(name),

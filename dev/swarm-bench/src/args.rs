@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use swarm_client::out;
 use swarm_client::table::Table;
 
@@ -15,14 +15,14 @@ use crate::containers::ContainersArgs;
 use crate::error::BenchError;
 use crate::faults::FaultsArgs;
 use crate::launch::launch;
-use crate::layout::Layout;
+use crate::layout::{Layout, Software};
 use crate::load::LoadArgs;
 use crate::managers::ManagersArgs;
 use crate::measure::Test;
 use crate::mesh::MeshArgs;
 use crate::nodes::NodesArgs;
 use crate::policy_change::PolicyChangeArgs;
-use crate::process::{ETHTOOL, IPERF3};
+use crate::process::ETHTOOL;
 use crate::restart::RestartArgs;
 use crate::store::{NodeArgs, StoreArgs};
 use crate::supervisor::DataplaneRun;
@@ -34,7 +34,7 @@ pub(crate) struct Cli {
     /// Prints one JSON object
     #[arg(long, global = true)]
     json: bool,
-    /// Measures this swarm-bin executable instead of the built-in daemon; not for `dataplane` and `store`
+    /// Measures this swarm-bin executable instead of the built-in daemon; not for `store`
     #[arg(long, global = true, value_name = "FILE")]
     swarm_bin: Option<PathBuf>,
     /// Directory of the sandbox. Only the supervisor has it.
@@ -64,7 +64,7 @@ enum Command {
     StoreNode(NodeArgs),
 }
 
-/// Measures throughput and latency between containers on two nodes; needs root
+/// Measures the work per CPU second of each packet path, beside a real Docker swarm; needs root
 ///
 /// Each layout gets two nodes with an underlay of MTU 1500 between them and a container on each,
 /// built from network namespaces. Every round measures all layouts, so that changes of the
@@ -72,19 +72,18 @@ enum Command {
 /// median of the rounds. The configuration of the computer is not changed.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-Rows:
-  tcp_bulk     TCP, one stream, Gbit/s            tcp_bulk4    the same with four streams (--all)
-  pps64        UDP with 64 bytes: thousands of    tcp_rr_p50   median round-trip time of one byte over TCP
-               received datagrams per second      tcp_rr_p99   99th percentile of the same
-  /vs_docker   divided by Docker's result of the same round and underlay
-  tcp_bulk_per_cpu   Gbit per second of CPU time of the whole computer; it varies less than the rate
-Client, server and both nodes share the CPU cores, so the throughput shows the CPU time per byte.
+Rows are named LAYOUT/TEST and give the work per CPU second, so higher is better:
+  tcp_bulk      Gbit over one TCP stream
+  pps64         thousands of UDP datagrams of 64 bytes
+  tcp_rr        thousands of round trips of 64 bytes over TCP
+  tcp_connect   thousands of TCP connections with one round trip each
+  …/vs_docker   divided by Docker's result in the same round; likewise for other baselines
 
 Examples:
-  swarm-bench dataplane                                      all tests, about five minutes
+  swarm-bench dataplane                                      all tests, about two minutes
   swarm-bench dataplane --list                               lists the layouts and missing programs
-  swarm-bench dataplane --only docker,kernel_plane --rounds 9
-  swarm-bench dataplane --only docker,user_plane --tests tcp_rr --seconds 0.3 --rounds 1
+  swarm-bench dataplane --only docker,swarm
+  swarm-bench dataplane --only swarm_encrypted --tests tcp_bulk --other /opt/old/swarm-bin
   swarm-bench dataplane --json > dataplane.json")]
 pub(crate) struct DataplaneArgs {
     #[command(flatten)]
@@ -98,15 +97,15 @@ pub(crate) struct DataplaneArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Plan {
     /// Number of rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, default_value_t = 31, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
-    /// Duration of each test
-    #[arg(long, default_value_t = 1.0, value_parser = parse_seconds)]
+    /// CPU time of each test in each round
+    #[arg(long, default_value_t = 0.025, value_parser = parse_seconds)]
     pub(crate) seconds: f64,
     /// Measures only these layouts
     #[arg(long, value_delimiter = ',', value_name = "LAYOUT,…")]
     pub(crate) only: Vec<String>,
-    /// Runs only these tests: tcp_bulk, tcp_bulk4, pps64, tcp_rr, tcp_connect
+    /// Runs only these tests: tcp_bulk, pps64, tcp_rr, tcp_connect
     #[arg(
         long,
         value_delimiter = ',',
@@ -114,25 +113,18 @@ pub(crate) struct Plan {
         hide_possible_values = true
     )]
     pub(crate) tests: Vec<Test>,
-    /// Includes optional layouts and tests
+    /// Includes optional layouts
     #[arg(long)]
     pub(crate) all: bool,
-    /// Program that generates the TCP streams; auto: iperf3 if it is installed and --seconds is a
-    /// whole number
-    #[arg(long, value_enum, default_value_t)]
-    pub(crate) load: Load,
+    /// Also measures the layouts `swarm…` with this build of swarm-bin, for the rows …/vs_other
+    #[arg(long, value_name = "FILE", value_parser = |path: &str| std::fs::canonicalize(path))]
+    pub(crate) other: Option<PathBuf>,
+    /// Folder of dev/scripts/runtimes, which has Docker [default: ~/.cache/overlay-runtimes]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) runtimes: Option<PathBuf>,
     /// How the link between the nodes treats long packets
     #[arg(long, value_enum, default_value_t)]
     pub(crate) underlay: Underlay,
-}
-
-/// Program that generates the TCP streams.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, ValueEnum)]
-pub(crate) enum Load {
-    #[default]
-    Auto,
-    Own,
-    Iperf3,
 }
 
 impl Cli {
@@ -176,21 +168,34 @@ impl Cli {
 impl DataplaneArgs {
     /// Starts the supervisor, or lists the layouts.
     fn launch(self, swarm_bin: Option<&Path>) -> Result<ExitCode, BenchError> {
-        if swarm_bin.is_some() {
-            return Err(BenchError::NoDaemon);
-        }
-
         let layouts = self.plan.layouts()?;
         if self.list {
-            out::line(layout_list(&layouts));
+            out::line(layout_list(&layouts, self.plan.runtimes.as_deref()));
             return Ok(ExitCode::SUCCESS);
         }
 
-        self.plan.iperf3()?;
+        let Plan {
+            other, runtimes, ..
+        } = &self.plan;
+        for (option, path, software, layout) in [
+            ("--swarm-bin", swarm_bin, Software::TestedDaemon, "swarm"),
+            ("--other", other.as_deref(), Software::OtherDaemon, "swarm"),
+            (
+                "--runtimes",
+                runtimes.as_deref(),
+                Software::Docker,
+                "docker",
+            ),
+        ] {
+            if path.is_some() && layouts.iter().all(|layout| layout.software != software) {
+                return Err(BenchError::UnusedOption { option, layout });
+            }
+        }
+
         if self.plan.underlay == Underlay::Segmenting {
             ETHTOOL.find()?;
         }
-        launch(None)
+        launch(swarm_bin)
     }
 }
 
@@ -210,78 +215,39 @@ impl Plan {
                 name: (*name).to_owned(),
             });
         }
-        let layouts = Layout::ALL.iter().filter(|layout| {
-            if names.is_empty() {
-                self.all || !layout.is_optional
-            } else {
-                names.contains(layout.name)
-            }
-        });
-        Ok(layouts.collect())
+        Ok(Layout::ALL
+            .iter()
+            .filter(|layout| self.includes(layout))
+            .collect())
+    }
+
+    fn includes(&self, layout: &Layout) -> bool {
+        if self.only.iter().any(|name| name == layout.name) {
+            return true;
+        }
+        if layout.software == Software::OtherDaemon {
+            return self.other.is_some()
+                && Layout::ALL
+                    .iter()
+                    .any(|ours| ours.is_compared_with(layout) && self.includes(ours));
+        }
+        self.only.is_empty() && (self.all || !layout.is_optional)
     }
 
     /// Returns the selected tests.
     pub(crate) fn tests(&self) -> Vec<Test> {
-        let tests = Test::value_variants().iter().copied().filter(|test| {
-            if self.tests.is_empty() {
-                self.all || !test.is_optional()
-            } else {
-                self.tests.contains(test)
-            }
-        });
-        tests.collect()
-    }
-
-    /// Whether iperf3 generates the TCP streams.
-    ///
-    /// # Errors
-    ///
-    /// The command line demands iperf3, but it is not installed or not suitable.
-    pub(crate) fn iperf3(&self) -> Result<bool, BenchError> {
-        let is_whole = self.seconds.fract() == 0.0;
-        match self.load {
-            Load::Own => Ok(false),
-            Load::Auto => Ok(is_whole && IPERF3.find().is_ok()),
-            Load::Iperf3 if is_whole => IPERF3.find().map(|_| true),
-            Load::Iperf3 => Err(BenchError::program(
-                "iperf3",
-                "--seconds must be a whole number",
-            )),
-        }
-    }
-
-    /// Returns the number of tests and the expected duration as text.
-    ///
-    /// # Errors
-    ///
-    /// A name in `--only` is unknown.
-    pub(crate) fn summary(&self) -> Result<String, BenchError> {
-        let layouts = self.layouts()?.len();
-        let tests = self.tests().len();
-        let rounds = self.rounds;
-        let runs = u32::try_from(layouts * tests)
-            .unwrap_or(u32::MAX)
-            .saturating_mul(rounds);
-
-        // 0.15 s to start and end processes, 10 s to build the testbeds.
-        let seconds = f64::from(runs) * (self.seconds + 0.15) + 10.0;
-        let duration = if seconds < 100.0 {
-            format!("{seconds:.0} s")
-        } else {
-            format!("{:.0} min", seconds / 60.0)
-        };
-        Ok(format!(
-            "{layouts} layouts, {tests} tests of {} s, {rounds} rounds: about {duration}",
-            self.seconds
-        ))
+        Test::ALL
+            .into_iter()
+            .filter(|test| self.tests.is_empty() || self.tests.contains(test))
+            .collect()
     }
 }
 
-fn layout_list(layouts: &[&Layout]) -> String {
+fn layout_list(layouts: &[&Layout], runtimes: Option<&Path>) -> String {
     let mut table = Table::new(["LAYOUT", "DESCRIPTION", ""]);
     for layout in layouts {
         let absent = layout
-            .install_command()
+            .install_command(runtimes)
             .map(|remedy| format!("absent: {remedy}"));
         table.row([
             layout.name.into(),
@@ -294,10 +260,10 @@ fn layout_list(layouts: &[&Layout]) -> String {
 
 pub(crate) fn parse_seconds(text: &str) -> Result<f64, String> {
     let seconds: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
-    if (0.05..=600.0).contains(&seconds) {
+    if (0.01..=600.0).contains(&seconds) {
         Ok(seconds)
     } else {
-        Err("0.05 to 600".to_owned())
+        Err("0.01 to 600".to_owned())
     }
 }
 
@@ -322,7 +288,7 @@ mod tests {
         Cli::command().debug_assert();
         for line in [
             "dataplane --only docker,raw --tests pps64 --rounds 9 --seconds 0.3 --json",
-            "mesh --services 100 --changes 5 --rounds 9 --swarm-bin /opt/old/swarm-bin",
+            "mesh --services 100 --changes 5 --swarm-bin /opt/old/swarm-bin",
             "faults --count 1000 --json",
             "attach --rounds 1 --calls 2 --at-once 5 --present 10 --cni-plugins /opt/cni/bin",
             "managers --objects 1000,100000 --clients 64 --etcd /opt/etcd/bin/etcd",
@@ -349,7 +315,20 @@ mod tests {
         );
         assert!(plan("--all").layouts().unwrap().len() >= plan("").layouts().unwrap().len());
         assert!(plan("--only nobody").layouts().is_err());
-        assert!(!plan("").tests().contains(&Test::TcpBulk4));
-        assert!(plan("--all").tests().contains(&Test::TcpBulk4));
+    }
+
+    #[test]
+    fn another_build_is_measured_on_the_selected_paths() {
+        let layouts = plan("--only raw,swarm_vip --other /bin/sh")
+            .layouts()
+            .unwrap();
+        let names: Vec<_> = layouts.iter().map(|layout| layout.name).collect();
+        assert_eq!(names, ["raw", "swarm_vip", "other_vip"]);
+
+        let all = plan("--all").layouts().unwrap();
+        assert!(
+            all.iter()
+                .all(|layout| layout.software != Software::OtherDaemon)
+        );
     }
 }

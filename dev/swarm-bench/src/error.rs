@@ -17,6 +17,13 @@ pub(crate) enum BenchError {
     UnknownLayout { name: String },
     #[error("this benchmark measures libraries and starts no daemon; leave out --swarm-bin")]
     NoDaemon,
+    #[error("{option} affects none of these layouts; add one such as `{layout}` to --only")]
+    UnusedOption {
+        option: &'static str,
+        layout: &'static str,
+    },
+    #[error("the layouts `other…` need a second build of swarm-bin; name it with --other")]
+    NoOtherBuild,
     /// A program or a device is missing. The report omits the layout and names what is missing.
     #[error("absent: {name} ({remedy})")]
     Absent { name: String, remedy: String },

@@ -19,13 +19,21 @@ pub(crate) enum GoalResult {
 impl Goal {
     /// All goals. Ratios to Docker's results are computed for the same underlay.
     pub(crate) const ALL: &[Self] = &[
-        Self::new("kernel_plane/tcp_bulk/vs_docker", 1.0, 1.15),
-        Self::new("kernel_plane/pps64/vs_docker", 1.3, 1.6),
-        Self::new("kernel_plane/tcp_rr_p50/vs_docker", 0.85, 0.7),
-        Self::new("user_plane/tcp_bulk/vs_docker", 0.7, 1.0),
-        Self::new("user_plane/pps64/vs_docker", 2.0, 4.0),
-        Self::new("user_plane/tcp_rr_p50/vs_docker", 1.6, 1.2),
-        Self::new("user_plane_sealed/tcp_bulk/vs_docker", 0.5, 0.7),
+        Self::new("swarm/tcp_bulk/vs_docker", 1.15, 1.5),
+        Self::new("swarm/pps64/vs_docker", 1.5, 2.0),
+        Self::new("swarm/tcp_rr/vs_docker", 1.4, 2.0),
+        Self::new("swarm/tcp_connect/vs_docker", 1.3, 2.0),
+        Self::new("swarm_vip/tcp_bulk/vs_docker", 1.35, 2.0),
+        Self::new("swarm_vip/pps64/vs_docker", 1.9, 2.0),
+        Self::new("swarm_vip/tcp_rr/vs_docker", 1.7, 2.0),
+        Self::new("swarm_vip/tcp_connect/vs_docker", 1.55, 2.0),
+        Self::new("swarm_mesh/tcp_bulk/vs_masquerade", 1.0, 1.2),
+        Self::new("swarm_mesh/tcp_rr/vs_masquerade", 1.0, 1.2),
+        Self::new("swarm_mesh/tcp_connect/vs_masquerade", 1.0, 1.2),
+        // With commit ae6db490, which received without GRO, as the other build.
+        Self::new("swarm_encrypted/tcp_bulk/vs_other", 1.7, 2.3),
+        Self::new("user_plane/tcp_bulk/vs_bare_vxlan", 0.7, 1.0),
+        Self::new("user_plane_sealed/tcp_bulk/vs_bare_vxlan", 0.5, 0.7),
         Self::new("user_plane_sealed/tcp_bulk/vs_user_plane", 0.4, 0.7),
         Self::new("user_plane/tcp_bulk/vs_nebula", 8.0, 12.0),
         Self::new("user_plane/tcp_bulk/vs_fastd", 6.0, 10.0),
@@ -39,8 +47,6 @@ impl Goal {
             1.0,
         ),
         Self::new("policy/all_nodes", 1000.0, 200.0),
-        Self::new("mesh/requests/vs_masquerade", 0.85, 1.0),
-        Self::new("mesh/connections/vs_masquerade", 0.85, 1.0),
         Self::new("soak/repeated_syns", 0.0, 0.0),
         Self::new("change/all_nodes", 100.0, 30.0),
         Self::new("idle/daemon_cpu", 20.0, 5.0),
@@ -147,14 +153,14 @@ mod tests {
 
     #[test]
     fn goals_are_minimums_or_maximums() {
-        let bulk = Goal::for_row("user_plane/tcp_bulk/vs_docker").unwrap();
+        let bulk = Goal::for_row("user_plane/tcp_bulk/vs_bare_vxlan").unwrap();
         assert_eq!(
             [0.69, 0.7, 1.0].map(|ratio| bulk.evaluate(ratio)),
             [GoalResult::Missed, GoalResult::Must, GoalResult::Aim]
         );
-        let turns = Goal::for_row("user_plane/tcp_rr_p50/vs_docker").unwrap();
+        let failover = Goal::for_row("store/failover/killed/vs_idle").unwrap();
         assert_eq!(
-            [1.7, 1.6, 1.2].map(|ratio| turns.evaluate(ratio)),
+            [1.6, 1.5, 1.1].map(|ratio| failover.evaluate(ratio)),
             [GoalResult::Missed, GoalResult::Must, GoalResult::Aim]
         );
         assert_eq!(Goal::for_row("tinc/tcp_bulk"), None);

@@ -9,10 +9,10 @@
 //!
 //! ```text
 //!  testbed   two nodes and two containers per layout, in their own namespaces (layout, testbed)
-//!     container ─ eth0 ─┐ node ─ eth0 ═ underlay, MTU 1500 ═ eth0 ─ node ┌─ eth0 ─ container
+//!     container ─ eth0 ─┐ node ─ eth1 ═ underlay, MTU 1500 ═ eth1 ─ node ┌─ eth0 ─ container
 //!       client          └─ data plane under test ═══════════════════════─┘          server
-//!  rounds    each runs every test in every testbed, with a client and a server (measure, load)
-//!  report    median, minimum and maximum; ratios are computed within a round (report, rows, goals)
+//!  rounds    each runs every test in every testbed, for a few milliseconds (measure, traffic)
+//!  report    work per CPU second; ratios are computed within a round (report, rows, goals)
 //! ```
 //!
 //! Eight benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
@@ -47,6 +47,7 @@ mod store;
 mod supervisor;
 mod swarms;
 mod testbed;
+mod traffic;
 
 use std::process::ExitCode;
 

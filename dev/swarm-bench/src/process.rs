@@ -37,10 +37,6 @@ pub(crate) const ETHTOOL: Program = Program {
     name: "ethtool",
     package: "ethtool",
 };
-pub(crate) const IPERF3: Program = Program {
-    name: "iperf3",
-    package: "iperf3",
-};
 pub(crate) const NEBULA: Program = Program {
     name: "nebula",
     package: "nebula",
@@ -179,6 +175,10 @@ impl BackgroundProcess {
         })
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Checks that the process still runs.
     ///
     /// # Errors
@@ -201,21 +201,13 @@ pub(crate) struct PipedProcess {
 }
 
 impl PipedProcess {
-    /// Starts a program in a namespace. Its standard error is appended to `log`, or goes to this
-    /// process's.
+    /// Starts a program in a namespace. It shares this process's standard error.
     ///
     /// # Errors
     ///
     /// It did not start.
-    pub(crate) fn start(
-        netns: &NetNs,
-        mut command: Command,
-        log: Option<&Path>,
-    ) -> Result<Self, BenchError> {
+    pub(crate) fn start(netns: &NetNs, mut command: Command) -> Result<Self, BenchError> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        if let Some(log) = log {
-            command.stderr(open_log(log)?);
-        }
         let name = description(&command);
         let mut child = Process::from(spawn(netns, command)?);
         let (sender, lines) = channel();
@@ -233,22 +225,6 @@ impl PipedProcess {
             process: BackgroundProcess { name, child },
             lines,
         })
-    }
-
-    /// Returns the next line of standard output.
-    ///
-    /// # Errors
-    ///
-    /// There was none within `timeout`, or the process ended.
-    pub(crate) fn next_line(&mut self, timeout: Duration) -> Result<String, BenchError> {
-        match self.lines.recv_timeout(timeout) {
-            Ok(line) => Ok(line),
-            Err(RecvTimeoutError::Timeout) => Err(self.timeout_error(timeout)),
-            Err(RecvTimeoutError::Disconnected) => {
-                let status = self.process.child.wait().context("wait for a program")?;
-                Err(BenchError::program(self.process.name.clone(), status))
-            }
-        }
     }
 
     /// Closes the standard input of the process and returns its remaining output.

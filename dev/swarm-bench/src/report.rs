@@ -5,18 +5,21 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use swarm_client::table::Table;
 
-use crate::layout::Layout;
-use crate::measure::{Metric, format_number};
-use crate::rows::{RATIO, Row, Summary, build_kind, cpu_cores, goal_table, kernel_release};
+use crate::daemon::other_executable;
+use crate::layout::{Balancer, Layout};
+use crate::measure::Test;
+use crate::rows::{
+    RATIO, Row, Summary, build_kind, cpu_cores, format_number, goal_table, kernel_release,
+};
 
 /// All results.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
     rounds: u32,
     seconds: f64,
-    load: &'static str,
-    /// By layout and metric; then by round.
-    samples: BTreeMap<(&'static str, Metric), BTreeMap<u32, f64>>,
+    balancer: &'static str,
+    /// By layout and test; then by round.
+    samples: BTreeMap<(&'static str, Test), BTreeMap<u32, f64>>,
     omissions: Vec<Omission>,
 }
 
@@ -38,26 +41,19 @@ pub(crate) enum OmissionKind {
 
 impl Report {
     /// An empty report.
-    pub(crate) fn new(rounds: u32, seconds: f64, iperf3: bool) -> Self {
-        let load = if iperf3 { "iperf3" } else { "own" };
+    pub(crate) fn new(rounds: u32, seconds: f64) -> Self {
         Self {
             rounds,
             seconds,
-            load,
+            balancer: Balancer::available().name(),
             ..Self::default()
         }
     }
 
     /// Adds a measured value.
-    pub(crate) fn add_sample(
-        &mut self,
-        layout: &'static str,
-        metric: Metric,
-        round: u32,
-        value: f64,
-    ) {
+    pub(crate) fn add_sample(&mut self, layout: &'static str, test: Test, round: u32, value: f64) {
         self.samples
-            .entry((layout, metric))
+            .entry((layout, test))
             .or_default()
             .insert(round, value);
     }
@@ -85,7 +81,8 @@ impl Report {
             "benchmark": "dataplane",
             "rounds": self.rounds,
             "seconds": self.seconds,
-            "load": self.load,
+            "docker_balancer": self.balancer,
+            "swarm_bin": other_executable(),
             "build": build_kind(),
             "cores": cpu_cores(),
             "kernel": kernel_release(),
@@ -108,17 +105,13 @@ impl Report {
     /// The report as text.
     pub(crate) fn text(&self) -> String {
         let mut parts = vec![format!(
-            "\n{} rounds of {} s, TCP streams by {}, {} cores, Linux {}\n\
-             median (minimum–maximum) of the rounds; ×: divided by Docker's result on the same underlay in the same round",
+            "\n{} rounds of {} s, {} build, Linux {}, Docker's virtual IPs by {}\n\
+             work per CPU second: median (quartiles) of the rounds",
             self.rounds,
             self.seconds,
-            if self.load == "own" {
-                "this program"
-            } else {
-                self.load
-            },
-            cpu_cores(),
+            build_kind(),
             kernel_release(),
+            self.balancer,
         )];
         parts.push(self.layout_table());
         parts.push(goal_table(self.ratios().into_iter()));
@@ -138,47 +131,43 @@ impl Report {
         parts.join("\n\n")
     }
 
-    /// One row per layout.
+    /// One line per layout, followed by one for each of its baselines.
     fn layout_table(&self) -> String {
-        let headers = [
-            "TCP, Gbit/s",
-            "4 STREAMS",
-            "UDP 64 B, kpps",
-            "TCP RR P50, us",
-            "P99, us",
-            "ONE CPU",
-            "TCP, Gbit/CPU s",
-            "CONNECTIONS, k/s",
-        ];
-        let [a, b, c, d, e, f, g, h] = headers;
-        let mut table = Table::new(["LAYOUT", a, b, c, d, e, f, g, h]);
-        let ratios = self.ratios();
+        let mut table = Table::new([
+            "LAYOUT",
+            "TCP, Gbit",
+            "UDP 64 B, k",
+            "ROUND TRIPS, k",
+            "CONNECTIONS, k",
+        ]);
         for layout in Layout::ALL {
-            let cells = Metric::ALL.map(|metric| {
-                let Some(Summary { median, min, max }) = self.summary(layout.name, metric) else {
-                    return "-".to_owned();
-                };
-                let median = format_number(median);
-                let min = format_number(min);
-                let max = format_number(max);
+            let results = Test::ALL.map(|test| self.summary(layout.name, test));
+            let mut lines = vec![(layout.name.to_owned(), results)];
+            for baseline in layout.baselines {
+                let ratios = Test::ALL
+                    .map(|test| Summary::new(self.quotients(layout.name, baseline.layout, test)));
+                lines.push((format!("  ÷ {}", baseline.layout), ratios));
+            }
 
-                let ratio_name = format!("{}/{}/vs_docker", layout.name, metric.name());
-                match ratios.iter().find(|ratio| ratio.name == ratio_name) {
-                    Some(ratio) => {
-                        format!(
-                            "{median} ({min}–{max}) {}×",
-                            format_number(ratio.summary.median)
-                        )
-                    }
-                    None => format!("{median} ({min}–{max})"),
+            for (title, summaries) in lines {
+                if summaries.iter().any(Option::is_some) {
+                    let [bulk, datagrams, round_trips, connections] = summaries.map(cell);
+                    table.row([title, bulk, datagrams, round_trips, connections]);
                 }
-            });
-            if cells.iter().any(|cell| cell != "-") {
-                let [a, b, c, d, e, f, g, h] = cells;
-                table.row([layout.name.to_owned(), a, b, c, d, e, f, g, h]);
             }
         }
         table.render()
+    }
+
+    /// The results of a layout divided by those of a baseline, for each round that has both.
+    fn quotients(&self, layout: &'static str, baseline: &'static str, test: Test) -> Vec<f64> {
+        let divisors = self.samples.get(&(baseline, test));
+        self.samples
+            .get(&(layout, test))
+            .into_iter()
+            .flatten()
+            .filter_map(|(round, value)| Some(value / divisors?.get(round)?))
+            .collect()
     }
 
     /// The results of each layout divided by those of its baselines in the same round.
@@ -186,22 +175,10 @@ impl Report {
         let mut rows = Vec::new();
         for layout in Layout::ALL {
             for baseline in layout.baselines {
-                for metric in Metric::ALL
-                    .into_iter()
-                    .filter(|metric| metric.is_headline())
-                {
-                    let samples = self.samples.get(&(layout.name, metric));
-                    let baseline_samples = self.samples.get(&(baseline.layout, metric));
-                    let (Some(samples), Some(baseline_samples)) = (samples, baseline_samples)
-                    else {
-                        continue;
-                    };
-                    let ratios = samples.iter().filter_map(|(round, value)| {
-                        let ratio = value / baseline_samples.get(round)?;
-                        ratio.is_finite().then_some(ratio)
-                    });
-                    let name = format!("{}/{}/{}", layout.name, metric.name(), baseline.label);
-                    rows.extend(Row::new(name, ratios.collect(), RATIO));
+                for test in Test::ALL {
+                    let ratios = self.quotients(layout.name, baseline.layout, test);
+                    let name = format!("{}/{}/{}", layout.name, test.name(), baseline.label);
+                    rows.extend(Row::new(name, ratios, RATIO));
                 }
             }
         }
@@ -212,28 +189,36 @@ impl Report {
     fn layout_rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
         for layout in Layout::ALL {
-            for metric in Metric::ALL {
-                let name = format!("{}/{}", layout.name, metric.name());
-                let summary = self.summary(layout.name, metric);
+            for test in Test::ALL {
+                let name = format!("{}/{}", layout.name, test.name());
+                let summary = self.summary(layout.name, test);
                 rows.extend(summary.map(|summary| Row {
                     name,
                     summary,
-                    unit: metric.unit(),
+                    unit: test.unit(),
                 }));
             }
         }
         rows
     }
 
-    fn summary(&self, layout: &'static str, metric: Metric) -> Option<Summary> {
+    fn summary(&self, layout: &'static str, test: Test) -> Option<Summary> {
         Summary::new(
             self.samples
-                .get(&(layout, metric))?
+                .get(&(layout, test))?
                 .values()
                 .copied()
                 .collect(),
         )
     }
+}
+
+fn cell(summary: Option<Summary>) -> String {
+    let Some(summary) = summary else {
+        return "-".to_owned();
+    };
+    let [lower, upper] = summary.quartiles.map(format_number);
+    format!("{} ({lower}–{upper})", format_number(summary.median))
 }
 
 #[cfg(test)]
@@ -242,23 +227,22 @@ mod tests {
 
     #[test]
     fn ratios_are_computed_within_a_round() {
-        let mut report = Report::new(3, 1.0, false);
+        let mut report = Report::new(3, 1.0);
         // The computer is half as fast in the second round, and nebula fails before the third.
-        for (round, docker, nebula) in [(1, 20.0, Some(1.0)), (2, 10.0, Some(0.5)), (3, 20.0, None)]
-        {
-            report.add_sample("docker", Metric::TcpBulk, round, docker);
+        for (round, bare, nebula) in [(1, 20.0, Some(1.0)), (2, 10.0, Some(0.5)), (3, 20.0, None)] {
+            report.add_sample("bare_vxlan", Test::TcpBulk, round, bare);
             if let Some(value) = nebula {
-                report.add_sample("nebula", Metric::TcpBulk, round, value);
+                report.add_sample("nebula", Test::TcpBulk, round, value);
             }
         }
         report.omit(OmissionKind::Absent, "tinc", "apt install tinc".to_owned());
         let json = report.json();
-        let ratio = row(&json, "nebula/tcp_bulk/vs_docker");
+        let ratio = row(&json, "nebula/tcp_bulk/vs_bare_vxlan");
         assert_eq!(
             (&ratio["median"], &ratio["min"], &ratio["max"]),
             (&json!(0.05), &json!(0.05), &json!(0.05))
         );
-        assert_eq!(row(&json, "docker/tcp_bulk")["unit"], "Gbit/s");
+        assert_eq!(row(&json, "bare_vxlan/tcp_bulk")["unit"], "Gbit/CPU s");
         assert_eq!(json["absent"][0]["why"], "apt install tinc");
         assert!(!report.has_failures());
         let text = report.text();

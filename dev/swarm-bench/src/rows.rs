@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 use swarm_client::table::Table;
 
 use crate::goals::{Goal, GoalResult};
-use crate::measure::format_number;
 
 /// A measured quantity.
 #[derive(Clone, Debug)]
@@ -14,10 +13,11 @@ pub(crate) struct Row {
     pub(crate) unit: &'static str,
 }
 
-/// Median, minimum and maximum of some values.
+/// Median, quartiles, minimum and maximum of some values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Summary {
     pub(crate) median: f64,
+    pub(crate) quartiles: [f64; 2],
     pub(crate) min: f64,
     pub(crate) max: f64,
 }
@@ -41,10 +41,16 @@ impl Row {
 
     /// The row as an object, with its goal if it has one.
     pub(crate) fn json(&self) -> Value {
-        let Summary { median, min, max } = self.summary;
+        let Summary {
+            median,
+            quartiles,
+            min,
+            max,
+        } = self.summary;
         let mut value = json!({
             "what": self.name,
             "median": rounded(median),
+            "quartiles": quartiles.map(rounded),
             "min": rounded(min),
             "max": rounded(max),
             "unit": self.unit,
@@ -69,8 +75,10 @@ impl Summary {
         let max = *values.last()?;
         let upper = *values.get(values.len() / 2)?;
         let lower = *values.get((values.len() - 1) / 2)?;
+        let quarter = values.len() / 4;
         Some(Self {
             median: f64::midpoint(lower, upper),
+            quartiles: [*values.get(quarter)?, *values.iter().nth_back(quarter)?],
             min,
             max,
         })
@@ -133,6 +141,15 @@ pub(crate) fn kernel_release() -> String {
         .to_owned()
 }
 
+/// Formats a number with three significant digits.
+pub(crate) fn format_number(value: f64) -> String {
+    match value.abs() {
+        size if size >= 99.95 => format!("{value:.0}"),
+        size if size >= 9.995 => format!("{value:.1}"),
+        _ => format!("{value:.2}"),
+    }
+}
+
 /// Rounds to four decimal places.
 fn rounded(value: f64) -> f64 {
     (value * 1e4).round() / 1e4
@@ -143,9 +160,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn numbers_have_three_significant_digits() {
+        for (value, text) in [
+            (0.123, "0.12"),
+            (9.999, "10.0"),
+            (21.84, "21.8"),
+            (99.97, "100"),
+            (1234.5, "1234"),
+        ] {
+            assert_eq!(format_number(value), text);
+        }
+    }
+
+    #[test]
     fn the_median_of_an_even_number_of_values_is_their_midpoint() {
         let summary = Summary {
             median: 2.5,
+            quartiles: [2.0, 3.0],
             min: 1.0,
             max: 4.0,
         };

@@ -11,10 +11,10 @@ use swarm_demo::sandbox;
 use crate::args::Plan;
 use crate::error::BenchError;
 use crate::layout::Layout;
-use crate::measure::{Sample, TestRunner};
+use crate::measure::{TestRunner, wait_until_connected};
 use crate::process::exit_when_stdin_is_closed;
 use crate::report::{OmissionKind, Report};
-use crate::testbed::Testbed;
+use crate::testbed::{Testbed, TestbedConfig};
 
 /// One run of the benchmark, in its own PID namespace. It ends when standard input is closed.
 #[derive(Debug)]
@@ -41,13 +41,9 @@ impl DataplaneRun<'_> {
         prepare_namespaces()?;
         exit_when_stdin_is_closed(self.dir.to_owned());
 
-        let mut report = Report::new(self.plan.rounds, self.plan.seconds, self.plan.iperf3()?);
-        out::stderr_line(self.plan.summary()?);
-        let runner = TestRunner {
-            seconds: self.plan.seconds,
-            iperf3: self.plan.iperf3()?,
-        };
-        let layouts = self.build_testbeds(&runner, &mut report)?;
+        let mut report = Report::new(self.plan.rounds, self.plan.seconds);
+        let layouts = self.build_testbeds(&mut report)?;
+        let runner = TestRunner::new(self.plan.seconds).context("choose a CPU")?;
         self.run_rounds(&runner, layouts, &mut report);
 
         out::line(if json {
@@ -63,19 +59,20 @@ impl DataplaneRun<'_> {
     }
 
     /// Builds the testbeds of all layouts. The report names those that failed.
-    fn build_testbeds(
-        &self,
-        runner: &TestRunner,
-        report: &mut Report,
-    ) -> Result<Vec<ReadyLayout>, BenchError> {
+    fn build_testbeds(&self, report: &mut Report) -> Result<Vec<ReadyLayout>, BenchError> {
         let mut ready = Vec::new();
         for layout in self.plan.layouts()? {
-            let testbed = layout
-                .build(self.dir, self.plan.underlay)
-                .and_then(|mut testbed| {
-                    runner.wait_until_connected(&testbed)?;
-                    testbed.check_processes().map(|()| testbed)
-                });
+            out::stderr_line(format_args!("starting {}", layout.name));
+            let config = TestbedConfig {
+                dir: self.dir.join(layout.name),
+                underlay: self.plan.underlay,
+                runtimes: self.plan.runtimes.clone(),
+                other: self.plan.other.clone(),
+            };
+            let testbed = layout.build(&config).and_then(|mut testbed| {
+                wait_until_connected(&testbed)?;
+                testbed.check_processes().map(|()| testbed)
+            });
             match testbed {
                 Ok(testbed) => ready.push(ReadyLayout { layout, testbed }),
                 Err(error) => self.omit(layout, &error, report),
@@ -85,48 +82,29 @@ impl DataplaneRun<'_> {
     }
 
     fn run_rounds(&self, runner: &TestRunner, mut layouts: Vec<ReadyLayout>, report: &mut Report) {
-        let width = layouts
-            .iter()
-            .map(|ready| ready.layout.name.len())
-            .max()
-            .unwrap_or_default();
-        for round in 1..=self.plan.rounds {
-            layouts.retain_mut(|ready| match self.run_tests(runner, ready, round, report) {
-                Ok(results) => {
-                    let rounds = self.plan.rounds;
-                    let name = ready.layout.name;
-                    out::stderr_line(format_args!(
-                        "round {round} of {rounds}  {name:width$}{results}"
-                    ));
-                    true
-                }
-                Err(error) => {
-                    self.omit(ready.layout, &error, report);
-                    false
-                }
-            });
-        }
-    }
-
-    /// Runs all tests of a layout; returns the main results as text.
-    fn run_tests(
-        &self,
-        runner: &TestRunner,
-        ready: &mut ReadyLayout,
-        round: u32,
-        report: &mut Report,
-    ) -> Result<String, BenchError> {
-        let mut line = String::new();
-        for test in self.plan.tests() {
-            for Sample { metric, value } in runner.run(test, &ready.testbed)? {
-                report.add_sample(ready.layout.name, metric, round, value);
-                if metric.is_headline() {
-                    line.extend(["   ", metric.name(), " ", &metric.format(value)]);
-                }
+        let rounds = self.plan.rounds;
+        for round in 1..=rounds {
+            if round % 10 == 1 {
+                out::stderr_line(format_args!("round {round} of {rounds}"));
             }
-            ready.testbed.check_processes()?;
+
+            // Results that are divided by each other are measured as close together as possible.
+            for test in self.plan.tests() {
+                layouts.retain_mut(|ReadyLayout { layout, testbed }| {
+                    let result = testbed
+                        .check_processes()
+                        .and_then(|()| runner.run(test, testbed));
+                    match &result {
+                        Ok(value) => report.add_sample(layout.name, test, round, *value),
+                        Err(error) => self.omit(layout, error, report),
+                    }
+                    result.is_ok()
+                });
+            }
+
+            // No layout always inherits the deferred work of the same neighbour.
+            layouts.reverse();
         }
-        Ok(line)
     }
 
     /// Removes a layout from the report and prints the reason.

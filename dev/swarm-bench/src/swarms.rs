@@ -9,9 +9,8 @@ use swarm_demo::sandbox;
 
 use crate::daemon::other_executable;
 use crate::error::BenchError;
-use crate::measure::format_number;
 use crate::process::exit_when_stdin_is_closed;
-use crate::rows::{Row, build_kind, cpu_cores, goal_table, kernel_release};
+use crate::rows::{Row, build_kind, cpu_cores, format_number, goal_table, kernel_release};
 
 /// The results of a benchmark.
 pub(crate) struct SwarmReport {

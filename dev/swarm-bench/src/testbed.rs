@@ -2,6 +2,7 @@
 //! namespaces.
 
 use std::net::Ipv4Addr;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
@@ -11,11 +12,12 @@ use ipnet::Ipv4Net;
 use overlay_core::{MacAddr, Vni};
 use overlay_dataplane::DataPlane;
 use overlay_lab::Host;
-use overlay_linux::link::{Desired, Interface, Link, LinkName, Netlink, Ownership};
+use overlay_linux::link::{Desired, Interface, Link, LinkName, Netlink, NetnsLink, Ownership};
 use overlay_linux::netns::NetNs;
 use swarm_client::clock;
 use swarm_client::system_error::Context as _;
 use swarm_demo::DemoError;
+use test_cluster::{Isolation, SubprocessNode};
 
 use crate::error::BenchError;
 use crate::process::{BackgroundProcess, ETHTOOL};
@@ -35,6 +37,10 @@ pub(crate) struct Testbed {
     pub(crate) processes: Vec<BackgroundProcess>,
     /// Our data planes, if they have to keep running because they forward in user space.
     pub(crate) data_planes: Vec<DataPlane>,
+    /// The nodes of a swarm.
+    pub(crate) daemons: Vec<SubprocessNode>,
+    /// The IDs of the processes that packets pass through. Their CPU time counts as the path's.
+    pub(crate) forwarders: Vec<u32>,
 }
 
 /// Settings for the construction of a testbed.
@@ -43,6 +49,10 @@ pub(crate) struct TestbedConfig {
     /// Directory for this testbed's files.
     pub(crate) dir: PathBuf,
     pub(crate) underlay: Underlay,
+    /// The folder of `dev/scripts/runtimes`, unless it is the default one.
+    pub(crate) runtimes: Option<PathBuf>,
+    /// Another build of `swarm-bin` to compare with.
+    pub(crate) other: Option<PathBuf>,
 }
 
 /// What the link between two nodes does with a packet that is longer than its MTU.
@@ -55,9 +65,10 @@ pub(crate) enum Underlay {
     Veth,
 }
 
-/// A node: a namespace with `eth0` on the underlay.
+/// A node: a namespace with `eth1` on the underlay.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
+    host: Host,
     pub(crate) netns: Arc<NetNs>,
     pub(crate) addr: Ipv4Addr,
 }
@@ -87,6 +98,8 @@ impl Testbed {
             namespaces: Vec::new(),
             processes: Vec::new(),
             data_planes: Vec::new(),
+            daemons: Vec::new(),
+            forwarders: Vec::new(),
         }
     }
 
@@ -120,15 +133,65 @@ impl TestbedConfig {
     ///
     /// The kernel refused.
     pub(crate) fn create_nodes(&self) -> Result<[Node; 2], BenchError> {
-        let nodes = Node::create_pair([1, 2].map(|host| Ipv4Addr::new(192, 0, 2, host)))?;
-        if self.underlay == Underlay::Segmenting {
-            for node in &nodes {
-                let args = "-K eth0 tso off tx-udp-segmentation off tx-udp_tnl-segmentation off \
-                            tx-udp_tnl-csum-segmentation off gro on";
-                ETHTOOL.run(&node.netns, &args.split(' ').collect::<Vec<_>>())?;
-            }
+        let addresses = [1, 2].map(|host| Ipv4Addr::new(192, 0, 2, host));
+        let hosts = Host::pair(UPLINK, addresses.map(|addr| with_prefix(addr).into()))
+            .map_err(DemoError::from)?;
+        for host in &hosts {
+            self.set_offloads(host.netns(), UPLINK)?;
         }
-        Ok(nodes)
+
+        let [first, second] = hosts;
+        let [first_addr, second_addr] = addresses;
+        Ok([Node::new(first, first_addr), Node::new(second, second_addr)])
+    }
+
+    /// Creates a host that reaches `node` at [`PUBLIC_ADDR`], over a link of its own.
+    ///
+    /// # Errors
+    ///
+    /// The kernel refused.
+    pub(crate) fn create_outside_host(&self, node: &Node) -> Result<Arc<NetNs>, BenchError> {
+        let host = create_netns()?;
+        let name = link_name(PUBLIC_LINK)?;
+        let node_end = NetnsLink::new(Arc::clone(&node.netns), name.clone())
+            .with_address(with_prefix(PUBLIC_ADDR));
+        let host_end = Link::veth(node_end).with_address(with_prefix(OUTSIDE_ADDR));
+
+        let mut desired = Desired::default();
+        desired.links.insert(name, host_end);
+        reconcile(&host, "outside", &desired)?;
+
+        self.set_offloads(&host, PUBLIC_LINK)?;
+        self.set_offloads(&node.netns, PUBLIC_LINK)?;
+        Ok(host)
+    }
+
+    fn set_offloads(&self, netns: &NetNs, dev: &str) -> Result<(), BenchError> {
+        if self.underlay == Underlay::Segmenting {
+            let args = format!(
+                "-K {dev} tso off tx-udp-segmentation off tx-udp_tnl-segmentation off \
+                 tx-udp_tnl-csum-segmentation off gro on"
+            );
+            ETHTOOL.run(netns, &args.split(' ').collect::<Vec<_>>())?;
+        }
+        Ok(())
+    }
+
+    /// Prepares a node for a daemon, whose output goes to the testbed's [`log`](Self::log).
+    ///
+    /// # Errors
+    ///
+    /// The kernel refused.
+    pub(crate) fn boot(
+        &self,
+        node: &Node,
+        name: &str,
+        isolation: Isolation,
+    ) -> Result<SubprocessNode, BenchError> {
+        let node = SubprocessNode::boot_on(node.host.clone(), &self.dir, name, isolation)
+            .context("start a machine")?;
+        symlink(self.log(), node.log_path()).context("link a log file")?;
+        Ok(node)
     }
 
     /// Creates two nodes with a container on each. The containers are not connected yet.
@@ -169,25 +232,12 @@ impl TestbedConfig {
 }
 
 impl Node {
-    /// Creates two nodes whose interfaces `eth0` are connected directly.
-    ///
-    /// # Errors
-    ///
-    /// The kernel refused.
-    pub(crate) fn create_pair(addresses: [Ipv4Addr; 2]) -> Result<[Self; 2], BenchError> {
-        let hosts = Host::pair("eth0", addresses.map(|addr| with_prefix(addr).into()))
-            .map_err(DemoError::from)?;
-        let ([a, b], [a_addr, b_addr]) = (hosts.map(|host| Arc::clone(host.netns())), addresses);
-        Ok([
-            Self {
-                netns: a,
-                addr: a_addr,
-            },
-            Self {
-                netns: b,
-                addr: b_addr,
-            },
-        ])
+    fn new(host: Host, addr: Ipv4Addr) -> Self {
+        Self {
+            netns: Arc::clone(host.netns()),
+            host,
+            addr,
+        }
     }
 }
 
@@ -211,6 +261,16 @@ impl Container {
             mac: MacAddr::from_ipv4(addr),
         })
     }
+}
+
+/// Runs the asynchronous part of a testbed's construction.
+pub(crate) fn block_on<T>(
+    work: impl Future<Output = Result<T, BenchError>>,
+) -> Result<T, BenchError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.context("start a runtime")?.block_on(work)
 }
 
 /// Waits until another program has created the interface `dev`, and applies the settings that
@@ -329,5 +389,14 @@ pub(crate) fn with_prefix(addr: Ipv4Addr) -> Ipv4Net {
 
 /// MTU of a VXLAN network on an underlay with an MTU of 1500 bytes.
 pub(crate) const VXLAN_MTU: u16 = 1450;
+
+/// The server's port, for TCP and UDP.
+pub(crate) const PORT: u16 = 5201;
+
+/// The address at which an outside host reaches a node.
+pub(crate) const PUBLIC_ADDR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+const OUTSIDE_ADDR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
+const PUBLIC_LINK: &str = "eth2";
+const UPLINK: &str = "eth1";
 
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -19,19 +19,22 @@ fn main() -> ExitCode {
     test_harness::main()
 }
 
-#[test(slow, root, programs("ethtool"))]
+#[test(slow, root, programs("ethtool", "nsenter"))]
 fn each_data_plane_gets_its_rows() {
-    let report = report("dataplane --rounds 1 --seconds 0.2 --only raw,kernel_plane");
+    for layer in ["base", "docker", "images"] {
+        runtime_layer(layer);
+    }
+    let report = report(
+        "dataplane --rounds 1 --seconds 0.01 --only docker_vip,masquerade,swarm_mesh,user_plane",
+    );
 
-    for layout in ["raw", "kernel_plane"] {
-        for metric in [
-            "tcp_bulk",
-            "pps64",
-            "tcp_rr_p50",
-            "tcp_rr_p99",
-            "tcp_bulk_per_cpu",
+    for test in ["tcp_bulk", "pps64", "tcp_rr", "tcp_connect"] {
+        for name in [
+            format!("docker_vip/{test}"),
+            format!("swarm_mesh/{test}/vs_masquerade"),
+            format!("user_plane/{test}"),
         ] {
-            let row = row(&report, &format!("{layout}/{metric}"));
+            let row = row(&report, &name);
             assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
         }
     }
@@ -39,7 +42,7 @@ fn each_data_plane_gets_its_rows() {
     assert_eq!(report["failed"], json!([]));
 
     let this = env!("CARGO_BIN_EXE_swarm-bench");
-    let benchmark = "dataplane --rounds 1 --seconds 0.1 --only raw --tests tcp_bulk";
+    let benchmark = "dataplane --rounds 1 --seconds 0.01 --only raw --tests tcp_bulk";
     let temp = tempfile::tempdir().unwrap();
     let line = format!("compare --json --turns 2 {this} {benchmark}");
     let output = swarm_bench(&line, temp.path()).output().unwrap();
@@ -50,11 +53,9 @@ fn each_data_plane_gets_its_rows() {
 
 #[test(slow, root)]
 fn the_mesh_is_measured_with_a_whole_swarm() {
-    let report = report("mesh --services 3 --changes 1 --rounds 1 --seconds 0.1 --monitoring 1");
+    let report = report("mesh --services 3 --changes 1 --monitoring 1");
 
     for name in [
-        "mesh/requests/vs_masquerade",
-        "mesh/connections/vs_direct",
         "change/all_nodes",
         "monitoring/watched_cpu",
         "monitoring/idle_memory",

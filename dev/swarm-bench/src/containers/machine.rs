@@ -16,14 +16,14 @@ use crate::daemon::other_executable;
 use crate::error::BenchError;
 use crate::managers::host::wait_for_answer;
 
-pub(super) struct Machine {
-    pub(super) node: SubprocessNode,
+pub(crate) struct Machine {
+    pub(crate) node: SubprocessNode,
     /// The API of dockerd.
-    pub(super) engine: Client,
+    pub(crate) engine: Client,
 }
 
 impl Machine {
-    /// Boots a machine with the address 192.168.99.`number`, and starts dockerd with the images `busybox:test` and `nginx:test`.
+    /// Boots a machine with the address 192.168.99.`number`, and starts dockerd with these archives of `dev/scripts/images`.
     /// `runtimes` is the folder of `dev/scripts/runtimes`. `dir` must be on a tmpfs.
     ///
     /// # Errors
@@ -34,16 +34,35 @@ impl Machine {
         dir: &Path,
         number: u8,
         runtimes: &Path,
+        images: &[&str],
     ) -> Result<Self, BenchError> {
         let name = format!("node{number}");
-        let executable = other_executable().map_or_else(env::current_exe, Ok);
-        let isolation = Isolation::Files {
-            layers: vec![runtimes.join("docker"), runtimes.join("base")],
-            swarm_bin: executable.context("find this program")?,
-        };
+        let isolation = Self::isolation(runtimes)?;
         let node = SubprocessNode::boot(lab, dir, &name, [192, 168, 99, number].into(), isolation)
             .context("start a machine")?;
+        let machine = Self::start_engine(node).await?;
 
+        for image in images {
+            let archive = File::open(runtimes.join("images").join(image));
+            machine.run(
+                "/usr/bin/docker load",
+                archive.context("open an image")?.into(),
+            )?;
+        }
+        Ok(machine)
+    }
+
+    /// The files of a machine with dockerd.
+    pub(crate) fn isolation(runtimes: &Path) -> Result<Isolation, BenchError> {
+        let executable = other_executable().map_or_else(env::current_exe, Ok);
+        Ok(Isolation::Files {
+            layers: vec![runtimes.join("docker"), runtimes.join("base")],
+            swarm_bin: executable.context("find this program")?,
+        })
+    }
+
+    /// Starts dockerd, without images, on a node with that [`isolation`](Self::isolation).
+    pub(crate) async fn start_engine(node: SubprocessNode) -> Result<Self, BenchError> {
         let socket = node.dir.join("engine.sock");
         let engine = Client::new(DaemonAddress::Unix(socket.clone()));
         let machine = Self { node, engine };
@@ -54,14 +73,6 @@ impl Machine {
             socket.display()
         ))?;
         wait_for_answer(&machine.node, &machine.engine).await?;
-
-        for image in ["busybox.tar", "nginx.tar"] {
-            let archive = File::open(runtimes.join("images").join(image));
-            machine.run(
-                "/usr/bin/docker load",
-                archive.context("open an image")?.into(),
-            )?;
-        }
         Ok(machine)
     }
 
@@ -101,7 +112,7 @@ impl Machine {
         self.run(&script, Stdio::null())
     }
 
-    fn run(&self, script: &str, input: Stdio) -> Result<(), BenchError> {
+    pub(crate) fn run(&self, script: &str, input: Stdio) -> Result<(), BenchError> {
         Ok(self
             .node
             .run_script(script, input)
@@ -114,7 +125,7 @@ impl Machine {
 /// # Errors
 ///
 /// [`BenchError::Absent`].
-pub(super) fn find_runtimes(chosen: Option<&Path>) -> Result<PathBuf, BenchError> {
+pub(crate) fn find_runtimes(chosen: Option<&Path>) -> Result<PathBuf, BenchError> {
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.unwrap_or_else(|| env::home_dir().unwrap_or_default().join(".cache"));
     let default = env::var_os("OVERLAY_RUNTIMES").map(PathBuf::from);

@@ -5,7 +5,7 @@
 //!   node3, node4   dockerd in swarm mode      ┘ on machines in namespaces (machine)
 //! ```
 
-mod machine;
+pub(crate) mod machine;
 mod swarm;
 
 use std::net::SocketAddr;
@@ -140,12 +140,14 @@ impl Testbed {
         mount::tmpfs(dir, DISKS_SIZE).context("mount the disks of the machines")?;
 
         let mut lab = Lab::new().map_err(DemoError::from)?;
-        let manager = Machine::start(&mut lab, dir, 1, runtimes).await?;
-        let worker = Machine::start(&mut lab, dir, 2, runtimes).await?;
+        let images = ["busybox.tar", "nginx.tar"];
+        let manager = Machine::start(&mut lab, dir, 1, runtimes, &images).await?;
+        let worker = Machine::start(&mut lab, dir, 2, runtimes, &images).await?;
         let ours = Swarm::ours(manager, worker).await?;
 
-        let manager = Machine::start(&mut lab, dir, 3, runtimes).await?;
-        let worker = Machine::start(&mut lab, dir, 4, runtimes).await?;
+        let images = ["busybox.tar"];
+        let manager = Machine::start(&mut lab, dir, 3, runtimes, &images).await?;
+        let worker = Machine::start(&mut lab, dir, 4, runtimes, &images).await?;
         let dockers = Swarm::dockers(manager, worker).await?;
 
         let address = "192.168.99.10/24".parse();

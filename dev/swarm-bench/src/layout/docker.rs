@@ -1,90 +1,126 @@
-//! Docker's layout: a namespace with a bridge and a VXLAN device, and a veth pair to the container.
-//!
-//! As in Docker, the VXLAN device is created in the node's namespace and then moved, so that its
-//! UDP socket stays there. It learns addresses, answers ARP from its neighbour table, and has
-//! permanent forwarding entries. The bridge netfilter settings are the kernel's defaults.
+//! A real Docker swarm: two engines from `dev/scripts/runtimes`, with a task on each.
 
-use std::fmt::Write as _;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::Stdio;
 use std::sync::Arc;
 
+use overlay_linux::mount;
 use overlay_linux::netns::NetNs;
+use serde_json::json;
+use swarm_client::system_error::Context as _;
 
+use super::services::{CLIENT, SERVER, Task, create_network, run_task, virtual_ip};
+use crate::containers::machine::{Machine, find_runtimes};
 use crate::error::BenchError;
-use crate::process::{BRIDGE, IP, run_to_end};
-use crate::testbed::{
-    Side, Testbed, TestbedConfig, VXLAN_MTU, create_netns, netns_path, vni, with_prefix,
-};
+use crate::managers::host::{init_swarm, join_swarm};
+use crate::testbed::{Node, Testbed, TestbedConfig, block_on};
 
-/// Builds the testbed.
-///
-/// # Errors
-///
-/// iproute2 is not installed, or the kernel refused.
-pub(super) fn build(config: &TestbedConfig) -> Result<Testbed, BenchError> {
-    let sides = config.create_sides()?;
-    let [a, b] = &sides;
-    let overlay_namespaces = [build_side(a, b)?, build_side(b, a)?];
-    let mut testbed = Testbed::between_containers(sides);
-    testbed.namespaces.extend(overlay_namespaces);
+/// Builds a testbed whose client connects to the address of the server's task.
+pub(super) fn by_address(config: &TestbedConfig) -> Result<Testbed, BenchError> {
+    block_on(build(config, None))
+}
+
+/// Builds a testbed whose client connects through Docker's load balancer namespace.
+pub(super) fn by_vip(config: &TestbedConfig) -> Result<Testbed, BenchError> {
+    block_on(build(config, Some(Balancer::available())))
+}
+
+/// What translates a virtual IP for Docker.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Balancer {
+    Ipvs,
+    /// A rule of ours stands in for IPVS, in the same namespace.
+    Dnat,
+}
+
+impl Balancer {
+    /// IPVS, if it is built into the kernel or its module is loaded.
+    pub(crate) fn available() -> Self {
+        if Path::new("/proc/net/ip_vs").exists() {
+            Self::Ipvs
+        } else {
+            Self::Dnat
+        }
+    }
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Ipvs => "IPVS",
+            Self::Dnat => "DNAT",
+        }
+    }
+}
+
+async fn build(config: &TestbedConfig, balancer: Option<Balancer>) -> Result<Testbed, BenchError> {
+    // The computer's file system may not support overlays.
+    mount::tmpfs(&config.dir, DISKS_SIZE).context("mount the disks of the machines")?;
+
+    let [first, second] = config.create_nodes()?;
+    let manager = start_engine(config, &first, CLIENT).await?;
+    let worker = start_engine(config, &second, SERVER).await?;
+    let api = &manager.engine;
+    init_swarm(api, false).await?;
+    join_swarm(&worker.engine, api, first.addr.into(), "Worker").await?;
+
+    let mode = if balancer == Some(Balancer::Ipvs) {
+        "vip"
+    } else {
+        "dnsrr"
+    };
+    let endpoint = json!({"Mode": mode});
+    let container = json!({"Image": "busybox", "Args": ["sleep", "1000000"]});
+    create_network(api, json!({})).await?;
+    let client = run_task(api, CLIENT, &container, &endpoint).await?;
+    let server = run_task(api, SERVER, &container, &endpoint).await?;
+
+    let server_addr = match balancer {
+        None => server.addr,
+        Some(Balancer::Ipvs) => virtual_ip(api).await?,
+        Some(Balancer::Dnat) => add_dnat(&manager, server.addr)?,
+    };
+    let mut testbed = Testbed::new(
+        netns(&manager, &client)?,
+        netns(&worker, &server)?,
+        server_addr,
+    );
+    testbed.daemons = vec![manager.node, worker.node];
     Ok(testbed)
 }
 
-/// Connects the container of `local` to the one of `remote`; returns the namespace of the bridge.
-fn build_side(local: &Side, remote: &Side) -> Result<Arc<NetNs>, BenchError> {
-    let overlay_netns = create_netns()?;
-    let mut commands = String::new();
-    let _ = writeln!(
-        commands,
-        "link add vxlan0 mtu {VXLAN_MTU} type vxlan id {vni} dstport 4789 learning proxy l2miss l3miss\n\
-         link set vxlan0 netns {}",
-        netns_path(&overlay_netns),
-        vni = vni(0)?,
-    );
-    run_ip_commands(&local.node.netns, &commands)?;
-    let mut commands = String::new();
-    let _ = writeln!(
-        commands,
-        "link add br0 mtu {VXLAN_MTU} type bridge\n\
-         addr add 10.0.9.1/24 dev br0\n\
-         link set br0 up\n\
-         link set vxlan0 mtu {VXLAN_MTU} master br0 up\n\
-         link add veth0 mtu {VXLAN_MTU} type veth peer name eth0 mtu {VXLAN_MTU} address {mac} netns {container}\n\
-         link set veth0 master br0 up\n\
-         neigh add {remote_ip} lladdr {remote_mac} dev vxlan0 nud permanent",
-        mac = local.container.mac,
-        container = netns_path(&local.container.netns),
-        remote_ip = remote.container.addr,
-        remote_mac = remote.container.mac,
-    );
-    run_ip_commands(&overlay_netns, &commands)?;
-
-    let mac = remote.container.mac.to_string();
-    let dst = remote.node.addr.to_string();
-    BRIDGE.run(
-        &overlay_netns,
-        &[
-            "fdb",
-            "add",
-            &mac,
-            "dev",
-            "vxlan0",
-            "dst",
-            &dst,
-            "self",
-            "permanent",
-        ],
+async fn start_engine(
+    config: &TestbedConfig,
+    node: &Node,
+    name: &str,
+) -> Result<Machine, BenchError> {
+    let runtimes = find_runtimes(config.runtimes.as_deref())?;
+    let node = config.boot(node, name, Machine::isolation(&runtimes)?)?;
+    let machine = Machine::start_engine(node).await?;
+    machine.run(
+        "/usr/bin/docker load -i /var/lib/busybox.tar",
+        Stdio::null(),
     )?;
-    let address = with_prefix(local.container.addr);
-    run_ip_commands(
-        &local.container.netns,
-        &format!("addr add {address} dev eth0\nlink set eth0 up\n"),
-    )?;
-    Ok(overlay_netns)
+    Ok(machine)
 }
 
-/// Runs `ip -batch` with one command per line.
-fn run_ip_commands(netns: &NetNs, commands: &str) -> Result<(), BenchError> {
-    let mut command = IP.command()?;
-    command.args(["-batch", "-"]);
-    run_to_end(netns, command, commands).map(drop)
+/// Returns the virtual IP. As with IPVS, the load balancer replaces both addresses.
+fn add_dnat(machine: &Machine, server: Ipv4Addr) -> Result<Ipv4Addr, BenchError> {
+    let vip = Ipv4Addr::new(10, 0, 9, 200);
+    let script = format!(
+        "nsenter --net=$(ls /run/docker/netns/lb_*) sh -ec '
+            ip address add {vip}/32 dev eth0
+            echo 1 > /proc/sys/net/ipv4/ip_forward
+            iptables -t nat -A PREROUTING -d {vip} -j DNAT --to {server}
+            iptables -t nat -A POSTROUTING -d {server} -j MASQUERADE'"
+    );
+    machine.run(&script, Stdio::null())?;
+    Ok(vip)
 }
+
+fn netns(machine: &Machine, task: &Task) -> Result<Arc<NetNs>, BenchError> {
+    let netns = NetNs::open(machine.node.path(task.netns_path()));
+    Ok(Arc::new(netns.context("open the namespace of a task")?))
+}
+
+/// In bytes.
+const DISKS_SIZE: u64 = 1 << 30;

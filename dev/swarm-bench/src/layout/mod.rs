@@ -1,17 +1,26 @@
 //! The layouts: the data planes under test, and those that they are compared with.
 
+mod bare_vxlan;
 mod docker;
-mod ours;
+mod library;
+mod masquerade;
 mod raw;
+mod services;
+mod swarm;
 mod third_party;
+
+use std::path::Path;
 
 use overlay_dataplane::Algorithm;
 use swarm_client::system_error::Context as _;
 
-use self::ours::Setup;
+pub(crate) use self::docker::Balancer;
+use self::library::Setup;
+use self::swarm::{Daemon, Route};
+use crate::containers::machine::find_runtimes;
 use crate::error::BenchError;
 use crate::process::{BRIDGE, FASTD, IP, NEBULA, NEBULA_CERT, Program, TINCD, WG, WIREGUARD_GO};
-use crate::testbed::{Testbed, TestbedConfig, Underlay};
+use crate::testbed::{Testbed, TestbedConfig};
 
 /// A data plane that connects two containers, and how it is compared with others.
 #[derive(Clone, Copy, Debug)]
@@ -23,8 +32,19 @@ pub(crate) struct Layout {
     pub(crate) baselines: &'static [Baseline],
     /// Whether it is measured only with `--all` or `--only`.
     pub(crate) is_optional: bool,
+    pub(crate) software: Software,
     required_programs: &'static [Program],
     build: fn(&TestbedConfig) -> Result<Testbed, BenchError>,
+}
+
+/// The daemon on a layout's nodes, which decides the options that apply to it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Software {
+    /// The nodes form no swarm.
+    Standalone,
+    Docker,
+    TestedDaemon,
+    OtherDaemon,
 }
 
 /// A layout to compare with.
@@ -40,28 +60,134 @@ impl Layout {
     pub(crate) const ALL: &[Self] = &[
         Self::new(
             "raw",
-            "no overlay: a veth pair between the containers",
+            "no overlay: from node to node, without rules",
             raw::build,
             &[],
         ),
         Self::new(
-            "docker",
-            "Docker's layout: VXLAN, bridge, veth",
-            docker::build,
+            "bare_vxlan",
+            "VXLAN, bridge and veth, without rules or conntrack",
+            bare_vxlan::build,
             &[],
         )
         .requires(&[IP, BRIDGE]),
         Self::new(
+            "docker",
+            "a real Docker swarm, to a task's address",
+            docker::by_address,
+            VS_BARE,
+        )
+        .runs(Software::Docker),
+        Self::new(
+            "docker_vip",
+            "to a virtual IP; with DNAT unless IPVS is loaded",
+            docker::by_vip,
+            VS_BARE,
+        )
+        .runs(Software::Docker),
+        Self::new(
+            "masquerade",
+            "a published port with DNAT and SNAT over bare VXLAN",
+            masquerade::build,
+            &[],
+        ),
+        Self::new(
+            "swarm",
+            "our daemons, to a task's address",
+            |config| Daemon::Tested.build(config, Route::Address),
+            &[
+                baseline("docker", "vs_docker"),
+                baseline("bare_vxlan", "vs_bare_vxlan"),
+                baseline("other", "vs_other"),
+            ],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
+            "other",
+            "the same with the build of --other",
+            |config| Daemon::Other.build(config, Route::Address),
+            &[],
+        )
+        .runs(Software::OtherDaemon),
+        Self::new(
+            "swarm_vip",
+            "to a virtual IP",
+            |config| Daemon::Tested.build(config, Route::Vip),
+            &[
+                baseline("docker_vip", "vs_docker"),
+                baseline("other_vip", "vs_other"),
+            ],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
+            "other_vip",
+            "the same with the build of --other",
+            |config| Daemon::Other.build(config, Route::Vip),
+            &[],
+        )
+        .runs(Software::OtherDaemon),
+        Self::new(
+            "swarm_mesh",
+            "from an outside host through the routing mesh",
+            |config| Daemon::Tested.build(config, Route::Mesh),
+            &[
+                baseline("masquerade", "vs_masquerade"),
+                baseline("other_mesh", "vs_other"),
+            ],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
+            "other_mesh",
+            "the same with the build of --other",
+            |config| Daemon::Other.build(config, Route::Mesh),
+            &[],
+        )
+        .runs(Software::OtherDaemon),
+        Self::new(
+            "swarm_encrypted",
+            "to a task's address on an encrypted network",
+            |config| Daemon::Tested.build(config, Route::Encrypted),
+            &[
+                baseline("docker", "vs_plain_docker"),
+                baseline("other_encrypted", "vs_other"),
+            ],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
+            "other_encrypted",
+            "the same with the build of --other",
+            |config| Daemon::Other.build(config, Route::Encrypted),
+            &[],
+        )
+        .runs(Software::OtherDaemon),
+        Self::new(
+            "swarm_uplink",
+            "other traffic between the nodes",
+            |config| Daemon::Tested.build(config, Route::Uplink),
+            &[
+                baseline("raw", "vs_raw"),
+                baseline("other_uplink", "vs_other"),
+            ],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
+            "other_uplink",
+            "the same with the build of --other",
+            |config| Daemon::Other.build(config, Route::Uplink),
+            &[],
+        )
+        .runs(Software::OtherDaemon),
+        Self::new(
             "kernel_plane",
-            "kernel data plane: VXLAN, veth, source guard",
+            "the kernel data plane as a library, without a daemon",
             |config| Setup::KERNEL.build(config),
             VS_UNCOUNTED,
         ),
         Self::new(
             "kernel_plane_uncounted",
             "without the rules for policies and the map",
-            ours::without_access_table,
-            VS_DOCKER,
+            library::without_access_table,
+            VS_BARE,
         )
         .optional(),
         Self::new(
@@ -140,28 +266,28 @@ impl Layout {
             "nebula",
             "nebula (encrypts, TUN)",
             third_party::nebula,
-            VS_DOCKER,
+            VS_BARE,
         )
         .requires(&[NEBULA, NEBULA_CERT]),
         Self::new(
             "fastd",
             "fastd, null cipher, TAP",
             third_party::fastd,
-            VS_DOCKER,
+            VS_BARE,
         )
         .requires(&[FASTD]),
         Self::new(
             "wireguard_go",
             "wireguard-go (encrypts, TUN)",
             third_party::wireguard_go,
-            VS_DOCKER,
+            VS_BARE,
         )
         .requires(&[WIREGUARD_GO, WG]),
         Self::new(
             "tinc",
             "tinc 1.0 (encrypts, TAP)",
             third_party::tinc,
-            VS_DOCKER,
+            VS_BARE,
         )
         .requires(&[TINCD]),
     ];
@@ -177,6 +303,7 @@ impl Layout {
             description,
             baselines,
             is_optional: false,
+            software: Software::Standalone,
             required_programs: &[],
             build,
         }
@@ -189,6 +316,10 @@ impl Layout {
         }
     }
 
+    const fn runs(self, software: Software) -> Self {
+        Self { software, ..self }
+    }
+
     const fn requires(self, required_programs: &'static [Program]) -> Self {
         Self {
             required_programs,
@@ -196,33 +327,37 @@ impl Layout {
         }
     }
 
+    /// Whether its results are divided by those of `other`.
+    pub(crate) fn is_compared_with(&self, other: &Self) -> bool {
+        self.baselines
+            .iter()
+            .any(|baseline| baseline.layout == other.name)
+    }
+
     /// Returns the command that installs missing programs; `None` if all are installed.
-    pub(crate) fn install_command(&self) -> Option<String> {
+    pub(crate) fn install_command(&self, runtimes: Option<&Path>) -> Option<String> {
+        if self.software == Software::Docker
+            && let Err(BenchError::Absent { remedy, .. }) = find_runtimes(runtimes)
+        {
+            return Some(remedy);
+        }
         third_party::install_command(self.required_programs)
     }
 
-    /// Builds the testbed, with files below `dir`.
+    /// Builds the testbed.
     ///
     /// # Errors
     ///
     /// A program is not installed, or the kernel refused.
-    pub(crate) fn build(
-        &self,
-        dir: &std::path::Path,
-        underlay: Underlay,
-    ) -> Result<Testbed, BenchError> {
-        if let Some(remedy) = self.install_command() {
+    pub(crate) fn build(&self, config: &TestbedConfig) -> Result<Testbed, BenchError> {
+        if let Some(remedy) = self.install_command(config.runtimes.as_deref()) {
             return Err(BenchError::Absent {
                 name: self.name.to_owned(),
                 remedy,
             });
         }
-        let config = TestbedConfig {
-            dir: dir.join(self.name),
-            underlay,
-        };
         std::fs::create_dir_all(&config.dir).context("create a directory")?;
-        (self.build)(&config)
+        (self.build)(config)
     }
 }
 
@@ -230,29 +365,29 @@ const fn baseline(layout: &'static str, label: &'static str) -> Baseline {
     Baseline { layout, label }
 }
 
-const VS_DOCKER: &[Baseline] = &[baseline("docker", "vs_docker")];
+const VS_BARE: &[Baseline] = &[baseline("bare_vxlan", "vs_bare_vxlan")];
 const VS_KERNEL: &[Baseline] = &[
-    baseline("docker", "vs_docker"),
+    baseline("bare_vxlan", "vs_bare_vxlan"),
     baseline("kernel_plane", "vs_kernel_plane"),
 ];
 const VS_UNCOUNTED: &[Baseline] = &[
-    baseline("docker", "vs_docker"),
+    baseline("bare_vxlan", "vs_bare_vxlan"),
     baseline("kernel_plane_uncounted", "vs_uncounted"),
 ];
 const VS_ONE_CLIENT: &[Baseline] = &[baseline("kernel_plane_policy", "vs_one_client")];
 const VS_USER: &[Baseline] = &[
-    baseline("docker", "vs_docker"),
+    baseline("bare_vxlan", "vs_bare_vxlan"),
     baseline("user_plane", "vs_user_plane"),
 ];
 const VS_ALL: &[Baseline] = &[
-    baseline("docker", "vs_docker"),
+    baseline("bare_vxlan", "vs_bare_vxlan"),
     baseline("nebula", "vs_nebula"),
     baseline("fastd", "vs_fastd"),
     baseline("wireguard_go", "vs_wireguard_go"),
     baseline("tinc", "vs_tinc"),
 ];
 const VS_ENCRYPTED: &[Baseline] = &[
-    baseline("docker", "vs_docker"),
+    baseline("bare_vxlan", "vs_bare_vxlan"),
     baseline("user_plane", "vs_user_plane"),
     baseline("nebula", "vs_nebula"),
     baseline("wireguard_go", "vs_wireguard_go"),

@@ -1,14 +1,14 @@
-//! No overlay: a veth pair between client and server.
+//! No overlay: client and server run on the nodes, which have no rules.
 
 use crate::error::BenchError;
-use crate::testbed::{Node, Testbed, TestbedConfig};
+use crate::testbed::{Testbed, TestbedConfig};
 
 /// Builds the testbed.
 ///
 /// # Errors
 ///
 /// The kernel refused.
-pub(super) fn build(_: &TestbedConfig) -> Result<Testbed, BenchError> {
-    let [client, server] = Node::create_pair([3, 4].map(|host| [10, 0, 9, host].into()))?;
+pub(super) fn build(config: &TestbedConfig) -> Result<Testbed, BenchError> {
+    let [client, server] = config.create_nodes()?;
     Ok(Testbed::new(client.netns, server.netns, server.addr))
 }

@@ -215,6 +215,7 @@ fn tunnel_addr(node: &Node) -> Ipv4Addr {
 fn testbed([client, server]: [Node; 2], processes: Vec<BackgroundProcess>) -> Testbed {
     let server_addr = tunnel_addr(&server);
     Testbed {
+        forwarders: processes.iter().map(BackgroundProcess::pid).collect(),
         processes,
         ..Testbed::new(client.netns, server.netns, server_addr)
     }

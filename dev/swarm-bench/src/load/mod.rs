@@ -1,30 +1,17 @@
-//! `swarm-bench bench-load`: the client and the server of each test, as processes in the containers.
+//! `swarm-bench bench-load`: a server and a client as processes, for `swarm-bench mesh`.
 //!
-//! ```text
-//!   client                   server             measured
-//!   source ── TCP bytes ───▶ sink               bytes per second at the sink
-//!   flood ─── UDP 64 B ────▶ count              datagrams per second at the server
-//!   ping ──── 1 byte ──────▶ echo ── 1 byte ──▶ time of each round trip
-//!   request ─ 100 bytes ───▶ answer ─ 200 B ──▶ answers per second
-//! ```
-//!
-//! A server prints `ready` when it listens. The process that measures prints one line of JSON.
+//! A server prints `ready` when it listens. The client prints one line of JSON.
 
-mod bulk;
-mod datagrams;
 mod requests;
-mod round_trips;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::socket::{setsockopt, sockopt::TcpCongestion};
-use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
@@ -40,48 +27,6 @@ pub(crate) struct LoadArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Role {
-    /// Receives bytes over TCP
-    Sink {
-        at: SocketAddr,
-        #[arg(long, default_value_t = 1)]
-        streams: u16,
-    },
-    /// Sends bytes over TCP as fast as possible
-    Source {
-        to: SocketAddr,
-        #[arg(long)]
-        seconds: f64,
-        #[arg(long, default_value_t = 1)]
-        streams: u16,
-    },
-    /// Counts received datagrams
-    Count {
-        at: SocketAddr,
-        #[arg(long)]
-        seconds: f64,
-    },
-    /// Sends datagrams as fast as possible
-    Flood {
-        to: SocketAddr,
-        #[arg(long)]
-        seconds: f64,
-    },
-    /// Sends received bytes back
-    Echo {
-        at: SocketAddr,
-        /// Runs on this CPU only
-        #[arg(long)]
-        cpu: Option<usize>,
-    },
-    /// Measures round trips of one byte
-    Ping {
-        to: SocketAddr,
-        #[arg(long)]
-        seconds: f64,
-        /// Runs on this CPU only
-        #[arg(long)]
-        cpu: Option<usize>,
-    },
     /// Answers requests
     Answer { at: SocketAddr },
     /// Sends requests as fast as they are answered
@@ -104,24 +49,13 @@ enum Role {
     },
 }
 
-/// What a server or a client received.
+/// What a client received.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Received {
-    /// Number of bytes, datagrams or answers.
+    /// Number of answers.
     pub(crate) count: u64,
     /// Time from the first to the last one.
     pub(crate) seconds: f64,
-}
-
-/// Statistics of round trips.
-#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
-pub(crate) struct RoundTrips {
-    /// Number of round trips.
-    pub(crate) count: usize,
-    /// Median in microseconds.
-    pub(crate) p50_us: f64,
-    /// 99th percentile in microseconds.
-    pub(crate) p99_us: f64,
 }
 
 /// Selects the congestion control of a TCP socket; accepted connections have that of their
@@ -129,12 +63,12 @@ pub(crate) struct RoundTrips {
 ///
 /// The default of some computers, BBR, sends by a timer. This slows down a data plane in user space
 /// more than the kernel's, and differs from what most computers do. Every user may select Reno.
-fn use_reno(socket: &impl AsFd) -> io::Result<()> {
+pub(crate) fn use_reno(socket: &impl AsFd) -> io::Result<()> {
     Ok(setsockopt(socket, TcpCongestion, &"reno".into())?)
 }
 
 impl Received {
-    /// Bytes, datagrams or answers per second.
+    /// Answers per second.
     pub(crate) fn rate(self) -> f64 {
         #[expect(clippy::cast_precision_loss, reason = "15 digits are enough")]
         let count = self.count as f64;
@@ -154,22 +88,6 @@ impl LoadArgs {
     /// A socket operation failed.
     pub(crate) fn run(self) -> Result<(), BenchError> {
         let result = match self.role {
-            Role::Sink { at, streams } => {
-                bulk::receive(at, streams).map(|result| print_json(&result))
-            }
-            Role::Source {
-                to,
-                seconds,
-                streams,
-            } => bulk::send(to, duration(seconds), streams),
-            Role::Count { at, seconds } => {
-                datagrams::count(at, duration(seconds)).map(|result| print_json(&result))
-            }
-            Role::Flood { to, seconds } => datagrams::flood(to, duration(seconds)),
-            Role::Echo { at, cpu } => pin_to_cpu(cpu).and_then(|()| round_trips::echo(at)),
-            Role::Ping { to, seconds, cpu } => pin_to_cpu(cpu)
-                .and_then(|()| round_trips::ping(to, duration(seconds)))
-                .map(|result| print_json(&result)),
             Role::Answer { at } => requests::answer(at),
             Role::Request {
                 to,
@@ -185,17 +103,8 @@ impl LoadArgs {
     }
 }
 
-/// Returns the socket address that the tests use.
-pub(crate) fn server_address(ip: Ipv4Addr) -> SocketAddr {
-    (ip, PORT).into()
-}
-
-/// Lets this process run on one CPU only, if `cpu` names one.
-fn pin_to_cpu(cpu: Option<usize>) -> io::Result<()> {
-    let Some(cpu) = cpu else { return Ok(()) };
-    let mut set = CpuSet::new();
-    set.set(cpu)?;
-    Ok(sched_setaffinity(Pid::from_raw(0), &set)?)
+pub(crate) fn parse_result<T: serde::de::DeserializeOwned>(output: &str) -> Result<T, BenchError> {
+    serde_json::from_str(output.trim()).map_err(|error| BenchError::program("bench-load", error))
 }
 
 fn print_ready() {
@@ -214,9 +123,7 @@ fn duration(seconds: f64) -> Duration {
 }
 
 /// Line that a server prints when it listens.
-pub(crate) const READY: &str = "ready";
-
-const PORT: u16 = 5201;
+const READY: &str = "ready";
 
 /// Timeout for the first connection. Some tunnels complete a handshake first.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);

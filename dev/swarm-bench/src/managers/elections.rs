@@ -13,8 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::host::ManagerHost;
 use super::load::{Connection, post};
 use crate::error::BenchError;
-use crate::measure::format_number;
-use crate::rows::Row;
+use crate::rows::{Row, format_number};
 
 /// Kills the leader of three managers `count` times, and as often after its link was cut.
 ///

@@ -21,7 +21,7 @@ use crate::process::own_program;
 /// A host with a daemon.
 #[derive(Debug)]
 pub(crate) struct ManagerHost {
-    node: SubprocessNode,
+    pub(crate) node: SubprocessNode,
 }
 
 impl Deref for ManagerHost {

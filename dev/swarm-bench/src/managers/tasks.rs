@@ -12,8 +12,7 @@ use swarm_demo::{DemoError, wait_until};
 use super::host::ManagerHost;
 use super::load::{Connection, post};
 use crate::error::BenchError;
-use crate::measure::format_number;
-use crate::rows::Row;
+use crate::rows::{Row, format_number};
 
 /// Creates services with ten pending tasks each, and restarts the manager.
 ///

@@ -15,9 +15,8 @@ use super::ManagersArgs;
 use super::host::{ManagerHost, START_TIMEOUT};
 use super::load::{Connection, Load, post};
 use crate::error::BenchError;
-use crate::measure::format_number;
 use crate::process::Program;
-use crate::rows::{RATIO, Row};
+use crate::rows::{RATIO, Row, format_number};
 
 /// A server under test.
 #[derive(Debug)]

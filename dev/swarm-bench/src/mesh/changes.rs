@@ -19,8 +19,7 @@ use swarm_client::{clock, out};
 use swarm_demo::{Cluster, Processes};
 
 use crate::error::BenchError;
-use crate::measure::format_number;
-use crate::rows::Row;
+use crate::rows::{Row, format_number};
 
 /// Measures `changes` in a swarm whose services run. With `in_tasks`, the namespaces of the tasks
 /// are observed, too.

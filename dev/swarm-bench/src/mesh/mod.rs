@@ -1,18 +1,9 @@
-//! `swarm-bench mesh`: requests through the routing mesh, and the time until all nodes have
-//! applied a change.
-//!
-//! ```text
-//!   client ─▶ ingress node ─▶ backend node ─▶ task         the routing mesh (requests)
-//!   client ─────────────────▶ backend node ─▶ task         the direct path
-//!   client ─▶ host ─────────▶ host ─────────▶ container    Docker's layout: the first host replaces both addresses (masquerade)
-//!
-//!   a task is killed ─▶ last transaction of nf_tables on each node (changes)
-//! ```
+//! `swarm-bench mesh`: what many published services cost. It measures the time until all nodes have
+//! applied a change (changes), the load of watched daemons (monitoring), and the conntrack table
+//! under a stream of new connections (soak). `swarm-bench dataplane` measures the mesh's speed.
 
 mod changes;
-mod masquerade;
 mod monitoring;
-mod requests;
 mod soak;
 
 use std::path::Path;
@@ -24,21 +15,17 @@ use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::{Cluster, DemoError, Scenario, wait_until};
 
-use self::masquerade::MasqueradeHosts;
 use crate::error::BenchError;
 use crate::rows::Row;
 use crate::swarms::{SwarmReport, run_with_swarms};
 
-/// Measures published ports, and the time until all nodes have applied a change; needs root
+/// Measures the time until all nodes have applied a change of a published service; needs root
 ///
-/// Starts a swarm of three nodes in network namespaces of this computer.
+/// Starts a swarm of three nodes in network namespaces of this computer. For the speed of the
+/// routing mesh, run `swarm-bench dataplane --only masquerade,swarm_mesh`.
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[command(after_help = "\
 Rows:
-  mesh/requests          answers per second over 32 connections to a node without a task of the service
-  mesh/connections       the same with a new connection for each request
-  …/vs_masquerade        divided by the result of Docker's layout in the same round: masquerade through a bridge and a tunnel
-  …/vs_direct            divided by the result of connections to the task's own node
   change/all_nodes       from the end of a task's program until the kernels of all nodes have the new rules; at most 5 s
   change/daemon_cpu      CPU time of one daemon for that, average of the nodes, without its idle load
   monitoring/…           with --monitoring: CPU time and memory of the daemons, idle and watched by Prometheus and a page
@@ -48,16 +35,9 @@ Examples:
   swarm-bench mesh                                   1,000 published services; takes about 4 minutes
   swarm-bench mesh --services 10 --changes 5
   swarm-bench mesh --services 100 --overlay          changes of virtual IPs; the goal is for published ports
-  swarm-bench mesh --services 0 --changes 0 --json   only the requests
-  swarm-bench mesh --services 60 --changes 0 --rounds 0 --monitoring 8
-  swarm-bench mesh --services 0 --changes 0 --rounds 0 --soak 3600")]
+  swarm-bench mesh --services 60 --changes 0 --monitoring 8
+  swarm-bench mesh --services 0 --changes 0 --soak 3600")]
 pub(crate) struct MeshArgs {
-    /// Number of rounds with requests
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(0..=1000))]
-    rounds: u32,
-    /// Duration of the requests over each path
-    #[arg(long, default_value_t = 1.0)]
-    seconds: f64,
     /// Number of changes
     #[arg(long, default_value_t = 20)]
     changes: u16,
@@ -86,8 +66,6 @@ impl MeshArgs {
         let rows = run_with_swarms(dir, self.measure(dir))?;
 
         let Self {
-            rounds,
-            seconds,
             changes,
             services,
             overlay,
@@ -95,8 +73,6 @@ impl MeshArgs {
             soak,
         } = self;
         let parameters = vec![
-            ("rounds", rounds.into()),
-            ("seconds", seconds.into()),
             ("changes", changes.into()),
             ("services", services.into()),
             ("overlay", overlay.into()),
@@ -114,15 +90,13 @@ impl MeshArgs {
 
     async fn measure(self, dir: &Path) -> Result<Vec<Row>, BenchError> {
         let Self {
-            rounds,
-            seconds,
             changes,
             services,
             overlay,
             monitoring,
             soak,
         } = self;
-        let cluster = Cluster::start(dir, NODES, MasqueradeHosts::list(dir), None)?;
+        let cluster = Cluster::start(dir, NODES, None)?;
 
         // The ingress network needs two addresses for each service.
         let prefix_len = if services <= 2000 { 20 } else { 17 };
@@ -162,8 +136,8 @@ impl MeshArgs {
         if changes > 0 {
             rows.extend(changes::measure(&cluster, changes, overlay)?);
         }
-        if rounds > 0 || soak > 0 {
-            rows.extend(requests::measure(&cluster, rounds, seconds, soak).await?);
+        if soak > 0 {
+            rows.extend(soak::measure(&cluster, soak).await?);
         }
         Ok(rows)
     }

@@ -7,21 +7,47 @@ use std::{fs, thread};
 
 use overlay_linux::link::{Change, LinkName, Netlink, Op};
 use overlay_linux::netns::NetNs;
+use socket2::{Domain, Socket, Type};
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
+use swarm_demo::{Cluster, wait_until};
 
+use super::create_service;
 use crate::error::BenchError;
-use crate::load::{CONNECT_TIMEOUT, Received};
-use crate::measure::parse_result;
+use crate::load::{CONNECT_TIMEOUT, Received, parse_result};
 use crate::process::{PipedProcess, own_program};
 use crate::rows::Row;
 
-/// Opens up to [`RATE`] connections per second from `client` to the ingress node.
+/// Publishes a service, and connects to it through a node that does not run its task.
 ///
 /// # Errors
 ///
-/// A request failed.
-pub(super) fn measure(
+/// The service did not start, or a request failed.
+pub(super) async fn measure(cluster: &Cluster, seconds: u16) -> Result<Vec<Row>, BenchError> {
+    let [_, backend, ingress] = cluster.nodes.as_slice() else {
+        return Err(BenchError::Testbed {
+            report: "the swarm needs three nodes".to_owned(),
+        });
+    };
+    let constraint = format!("node.hostname=={}", backend.node.name);
+    create_service(cluster, "web", PORT, &[&constraint], &[]).await?;
+
+    let client = cluster.client.netns();
+    let to = SocketAddr::from((ingress.node.addr, PORT));
+    wait_until("the port is open", CONNECT_TIMEOUT, async || {
+        let connected = client.run(|| {
+            Socket::new(Domain::IPV4, Type::STREAM, None)?
+                .connect_timeout(&to.into(), Duration::from_secs(1))
+        });
+        connected.flatten().map_err(|error| error.to_string())
+    })
+    .await?;
+
+    open_connections(client, ingress.netns(), to, seconds)
+}
+
+/// Opens up to [`RATE`] connections per second from `client` to the ingress node.
+fn open_connections(
     client: &NetNs,
     ingress: &NetNs,
     to: SocketAddr,
@@ -49,7 +75,7 @@ pub(super) fn measure(
         }
         command.args(["--from", &source.to_string()]);
     }
-    let mut process = PipedProcess::start(client, command, None)?;
+    let mut process = PipedProcess::start(client, command)?;
     let mut entries = Vec::new();
     for second in 1..=seconds {
         thread::sleep(Duration::from_secs(1));
@@ -102,4 +128,5 @@ fn read(netns: &NetNs, path: &str) -> Result<String, BenchError> {
         .context("read a counter of the kernel")?)
 }
 
+const PORT: u16 = 8080;
 const RATE: u32 = 10_000;

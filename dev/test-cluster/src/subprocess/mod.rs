@@ -56,12 +56,23 @@ impl SubprocessNode {
         isolation: Isolation,
     ) -> io::Result<Self> {
         let address = IpNet::new_assert(addr.into(), 24);
+        let host = lab.add_host(name, &[address]).map_err(io::Error::other)?;
+        Self::boot_on(host, parent, name, isolation)
+    }
+
+    /// Like [`boot`](Self::boot), on a host that the caller has connected.
+    pub fn boot_on(
+        host: Host,
+        parent: &Path,
+        name: &str,
+        isolation: Isolation,
+    ) -> io::Result<Self> {
         let mut node = Self {
             daemon: None,
             init: None,
             isolation,
             name: name.to_owned(),
-            host: lab.add_host(name, &[address]).map_err(io::Error::other)?,
+            host,
             dir: parent.join(name),
         };
         fs::create_dir_all(&node.dir)?;

@@ -7,8 +7,7 @@
 //! more namespace and bridge on the first host.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use overlay_core::MacAddr;
@@ -18,82 +17,50 @@ use overlay_linux::nft::{
     BaseChain, Chain, Field, Hook, NatTarget, Nft, Rule, Ruleset, Statement, TableKey,
 };
 use swarm_client::system_error::Context as _;
-use swarm_demo::{Cluster, DemoNode, RunningNode};
 
 use crate::error::BenchError;
-use crate::load::{CONNECT_TIMEOUT, READY};
-use crate::process::{PipedProcess, own_program};
-use crate::testbed::{VXLAN_MTU, create_netns, link_name, reconcile, vni, with_prefix};
+use crate::testbed::{
+    Node, PORT, PUBLIC_ADDR, Testbed, TestbedConfig, VXLAN_MTU, create_netns, link_name, reconcile,
+    vni, with_prefix,
+};
 
-/// The hosts with their container, whose program runs as long as this value exists.
-#[derive(Debug)]
-pub(super) struct MasqueradeHosts {
-    /// Where clients connect.
-    pub(super) address: SocketAddr,
-    _server: PipedProcess,
-}
+/// Builds the testbed.
+///
+/// # Errors
+///
+/// The kernel refused a link or a rule.
+pub(super) fn build(config: &TestbedConfig) -> Result<Testbed, BenchError> {
+    let [front, back] = config.create_nodes()?;
+    let container = create_netns()?;
+    let eth0 = NetnsLink::new(Arc::clone(&container), link_name("eth0")?)
+        .with_mtu(VXLAN_MTU)
+        .with_address(with_prefix(CONTAINER));
+    let veth = Link::veth(eth0)
+        .with_mtu(VXLAN_MTU)
+        .with_master(link_name(BRIDGE)?);
+    prepare_host([&front, &back], FRONT, None)?;
+    prepare_host([&back, &front], BACK, Some(veth))?;
 
-impl MasqueradeHosts {
-    /// The hosts, for [`Cluster::start`].
-    pub(super) fn list(dir: &Path) -> Vec<DemoNode> {
-        [("nat-front", 20), ("nat-back", 21)]
-            .map(|(name, host)| DemoNode::without_daemon(dir, name, host))
-            .into()
-    }
-
-    /// Starts the container and loads the rules.
-    ///
-    /// # Errors
-    ///
-    /// The kernel refused a link or a rule, or the server did not start.
-    pub(super) fn start(cluster: &Cluster, port: u16) -> Result<Self, BenchError> {
-        let [front, back] = cluster.others.as_slice() else {
-            return Err(BenchError::Testbed {
-                report: "the hosts for masquerade are missing".to_owned(),
-            });
-        };
-        let container = create_netns()?;
-        let eth0 = NetnsLink::new(Arc::clone(&container), link_name("eth0")?)
-            .with_mtu(VXLAN_MTU)
-            .with_address(with_prefix(CONTAINER));
-        let veth = Link::veth(eth0)
-            .with_mtu(VXLAN_MTU)
-            .with_master(link_name(BRIDGE)?);
-        prepare_host([front, back], FRONT, port, None)?;
-        prepare_host([back, front], BACK, port, Some(veth))?;
-        let mut server = own_program();
-        server.args([
-            "bench-load",
-            "answer",
-            &SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).to_string(),
-        ]);
-        let mut server = PipedProcess::start(&container, server, None)?;
-        match server.next_line(CONNECT_TIMEOUT)? {
-            line if line == READY => Ok(Self {
-                address: (front.node.addr, port).into(),
-                _server: server,
-            }),
-            line => Err(BenchError::program("bench-load", line)),
-        }
-    }
+    let mut testbed = Testbed::new(config.create_outside_host(&front)?, container, PUBLIC_ADDR);
+    testbed.namespaces = vec![front.netns, back.netns];
+    Ok(testbed)
 }
 
 /// Connects a host with the ingress network, where it has the address `own`, and loads the rules,
 /// which are the same on all hosts.
 fn prepare_host(
-    [host, other]: [&RunningNode; 2],
+    [host, other]: [&Node; 2],
     own: Ipv4Addr,
-    port: u16,
     container: Option<Link>,
 ) -> Result<(), BenchError> {
-    let netns = host.netns();
+    let netns = &host.netns;
     let bridge = link_name(BRIDGE)?;
     let tunnel = link_name("ov1")?;
-    let vxlan = Link::vxlan(Vxlan::new(vni(0)?, host.node.addr.into())).with_mtu(VXLAN_MTU);
+    let vxlan = Link::vxlan(Vxlan::new(vni(0)?, host.addr.into())).with_mtu(VXLAN_MTU);
     let to_other = FdbEntry {
         dev: tunnel.clone(),
         mac: MacAddr::ZERO,
-        dst: other.node.addr.into(),
+        dst: other.addr.into(),
         vni: None,
     };
 
@@ -116,7 +83,7 @@ fn prepare_host(
         .sysctls
         .insert("net.ipv4.ip_forward".to_owned(), "1".to_owned());
     reconcile(netns, "overlay", &desired)?;
-    load_rules(netns, port)?;
+    load_rules(netns)?;
     // Docker's bridge is in a namespace without rules. The second file exists when connection
     // tracking is active.
     let settings = [
@@ -136,17 +103,21 @@ fn prepare_host(
         .context("configure connection tracking")?)
 }
 
-fn load_rules(netns: &NetNs, port: u16) -> Result<(), BenchError> {
-    let to_container = Rule::new()
-        .when(Field::RouteOfDestination, Field::LOCAL)
-        .when(Field::TcpDestination, port)
-        .then(Statement::DestinationNat(NatTarget::socket(
-            (CONTAINER, port).into(),
-        )));
+fn load_rules(netns: &NetNs) -> Result<(), BenchError> {
+    let mut incoming = Chain::base(BaseChain::nat(Hook::Prerouting, -100));
+    for port in [Field::TcpDestination, Field::UdpDestination] {
+        let to_container = Rule::new()
+            .when(port, PORT)
+            .when(Field::RouteOfDestination, Field::LOCAL)
+            .then(Statement::DestinationNat(NatTarget::socket(
+                (CONTAINER, PORT).into(),
+            )));
+        incoming = incoming.rule(to_container);
+    }
+
     let from_host = Rule::new()
         .when(Field::OifName, BRIDGE)
         .then(Statement::Masquerade);
-    let incoming = Chain::base(BaseChain::nat(Hook::Prerouting, -100)).rule(to_container);
     let outgoing = Chain::base(BaseChain::nat(Hook::Postrouting, 100)).rule(from_host);
     let mut ruleset = Ruleset::default();
     ruleset

@@ -11,9 +11,8 @@ use overlay_dataplane::{
 use swarm_client::system_error::Context as _;
 
 use crate::error::BenchError;
-use crate::load::server_address;
 use crate::process::NFT;
-use crate::testbed::{Side, Testbed, TestbedConfig, vni};
+use crate::testbed::{PORT, Side, Testbed, TestbedConfig, vni};
 
 /// The network between the two containers, and what else the nodes know about.
 #[derive(Clone, Copy, Debug)]
@@ -99,6 +98,9 @@ impl Setup {
         }
 
         let mut testbed = Testbed::between_containers(sides);
+        if self.forwarding == Forwarding::UserSpace {
+            testbed.forwarders.push(std::process::id());
+        }
         testbed.data_planes = running;
         Ok(testbed)
     }
@@ -191,10 +193,6 @@ fn add_policy(
     }
 
     let host = client.node.addr.to_string();
-    let ports = Some(PortRange::single(
-        Protocol::Tcp,
-        server_address(server.container.addr).port(),
-    ));
     let mut clients = AllowList::default();
 
     for number in 0..count {
@@ -210,7 +208,13 @@ fn add_policy(
         state.set_service(name.as_str(), Service::new(&name));
         let endpoint = Endpoint::new(host.as_str(), Interface::new("0", addr.into()));
         state.set_endpoint(id.as_str(), endpoint.member_of(name.as_str()))?;
-        clients.push(Permission { peer: name, ports });
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            let ports = Some(PortRange::single(protocol, PORT));
+            clients.push(Permission {
+                peer: name.clone(),
+                ports,
+            });
+        }
     }
 
     // Only the server's node has this workload.
