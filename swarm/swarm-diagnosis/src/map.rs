@@ -34,13 +34,18 @@ pub struct MapEntry {
     pub client: MapPeer,
     /// The side that they were addressed to.
     pub server: MapPeer,
-    /// Such as `5432/tcp`. Beyond 32 ports, the others are counted together as `other/tcp`.
+    /// Such as `5432/tcp`. Beyond 32 ports, the others are counted together as `other/tcp`. A protocol
+    /// without ports has only its name, such as `icmp` or `protocol-89`.
     pub port: String,
+    /// Whether `server` is an address of no endpoint, which the client has used in an overlay network as
+    /// a destination or as its own source. Any `allow-to` rules that out, whatever it lists.
+    #[serde(default)]
+    pub is_routed: bool,
     /// The label that governs these connections.
     pub rule: AccessRule,
     /// The connections that the policy has allowed, or for which there was none.
     pub allowed: u64,
-    /// The connections that have passed only because of `policy-mode=audit`.
+    /// The connections that have passed only because their list is audited rather than enforced.
     pub audited: u64,
     /// The attempts that were refused.
     pub denied: u64,
@@ -78,7 +83,16 @@ pub struct MapService {
 }
 
 /// Identifies one entry of the map.
-type Edge = (MapPeer, MapPeer, Protocol, u16, AccessRule);
+type Edge = (MapPeer, MapPeer, Traffic, AccessRule);
+
+/// What a client has sent to a server, as in [`Connections`].
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct Traffic {
+    portless_protocol: Option<u8>,
+    protocol: Protocol,
+    port: u16,
+    is_routed: bool,
+}
 
 /// What all nodes together have counted for one entry.
 #[derive(Default)]
@@ -105,7 +119,7 @@ impl ConnectionMap {
                 continue;
             };
 
-            let edge = (client, server, seen.protocol, seen.port, seen.rule);
+            let edge = (client, server, Traffic::of(seen), seen.rule);
             totals.entry(edge).or_default().add(now, seen);
         }
 
@@ -146,7 +160,7 @@ impl Counts {
 }
 
 impl MapEntry {
-    fn new(((client, server, protocol, port, rule), counts): (Edge, Counts)) -> Self {
+    fn new(((client, server, traffic, rule), counts): (Edge, Counts)) -> Self {
         let Counts {
             opened,
             audited,
@@ -156,15 +170,51 @@ impl MapEntry {
         Self {
             client,
             server,
-            port: match port {
-                0 => format!("other/{protocol}"),
-                port => format!("{port}/{protocol}"),
-            },
+            port: traffic.name(),
+            is_routed: traffic.is_routed,
             rule,
             allowed: opened.saturating_sub(audited),
             audited,
             denied,
             last_seen,
+        }
+    }
+}
+
+impl Traffic {
+    const fn of(seen: &Connections) -> Self {
+        Self {
+            portless_protocol: seen.portless_protocol,
+            protocol: seen.protocol,
+            port: seen.port,
+            is_routed: seen.is_routed,
+        }
+    }
+
+    fn name(self) -> String {
+        match (self.portless_protocol, self.port) {
+            _ if self.is_icmp() => "icmp".to_owned(),
+            (Some(number), _) => format!("protocol-{number}"),
+            (None, 0) => format!("other/{}", self.protocol),
+            (None, port) => format!("{port}/{}", self.protocol),
+        }
+    }
+
+    const fn is_icmp(self) -> bool {
+        matches!(self.portless_protocol, Some(1 | 58))
+    }
+
+    /// The ports of the narrowest entry that allows it.
+    const fn ports(self) -> Option<PortRange> {
+        match (self.portless_protocol, self.port) {
+            (Some(_), _) => None,
+            // Port 0 stands for all the ports that were not counted individually.
+            (None, 0) => Some(PortRange {
+                protocol: self.protocol,
+                first: 1,
+                last: u16::MAX,
+            }),
+            (None, port) => Some(PortRange::single(self.protocol, port)),
         }
     }
 }
@@ -190,11 +240,12 @@ impl MapPeer {
 }
 
 /// The peers and ports that one allow list of a service has to permit.
-type Needs<'t> = BTreeSet<(&'t MapPeer, PortRange)>;
+type Needs<'t> = BTreeSet<(&'t MapPeer, Option<PortRange>)>;
 
 fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
     let mut needs: BTreeMap<(&str, AccessRule), Needs<'_>> = BTreeMap::new();
-    for ((client, server, protocol, port, rule), counts) in totals {
+    let mut routing = BTreeSet::new();
+    for ((client, server, traffic, rule), counts) in totals {
         // `allow-to` is a label of the client, whereas the other two belong to the server.
         let (owner, other) = match rule {
             AccessRule::AllowTo => (client, server),
@@ -206,19 +257,18 @@ fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
             && owner != other
             && (counts.opened > 0 || counts.audited > 0)
         {
-            // Port 0 stands for all the ports that were not counted individually, so allow the whole range.
-            let ports = match *port {
-                0 => PortRange {
-                    protocol: *protocol,
-                    first: 1,
-                    last: u16::MAX,
-                },
-                port => PortRange::single(*protocol, port),
-            };
-            needs
-                .entry((name, *rule))
-                .or_default()
-                .insert((other, ports));
+            if traffic.is_routed {
+                routing.insert(name.as_str());
+            }
+
+            // A service that is listed with any port may ping too. Its ports are known by now, because they sort first.
+            let list = needs.entry((name, *rule)).or_default();
+            let is_covered = *rule == AccessRule::AllowFrom
+                && traffic.is_icmp()
+                && list.iter().any(|(peer, _)| *peer == other);
+            if !is_covered {
+                list.insert((other, traffic.ports()));
+            }
         }
     }
 
@@ -235,7 +285,11 @@ fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
         .map(|service| {
             let name = service.spec.name.as_str();
             let needs = AccessRule::ALL.map(|rule| needs.remove(&(name, rule)).unwrap_or_default());
-            MapService::new(state, service, &needs)
+            let mut entry = MapService::new(state, service, &needs);
+            if routing.contains(name) {
+                entry.suggested_labels.remove(AccessRule::AllowTo.label());
+            }
+            entry
         })
         .collect();
     policies.sort_by(|a, b| a.name.cmp(&b.name));
@@ -251,12 +305,12 @@ impl MapService {
         let clients = clients.iter().filter_map(|(peer, ports)| match peer {
             MapPeer::Service(name) => Some(Permission {
                 peer: state.name_for_policy(service, name),
-                ports: Some(*ports),
+                ports: *ports,
             }),
             MapPeer::Attachment(name) if name == swarm_state::AttachRequest::HOST_NAME => {
                 Some(Permission {
                     peer: name.clone(),
-                    ports: Some(*ports),
+                    ports: *ports,
                 })
             }
             MapPeer::Attachment(_) | MapPeer::Address(_) => None,
@@ -267,7 +321,8 @@ impl MapService {
             .allow_to(subnets(AllowList::default(), destinations));
 
         // Past visitors say nothing about the next one, so only extend a list that the user has started.
-        if let Some(listed) = service.spec.access().publish_from {
+        let current = service.spec.access();
+        if let Some(listed) = current.publish_from.or(current.audit_publish_from) {
             suggested = suggested.publish_from(subnets(listed, outside_clients));
         }
 
@@ -293,11 +348,19 @@ fn subnets(mut list: AllowList<IpNet>, needs: &Needs<'_>) -> AllowList<IpNet> {
             continue;
         };
 
-        let is_allowed = |port| list.allows_address(peer.addr(), ports.protocol, port);
-        if !is_allowed(ports.first) || !is_allowed(ports.last) {
+        let is_allowed = match ports {
+            Some(ports) => [ports.first, ports.last]
+                .into_iter()
+                .all(|port| list.allows_address(peer.addr(), ports.protocol, port)),
+            None => list
+                .entries()
+                .iter()
+                .any(|entry| entry.ports.is_none() && entry.peer.contains(&peer)),
+        };
+        if !is_allowed {
             list.push(Permission {
                 peer,
-                ports: Some(*ports),
+                ports: *ports,
             });
         }
     }
@@ -317,7 +380,7 @@ mod tests {
             ..single(1)
         };
 
-        let needs = [single(1), single(443), all].map(|ports| (&peer, ports));
+        let needs = [single(1), single(443), all].map(|ports| (&peer, Some(ports)));
         assert_eq!(
             subnets(AllowList::default(), &needs.into()).to_string(),
             "192.0.2.1:1/tcp, 192.0.2.1:1-65535/tcp"

@@ -18,6 +18,9 @@ impl State {
         policy.allow_from = policy
             .allow_from
             .map(|clients| self.resolve_clients(service, &clients));
+        policy.audit_allow_from = policy
+            .audit_allow_from
+            .map(|clients| self.resolve_clients(service, &clients));
         if self.closing_network(service).is_some() {
             policy.allow_from = Some(AllowList::default());
         }
@@ -156,12 +159,13 @@ fn enforced_lists(policy: &AccessPolicy) -> String {
     if policy.is_open() {
         return "open".to_owned();
     }
-    if policy.is_audit {
+    let enforced = policy.enforced();
+    if enforced.is_open() {
         return "audit".to_owned();
     }
 
     let mut labels = Labels::new();
-    set_access(&mut labels, policy);
+    set_access(&mut labels, &enforced);
     labels.into_keys().collect::<Vec<_>>().join("+")
 }
 

@@ -65,6 +65,8 @@ fn check_service(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(),
         &spec.labels,
         before.map(|before| &before.labels),
     )?;
+    spec.check_audit()
+        .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))?;
     check_new(
         LabelPlace::Task,
         &only_on_containers(spec),

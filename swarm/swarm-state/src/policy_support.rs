@@ -80,5 +80,8 @@ fn has_newer_syntax(spec: &ServiceSpec) -> bool {
         .iter()
         .filter_map(|rule| spec.labels.get(rule.label()))
         .any(|list| list.contains("internet"));
-    names_internet || listed_clients(&spec.access()).any(|name| name.contains(['.', '/', '*']))
+
+    // Older nodes never read the lists to audit.
+    let (policy, _) = spec.access().split_audit();
+    names_internet || listed_clients(&policy).any(|name| name.contains(['.', '/', '*']))
 }

@@ -413,13 +413,16 @@ impl Indexed for Service {
         if self.spec.labels.contains_key(FixedAddresses::TASKS_LABEL) {
             keys.push(Key::FixedTaskAddresses);
         }
-        if let Some(clients) = self.spec.access().allow_from {
+        let policy = self.spec.access();
+        for clients in policy.allow_from.iter().chain(&policy.audit_allow_from) {
             for client in clients.entries() {
                 keys.extend(self.spec.name_in_stack(&client.peer).map(Key::Client));
                 if self.spec.stack().is_some() {
                     keys.push(Key::Client(format!("/{}", client.peer)));
                 }
             }
+        }
+        if policy.allow_from.is_some() {
             for network in self.spec.task_networks() {
                 keys.extend(network.target.parse().ok().map(Key::ProtectedIn));
             }

@@ -14,7 +14,8 @@ Run it on a manager. The nodes count connections all the time, by service and po
 entry 25 hours after its last connection, and all entries when their daemon restarts.
 
   ALLOWED   connections that a policy has allowed, or for which there was none
-  AUDITED   connections that have passed only because of the label policy-mode=audit
+  AUDITED   connections that have passed only because their list is audited, with the label
+            policy-mode=audit or one such as audit-allow-from
   DENIED    attempts that a policy has refused
 
 LAST SEEN is when the last of them was counted, up to a minute after it was made.
@@ -93,6 +94,7 @@ fn peer(entry: &Value, pointer: &str) -> String {
     match (text(peer, "/kind"), text(peer, "/name").split_once('/')) {
         ("attachment", _) => format!("{} (attachment)", text(peer, "/name")),
         (_, Some((_, "0"))) => "(many addresses)".to_owned(),
+        (_, Some((address, _))) if is_routed(entry) => format!("{address} (routed)"),
         (_, Some((address, _))) => address.to_owned(),
         (_, None) => text(peer, "/name").to_owned(),
     }
@@ -120,8 +122,41 @@ fn labels(map: &Value) -> String {
                 "  # {client} has used {port} too, but only services can be allowed"
             ));
         }
+        lines.extend(
+            items(map, "/connections")
+                .iter()
+                .filter_map(|entry| caveat(entry, name)),
+        );
     }
     lines.join("\n")
+}
+
+/// Explains why the suggestion for a service is wider than its traffic.
+fn caveat(entry: &Value, service: &str) -> Option<String> {
+    let (owner, other) = match text(entry, "/rule") {
+        "allow-to" => ("/client/name", peer(entry, "/server")),
+        _ => ("/server/name", peer(entry, "/client")),
+    };
+    if text(entry, owner) != service
+        || other == service
+        || number(entry, "/allowed").max(number(entry, "/audited")) == 0
+    {
+        return None;
+    }
+
+    let port = text(entry, "/port");
+    if is_routed(entry) {
+        return Some(format!("  # any allow-to would cut off {other} on {port}"));
+    }
+    (!port.contains('/')).then(|| {
+        format!(
+            "  # {port} was used with {other}; note that an entry without a port allows all ports"
+        )
+    })
+}
+
+fn is_routed(entry: &Value) -> bool {
+    entry.get("is_routed") == Some(&Value::Bool(true))
 }
 
 fn is_unnamed_client(entry: &Value, server: &str) -> bool {

@@ -63,14 +63,17 @@ impl Departures {
     /// Whether this counter belongs to a port or a workload that no longer exists.
     pub(super) fn includes(&self, seen: &Observation, topology: &Topology) -> bool {
         if seen.path == Path::Published {
-            return self.mesh_ports.get(&seen.port).is_none()
-                && !self.host_ports.contains(&seen.port);
+            return seen.port().is_none_or(|port| {
+                self.mesh_ports.get(&port).is_none() && !self.host_ports.contains(&port)
+            });
         }
 
         // The host's other counters are for connections from local workloads. The port number alone does not identify a
         // published port there, because an outside server may use the same one.
-        let was_for_closed_port =
-            self.closed_ports.contains(&seen.port) && topology.is_host_address(seen.server);
+        let was_for_closed_port = seen
+            .port()
+            .is_some_and(|port| self.closed_ports.contains(&port))
+            && topology.is_host_address(seen.server);
         was_for_closed_port || !self.bridge_addresses.contains(&seen.client)
     }
 }

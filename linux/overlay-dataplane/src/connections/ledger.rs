@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use ipnet::IpNet;
 use tokio::time::Instant;
 
-use crate::{AccessRule, Peer, PortKey, Protocol, kernel::boundary::tally::Outcome};
+use crate::{AccessRule, Peer, Protocol, kernel::boundary::tally::Outcome};
 
 /// The connections from one client to one port of one server. See
 /// [`DataPlane::connections`](crate::DataPlane::connections).
@@ -24,6 +24,20 @@ pub struct Connections {
     /// The port that the list refers to. Once a client and a server have 32 ports, any further ones are counted
     /// together as port 0.
     pub port: u16,
+    /// The IP protocol number if the protocol has no ports, such as 1 for ICMP. `protocol` and `port`
+    /// are then placeholders.
+    #[cfg_attr(
+        feature = "serde",
+        serde(default, skip_serializing_if = "Option::is_none")
+    )]
+    pub portless_protocol: Option<u8>,
+    /// Whether `server` is an address of no endpoint, which the client has used in an overlay network as
+    /// a destination or as its own source. Any `allow_to` rules that out, whatever it lists.
+    #[cfg_attr(
+        feature = "serde",
+        serde(default, skip_serializing_if = "std::ops::Not::not")
+    )]
+    pub is_routed: bool,
     /// The connections that have passed, including the audited ones.
     pub opened: u64,
     /// The number of refused packets, normally one per connection attempt.
@@ -42,13 +56,22 @@ pub(super) struct Edge {
     pub(super) rule: AccessRule,
     pub(super) client: Peer,
     pub(super) server: Peer,
-    pub(super) port: PortKey,
+    pub(super) traffic: Traffic,
+}
+
+/// What a client has sent to a server.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Traffic {
+    pub(super) protocol: u8,
+    /// 0 for a protocol without ports.
+    pub(super) port: u16,
+    pub(super) is_routed: bool,
 }
 
 /// The totals by the owner of the list, by the other end, and by port.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    lists: BTreeMap<(AccessRule, Peer), BTreeMap<Peer, BTreeMap<PortKey, Total>>>,
+    lists: BTreeMap<(AccessRule, Peer), BTreeMap<Peer, BTreeMap<Traffic, Total>>>,
     len: usize,
 }
 
@@ -83,7 +106,7 @@ impl Ledger {
             rule,
             client,
             server,
-            mut port,
+            mut traffic,
         } = edge;
         let (owner, mut other) = match rule {
             AccessRule::AllowTo => (client, server),
@@ -117,19 +140,22 @@ impl Ledger {
         }
 
         let ports = others.entry(other).or_default();
-        if !ports.contains_key(&port)
+        if !ports.contains_key(&traffic)
             && ports.values().filter(|port| takes_room(port)).count() >= MAX_PORTS
         {
-            port.port = 0;
+            traffic.port = 0;
+            if Protocol::try_from(traffic.protocol).is_err() {
+                traffic.protocol = OTHER_PROTOCOLS;
+            }
         }
 
-        if !ports.contains_key(&port) {
+        if !ports.contains_key(&traffic) {
             if is_full {
                 return None;
             }
             self.len += 1;
         }
-        Some(ports.entry(port).or_insert_with(|| Total {
+        Some(ports.entry(traffic).or_insert_with(|| Total {
             opened: 0,
             denied: 0,
             audited: 0,
@@ -159,16 +185,23 @@ impl Ledger {
                     AccessRule::AllowFrom | AccessRule::PublishFrom => (other, owner),
                 };
 
-                all.extend(ports.iter().map(|(port, total)| Connections {
-                    rule: *rule,
-                    client: client.clone(),
-                    server: server.clone(),
-                    protocol: port.protocol,
-                    port: port.port,
-                    opened: total.opened,
-                    denied: total.denied,
-                    audited: total.audited,
-                    idle_time: Some(total.last_seen.elapsed()),
+                all.extend(ports.iter().map(|(traffic, total)| {
+                    Connections {
+                        rule: *rule,
+                        client: client.clone(),
+                        server: server.clone(),
+                        // Readers that predate `portless_protocol` need one of the three, and SCTP misleads least.
+                        protocol: Protocol::try_from(traffic.protocol).unwrap_or(Protocol::Sctp),
+                        port: traffic.port,
+                        portless_protocol: Protocol::try_from(traffic.protocol)
+                            .is_err()
+                            .then_some(traffic.protocol),
+                        is_routed: traffic.is_routed,
+                        opened: total.opened,
+                        denied: total.denied,
+                        audited: total.audited,
+                        idle_time: Some(total.last_seen.elapsed()),
+                    }
                 }));
             }
         }
@@ -186,6 +219,8 @@ const MAX_ADDRESSES: usize = 64;
 
 /// The number of ports per client and server beyond which new ports are merged.
 const MAX_PORTS: usize = 32;
+/// The reserved number under which further protocols without ports are merged.
+const OTHER_PROTOCOLS: u8 = 255;
 /// A little more than a day, so that the connections of a nightly job never disappear between two runs.
 const RETENTION: Duration = Duration::from_secs(25 * 3600);
 
@@ -205,7 +240,7 @@ mod tests {
             rule: AccessRule::PublishFrom,
             client: Peer::Address("203.0.113.7/32".parse().unwrap()),
             server: Peer::Service("web".into()),
-            port: PortKey::new(Protocol::Tcp, 443),
+            traffic: tcp(443),
         };
         ledger.add(edge, Outcome::Opened, 1);
         assert!(ledger.lists.values().all(BTreeMap::is_empty));
@@ -220,7 +255,7 @@ mod tests {
                 rule: AccessRule::PublishFrom,
                 client: Peer::Address(client.into()),
                 server: Peer::Service("web".into()),
-                port: PortKey::new(Protocol::Tcp, u16::try_from(number % 100 + 1).unwrap()),
+                traffic: tcp(u16::try_from(number % 100 + 1).unwrap()),
             };
             ledger.add(edge, Outcome::Denied, 1);
         }
@@ -237,7 +272,7 @@ mod tests {
             rule: AccessRule::PublishFrom,
             client: office.clone(),
             server: Peer::Service("web".into()),
-            port: PortKey::new(Protocol::Tcp, 443),
+            traffic: tcp(443),
         };
         ledger.add(edge, Outcome::Opened, 1);
         assert!(
@@ -246,5 +281,13 @@ mod tests {
                 .iter()
                 .any(|total| total.client == office && total.port == 443)
         );
+    }
+
+    fn tcp(port: u16) -> Traffic {
+        Traffic {
+            protocol: Protocol::Tcp.number(),
+            port,
+            is_routed: false,
+        }
     }
 }

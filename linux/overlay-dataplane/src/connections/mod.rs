@@ -10,11 +10,14 @@ use overlay_linux::nft::{Nft, NftError};
 
 pub(crate) use self::departures::Departures;
 pub use self::ledger::Connections;
-use self::ledger::{Edge, Ledger};
+use self::ledger::{Edge, Ledger, Traffic};
 use crate::{
-    AccessRule, NetworkId, Peer, PortKey, State,
+    AccessRule, NetworkId, Peer, State,
     kernel::boundary::tally::{self, Observation, Outcome, Path},
-    model::{tables::Tables, topology::Topology},
+    model::{
+        tables::{Members, Tables},
+        topology::{LocalNamespace, Topology},
+    },
 };
 
 /// The connections that this host has seen.
@@ -68,10 +71,9 @@ impl ConnectionMap {
     /// case the counters must be read first, because they only know the address.
     pub(crate) fn note_owners(&mut self, before: &Tables, after: &Tables) -> bool {
         let mut is_reused = false;
-        for (network, new) in &after.members {
-            let Some(old) = before.members.get(network) else {
-                continue;
-            };
+        let none = Members::default();
+        for (network, old) in &before.members {
+            let new = after.members.get(network).unwrap_or(&none);
             let changed = old.changed_keys(new);
 
             for key in &changed {
@@ -166,67 +168,110 @@ fn edges(
     topology: &Topology,
     released: &BTreeMap<(NetworkId, IpAddr), Peer>,
 ) -> Vec<Edge> {
-    let edge = |rule, client, server, port| Edge {
-        rule,
-        client,
-        server,
-        port,
-    };
-    let address = |addr: IpAddr| Peer::Address(addr.into());
-    let mut edges = Vec::new();
+    // Kernels announce their multicast groups to every neighbour, but nothing depends on that.
+    if seen.protocol == IGMP {
+        return Vec::new();
+    }
 
     match seen.path {
-        Path::Overlay | Path::UnknownSender => {
-            // If an unknown sender is known by now, it was merely starting up. Its retry is counted
-            // separately.
-            let client = state.peer_in_networks_of(namespace, seen.client, released);
-            if (seen.path == Path::Overlay || client.is_none())
-                && let Some(server) = state.peer_in_networks_of(namespace, seen.server, released)
-            {
-                let client = client.unwrap_or_else(|| address(seen.client));
-                edges.push(edge(AccessRule::AllowFrom, client, server, seen.port));
-            }
+        Path::Overlay | Path::UnknownSender | Path::RoutedDestination | Path::RoutedSource => {
+            let namespace = topology.namespaces.get(&namespace);
+            Vec::from_iter(
+                namespace.and_then(|namespace| overlay_edge(namespace, seen, state, released)),
+            )
         }
-        Path::Outgoing | Path::WorkloadToPort => {
-            let Some(client) = state.peer_on_bridge(seen.client) else {
-                return edges;
-            };
-
-            // Only ports with a policy are counted as `WorkloadToPort`. Any other connection to a published port has to
-            // be recognised by its destination.
-            let published = if seen.path == Path::WorkloadToPort {
-                state.last_peer_at_port(seen.port)
-            } else if seen.outcome == Outcome::Opened && topology.is_host_address(seen.server) {
-                state.peer_at_port(seen.port)
-            } else {
-                None
-            };
-            if let Some((server, target)) = published {
-                let port = PortKey::new(seen.port.protocol, target);
-                edges.push(edge(AccessRule::AllowFrom, client.clone(), server, port));
-            }
-            if seen.path == Path::Outgoing {
-                edges.push(edge(
-                    AccessRule::AllowTo,
-                    client,
-                    address(seen.server),
-                    seen.port,
-                ));
-            }
-        }
+        Path::Outgoing | Path::WorkloadToPort => outgoing_edges(seen, state, topology),
         Path::Published => {
-            if let Some((server, _)) = state.last_peer_at_port(seen.port) {
-                edges.push(edge(
-                    AccessRule::PublishFrom,
-                    address(seen.client),
-                    server,
-                    seen.port,
-                ));
-            }
+            let server = seen.port().and_then(|port| state.last_peer_at_port(port));
+            let client = Peer::Address(seen.client.into());
+            Vec::from_iter(
+                server.map(|(server, _)| edge(AccessRule::PublishFrom, client, server, seen)),
+            )
         }
+    }
+}
+
+/// Attributes what was counted in a workload's namespace. One end is always the workload, because its
+/// policy applies even if the packet is addressed to a group, or is only passing through.
+fn overlay_edge(
+    namespace: &LocalNamespace,
+    seen: Observation,
+    state: &State,
+    released: &BTreeMap<(NetworkId, IpAddr), Peer>,
+) -> Option<Edge> {
+    let local = namespace
+        .workload_for([seen.server, seen.client])?
+        .peer
+        .clone();
+    let is_routed = matches!(seen.path, Path::RoutedDestination | Path::RoutedSource);
+    let addr = if is_routed { seen.server } else { seen.client };
+    let holder = state.peer_in_networks_of(namespace, addr, released);
+
+    if seen.path == Path::Overlay {
+        let client = holder
+            .or_else(|| state.former_peer(addr))
+            .unwrap_or_else(|| Peer::Address(addr.into()));
+        return Some(edge(AccessRule::AllowFrom, client, local, seen));
+    }
+
+    // If an unknown address is known by now, its endpoint was merely starting up. The retry is counted
+    // separately.
+    if holder.is_some() && seen.path != Path::RoutedSource {
+        return None;
+    }
+
+    let unknown = Peer::Address(addr.into());
+    if !is_routed {
+        return Some(edge(AccessRule::AllowFrom, unknown, local, seen));
+    }
+    let mut routed = edge(AccessRule::AllowTo, local, unknown, seen);
+    routed.traffic.is_routed = true;
+    Some(routed)
+}
+
+fn outgoing_edges(seen: Observation, state: &State, topology: &Topology) -> Vec<Edge> {
+    let Some(client) = state.peer_on_bridge(seen.client) else {
+        return Vec::new();
+    };
+
+    // Only ports with a policy are counted as `WorkloadToPort`. Any other connection to a published port has to
+    // be recognised by its destination.
+    let published = if seen.path == Path::WorkloadToPort {
+        seen.port().and_then(|port| state.last_peer_at_port(port))
+    } else if seen.outcome == Outcome::Opened && topology.is_host_address(seen.server) {
+        seen.port().and_then(|port| state.peer_at_port(port))
+    } else {
+        None
+    };
+
+    let mut edges = Vec::new();
+    if let Some((server, target)) = published {
+        let mut to_target = edge(AccessRule::AllowFrom, client.clone(), server, seen);
+        to_target.traffic.port = target;
+        edges.push(to_target);
+    }
+    if seen.path == Path::Outgoing {
+        let server = Peer::Address(seen.server.into());
+        edges.push(edge(AccessRule::AllowTo, client, server, seen));
     }
     edges
 }
+
+fn edge(rule: AccessRule, client: Peer, server: Peer, seen: Observation) -> Edge {
+    let traffic = Traffic {
+        protocol: seen.protocol,
+        port: seen.port().map_or(0, |port| port.port),
+        is_routed: false,
+    };
+    Edge {
+        rule,
+        client,
+        server,
+        traffic,
+    }
+}
+
+const IGMP: u8 = 2;
 
 #[cfg(test)]
 mod tests {

@@ -173,8 +173,13 @@ impl Shared {
 
     /// Credits the owners of addresses with their connections, before a pass gives the addresses to others.
     fn settle_counters(&self, before: &DesiredState, after: &DesiredState) {
+        // A namespace takes its counters with it, and an audit must not miss a short job.
+        let loses_audit = before.topology.workloads.iter().any(|(id, workload)| {
+            !workload.audited_access.is_open() && !after.topology.workloads.contains_key(id)
+        });
+
         // Most passes need not wait for a reading that is in progress.
-        if before.tables.members == after.tables.members {
+        if !loses_audit && before.tables.members == after.tables.members {
             return;
         }
 
@@ -183,7 +188,7 @@ impl Shared {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .note_owners(&before.tables, &after.tables);
-        if is_reused {
+        if is_reused || loses_audit {
             self.read_connections();
         }
     }

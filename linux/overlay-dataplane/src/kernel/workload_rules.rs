@@ -39,13 +39,22 @@ struct Elements {
     vips: Vec<VirtualIps>,
     /// The possible clients of each protected interface.
     members: Vec<Members>,
+    /// The possible destinations of each confined interface.
+    neighbours: Vec<Members>,
 }
 
 impl Elements {
     fn new(state: &DesiredState, namespace: &LocalNamespace) -> Self {
         Self {
             vips: state.vips_of(namespace).cloned().collect(),
-            members: state.members_of(namespace),
+            members: namespace
+                .protected_interfaces()
+                .map(|protected| state.members_of(protected.interface))
+                .collect(),
+            neighbours: namespace
+                .confined_interfaces()
+                .map(|interface| state.members_of(interface))
+                .collect(),
         }
     }
 }
@@ -154,6 +163,11 @@ impl WorkloadRules {
             boundary::add_client_elements(&mut from, interface, old, new);
             boundary::add_client_elements(&mut to, interface, new, old);
         }
+        let neighbours = applied.neighbours.iter().zip(&desired.neighbours);
+        for (interface, (old, new)) in namespace.confined_interfaces().zip(neighbours) {
+            boundary::add_neighbour_elements(&mut from, interface, old, new);
+            boundary::add_neighbour_elements(&mut to, interface, new, old);
+        }
         if from == to {
             return Some(0);
         }
@@ -218,6 +232,9 @@ fn ruleset(
     boundary::add_namespace_tables(&mut rules, topology, namespace);
     for (interface, members) in namespace.protected_interfaces().zip(&elements.members) {
         boundary::add_client_elements(&mut rules, interface, members, &Members::default());
+    }
+    for (interface, members) in namespace.confined_interfaces().zip(&elements.neighbours) {
+        boundary::add_neighbour_elements(&mut rules, interface, members, &Members::default());
     }
 
     if let Some(chain) = delivery::accept_frames(namespace) {

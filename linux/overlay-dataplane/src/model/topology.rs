@@ -12,7 +12,7 @@ use overlay_linux::link::IpVersion;
 
 use crate::{
     AccessPolicy, AllowList, Host, HostAccess, HostId, Keyring, LinkName, MacAddr, NetNs,
-    NetworkId, PortKey, PublishOn, PublishedPort, Vni, WorkloadId, WorkloadSettings,
+    NetworkId, Peer, PortKey, PublishOn, PublishedPort, Vni, WorkloadId, WorkloadSettings,
     model::{
         gateway::GatewayBridge,
         tables::{Members, Tables, VirtualIps},
@@ -51,11 +51,31 @@ pub(crate) struct Topology {
     pub(crate) publish_on: BTreeMap<PortKey, PublishOn>,
     /// Published ports that some clients may not use.
     pub(crate) port_access: BTreeMap<PortKey, PortAccess>,
+    /// The same for the audited policies.
+    pub(crate) audited_port_access: BTreeMap<PortKey, PortAccess>,
     /// Published ports that another process has bound on specific addresses, which we leave to it.
     pub(crate) kept_ports: BTreeSet<(PortKey, IpAddr)>,
     pub(crate) gateway: GatewayBridge,
     /// The nonce session, without which nothing can be encrypted.
     pub(crate) seal_session: Option<Session>,
+}
+
+/// Which part of the access policies a set of rules is built from.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Mode {
+    Enforce,
+    Audit,
+}
+
+impl Mode {
+    pub(crate) const BOTH: [Self; 2] = [Self::Enforce, Self::Audit];
+
+    pub(crate) fn part_of(self, policy: &AccessPolicy) -> AccessPolicy {
+        match self {
+            Self::Enforce => policy.enforced(),
+            Self::Audit => policy.audited(),
+        }
+    }
 }
 
 /// Who may use a published port.
@@ -69,7 +89,6 @@ pub(crate) struct PortAccess {
     pub(crate) has_local_server: bool,
     /// Whether to reject connections from other cluster hosts, even if `outside` would allow them.
     pub(crate) refuses_hosts: bool,
-    pub(crate) is_audit: bool,
 }
 
 /// Target ports of a workload that are open to the same clients of the routing mesh.
@@ -135,6 +154,8 @@ pub(crate) struct LocalNamespace {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct LocalWorkload {
     pub(crate) id: WorkloadId,
+    /// Who its connections are counted for.
+    pub(crate) peer: Peer,
     pub(crate) netns: Arc<NetNs>,
     /// The device, if this is a virtual machine, in which case `netns` is its router.
     pub(crate) tap: Option<LocalTap>,
@@ -156,7 +177,9 @@ pub(crate) struct LocalWorkload {
     /// Whether the workload may send only from its own addresses.
     pub(crate) is_guarded: bool,
     pub(crate) host_access: HostAccess,
+    /// The enforced part of its policy.
     pub(crate) access: AccessPolicy,
+    pub(crate) audited_access: AccessPolicy,
 }
 
 /// A workload's interface in an overlay network.
@@ -186,7 +209,7 @@ pub(crate) struct OverlayInterface<'s> {
 pub(crate) struct ProtectedInterface<'s> {
     pub(crate) interface: &'s LocalInterface,
     pub(crate) clients: &'s AllowList<String>,
-    pub(crate) is_audit: bool,
+    pub(crate) mode: Mode,
 }
 
 /// The TAP device of a virtual machine.
@@ -223,14 +246,10 @@ impl Jail {
 }
 
 impl DesiredState {
-    /// The members of the network of each of a namespace's protected interfaces.
-    pub(crate) fn members_of(&self, namespace: &LocalNamespace) -> Vec<Members> {
-        let interfaces = namespace.protected_interfaces();
-        let members =
-            interfaces.map(|interface| self.tables.members.get(&interface.interface.network));
-        members
-            .map(|entry| entry.cloned().unwrap_or_default())
-            .collect()
+    /// The members of an interface's network.
+    pub(crate) fn members_of(&self, interface: &LocalInterface) -> Members {
+        let members = self.tables.members.get(&interface.network);
+        members.cloned().unwrap_or_default()
     }
 
     /// The VIPs of a namespace's networks.
@@ -292,6 +311,13 @@ impl Topology {
             .filter(|namespace| namespace.workloads.iter().any(|workload| matches(workload)))
             .flat_map(|namespace| namespace.bridge_addresses())
             .collect()
+    }
+
+    pub(crate) const fn restricted_ports(&self, mode: Mode) -> &BTreeMap<PortKey, PortAccess> {
+        match mode {
+            Mode::Enforce => &self.port_access,
+            Mode::Audit => &self.audited_port_access,
+        }
     }
 
     /// Whether published ports are open at this address, on any host.
@@ -457,39 +483,62 @@ impl LocalNamespace {
             .flat_map(|workload| &workload.interfaces)
     }
 
-    /// The interfaces of the workloads that have an `allow_from` policy.
+    /// The interfaces of the workloads that have an `allow_from` policy, once for each mode.
     pub(crate) fn protected_interfaces(&self) -> impl Iterator<Item = ProtectedInterface<'_>> {
-        self.workloads.iter().flat_map(|workload| {
-            workload.interfaces.iter().filter_map(|interface| {
+        Mode::BOTH
+            .into_iter()
+            .flat_map(|mode| self.protected_in(mode))
+    }
+
+    pub(crate) fn protected_in(&self, mode: Mode) -> impl Iterator<Item = ProtectedInterface<'_>> {
+        self.workloads.iter().flat_map(move |workload| {
+            workload.interfaces.iter().filter_map(move |interface| {
                 Some(ProtectedInterface {
                     interface,
-                    clients: workload.access.allow_from.as_ref()?,
-                    is_audit: workload.access.is_audit,
+                    clients: workload.policy(mode).allow_from.as_ref()?,
+                    mode,
                 })
             })
         })
     }
 
-    /// Where the namespace may connect through the gateway, and whether that is only audited;
-    /// `None` if it is unrestricted. The host cannot tell the workloads apart, so their lists are
-    /// intersected.
-    pub(crate) fn allowed_destinations(&self) -> Option<(AllowList<IpNet>, bool)> {
-        // Enforced lists take precedence. Audited ones apply only if the namespace has no enforced list.
-        [false, true].into_iter().find_map(|is_audit| {
-            let lists = self
-                .workloads
-                .iter()
-                .map(|workload| &workload.access)
-                .filter(|policy| policy.is_audit == is_audit)
-                .filter_map(|policy| policy.allow_to.clone());
-            let common = lists.reduce(|one, other| {
+    /// The interfaces of the workloads that have an enforced or audited `allow_to`.
+    pub(crate) fn confined_interfaces(&self) -> impl Iterator<Item = &LocalInterface> {
+        self.workloads
+            .iter()
+            .filter(|workload| workload.confinement().is_some())
+            .flat_map(|workload| &workload.interfaces)
+    }
+
+    /// Where the namespace may connect through the gateway; `None` if it is unrestricted. The host
+    /// cannot tell the workloads apart, so their lists are intersected.
+    pub(crate) fn allowed_destinations(&self, mode: Mode) -> Option<AllowList<IpNet>> {
+        self.workloads
+            .iter()
+            .filter_map(|workload| workload.policy(mode).allow_to.clone())
+            .reduce(|one, other| {
                 if one == other {
                     one
                 } else {
                     one.intersection(&other)
                 }
-            })?;
-            Some((common, is_audit))
+            })
+    }
+
+    /// The workload that a packet between these addresses belongs to: the one that has either address,
+    /// or else one in the same subnet, or else one with a policy.
+    pub(crate) fn workload_for(&self, ends: [IpAddr; 2]) -> Option<&Arc<LocalWorkload>> {
+        self.workloads.iter().max_by_key(|workload| {
+            let interfaces = workload.interfaces.iter();
+            let is_end = interfaces
+                .clone()
+                .flat_map(LocalInterface::ips)
+                .any(|own| ends.contains(&own));
+            let is_on_link = interfaces
+                .flat_map(LocalInterface::subnets)
+                .any(|subnet| ends.iter().any(|end| subnet.contains(end)));
+            let has_policy = !workload.access.is_open() || !workload.audited_access.is_open();
+            (is_end, is_on_link, has_policy)
         })
     }
 
@@ -559,10 +608,24 @@ impl LocalInterface {
 }
 
 impl LocalWorkload {
+    pub(crate) const fn policy(&self, mode: Mode) -> &AccessPolicy {
+        match mode {
+            Mode::Enforce => &self.access,
+            Mode::Audit => &self.audited_access,
+        }
+    }
+
+    /// Whether it [is confined](Self::is_confined), or would be after its audit.
+    pub(crate) fn confinement(&self) -> Option<Mode> {
+        Mode::BOTH
+            .into_iter()
+            .find(|mode| self.policy(*mode).allow_to.is_some())
+    }
+
     /// Whether it may send only to the endpoints of its overlay networks. Otherwise a neighbour that
     /// routes, such as a VPN gateway, would be a way around its `allow_to`.
     pub(crate) fn is_confined(&self) -> bool {
-        self.access.allow_to.is_some() && !self.access.is_audit
+        self.confinement() == Some(Mode::Enforce)
     }
 
     /// Whether the workload may send from addresses that belong to no endpoint. A confined one may

@@ -11,18 +11,20 @@ use super::State;
 use crate::{
     AccessPolicy, AllowList, Permission, PolicyClient, PortKey, PublishedPort, Service, Workload,
     kernel::routing_mesh,
-    model::topology::{MeshAccess, PortAccess},
+    model::topology::{MeshAccess, Mode, PortAccess},
 };
 
 impl State {
     /// The effective policy of a workload: its own, or else its service's. Members of the same service are always
     /// allowed to connect.
-    pub(super) fn access_of(&self, workload: &Workload) -> AccessPolicy {
+    pub(super) fn access_of(&self, workload: &Workload, mode: Mode) -> AccessPolicy {
         let service = self.service_of(workload);
         let inherited = service.map(|service| &service.access);
         let effective = workload.access.as_ref().or(inherited);
 
-        let mut policy = effective.cloned().unwrap_or_default();
+        let mut policy = effective
+            .map(|policy| mode.part_of(policy))
+            .unwrap_or_default();
         if let Some(clients) = &mut policy.allow_from {
             self.expand_groups(clients);
             add_own_service(clients, service);
@@ -55,7 +57,7 @@ impl State {
                 let inherited = self.service_of(workload).map(|service| &service.access);
                 workload.access.as_ref().or(inherited)
             })
-            .flat_map(|policy| &policy.allow_from)
+            .flat_map(|policy| policy.allow_from.iter().chain(&policy.audit_allow_from))
             .flat_map(AllowList::entries)
             .any(|entry| {
                 PolicyClient::is_group(&entry.peer) && client.as_client().matches(&entry.peer)
@@ -63,11 +65,15 @@ impl State {
     }
 
     /// The published ports that some clients may not use.
-    pub(super) fn port_access(&self) -> BTreeMap<PortKey, PortAccess> {
+    pub(super) fn port_access(&self, mode: Mode) -> BTreeMap<PortKey, PortAccess> {
         let mut ports = BTreeMap::new();
 
         for (id, service) in self.services() {
-            if service.ports.is_empty() || !service.access.restricts_published_ports() {
+            if service.ports.is_empty() {
+                continue;
+            }
+            let policy = mode.part_of(&service.access);
+            if !policy.restricts_published_ports() {
                 continue;
             }
 
@@ -77,7 +83,7 @@ impl State {
             for port in &service.ports {
                 let access = PortAccess {
                     has_local_server,
-                    ..self.access_to(port, &service.access, Some(service))
+                    ..self.access_to(port, &policy, Some(service))
                 };
                 ports.insert(port.key(), access);
             }
@@ -87,7 +93,7 @@ impl State {
             .workloads()
             .filter(|(_, workload)| !workload.host_ports.is_empty())
         {
-            let policy = self.access_of(workload);
+            let policy = self.access_of(workload, mode);
             if !policy.restricts_published_ports() {
                 continue;
             }
@@ -113,10 +119,10 @@ impl State {
             return Some(Vec::new());
         };
 
+        let policy = service.access.enforced();
         let mut by_clients: BTreeMap<_, BTreeSet<PortKey>> = BTreeMap::new();
         for port in &service.ports {
-            let clients =
-                outside_clients(&service.access, port).filter(|_| !service.access.is_audit);
+            let clients = outside_clients(&policy, port);
             by_clients
                 .entry(clients)
                 .or_default()
@@ -152,7 +158,6 @@ impl State {
             workloads: self.allowed_addresses(&clients, port),
             has_local_server: true,
             refuses_hosts: false,
-            is_audit: policy.is_audit,
         }
     }
 

@@ -6,7 +6,10 @@ use std::{
 };
 
 use super::{State, workloads::AttachedWorkload};
-use crate::{NetworkId, Peer, PortKey, Workload, WorkloadId, model::tables};
+use crate::{
+    NetworkId, Peer, PortKey, Workload, WorkloadId,
+    model::{tables, topology::LocalNamespace},
+};
 
 impl State {
     /// Whether the host with this VTEP has an endpoint in a network.
@@ -51,22 +54,21 @@ impl State {
         servers
     }
 
-    /// The workload with this address in one of the networks of a local namespace. If there is none,
-    /// the last one that had it. The owners in `released` come first, because the description can be ahead
-    /// of the kernel.
+    /// The workload with this address in one of the networks of a local namespace. The owners in
+    /// `released` come first, because the description can be ahead of the kernel.
     pub(crate) fn peer_in_networks_of(
         &self,
-        namespace: u64,
+        namespace: &LocalNamespace,
         addr: IpAddr,
         released: &BTreeMap<(NetworkId, IpAddr), Peer>,
     ) -> Option<Peer> {
-        for (id, attached) in self.members(namespace) {
-            for interface in &attached.workload.interfaces {
+        for workload in &namespace.workloads {
+            for interface in &workload.interfaces {
                 if let Some(peer) = released.get(&(interface.network.clone(), addr)) {
                     return Some(peer.clone());
                 }
-                if interface.addresses.contains(&addr) {
-                    return Some(peer_of(id, &attached.workload));
+                if interface.ips().any(|own| own == addr) {
+                    return Some(workload.peer.clone());
                 }
                 if let Some(network) = self.networks.get(&interface.network)
                     && let Some((_, member)) =
@@ -76,6 +78,11 @@ impl State {
                 }
             }
         }
+        None
+    }
+
+    /// The last workload that had an address which is now free.
+    pub(crate) fn former_peer(&self, addr: IpAddr) -> Option<Peer> {
         self.former_peers.get(&addr).cloned()
     }
 

@@ -10,13 +10,13 @@ use overlay_core::{mtu, seal::Session};
 
 use super::{State, workloads::AttachedWorkload};
 use crate::{
-    Forwarding, Network, NetworkKind, PortKey, PublishOn, PublishedPort, WorkloadId,
+    Forwarding, Network, NetworkKind, Peer, PortKey, PublishOn, PublishedPort, WorkloadId,
     kernel::routing_mesh,
     model::{
         gateway::GatewayBridge,
         topology::{
             DataPlaneKind, IngressEndpoint, IngressNetwork, LocalInterface, LocalNamespace,
-            LocalWorkload, OverlayNetwork, Topology,
+            LocalWorkload, Mode, OverlayNetwork, Topology,
         },
         underlay::{HostIpv6, Underlay},
     },
@@ -68,7 +68,8 @@ impl State {
             namespaces: self.local_namespaces(&workloads),
             workloads,
             publish_on: self.limited_ports(),
-            port_access: self.port_access(),
+            port_access: self.port_access(Mode::Enforce),
+            audited_port_access: self.port_access(Mode::Audit),
             kept_ports: BTreeSet::new(),
             seal_session: session,
         }
@@ -200,8 +201,10 @@ impl State {
             runtime_holds_ports: workload.runtime_holds_ports,
             is_internal: self.is_internal(workload),
             is_guarded: workload.is_guarded,
+            peer: Peer::of(id, workload.service.as_ref()),
             host_access: workload.host_access,
-            access: self.access_of(workload),
+            access: self.access_of(workload, Mode::Enforce),
+            audited_access: self.access_of(workload, Mode::Audit),
         }
     }
 

@@ -51,6 +51,18 @@ pub struct AccessPolicy {
 
     /// Whether to merely count violations instead of blocking them.
     pub is_audit: bool,
+
+    /// A list to try in place of `allow_from`. Violations of it are only counted.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub audit_allow_from: Option<AllowList<String>>,
+
+    /// A list to try in place of `allow_to`. Violations of it are only counted.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub audit_allow_to: Option<AllowList<IpNet>>,
+
+    /// A list to try in place of `publish_from`. Violations of it are only counted.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub audit_publish_from: Option<AllowList<IpNet>>,
 }
 
 impl AccessPolicy {
@@ -91,10 +103,84 @@ impl AccessPolicy {
         self
     }
 
-    /// Whether the policy imposes no restrictions.
+    /// Audits the three lists of `stricter`, while this policy's own stay in force.
+    ///
+    /// ```
+    /// use overlay_lb::swarm::AccessPolicy;
+    ///
+    /// let current = AccessPolicy::default().allow_from("api, reports".parse()?);
+    /// let stricter = AccessPolicy::default().allow_from("api:5432".parse()?);
+    ///
+    /// let both = current.clone().with_audit(stricter.clone());
+    /// assert_eq!(both.enforced(), current);
+    /// assert_eq!(both.audited(), stricter.audit());
+    /// # Ok::<(), overlay_lb::swarm::AllowListError>(())
+    /// ```
+    #[must_use]
+    pub fn with_audit(mut self, stricter: Self) -> Self {
+        self.audit_allow_from = stricter.allow_from;
+        self.audit_allow_to = stricter.allow_to;
+        self.audit_publish_from = stricter.publish_from;
+        self
+    }
+
+    /// Undoes [`with_audit`](Self::with_audit), and returns its two arguments.
+    #[must_use]
+    pub fn split_audit(mut self) -> (Self, Self) {
+        let stricter = Self {
+            allow_from: self.audit_allow_from.take(),
+            allow_to: self.audit_allow_to.take(),
+            publish_from: self.audit_publish_from.take(),
+            ..Self::default()
+        };
+        (self, stricter)
+    }
+
+    /// The part of the policy that denies connections.
+    #[must_use]
+    pub fn enforced(&self) -> Self {
+        if self.is_audit {
+            return Self::default();
+        }
+        self.clone().split_audit().0
+    }
+
+    /// The policy that would result from enforcing everything that is audited, in audit mode. It is open if
+    /// nothing is audited.
+    #[must_use]
+    pub fn audited(&self) -> Self {
+        let (current, stricter) = self.clone().split_audit();
+        if !current.is_audit && stricter.is_open() {
+            return Self::default();
+        }
+
+        Self {
+            allow_from: stricter.allow_from.or(current.allow_from),
+            allow_to: stricter.allow_to.or(current.allow_to),
+            publish_from: stricter.publish_from.or(current.publish_from),
+            ..Self::default().audit()
+        }
+    }
+
+    /// Whether the policy has no list, neither enforced nor audited.
     #[must_use]
     pub const fn is_open(&self) -> bool {
-        self.allow_to.is_none() && !self.restricts_published_ports()
+        !self.lists_services() && !self.lists_addresses()
+    }
+
+    /// Whether it has an enforced or audited `allow_from`.
+    #[must_use]
+    pub const fn lists_services(&self) -> bool {
+        self.allow_from.is_some() || self.audit_allow_from.is_some()
+    }
+
+    /// Whether it has an enforced or audited `allow_to` or `publish_from`.
+    #[must_use]
+    pub const fn lists_addresses(&self) -> bool {
+        self.allow_to.is_some()
+            || self.publish_from.is_some()
+            || self.audit_allow_to.is_some()
+            || self.audit_publish_from.is_some()
     }
 
     /// Whether some clients may not use the published ports.
@@ -128,6 +214,16 @@ impl AccessRule {
             Self::AllowFrom => "allow-from",
             Self::AllowTo => "allow-to",
             Self::PublishFrom => "publish-from",
+        }
+    }
+
+    /// The key of the label that holds a list to audit in this one's place.
+    #[must_use]
+    pub const fn audit_label(self) -> &'static str {
+        match self {
+            Self::AllowFrom => "audit-allow-from",
+            Self::AllowTo => "audit-allow-to",
+            Self::PublishFrom => "audit-publish-from",
         }
     }
 }

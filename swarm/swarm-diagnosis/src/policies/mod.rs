@@ -131,11 +131,9 @@ impl PolicyStatus {
 
 impl ServiceStatus {
     fn new(state: &State, service: &Service, policy: &AccessPolicy) -> Self {
-        let (enforced, audited) = if policy.is_audit {
-            (Labels::new(), lists(policy))
-        } else {
-            (lists(policy), Labels::new())
-        };
+        let enforced = lists(&policy.enforced());
+        let mut audited = lists(&policy.audited());
+        audited.retain(|label, list| enforced.get(label) != Some(&*list));
 
         let mode = match (enforced.is_empty(), audited.is_empty()) {
             (true, true) => Protection::Open,

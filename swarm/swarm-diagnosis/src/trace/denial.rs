@@ -15,13 +15,20 @@ pub(super) struct Owner<'a> {
     pub(super) closed_by: Option<&'a Network>,
 }
 
+impl Owner<'_> {
+    pub(super) fn limited_to(mut self, part: fn(&AccessPolicy) -> AccessPolicy) -> Self {
+        self.policy = part(&self.policy);
+        self
+    }
+}
+
 /// An allow list that denies a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Denial {
     owner: String,
     is_service: bool,
     is_in_stack: bool,
-    rule: AccessRule,
+    key: &'static str,
     /// The label's value. `None` if the port is closed by `publish-from` rather than by this label.
     label: Option<String>,
     /// The name of the closed network, if its default denies the connection.
@@ -41,8 +48,17 @@ impl Denial {
         entry: Option<String>,
     ) -> Self {
         let policy = &owner.policy;
+        let has_audit_label = owner
+            .service
+            .is_some_and(|service| service.spec.labels.contains_key(rule.audit_label()));
+        let key = if policy.is_audit && has_audit_label {
+            rule.audit_label()
+        } else {
+            rule.label()
+        };
+
         let label = match (owner.service, rule) {
-            (Some(service), _) => service.spec.labels.get(rule.label()).cloned(),
+            (Some(service), _) => service.spec.labels.get(key).cloned(),
             (None, AccessRule::AllowFrom) => policy.allow_from.as_ref().map(ToString::to_string),
             (None, AccessRule::AllowTo) => policy.allow_to.as_ref().map(ToString::to_string),
             (None, AccessRule::PublishFrom) => {
@@ -56,11 +72,11 @@ impl Denial {
             is_in_stack: owner
                 .service
                 .is_some_and(|service| service.spec.stack().is_some()),
-            rule,
+            key,
             label,
             closed_by: owner
                 .closed_by
-                .filter(|_| rule == AccessRule::AllowFrom)
+                .filter(|_| key == AccessRule::AllowFrom.label())
                 .map(|network| network.spec.name.clone()),
             subject,
             entry,
@@ -71,7 +87,7 @@ impl Denial {
     /// The step for a connection that was denied, or would have been.
     pub(super) fn step(&self, observed: &str) -> Step {
         let Self { owner, subject, .. } = self;
-        let key = self.rule.label();
+        let key = self.key;
         let setting = if self.is_service { "label" } else { "policy" };
 
         let configured = match (&self.closed_by, &self.label) {
@@ -91,7 +107,7 @@ impl Denial {
 
         if self.is_audit {
             return step
-                .seen("it would be denied without policy-mode=audit")
+                .seen("it would be denied if this were not an audit")
                 .skipped();
         }
         step.seen(observed).failed(self.remedy())
@@ -114,7 +130,7 @@ impl Denial {
             None | Some("none") => entry.clone(),
             Some(label) => format!("{label}, {entry}"),
         };
-        let setting = format!("{}={value}", self.rule.label());
+        let setting = format!("{}={value}", self.key);
         let label = shell_word(&setting);
         if !self.is_service {
             return Remedy::advice(format!(

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use ipnet::IpNet;
-use overlay_dataplane::{AccessRule, Permission, PolicyClient, PortRange, Protocol};
+use overlay_dataplane::{AccessPolicy, AccessRule, Permission, PolicyClient, PortRange, Protocol};
 use swarm_state::{NodeId, State, object::Service, spec};
 
 use super::{
@@ -20,11 +20,23 @@ pub(super) fn denial(
     path: &Path,
     inspections: &BTreeMap<NodeId, Inspection>,
 ) -> Option<Denial> {
+    denial_by(AccessPolicy::enforced, state, path, inspections)
+        .or_else(|| denial_by(AccessPolicy::audited, state, path, inspections))
+}
+
+fn denial_by(
+    part: fn(&AccessPolicy) -> AccessPolicy,
+    state: &State,
+    path: &Path,
+    inspections: &BTreeMap<NodeId, Inspection>,
+) -> Option<Denial> {
     let source = path.source.workload.as_ref();
     let check = Check {
         state,
         path,
-        client: source.and_then(|source| owner_of(state, source, inspections)),
+        client: source
+            .and_then(|source| owner_of(state, source, inspections))
+            .map(|owner| owner.limited_to(part)),
         protocol: match path.destination.protocol {
             spec::Protocol::Tcp => Protocol::Tcp,
             spec::Protocol::Udp => Protocol::Udp,
@@ -37,7 +49,8 @@ pub(super) fn denial(
         .as_ref()
         .and_then(|service| state.find_service(&service.name).ok())
         .map(|service| service_owner(state, service))
-        .or_else(|| owner_of(state, &path.backends.first()?.workload, inspections));
+        .or_else(|| owner_of(state, &path.backends.first()?.workload, inspections))
+        .map(|owner| owner.limited_to(part));
     let server = server.as_ref();
 
     let denials = match path.route {
@@ -51,10 +64,7 @@ pub(super) fn denial(
             server.and_then(|server| check.outside_client(server)),
         ],
     };
-    denials
-        .into_iter()
-        .flatten()
-        .min_by_key(|denial| denial.is_audit)
+    denials.into_iter().flatten().next()
 }
 
 /// Returns the policy that applies to a workload. The managers do not store the policy of an attachment outside a

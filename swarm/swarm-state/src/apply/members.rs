@@ -159,8 +159,8 @@ impl State {
             attachment.former_access = None;
         } else if attachment.service_id.is_some() {
             // A workload that loses its membership keeps the service's policy, rather than becoming open to
-            // everyone.
-            let policy = self.access_of(service);
+            // everyone. Older managers know no lists to audit, and must reach the same state.
+            let (policy, _) = self.access_of(service).split_audit();
             attachment.former_access = (!policy.is_open()).then(|| Box::new(policy));
         }
         attachment.service_id = is_member.then_some(service.id);

@@ -3,6 +3,7 @@
 mod build;
 mod changes;
 mod nodes;
+mod policy_fields;
 mod sent;
 mod services;
 mod shared;

@@ -257,7 +257,7 @@ pub struct AssignedTask {
     /// The service's labels.
     pub service_labels: Labels,
     /// The service's policy, as [`State::access_of`] returns it.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(flatten, with = "super::policy_fields")]
     pub access: AccessPolicy,
     /// Set if the service was removed and its labels and policy were not kept, as with older managers.
     #[serde(rename = "is_service_removed")]
@@ -348,7 +348,7 @@ pub struct AssignedService {
     /// The stack that it belongs to.
     pub stack: Option<String>,
     /// The service's policy, as [`State::access_of`] returns it.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(flatten, with = "super::policy_fields")]
     pub access: AccessPolicy,
     /// Set if the service no longer exists, and is listed only so that its tasks keep their networks,
     /// names and permissions while they stop. It publishes no ports.

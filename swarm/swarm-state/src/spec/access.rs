@@ -35,6 +35,12 @@ pub enum AccessLabelError {
         rule: AccessRule,
         source: AllowListError,
     },
+    /// A list to audit has a syntax error.
+    #[error("label {}: {source}", rule.audit_label())]
+    AuditList {
+        rule: AccessRule,
+        source: AllowListError,
+    },
     /// The mode is unknown.
     #[error("label policy-mode: {0}")]
     Mode(KeywordError),
@@ -79,6 +85,20 @@ impl PolicyDefault {
 /// # Errors
 /// A label's value is malformed, or its key looks like a typo.
 pub fn parse_access(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
+    Ok(parse_without_audit(labels)?.with_audit(parse_audit(labels)?))
+}
+
+fn parse_audit(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
+    let mut lists = AccessPolicy::default();
+    lists.allow_from = audit_list(labels, AccessRule::AllowFrom).transpose()?;
+    lists.allow_to = audit_list(labels, AccessRule::AllowTo).transpose()?;
+    lists.publish_from = audit_list(labels, AccessRule::PublishFrom).transpose()?;
+    check_relative_names(labels, &lists)?;
+    Ok(lists)
+}
+
+/// Parses the labels that managers of all versions know, which alone may decide whether a log entry is applied.
+fn parse_without_audit(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
     for key in labels.keys() {
         if let Some(rule) = meant_rule(key).filter(|rule| rule.label() != key) {
             let key = key.clone();
@@ -92,13 +112,18 @@ pub fn parse_access(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
     policy.publish_from = list(labels, AccessRule::PublishFrom).transpose()?;
     policy.is_audit = mode(labels).map_err(AccessLabelError::Mode)? == PolicyMode::Audit;
 
+    check_relative_names(labels, &policy)?;
+    Ok(policy)
+}
+
+fn check_relative_names(labels: &Labels, policy: &AccessPolicy) -> Result<(), AccessLabelError> {
     if !labels.contains_key(ServiceSpec::STACK_LABEL)
-        && let Some(name) = listed_clients(&policy).find(|name| name.starts_with(['.', '/']))
+        && let Some(name) = listed_clients(policy).find(|name| name.starts_with(['.', '/']))
     {
         let name = name.to_owned();
         return Err(AccessLabelError::NoStack { name });
     }
-    Ok(policy)
+    Ok(())
 }
 
 /// The names of the clients in a policy.
@@ -106,6 +131,7 @@ pub(crate) fn listed_clients(policy: &AccessPolicy) -> impl Iterator<Item = &str
     policy
         .allow_from
         .iter()
+        .chain(&policy.audit_allow_from)
         .flat_map(AllowList::entries)
         .map(|entry| entry.peer.as_str())
 }
@@ -124,6 +150,18 @@ pub fn set_access(labels: &mut Labels, policy: &AccessPolicy) {
         (
             AccessRule::PublishFrom.label(),
             policy.publish_from.as_ref().map(ToString::to_string),
+        ),
+        (
+            AccessRule::AllowFrom.audit_label(),
+            policy.audit_allow_from.as_ref().map(ToString::to_string),
+        ),
+        (
+            AccessRule::AllowTo.audit_label(),
+            policy.audit_allow_to.as_ref().map(ToString::to_string),
+        ),
+        (
+            AccessRule::PublishFrom.audit_label(),
+            policy.audit_publish_from.as_ref().map(ToString::to_string),
         ),
         (
             PolicyMode::LABEL,
@@ -151,6 +189,12 @@ impl ServiceSpec {
         policy.allow_from = list(labels, AccessRule::AllowFrom).map(Result::unwrap_or_default);
         policy.allow_to = list(labels, AccessRule::AllowTo).map(Result::unwrap_or_default);
         policy.publish_from = list(labels, AccessRule::PublishFrom).map(Result::unwrap_or_default);
+        policy.audit_allow_from =
+            audit_list(labels, AccessRule::AllowFrom).map(Result::unwrap_or_default);
+        policy.audit_allow_to =
+            audit_list(labels, AccessRule::AllowTo).map(Result::unwrap_or_default);
+        policy.audit_publish_from =
+            audit_list(labels, AccessRule::PublishFrom).map(Result::unwrap_or_default);
         policy.is_audit = mode(labels) == Ok(PolicyMode::Audit);
         policy
     }
@@ -191,8 +235,17 @@ impl ServiceSpec {
         short.filter(is_name).unwrap_or(client)
     }
 
+    /// Checks the `audit-` labels, before the proposal.
+    pub(crate) fn check_audit(&self) -> Result<(), AccessLabelError> {
+        let lists = parse_audit(&self.labels)?;
+        if !lists.is_open() && self.task_networks().iter().any(NetworkTarget::is_host) {
+            return Err(AccessLabelError::HostNetwork);
+        }
+        Ok(())
+    }
+
     pub(crate) fn check_access(&self) -> Result<(), AccessLabelError> {
-        let policy = parse_access(&self.labels)?;
+        let policy = parse_without_audit(&self.labels)?;
         if !policy.is_open() && self.task_networks().iter().any(NetworkTarget::is_host) {
             return Err(AccessLabelError::HostNetwork);
         }
@@ -217,6 +270,17 @@ where
 {
     let parsed = labels.get(rule.label())?.parse();
     Some(parsed.map_err(|source| AccessLabelError::List { rule, source }))
+}
+
+fn audit_list<P>(
+    labels: &Labels,
+    rule: AccessRule,
+) -> Option<Result<AllowList<P>, AccessLabelError>>
+where
+    AllowList<P>: FromStr<Err = AllowListError>,
+{
+    let parsed = labels.get(rule.audit_label())?.parse();
+    Some(parsed.map_err(|source| AccessLabelError::AuditList { rule, source }))
 }
 
 fn mode(labels: &Labels) -> Result<PolicyMode, KeywordError> {

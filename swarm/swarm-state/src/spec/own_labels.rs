@@ -3,7 +3,11 @@
 
 use std::net::IpAddr;
 
-use super::{FixedAddresses, LbPolicy, PolicyDefault, PolicyMode, PublishOn, ServiceSpec};
+use ipnet::IpNet;
+
+use super::{
+    AllowList, FixedAddresses, LbPolicy, PolicyDefault, PolicyMode, PublishOn, ServiceSpec,
+};
 
 /// What a label is on, which decides whether it has an effect.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -112,6 +116,13 @@ fn meant_label(word: &str, value: &str) -> Option<&'static str> {
 }
 
 fn is_synonym(word: &str, label: &str) -> bool {
+    // People put "audit" anywhere in the key, or write it in place of "allow".
+    if let Some(list) = label.strip_prefix("audit-") {
+        let rest = word.replacen("audited", "", 1).replacen("audit", "", 1);
+        return rest != word
+            && (is_synonym(&rest, list) || is_synonym(&format!("allow{rest}"), list));
+    }
+
     let rule = word
         .trim_start_matches("access")
         .trim_start_matches("policy");
@@ -156,6 +167,8 @@ fn suits(value: &str, label: &str) -> bool {
 
     match label {
         PublishOn::LABEL => has_address || !value.starts_with(|c: char| c.is_ascii_digit()),
+        "audit-allow-from" => value.is_empty() || value.parse::<AllowList<String>>().is_ok(),
+        "audit-allow-to" => value.is_empty() || value.parse::<AllowList<IpNet>>().is_ok(),
         PolicyMode::LABEL => value.eq_ignore_ascii_case("audit"),
         PolicyDefault::LABEL => ["", "closed", "close", "deny", "none", "true"]
             .iter()
@@ -174,7 +187,15 @@ fn is_compound(word: &str, starts: &[&str], ends: &[&str]) -> bool {
 }
 
 /// The labels that make up an access policy.
-const POLICY_LABELS: [&str; 4] = ["allow-from", "allow-to", "publish-from", PolicyMode::LABEL];
+const POLICY_LABELS: [&str; 7] = [
+    "allow-from",
+    "allow-to",
+    "publish-from",
+    "audit-allow-from",
+    "audit-allow-to",
+    "audit-publish-from",
+    PolicyMode::LABEL,
+];
 const OTHER_LABELS: [&str; 7] = [
     PolicyDefault::LABEL,
     PublishOn::LABEL,

@@ -11,16 +11,19 @@ use crate::support::{World, web};
 
 #[test]
 fn a_label_that_looks_like_ours_works_or_is_rejected_before_the_proposal() {
-    let ours = "allow-from=api policy-mode=audit publish-on=lo virtual-ip=10.0.0.9 loopback-only=";
+    let ours = "allow-from=api policy-mode=audit publish-on=lo virtual-ip=10.0.0.9 loopback-only= \
+        audit-allow-from=api audit-allow-to=none audit-publish-from=none";
     let misspelled = "publish_on=lo Publish-On=lo published-on=lo allowed-from=api allowFrom=api \
         published-from=none deny-from=api swarm.allow-from=api com.docker.swarm.allow_to=none \
         policy.allow-to=none allow-from:api= allow-from.2=api virtual_ip=x task-address=10.0.0.9 \
         lb_policy=x lb-polcy=prefer-local policy_mode=audit policy=audit \
         default-policy=closed policy_default=closed default-deny=true policy=closed closed=true \
-        policy-default=deny policy-default=";
+        policy-default=deny policy-default= audit_allow_to=none audit-allow-from=./api \
+        allow-from-audit=api audit-from=api publish-from.audit=none audit-allow-to=api:http";
     let foreign = "team=shop db-policy=daily backup-policy=daily published-on=2025-01-31 vip=true \
         caddy.reverse_proxy.lb_policy=first traefik.allow-from=x allowed-users=x mode=audit \
-        com.docker.stack.namespace=shop com.docker.compose.service=api service=api";
+        com.docker.stack.namespace=shop com.docker.compose.service=api service=api \
+        audit=true audit-to=ops@example.com";
 
     let mut world = World::new(1);
     upgrade(&mut world);
@@ -169,6 +172,29 @@ fn a_name_means_the_service_of_the_own_stack_even_after_its_removal() {
     world.settle();
     assert_eq!(world.running(db)[0].id, task);
     assert_eq!(clients(&world), "none");
+}
+
+#[test]
+fn lists_to_audit_reach_new_nodes_and_change_nothing_for_old_ones() {
+    let mut world = World::new(1);
+    world.create_service(web("shop_api", 0, 0, &[]));
+
+    // Old managers apply a malformed list, so new ones have to as well.
+    let labels = json!({
+        "com.docker.stack.namespace": "shop",
+        "allow-from": "api", "audit-allow-from": "api:80", "audit-allow-to": "?",
+    });
+    world.create_service(service("shop_db", &labels, &[]));
+    world.settle();
+
+    let task = assignment(&world.state, world.nodes[0]).unwrap().tasks[0].clone();
+    let sent = serde_json::to_value(&task).unwrap();
+    assert_eq!(
+        sent["access"],
+        json!({"allow_from": "shop_api", "allow_to": null, "publish_from": null, "is_audit": false})
+    );
+    assert_eq!(sent["audit"]["allow_from"], "shop_api:80/tcp");
+    assert_eq!(serde_json::from_value(sent).ok(), Some(task));
 }
 
 #[test]

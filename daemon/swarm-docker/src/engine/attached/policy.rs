@@ -21,7 +21,7 @@ pub(super) fn check<'a>(
     engine_networks: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), ApiError> {
     let policy = parse(config)?;
-    if policy.allow_to.is_none() && policy.publish_from.is_none() {
+    if !policy.lists_addresses() {
         return Ok(());
     }
 
@@ -65,6 +65,7 @@ mod tests {
         for (key, network, is_accepted) in [
             ("allow-to", "bridge", false),
             ("publish-from", "shop_default", false),
+            ("audit-allow-to", "bridge", false),
             ("allow-to", "none", true),
             ("allow-from", "bridge", true),
             ("allow_to", "none", false),

@@ -35,6 +35,7 @@ pub(super) const UNVERIFIED: u32 = 0x5b00_0000;
 
 pub(super) const ICMP: u8 = 1;
 pub(super) const ICMPV6: u8 = 58;
+pub(super) const ROUTER_ADVERTISEMENT: u8 = 134;
 const NEIGHBOUR_SOLICITATION: u8 = 135;
 pub(super) const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 

@@ -34,7 +34,7 @@ mod source_guard;
 use overlay_linux::nft::{Ruleset, TableKey};
 
 pub(crate) use self::{
-    access::{add_client_elements, tally},
+    access::{add_client_elements, add_neighbour_elements, tally},
     source_guard::{RemoteAddresses, SourceGuards},
 };
 use crate::{

@@ -28,7 +28,7 @@ use overlay_linux::{
 
 use super::{
     checkpoints::deny,
-    classify::{ICMP, ICMPV6, NEIGHBOUR_ADVERTISEMENT, UNVERIFIED},
+    classify::{ICMP, ICMPV6, NEIGHBOUR_ADVERTISEMENT, ROUTER_ADVERTISEMENT, UNVERIFIED},
 };
 use crate::{
     LinkName, MacAddr, Vni,
@@ -425,7 +425,6 @@ const LOCAL: &str = "local";
 const REMOTE: &str = "remote";
 const BEFORE_ROUTING_MESH: i32 = -10;
 
-const ROUTER_ADVERTISEMENT: u8 = 134;
 const REDIRECT: u8 = 137;
 /// IPv4, ARP, IPv6, and the two kinds of VLAN tags.
 const ETHER_TYPES_WITH_ADDRESSES: [u16; 5] = [0x0800, 0x0806, 0x86dd, 0x8100, 0x88a8];

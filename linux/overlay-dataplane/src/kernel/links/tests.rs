@@ -116,6 +116,8 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         is_internal: false,
         is_guarded: false,
         access: AccessPolicy::default(),
+        audited_access: AccessPolicy::default(),
+        peer: crate::Peer::Service("web".into()),
     };
 
     Topology {
@@ -152,6 +154,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         },
         kept_ports: Default::default(),
         seal_session: None,
+        audited_port_access: std::collections::BTreeMap::new(),
         port_access: std::collections::BTreeMap::new(),
     }
 }

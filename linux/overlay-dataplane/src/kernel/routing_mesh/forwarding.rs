@@ -88,7 +88,7 @@ fn requests(
     link_index: u32,
 ) -> Chain {
     let mut chain = Chain::regular();
-    if access.restricts_published_ports() && !access.is_audit {
+    if access.restricts_published_ports() {
         chain.rules = drop_clients_of_down_hosts(topology, endpoint);
     }
 

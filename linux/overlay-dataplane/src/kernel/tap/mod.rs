@@ -105,6 +105,8 @@ struct Guest<'a> {
     gateway_link: Option<&'a LinkName>,
     /// The address at which its DNS server listens in the router.
     dns_addr: Ipv4Addr,
+    /// Whether it has an audited `allow_from`.
+    is_audited: bool,
 }
 
 fn has_ipv6(addresses: &[IpNet]) -> bool {

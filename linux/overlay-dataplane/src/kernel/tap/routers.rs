@@ -124,6 +124,7 @@ impl Routers {
                 .filter(|namespace| namespace.is_on_gateway_bridge())
                 .map(|namespace| &namespace.gateway_interface),
             dns_addr: workload.dns_addr,
+            is_audited: workload.audited_access.allow_from.is_some(),
         };
         let members = state.tables.members.get(&link.interface.network);
         let senders = LinkSenders::new(&workload.access, members);

@@ -7,7 +7,8 @@ use std::{
 
 use ipnet::IpNet;
 use overlay_linux::nft::{
-    BaseChain, Chain, Field, Hook, NatTarget, Reject, Rule, Ruleset, Statement, TableKey, Verdict,
+    BaseChain, Chain, Expression, Field, Hook, NatTarget, Reject, Rule, Ruleset, Statement,
+    TableKey, Verdict,
 };
 
 use super::{Guest, ROUTER_IPV4, router_addr};
@@ -31,9 +32,6 @@ pub(super) struct LinkSenders(BTreeMap<Option<PortRange>, BTreeSet<MacAddr>>);
 impl LinkSenders {
     /// Returns `None` if the policy lets everyone through.
     pub(super) fn new(policy: &AccessPolicy, members: Option<&Members>) -> Option<Self> {
-        if policy.is_audit {
-            return None;
-        }
         let clients = policy.allow_from.as_ref()?;
 
         let mut senders: BTreeMap<_, BTreeSet<MacAddr>> = BTreeMap::new();
@@ -96,16 +94,27 @@ pub(super) fn ruleset(
         .rules
         .extend(allowed.into_iter().map(|rule| rule.goto("to-guest")));
 
+    // During an audit the guest gets a copy, so that the original goes on to the rules that count it.
+    let relay = if guest.is_audited {
+        Statement::Duplicate
+    } else {
+        Statement::Transmit
+    };
+
     rules
         .table(TableKey::netdev(TABLE))
         .chain(
             "from-guest",
-            pass_link_traffic(ingress_chain(GUEST_LINK), indexes.overlay),
+            pass_link_traffic(
+                ingress_chain(GUEST_LINK),
+                indexes.overlay,
+                Statement::Transmit,
+            ),
         )
         .chain("from-overlay", from_overlay)
         .chain(
             "to-guest",
-            pass_link_traffic(Chain::regular(), indexes.guest),
+            pass_link_traffic(Chain::regular(), indexes.guest, relay),
         );
     rules
 }
@@ -145,7 +154,7 @@ fn forward_only_for_guest() -> Chain {
 
 /// Relays traffic that the kernel does not route (multicast, broadcast and link-local IPv6) to the
 /// interface with index `to`.
-fn pass_link_traffic(mut chain: Chain, to: u32) -> Chain {
+fn pass_link_traffic(mut chain: Chain, to: u32, relay: fn(Expression) -> Statement) -> Chain {
     // Exclude ICMPv6: the router handles neighbour discovery itself, and router advertisements
     // would let another workload hijack the guest's traffic.
     let ipv6 = Rule::new()
@@ -162,7 +171,7 @@ fn pass_link_traffic(mut chain: Chain, to: u32) -> Chain {
     ];
 
     for rule in for_groups {
-        chain.rules.push(rule.then(Statement::Transmit(to.into())));
+        chain.rules.push(rule.then(relay(to.into())));
     }
 
     let link_local = ipv6.when_in_network(Field::Ip6Destination, IPV6_LINK_LOCAL);

@@ -1,5 +1,6 @@
 //! Access policies and the counting of connections.
 
+mod audit;
 mod model;
 mod smuggling;
 mod stale_hosts;

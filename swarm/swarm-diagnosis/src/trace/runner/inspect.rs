@@ -49,7 +49,8 @@ pub(super) async fn run(
             .data_plane
             .read(|state| state.workload(id.as_str())?.access.clone())
         {
-            inspection.policies.insert(id, policy);
+            // An older manager could not parse the lists to audit.
+            inspection.policies.insert(id, policy.split_audit().0);
         }
     }
 

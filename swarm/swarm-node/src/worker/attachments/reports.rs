@@ -106,7 +106,7 @@ fn report(entry: &Entry) -> AttachmentReport {
         .iter()
         .map(|port| (port.protocol.to_spec(), port.host_port));
     AttachmentReport {
-        has_allow_from: entry.options.access.allow_from.is_some(),
+        has_allow_from: entry.options.access.lists_services(),
         ..AttachmentReport::new(ports.collect(), readiness)
     }
 }

@@ -69,7 +69,7 @@ fn nodes_with_protected_servers(
     let protected = assignment
         .services
         .iter()
-        .filter(|service| service.access.allow_from.is_some());
+        .filter(|service| service.access.lists_services());
     for task in protected.flat_map(|service| &service.tasks) {
         if task
             .networks
@@ -84,7 +84,7 @@ fn nodes_with_protected_servers(
         let service = member.service_id.and_then(|id| assignment.service(id));
         let is_protected = member.has_own_allow_from()
             || assignment.is_closed(member.interface.network_id)
-            || service.is_some_and(|service| service.access.allow_from.is_some());
+            || service.is_some_and(|service| service.access.lists_services());
         if is_protected && member.is_active() && networks.contains(&member.interface.network_id) {
             nodes.insert(member.node_id);
         }

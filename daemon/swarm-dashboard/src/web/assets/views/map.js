@@ -139,10 +139,10 @@ function counts(entries) {
   const sorted = entries.toSorted((a, b) => Math.sign(b.denied + b.audited) - Math.sign(a.denied + a.audited));
   const rows = sorted.slice(0, MAX_ROWS).map((it) =>
     row(
-      `${it.client.name} ${it.server.name} ${it.port} ${it.rule}`,
+      `${it.client.name} ${it.server.name} ${it.port} ${it.rule} ${it.is_routed}`,
       peerName(it.client),
       peerName(it.server),
-      it.port,
+      it.is_routed ? `${it.port} (routed)` : it.port,
       count(it.allowed),
       it.audited > 0 ? badge("warning", count(it.audited)) : "0",
       it.denied > 0 ? badge("bad", count(it.denied)) : "0",

@@ -11,7 +11,10 @@
 //! send from any address that its own host believes to be unassigned, and this host's tables may still
 //! list a client whose address has since been reused.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use overlay_linux::nft::{
     BaseChain, Chain, ElementData, Expression, Field, Hook, Rule, Ruleset, Set, Statement, Table,
@@ -19,7 +22,8 @@ use overlay_linux::nft::{
 };
 
 use super::{
-    matches::{accept_ports, replies, request_filter},
+    audit,
+    matches::{accept_ports, from_own_addresses, replies, request_filter},
     refusal,
     tally::{Path, TABLE},
 };
@@ -29,17 +33,25 @@ use crate::{
     model::{
         ip_fields::IpFields,
         tables::{self, Members},
-        topology::{LocalNamespace, ProtectedInterface, Topology},
+        topology::{LocalNamespace, Mode, ProtectedInterface, Topology},
     },
 };
 
-pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &LocalNamespace) {
-    if namespace.protected_interfaces().next().is_none() {
+pub(super) fn add_chains(
+    table: &mut Table,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    mode: Mode,
+) {
+    if namespace.protected_in(mode).next().is_none() {
         return;
     }
 
     let mut requests = request_filter(Verdict::Goto(ARRIVING_REPLIES.to_owned()));
-    table.chain(ARRIVING_REPLIES, arriving_replies(topology, namespace));
+    table.chain(
+        ARRIVING_REPLIES,
+        arriving_replies(topology, namespace, mode),
+    );
     for rule in classify::destination(Destination::NeighbourDiscovery, topology) {
         requests.rules.push(rule.verdict(Verdict::Accept));
     }
@@ -49,17 +61,15 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &Loc
     let without_dnat = Expression::from(Field::CtStatus).masked(Field::DNAT);
     let mut reply_rules = Vec::new();
 
-    for protected in namespace.protected_interfaces() {
+    for protected in namespace.protected_in(mode) {
         let name = protected.interface.name.as_str();
         add_interface(table, protected);
 
         let arriving = Rule::new().when(Field::IifName, name);
         requests.rules.push(arriving.goto(format!("from-{name}")));
 
-        if !protected.is_audit {
-            let of_server = Rule::new().when(Field::OifName, name);
-            reply_rules.push(refusal::reset_forgotten(&of_server));
-        }
+        let of_server = Rule::new().when(Field::OifName, name);
+        reply_rules.push(refusal::reset_forgotten(&of_server));
 
         let leaving = replies()
             .when(Field::OifName, name)
@@ -85,10 +95,10 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &Loc
 /// Conntrack ignores the interface, so a neighbour could send from an outside address and pose as a
 /// server that the workload has contacted. Such a packet gives itself away by its destination, which is
 /// the workload's address on the gateway bridge.
-fn arriving_replies(topology: &Topology, namespace: &LocalNamespace) -> Chain {
+fn arriving_replies(topology: &Topology, namespace: &LocalNamespace, mode: Mode) -> Chain {
     let mut chain = Chain::regular();
 
-    for protected in namespace.protected_interfaces() {
+    for protected in namespace.protected_in(mode) {
         let name = protected.interface.name.as_str();
         for ip in topology.gateway.ip_versions() {
             let on_bridge = topology
@@ -105,7 +115,7 @@ fn arriving_replies(topology: &Topology, namespace: &LocalNamespace) -> Chain {
 
 fn add_interface(table: &mut Table, protected: ProtectedInterface<'_>) {
     let name = &protected.interface.name;
-    let refuse = refusal::rule(table, Path::Overlay, protected.is_audit);
+    let refuse = refusal::rule(table, Path::Overlay, protected.mode);
 
     let mut from = Chain::regular();
     let mut to = Chain::regular();
@@ -116,8 +126,17 @@ fn add_interface(table: &mut Table, protected: ProtectedInterface<'_>) {
         to.rules.push(look_up(ip.client.into(), clients));
     }
 
+    // The workload's own multicast loops back without a MAC address. Unlike a forgery, it has been
+    // confirmed by conntrack on its way out.
+    let looped = Rule::new()
+        .when_between(Field::PacketType, Field::BROADCAST, Field::MULTICAST)
+        .when_any_bit(Field::CtStatus, Field::CONFIRMED);
+    for own in from_own_addresses(&looped, protected.interface) {
+        from.rules.push(own.verdict(Verdict::Accept));
+    }
+
     // A sender that is in neither map belongs to no endpoint that we know of.
-    let refuse_unknown = refusal::rule(table, Path::UnknownSender, protected.is_audit);
+    let refuse_unknown = refusal::rule(table, Path::UnknownSender, protected.mode);
     let from = from.rule(refuse_unknown);
     table
         .chain(format!("from-{name}"), from)
@@ -155,9 +174,20 @@ pub(crate) fn add_client_elements(
     }
 
     let table = ruleset.table(TableKey::inet(TABLE));
+    audit::add_in_mode(table, protected.mode, |table| {
+        add_elements(table, protected, members, changed);
+    });
+}
+
+fn add_elements(
+    table: &mut Table,
+    protected: ProtectedInterface<'_>,
+    members: &Members,
+    changed: BTreeSet<IpAddr>,
+) {
     let name = &protected.interface.name;
     let verdicts = Verdicts::new(protected.clients, name);
-    let refuse = refusal::verdict(Path::Overlay, protected.is_audit);
+    let refuse = refusal::verdict(Path::Overlay);
 
     for addr in changed {
         let [senders, clients] = add_maps(table, name, IpFields::of(addr));

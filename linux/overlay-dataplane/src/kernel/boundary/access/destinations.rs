@@ -14,12 +14,12 @@ use crate::{
     model::{
         ip_fields::IpFields,
         link_names::GATEWAY_BRIDGE,
-        topology::{LocalWorkload, Topology},
+        topology::{Mode, Topology},
     },
 };
 
-pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
-    let chains = add_namespace_chains(table, topology);
+pub(super) fn add_chains(table: &mut Table, topology: &Topology, mode: Mode) {
+    let chains = add_namespace_chains(table, topology, mode);
     if chains.is_empty() {
         return;
     }
@@ -37,7 +37,8 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
     }
 
     // The host's own processes are the only outside servers that can reach a workload without conntrack.
-    let confined = topology.bridge_addresses_of(LocalWorkload::is_confined);
+    let confined =
+        topology.bridge_addresses_of(|workload| workload.policy(mode).allow_to.is_some());
     for to_workload in at_bridge_addresses(topology, &confined, |ip| ip.destination) {
         of_host.rules.push(refusal::reset_forgotten(&to_workload));
     }
@@ -75,7 +76,7 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
     }
 
     table
-        .chain(ERRORS, icmp_errors(topology))
+        .chain(ERRORS, icmp_errors(topology, mode))
         .chain("allow-to", requests)
         .chain("allow-to-forwarded", forwarded)
         .chain("allow-to-of-host", of_host);
@@ -86,11 +87,12 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
 /// Conntrack relates an error to whichever connection it quotes, no matter who sent it. So a workload
 /// could smuggle data to any client of this host, unless we require that it serves that connection.
 /// Errors that it sends as a client return to the caller, where they are checked like its requests.
-fn icmp_errors(topology: &Topology) -> Chain {
+fn icmp_errors(topology: &Topology, mode: Mode) -> Chain {
     let as_client = Rule::new().when(Field::CtDirection, Field::ORIGINAL);
     let mut chain = Chain::regular().rule(as_client.verdict(Verdict::Return));
 
-    let confined = topology.bridge_addresses_of(LocalWorkload::is_confined);
+    let confined =
+        topology.bridge_addresses_of(|workload| workload.policy(mode).allow_to.is_some());
     if !confined.is_empty() {
         for ip in topology.gateway.ip_versions() {
             let addresses = confined
@@ -111,18 +113,22 @@ fn icmp_errors(topology: &Topology) -> Chain {
 }
 
 /// Adds one chain per distinct list, and returns the chain's name for each restricted bridge address.
-fn add_namespace_chains(table: &mut Table, topology: &Topology) -> BTreeMap<Ipv4Addr, String> {
+fn add_namespace_chains(
+    table: &mut Table,
+    topology: &Topology,
+    mode: Mode,
+) -> BTreeMap<Ipv4Addr, String> {
     let mut names = BTreeMap::new();
     let mut by_address = BTreeMap::new();
 
     for namespace in topology.namespaces.values() {
-        let Some(limit) = namespace.allowed_destinations() else {
+        let Some(limit) = namespace.allowed_destinations(mode) else {
             continue;
         };
 
-        let name = names.entry(limit).or_insert_with_key(|(list, is_audit)| {
+        let name = names.entry(limit).or_insert_with_key(|list| {
             let mut rules = accept_subnets(list, |ip: IpFields| ip.server);
-            rules.push(refusal::rule(table, Path::Outgoing, *is_audit));
+            rules.push(refusal::rule(table, Path::Outgoing, mode));
 
             let name = format!("destinations-{}", namespace.bridge_addr);
             table.chain(name.clone(), Chain { base: None, rules });

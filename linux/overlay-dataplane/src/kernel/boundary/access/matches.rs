@@ -12,7 +12,10 @@ use overlay_linux::nft::{
 
 use crate::{
     AllowList, PortRange, Protocol,
-    model::{ip_fields::IpFields, topology::Topology},
+    model::{
+        ip_fields::IpFields,
+        topology::{LocalInterface, Topology},
+    },
 };
 
 /// Starts a chain for checking clients' packets, which lets ICMP errors through and has its own verdict
@@ -68,6 +71,15 @@ pub(super) fn at_bridge_addresses(
         Rule::new().when_in(address(*ip), addresses)
     });
     rules.collect()
+}
+
+/// Narrows a rule to the packets from an interface's own addresses, with a rule for each.
+pub(super) fn from_own_addresses(rule: &Rule, interface: &LocalInterface) -> Vec<Rule> {
+    interface
+        .ips()
+        .chain([interface.mac.link_local().into()])
+        .map(|addr| rule.clone().when(IpFields::of(addr).source, addr))
+        .collect()
 }
 
 /// Concatenates two rules, so that a packet has to match both.

@@ -12,22 +12,24 @@
 //! servers may keep sending, so their replies are checked too, as are all replies under `allow_to`. The
 //! rules match on the connection's original tuple, which lets the same chains serve both directions.
 
+mod audit;
 mod clients;
 mod destinations;
 mod matches;
 mod mesh;
 mod published;
 mod refusal;
+mod routed;
 pub(crate) mod tally;
 
 use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, TableKey};
 
-pub(crate) use self::clients::add_client_elements;
 use self::tally::{Outcome, Path, TABLE};
+pub(crate) use self::{clients::add_client_elements, routed::add_neighbour_elements};
 use super::{classify, policy::Destination};
 use crate::model::{
     link_names::GATEWAY_BRIDGE,
-    topology::{LocalNamespace, Topology},
+    topology::{LocalNamespace, Mode, Topology},
 };
 
 /// Adds the host's table.
@@ -53,8 +55,12 @@ pub(super) fn add_host_table(ruleset: &mut Ruleset, topology: &Topology) {
     }
     table.chain("count-published", counting(Hook::Postrouting, published));
 
-    destinations::add_chains(table, topology);
-    published::add_chains(table, topology);
+    for mode in Mode::BOTH {
+        audit::add_in_mode(table, mode, |table| {
+            destinations::add_chains(table, topology, mode);
+            published::add_chains(table, topology, mode);
+        });
+    }
 }
 
 /// Adds the table for a workload's namespace. Its maps are filled by [`add_client_elements`].
@@ -82,7 +88,12 @@ pub(super) fn add_namespace_table(
     }
     table.chain("count-incoming", counting(Hook::Prerouting, incoming));
 
-    clients::add_chains(table, topology, namespace);
+    for mode in Mode::BOTH {
+        audit::add_in_mode(table, mode, |table| {
+            clients::add_chains(table, topology, namespace, mode);
+        });
+    }
+    routed::add_chains(table, namespace);
     mesh::add_chains(table, topology, namespace);
 }
 

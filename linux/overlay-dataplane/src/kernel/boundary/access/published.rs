@@ -27,7 +27,7 @@ use crate::{
     model::{
         ip_fields::IpFields,
         link_names::GATEWAY_BRIDGE,
-        topology::{PortAccess, Topology},
+        topology::{Mode, PortAccess, Topology},
     },
 };
 
@@ -38,8 +38,8 @@ struct PortChains {
     for_outside: BTreeMap<Value, Verdict>,
 }
 
-pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
-    if topology.port_access.is_empty() {
+pub(super) fn add_chains(table: &mut Table, topology: &Topology, mode: Mode) {
+    if topology.restricted_ports(mode).is_empty() {
         return;
     }
     for ip in IpFields::BOTH {
@@ -47,7 +47,7 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
         table.set(ip.name(KEPT), kept_ports(topology, ip));
     }
 
-    let chains = PortChains::add(table, topology);
+    let chains = PortChains::add(table, topology, mode);
     let is_restricted = Rule::new().when_in(port(), chains.for_outside.keys().cloned());
 
     let from_workload = [Rule::new().when(Field::IifName, GATEWAY_BRIDGE)];
@@ -55,9 +55,7 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
 
     let mut requests = request_filter(Verdict::Accept);
     let servers = topology.bridge_addresses_of(|workload| {
-        workload.has_published_ports()
-            && workload.access.restricts_published_ports()
-            && !workload.access.is_audit
+        workload.has_published_ports() && workload.policy(mode).restricts_published_ports()
     });
     for of_server in at_bridge_addresses(topology, &servers, |ip| ip.source) {
         requests.rules.push(refusal::reset_forgotten(&of_server));
@@ -86,15 +84,15 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
             chains.select(&to_workload, &was_to_this_host),
         );
 
-    add_process_chains(table, topology);
+    add_process_chains(table, topology, mode);
 }
 
 /// Sends the connections of this host's processes, which never pass the prerouting and forward hooks
 /// as requests, through the same checks as those of outside clients.
-fn add_process_chains(table: &mut Table, topology: &Topology) {
+fn add_process_chains(table: &mut Table, topology: &Topology, mode: Mode) {
     let mut checked = Vec::new();
     let mut open_to_loopback = Vec::new();
-    for (port, access) in &topology.port_access {
+    for (port, access) in topology.restricted_ports(mode) {
         if let Some(clients) = &access.outside
             && !access.has_local_server
         {
@@ -149,15 +147,15 @@ fn add_process_chains(table: &mut Table, topology: &Topology) {
 
 impl PortChains {
     /// Ports with equal access share their chains, which are named after the first of them.
-    fn add(table: &mut Table, topology: &Topology) -> Self {
+    fn add(table: &mut Table, topology: &Topology, mode: Mode) -> Self {
         let mut names: BTreeMap<&PortAccess, [String; 2]> = BTreeMap::new();
         let mut chains = Self::default();
 
-        for (port, access) in &topology.port_access {
+        for (port, access) in topology.restricted_ports(mode) {
             let [workloads, outside] = names.entry(access).or_insert_with(|| {
                 let name = |kind| format!("{kind}-{}-{}", port.protocol, port.port);
-                let workloads = workloads_chain(table, topology, access);
-                let outside = outside_chain(table, access);
+                let workloads = workloads_chain(table, topology, access, mode);
+                let outside = outside_chain(table, access, mode);
 
                 table
                     .chain(name("workloads"), workloads)
@@ -208,16 +206,21 @@ impl PortChains {
     }
 }
 
-fn workloads_chain(table: &mut Table, topology: &Topology, access: &PortAccess) -> Chain {
+fn workloads_chain(
+    table: &mut Table,
+    topology: &Topology,
+    access: &PortAccess,
+    mode: Mode,
+) -> Chain {
     let mut chain = Chain::regular();
     for allowed in at_bridge_addresses(topology, &access.workloads, |ip| ip.client) {
         chain.rules.push(allowed.verdict(Verdict::Accept));
     }
-    chain.rule(refusal::rule(table, Path::WorkloadToPort, access.is_audit))
+    chain.rule(refusal::rule(table, Path::WorkloadToPort, mode))
 }
 
-fn outside_chain(table: &mut Table, access: &PortAccess) -> Chain {
-    let refuse = refusal::rule(table, Path::Published, access.is_audit);
+fn outside_chain(table: &mut Table, access: &PortAccess, mode: Mode) -> Chain {
+    let refuse = refusal::rule(table, Path::Published, mode);
 
     let mut chain = Chain::regular();
     if access.refuses_hosts {

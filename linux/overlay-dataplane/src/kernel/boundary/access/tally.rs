@@ -25,6 +25,11 @@ pub(crate) enum Path {
     WorkloadToPort,
     /// From an outside client to a published port.
     Published,
+    /// From a workload into an overlay network, to an address that belongs to no endpoint.
+    RoutedDestination,
+    /// From a workload into an overlay network, with a source that is not its own. That source is
+    /// counted as the server.
+    RoutedSource,
 }
 
 /// What happened to a packet.
@@ -47,23 +52,29 @@ pub(crate) struct Observation {
     pub(crate) outcome: Outcome,
     pub(crate) client: IpAddr,
     pub(crate) server: IpAddr,
-    pub(crate) port: PortKey,
+    pub(crate) protocol: u8,
+    /// The port, or what conntrack has in its place, such as an ICMP type.
+    selector: u16,
 }
 
 impl Path {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 7] = [
         Self::Overlay,
         Self::UnknownSender,
         Self::Outgoing,
         Self::WorkloadToPort,
         Self::Published,
+        Self::RoutedDestination,
+        Self::RoutedSource,
     ];
 
     /// Published ports have a set of their own, so that a scan from the internet cannot crowd out the
     /// counters of workloads.
     const fn set(self) -> &'static str {
         match self {
-            Self::Overlay | Self::UnknownSender => INCOMING,
+            Self::Overlay | Self::UnknownSender | Self::RoutedDestination | Self::RoutedSource => {
+                INCOMING
+            }
             Self::Outgoing | Self::WorkloadToPort => OUTGOING,
             Self::Published => PUBLISHED,
         }
@@ -76,6 +87,8 @@ impl Path {
             Self::Outgoing => "destination",
             Self::WorkloadToPort => "workload-at-port",
             Self::Published => "outside-client",
+            Self::RoutedDestination => "routed-destination",
+            Self::RoutedSource => "routed-source",
         }
     }
 }
@@ -91,6 +104,11 @@ impl Outcome {
 
 impl Observation {
     /// `None` for protocols without ports.
+    pub(crate) fn port(&self) -> Option<PortKey> {
+        let protocol = Protocol::try_from(self.protocol).ok()?;
+        Some(PortKey::new(protocol, self.selector))
+    }
+
     fn decode(key: &[Value]) -> Option<Self> {
         use Value::{Ip, Number};
         let &[
@@ -105,7 +123,6 @@ impl Observation {
         };
 
         let [_, _, path, outcome] = event.to_be_bytes();
-        let protocol = Protocol::try_from(u8::try_from(protocol).ok()?).ok()?;
         Some(Self {
             path: Path::ALL.into_iter().find(|known| *known as u8 == path)?,
             outcome: Outcome::ALL
@@ -113,24 +130,59 @@ impl Observation {
                 .find(|known| *known as u8 == outcome)?,
             client,
             server,
-            port: PortKey::new(protocol, u16::try_from(port).ok()?),
+            protocol: u8::try_from(protocol).ok()?,
+            selector: u16::try_from(port).ok()?,
         })
     }
 }
 
 /// The rules that count the `selected` packets. Adds the sets that they need.
 pub(super) fn rules(table: &mut Table, selected: &Rule, path: Path, outcome: Outcome) -> Vec<Rule> {
+    rules_with_key(table, selected, path, outcome, |ip| {
+        let [client, server] = match path {
+            Path::RoutedDestination => [ip.source, ip.destination],
+            Path::RoutedSource => [ip.destination, ip.source],
+            Path::Overlay
+            | Path::UnknownSender
+            | Path::Outgoing
+            | Path::WorkloadToPort
+            | Path::Published => [ip.client, ip.server],
+        };
+        [client, server, Field::CtProtocol, Field::CtDestinationPort].map(Expression::from)
+    })
+}
+
+/// Like [`rules`], for packets without a conntrack entry. Either port may be the server's, so they are
+/// counted under port 0.
+pub(super) fn untracked_rules(
+    table: &mut Table,
+    selected: &Rule,
+    path: Path,
+    outcome: Outcome,
+) -> Vec<Rule> {
+    rules_with_key(table, selected, path, outcome, |ip| {
+        [
+            ip.source.into(),
+            ip.destination.into(),
+            Field::L4Protocol.into(),
+            0_u32.into(),
+        ]
+    })
+}
+
+fn rules_with_key(
+    table: &mut Table,
+    selected: &Rule,
+    path: Path,
+    outcome: Outcome,
+    key: impl Fn(IpFields) -> [Expression; 4],
+) -> Vec<Rule> {
     let rules = IpFields::BOTH.map(|ip| {
         let set = ip.name(path.set());
         table.set(set.clone(), Set::tally(key_type(ip), TIMEOUT));
 
-        let key = Expression::concat([
-            Expression::from(event(path, outcome)),
-            ip.client.into(),
-            ip.server.into(),
-            Field::CtProtocol.into(),
-            Field::CtDestinationPort.into(),
-        ]);
+        let [client, server, protocol, port] = key(ip);
+        let key = Expression::concat([event(path, outcome).into(), client, server, protocol, port]);
         selected.clone().then(Statement::Tally { key, set })
     });
     rules.to_vec()
@@ -166,8 +218,8 @@ pub(crate) fn delete(nft: &mut Nft, counters: &[Observation]) -> Result<(), NftE
             event(seen.path, seen.outcome).into(),
             seen.client.into(),
             seen.server.into(),
-            seen.port.protocol.number().into(),
-            seen.port.port.into(),
+            seen.protocol.into(),
+            seen.selector.into(),
         ]);
 
         let ip = IpFields::of(seen.client);
