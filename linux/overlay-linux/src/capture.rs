@@ -69,7 +69,8 @@ impl Capture {
         filter.extend(accept_ports(0, ports, step));
 
         // The outer ports did not match, so look inside the packet if it is VXLAN.
-        filter.extend(require_tunnel(vxlan_port, VXLAN_FLAGS));
+        filter.extend(require(DESTINATION_PORT, vxlan_port));
+        filter.extend(require(UDP_PAYLOAD, VXLAN_FLAGS));
 
         // UDP, VXLAN and Ethernet take 30 bytes, and an IPv4 or IPv6 header follows.
         filter.extend(accept_ports(30 + 20, ports, step));
@@ -83,13 +84,14 @@ impl Capture {
     }
 
     /// Captures all [encrypted](overlay_core::seal) tunnel packets on all interfaces, because a filter
-    /// cannot see the ports inside them.
+    /// cannot see the ports inside them. They are recognized by their header, since they may use either
+    /// the VXLAN port or the [GRO port](crate::userspace::UserPlaneConfig::gro_port).
     ///
     /// # Errors
     /// The process lacks `CAP_NET_RAW`.
-    pub fn of_encrypted_tunnels(vxlan_port: u16) -> io::Result<Self> {
+    pub fn of_encrypted_tunnels() -> io::Result<Self> {
         let mut filter = FIND_TRANSPORT_HEADER.to_vec();
-        filter.extend(require_tunnel(vxlan_port, SEALED_FLAGS_AND_VERSION));
+        filter.extend(require(UDP_PAYLOAD, SEALED_FLAGS_AND_VERSION));
         filter.push(ACCEPT);
         Self::open(
             AddressFamily::Packet,
@@ -257,16 +259,13 @@ fn accept_ports(
     checks.concat()
 }
 
-/// Rejects the packet unless it goes to this port and its payload begins with these two bytes.
-fn require_tunnel(port: u16, flags: u16) -> Vec<FilterInstruction> {
-    let checks = [(2, port), (8, flags)].map(|(offset, value)| {
-        [
-            statement(LOAD_U16_AT_X, offset),
-            jump(IF_EQUAL, value.into(), 1, 0),
-            REJECT,
-        ]
-    });
-    checks.concat()
+/// Rejects the packet unless it has `value` at `offset` from its transport header.
+fn require(offset: u32, value: u16) -> [FilterInstruction; 3] {
+    [
+        statement(LOAD_U16_AT_X, offset),
+        jump(IF_EQUAL, value.into(), 1, 0),
+        REJECT,
+    ]
 }
 
 const fn statement(code: u16, operand: u32) -> FilterInstruction {
@@ -303,6 +302,10 @@ const IF_AT_LEAST: u16 = 0x35;
 const LOAD_U16_AT_X: u16 = 0x48;
 const MODULO: u16 = 0x94;
 const SET_X_TO_IPV4_HEADER_LEN: u16 = 0xb1;
+
+// Offsets from the start of a UDP header.
+const DESTINATION_PORT: u32 = 2;
+const UDP_PAYLOAD: u32 = 8;
 
 const VXLAN_FLAGS: u16 = 0x0800;
 const SEALED_FLAGS_AND_VERSION: u16 = 0x4801;

@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "the driver reads the clock")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use super::Command;
 use super::events::EventSender;
+use super::receive::try_receive;
 use super::snapshot::SharedSnapshot;
 use super::stream::{StreamEvent, Streams};
 use crate::{
@@ -105,7 +106,8 @@ impl Driver {
 
             let deadline = self.deadline();
             ::tokio::select! {
-                received = self.udp.recv_from(&mut buf) => self.on_datagrams(&mut buf, received),
+                // Unlike `readable`, this yields to other tasks during a flood.
+                _ = poll_fn(|context| self.udp.poll_recv_ready(context)) => self.on_datagrams(&mut buf),
                 Some(event) = self.stream_events.recv() => {
                     self.on_stream_event(event);
                     while let Ok(event) = self.stream_events.try_recv() {
@@ -140,8 +142,7 @@ impl Driver {
                 () = sleep_until(deadline) => {
                     // Drain the socket first, so that an ack that arrived in time is not counted as
                     // a timeout.
-                    let received = self.udp.try_recv_from(&mut buf);
-                    self.on_datagrams(&mut buf, received);
+                    self.on_datagrams(&mut buf);
                     self.membership.handle_timeout(now());
                 }
             }
@@ -205,23 +206,25 @@ impl Driver {
         ControlFlow::Continue(())
     }
 
-    /// Handles a datagram and those that are already in the socket's buffer, up to a limit.
+    /// Handles the datagrams in the socket's buffer, up to a limit.
     #[expect(
         clippy::indexing_slicing,
         reason = "a read returns at most the length of its buffer"
     )]
-    fn on_datagrams(&mut self, buf: &mut [u8], first: io::Result<(usize, SocketAddr)>) {
-        let mut received = first;
-        for remaining in (0..MAX_DATAGRAMS_PER_TURN).rev() {
-            let Ok((len, from)) = received else { return };
-            let payload = &buf[..len];
-            self.input(Input::Datagram { from, payload });
-
-            // Stop before reading another datagram, which we would otherwise lose.
-            if remaining == 0 {
+    fn on_datagrams(&mut self, buf: &mut [u8]) {
+        let mut handled = 0;
+        while handled < MAX_DATAGRAMS_PER_TURN {
+            let Ok(received) = try_receive(&self.udp, buf) else {
                 return;
+            };
+            let from = received.from;
+            let datagrams = buf[..received.len].chunks(received.segment_len.max(1));
+
+            // An empty datagram has no chunks, but a flood of them must end the turn too.
+            handled += datagrams.len().max(1);
+            for payload in datagrams {
+                self.input(Input::Datagram { from, payload });
             }
-            received = self.udp.try_recv_from(buf);
         }
     }
 

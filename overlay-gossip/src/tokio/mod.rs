@@ -16,6 +16,7 @@
 
 mod driver;
 mod events;
+mod receive;
 #[cfg(feature = "serf")]
 mod serf;
 mod snapshot;

@@ -50,6 +50,8 @@ fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
     socket.set_nonblocking(true)?;
     // Ask for a large buffer to absorb bursts in big clusters. The kernel may grant less.
     let _ = socket.set_recv_buffer_size(RECEIVE_BUFFER_LEN);
+    #[cfg(target_os = "linux")]
+    super::receive::enable_gro(&socket);
     socket.bind(&addr.into())?;
     UdpSocket::from_std(socket.into())
 }

@@ -176,6 +176,19 @@ async fn invalid_messages_are_counted_and_ignored() {
     wait_until("b joins", || alive(&a) == 2 && alive(&b) == 2).await;
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn merged_datagrams_are_handled_one_by_one() {
+    use nix::sys::socket::{setsockopt, sockopt::UdpGsoSegment};
+
+    let (a, _events) = start_agent("a", &[]).await;
+    let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    setsockopt(&udp, UdpGsoSegment, &100).unwrap();
+    udp.send_to(&[0xff; 450], a.local_addr()).unwrap();
+    wait_until("all are counted", || a.stats().datagrams_in == 5).await;
+}
+
 #[test]
 #[tokio::main(flavor = "current_thread")]
 async fn an_agent_with_another_key_cannot_join_until_the_keys_are_changed() {

@@ -26,6 +26,7 @@ mod engine_info;
 mod failures;
 mod findings;
 mod foreign_demos;
+mod gro_port;
 mod handbook;
 mod handovers;
 mod hello_privileges;

@@ -4,7 +4,7 @@ use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use ipnet::Ipv4Net;
 
-use crate::HostId;
+use crate::{GroPort, HostId};
 
 /// The settings of a [`DataPlane`](crate::DataPlane).
 ///
@@ -66,6 +66,9 @@ pub struct Config {
     /// this is `false`, encrypted networks wait for
     /// [`set_cluster_time`](crate::DataPlane::set_cluster_time) instead.
     pub trusts_clock: bool,
+    /// A second UDP port, which makes encrypted networks faster. Defaults to `None`.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub gro_port: Option<GroPort>,
 }
 
 impl Config {
@@ -82,6 +85,7 @@ impl Config {
             is_paused: false,
             socket_hold_time: None,
             trusts_clock: true,
+            gro_port: None,
         }
     }
 }

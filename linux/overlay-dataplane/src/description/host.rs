@@ -38,8 +38,8 @@ pub struct Host {
 /// Distribute it to the other hosts as [`Host::profile`]. With the default profile, published ports
 /// work over IPv4 only, and workloads are blocked from the control ports only at [`Host::vtep`] and
 /// [`Host::control_addr`]. A host with an outdated description may then also send clients to the
-/// workload that has inherited an ingress address. An incorrect profile affects only those things and
-/// [echoes](crate::DataPlane::echo).
+/// workload that has inherited an ingress address. An incorrect profile affects only those things, the
+/// use of the [`GroPort`] and [echoes](crate::DataPlane::echo).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct HostProfile {
@@ -54,9 +54,42 @@ pub struct HostProfile {
     /// Whether the host accepts mesh requests at MAC addresses that identify their workload.
     #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) has_request_macs: bool,
+    /// The number of the host's [`GroPort`].
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub(crate) gro_port: Option<u16>,
     /// The addresses at which other machines may reach it, up to [`Self::MAX_ADDRESSES`].
     #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) addresses: BTreeSet<IpAddr>,
+}
+
+/// A second UDP port for the bulk traffic of encrypted networks, at which the kernel can merge
+/// datagrams (GRO). At the VXLAN port it cannot, because its own devices receive there.
+///
+/// Two hosts use it if their [profiles](Host::profile) name the same port, and only while probes get
+/// through. Otherwise they use the VXLAN port, so a firewall that blocks this one costs only speed.
+///
+/// ```
+/// use overlay_dataplane::{Config, GroPort};
+///
+/// let mut config = Config::new("host-1", "192.0.2.1".parse()?, "/var/lib/mine");
+/// config.gro_port = Some(GroPort::Dedicated(4791));
+/// # Ok::<(), std::net::AddrParseError>(())
+/// ```
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub enum GroPort {
+    /// The data plane binds this port at [`Config::addr`](crate::Config::addr).
+    Dedicated(u16),
+    /// Your program has a socket with `UDP_GRO` there, as the agent of `overlay-gossip` does. It keeps
+    /// receiving all datagrams except those whose first byte is `0x48`.
+    Shared(u16),
+}
+
+impl GroPort {
+    pub(crate) const fn number(self) -> u16 {
+        let (Self::Dedicated(port) | Self::Shared(port)) = self;
+        port
+    }
 }
 
 impl HostProfile {

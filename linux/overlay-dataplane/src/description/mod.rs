@@ -13,7 +13,7 @@ mod workload;
 pub use cluster::Description;
 pub use config::Config;
 pub use endpoint::{Endpoint, Interface};
-pub use host::{Host, HostProfile};
+pub use host::{GroPort, Host, HostProfile};
 pub use id::{HostId, NetworkId, ObjectId, ServiceId, WorkloadId};
 pub use keyring::Keyring;
 pub use network::{Forwarding, Network, NetworkKind};

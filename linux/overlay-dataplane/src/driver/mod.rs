@@ -670,8 +670,11 @@ impl Passes {
     fn desired_state(&mut self, shared: &Shared) -> Result<DesiredState, DataPlaneFailure> {
         let underlay = match &self.built {
             Some(built) => built.underlay.clone(),
-            None => Underlay::read(shared.config.addr, self.kernel_vxlan)
-                .map_err(DataPlaneFailure::of_host)?,
+            None => Underlay {
+                gro_port: shared.config.gro_port,
+                ..Underlay::read(shared.config.addr, self.kernel_vxlan)
+                    .map_err(DataPlaneFailure::of_host)?
+            },
         };
         let session = shared.seal_session();
 

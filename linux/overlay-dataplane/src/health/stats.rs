@@ -21,7 +21,7 @@ pub struct DataPlaneStats {
     /// This includes the packets of other programs.
     pub kernel_drops: BTreeMap<String, u64>,
     /// Packets that the user-space data plane has handled, by action: `sent`, `delivered`,
-    /// `answered`, `sealed` and `opened`. Empty if it does not run.
+    /// `answered`, `sealed`, `opened` and `merged` (received in a GRO batch). Empty if it does not run.
     pub user_plane_packets: BTreeMap<&'static str, u64>,
     /// Packets that the user-space data plane has dropped, by reason. Empty if it does not run.
     pub user_plane_drops: BTreeMap<String, u64>,
@@ -73,6 +73,7 @@ impl Counters {
                 stats.underlay.queue_full + grow(&self.send_queue_full, unsent),
             ),
             ("send_failed", stats.underlay.send_errors),
+            ("invalid_datagram", stats.underlay.malformed),
         ];
 
         let mut drops = by_name(stats.vtep.drops());
@@ -88,6 +89,7 @@ fn user_plane_packets(stats: &UserPlaneStats) -> BTreeMap<&'static str, u64> {
         ("answered", stats.vtep.replied),
         ("sealed", stats.seal.sealed),
         ("opened", stats.seal.opened),
+        ("merged", stats.underlay.received_merged),
     ])
 }
 

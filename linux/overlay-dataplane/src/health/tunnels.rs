@@ -264,7 +264,7 @@ impl Group<'_> {
 
     fn explain_loss(&self, loss: Loss) -> Finding {
         let interface = self.interface();
-        let (detail, checks) = match loss {
+        let (detail, mut checks) = match loss {
             Loss::Samples { vni, lost } => (
                 format!(" in network {}, {lost}", self.network_name(vni)),
                 lost.what_to_check(interface),
@@ -281,6 +281,10 @@ impl Group<'_> {
                 ),
             ),
         };
+
+        if let (Loss::Traffic { .. }, Some(port)) = (loss, self.topology.gro_port()) {
+            checks += &format!(". Encrypted networks also send bulk traffic to {port}/udp");
+        }
 
         let port = self.topology.vxlan_port;
         let link = format!("{port}/udp from {} to {}", self.own.names, self.peers.names);

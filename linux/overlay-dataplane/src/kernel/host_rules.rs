@@ -8,6 +8,7 @@ use crate::{
     DataPlaneFailure, FailedObject, PortKey, Report,
     kernel::{
         boundary::{self, RemoteAddresses, SourceGuards},
+        gro_port_rules,
         link_indexes::LinkIndexes,
         masquerade, namespace,
         probe_rules::{self, echo},
@@ -231,6 +232,7 @@ fn tables(topology: &Topology, indexes: &LinkIndexes) -> Ruleset {
     echo::add_table(&mut ruleset, topology, indexes);
     tunnel_traffic::add_tables(&mut ruleset, topology);
     user_plane_rules::add_table(&mut ruleset, topology);
+    gro_port_rules::add_table(&mut ruleset, topology);
     ruleset
 }
 

@@ -25,6 +25,7 @@ use overlay_linux::nft::{
 use crate::{
     HostId, NetworkId,
     kernel::{
+        gro_port_rules,
         probe_rules::{SAMPLE_MAC, echo, presence::fnv1a},
         switch,
     },
@@ -141,7 +142,13 @@ fn outgoing(topology: &Topology, ip: IpFields) -> Chain {
         .unless(Field::VxlanEtherSource, SAMPLE_MAC)
         .unless(Field::VxlanEtherType, echo::ETHER_TYPE)
         .when_in_set(ip.destination, SENT);
-    Chain::base(BaseChain::filter(Hook::Output, -300)).rule(count)
+
+    let mut chain = Chain::base(BaseChain::filter(Hook::Output, -300)).rule(count);
+    if let Some(datagrams) = gro_port_rules::encrypted_datagrams(topology) {
+        let count = datagrams.when_in_set(ip.destination, SENT);
+        chain.rules.push(count.then(Statement::NoTrack));
+    }
+    chain
 }
 
 /// This is the last chain of its hook, so it only sees what the host's firewall has accepted.
@@ -166,6 +173,9 @@ fn incoming(topology: &Topology, ip: IpFields) -> Chain {
     let mut chain = Chain::base(BaseChain::filter(Hook::Input, i32::MAX));
     if topology.user_space_networks().next().is_some() {
         chain.rules.push(count);
+    }
+    if let Some(datagrams) = gro_port_rules::encrypted_datagrams(topology) {
+        chain.rules.push(datagrams.when_in_set(ip.source, RECEIVED));
     }
     chain.rule(tag)
 }

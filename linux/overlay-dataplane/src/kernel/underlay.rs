@@ -92,6 +92,7 @@ impl Underlay {
             forwarding: IpForwarding::read(&interfaces),
             uplinks,
             kernel_vxlan,
+            gro_port: None,
             ipv6: HostIpv6::read(&interfaces),
         })
     }

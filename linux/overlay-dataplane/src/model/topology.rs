@@ -270,6 +270,35 @@ impl Topology {
         SocketAddr::new(self.underlay.addr, port)
     }
 
+    pub(crate) fn has_encrypted_network(&self) -> bool {
+        self.networks().any(|(_, network)| network.is_encrypted())
+    }
+
+    /// The configured GRO port, unless it collides with our other ports.
+    pub(crate) fn valid_gro_port(&self) -> Option<u16> {
+        let port = self.underlay.gro_port?.number();
+        let taken = [0, self.vxlan_port, self.vxlan_port.wrapping_add(1)];
+        (!taken.contains(&port)).then_some(port)
+    }
+
+    /// The GRO port, if a network can use it.
+    pub(crate) fn gro_port(&self) -> Option<u16> {
+        self.valid_gro_port()
+            .filter(|_| self.has_encrypted_network())
+    }
+
+    /// The VTEPs of the peers that have the same GRO port. Older versions have none.
+    pub(crate) fn gro_peers(&self) -> BTreeSet<IpAddr> {
+        let Some(port) = self.gro_port() else {
+            return BTreeSet::new();
+        };
+        self.peers
+            .values()
+            .filter(|peer| peer.profile.gro_port == Some(port))
+            .map(|peer| peer.vtep)
+            .collect()
+    }
+
     /// Whether every link that this topology's rules refer to already exists in `earlier`.
     pub(crate) fn needs_no_new_links(&self, earlier: &Self) -> bool {
         let has_same_devices = self.underlay == earlier.underlay

@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use overlay_core::mtu;
 use overlay_linux::link::{IpVersion, Route};
 
-use crate::HostProfile;
+use crate::{GroPort, HostProfile};
 
 /// The host's own network configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -42,6 +42,8 @@ pub(crate) struct Underlay {
     pub(crate) uplinks: BTreeMap<String, Uplink>,
     /// Whether the kernel supports VXLAN devices, which then occupy the VXLAN port.
     pub(crate) kernel_vxlan: bool,
+    /// From the configuration.
+    pub(crate) gro_port: Option<GroPort>,
     pub(crate) ipv6: HostIpv6,
 }
 
@@ -145,6 +147,7 @@ impl Underlay {
             has_ipv6_address: self.reachable().any(|(ip, _)| ip.is_ipv6()),
             lacks_kernel_vxlan: !self.kernel_vxlan,
             has_request_macs: true,
+            gro_port: self.gro_port.map(GroPort::number),
         }
     }
 }

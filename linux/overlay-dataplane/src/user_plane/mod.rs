@@ -8,8 +8,10 @@
 //! ```
 //!
 //! Kernel VXLAN devices occupy port 4789, so `user_plane_rules` steers incoming datagrams for these
-//! networks to a second port. Only 4789 appears on the wire.
+//! networks to a second port. That one never appears on the wire, unlike the optional
+//! [`GroPort`](crate::GroPort), whose datagrams end at the same socket.
 
+mod gro_port;
 pub(crate) mod seal_session;
 
 use std::{
@@ -25,6 +27,7 @@ use overlay_linux::{
     userspace::{UserPlane, UserPlaneConfig, UserPlaneError, UserPlaneNetworks, UserPlaneStats},
 };
 
+use self::gro_port::AppliedGroPort;
 use crate::{
     DataPlaneFailure, FailedObject, Keyring, MacAddr, Report,
     kernel::multicast,
@@ -107,6 +110,7 @@ pub(crate) struct UserNetworks {
     session: Option<Session>,
     /// The address from which the keys of sent datagrams are derived.
     sender: Option<IpAddr>,
+    gro_port: AppliedGroPort,
 }
 
 impl UserNetworks {
@@ -117,6 +121,7 @@ impl UserNetworks {
             keys: BTreeMap::new(),
             session: None,
             sender: None,
+            gro_port: AppliedGroPort::default(),
         }
     }
 
@@ -134,6 +139,7 @@ impl UserNetworks {
 
         // Set keys first, because an encrypted network drops packets until it has them.
         self.sync_keys(&plane, topology, report);
+        self.gro_port.sync(&plane, topology, report);
 
         let outcome = self.networks.reconcile(&plane, forwarding_tables(state));
         report.changes += outcome.steps;
@@ -234,6 +240,7 @@ fn start(
         local: topology.user_plane_addr(),
         transparent: true,
         remote_port: topology.vxlan_port,
+        gro_port: topology.valid_gro_port(),
         verify,
         session,
         ..UserPlaneConfig::default()

@@ -18,6 +18,7 @@ mod descriptions;
 mod dns;
 mod echo;
 mod findings;
+mod gro_port;
 mod guests;
 mod host;
 mod host_access;

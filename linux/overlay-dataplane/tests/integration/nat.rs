@@ -19,6 +19,18 @@ fn plain_and_encrypted_networks_work_behind_nat() {
     serve(&cluster.add_workload(1, 12, &[1, 2], None), "web");
     expect("web 10.0.2.11", || ask(&client, ip("10.0.2.12"), 80));
 
+    let _gateway = move_behind_nat(&mut cluster);
+    expect("web 10.0.1.11", || ask(&client, ip("10.0.1.12"), 80));
+    expect("web 10.0.2.11", || ask(&client, ip("10.0.2.12"), 80));
+
+    // A peer receives tunnel packets at its private address too, so processes cannot send there.
+    let send = |port| udp_socket(cluster.hosts[0].netns(), ip("192.0.2.11"), port).send(&[8; 64]);
+    assert!(send(7000).is_ok());
+    assert_eq!(send(4789).unwrap_err().kind(), ErrorKind::PermissionDenied);
+}
+
+/// Gives two hosts public addresses, and returns the gateway that has them.
+pub(crate) fn move_behind_nat(cluster: &mut Cluster) -> overlay_lab::Host {
     let gateway = ["192.0.2.1/24".parse().unwrap()];
     let gateway = cluster.lab.add_host("gateway", &gateway).unwrap();
     run(&gateway, NAT);
@@ -37,14 +49,7 @@ fn plain_and_encrypted_networks_work_behind_nat() {
             state.set_host(id, host);
         }
     });
-
-    expect("web 10.0.1.11", || ask(&client, ip("10.0.1.12"), 80));
-    expect("web 10.0.2.11", || ask(&client, ip("10.0.2.12"), 80));
-
-    // A peer receives tunnel packets at its private address too, so processes cannot send there.
-    let send = |port| udp_socket(cluster.hosts[0].netns(), ip("192.0.2.11"), port).send(&[8; 64]);
-    assert!(send(7000).is_ok());
-    assert_eq!(send(4789).unwrap_err().kind(), ErrorKind::PermissionDenied);
+    gateway
 }
 
 fn run(host: &overlay_lab::Host, script: &str) {

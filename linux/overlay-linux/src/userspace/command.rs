@@ -1,6 +1,6 @@
 //! Commands to the data plane's thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -37,6 +37,9 @@ pub(super) enum Command {
     SetSender {
         addr: IpAddr,
         reply: SyncSender<()>,
+    },
+    SetGroPeers {
+        vteps: BTreeSet<IpAddr>,
     },
     Attach {
         port: PortId,

@@ -28,6 +28,13 @@ pub struct UserPlaneConfig {
     pub transparent: bool,
     /// The UDP port that other nodes listen on. Defaults to 4789.
     pub remote_port: u16,
+    /// A second UDP port for bursts of encrypted datagrams, for nodes where a kernel VXLAN device
+    /// occupies the first one and so prevents GRO. Defaults to `None`.
+    ///
+    /// It is used towards [some peers](super::UserPlane::set_gro_peers), while they answer probes on
+    /// both ports. To receive there, bind any socket with `UDP_GRO` to the port, and steer the
+    /// datagrams to [`local`](Self::local) with a `tproxy` rule. Plaintext from it is dropped.
+    pub gro_port: Option<u16>,
     /// How many source ports to spread inner flows over, so that routers and network cards can
     /// balance them. Defaults to 4, with a minimum of 1.
     pub source_ports: usize,
@@ -90,6 +97,7 @@ impl Default for UserPlaneConfig {
             local: SocketAddr::from((Ipv4Addr::UNSPECIFIED, VXLAN_PORT)),
             transparent: false,
             remote_port: VXLAN_PORT,
+            gro_port: None,
             source_ports: 4,
             verify: VerifiedChecksum::Outer,
             session: new_session(),

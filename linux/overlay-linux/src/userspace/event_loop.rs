@@ -20,6 +20,7 @@ use super::busy_poll::{BusyPoll, WorkSource};
 use super::command::{Command, CommandReceiver};
 use super::config::{Priority, UserPlaneConfig};
 use super::device::PortDevice;
+use super::gro_port::Leases;
 use super::port::Port;
 use super::stats::{PortStats, UserPlaneStats};
 use super::sys::{self, ReceiveBatch};
@@ -50,6 +51,7 @@ pub(super) struct EventLoop {
     /// Messages from other nodes.
     messages: ReceiveBatch,
     transmit_queue: TransmitQueue,
+    leases: Leases,
     stats: UserPlaneStats,
     /// Ports that have coalesced packets.
     unflushed_ports: Vec<PortId>,
@@ -97,6 +99,7 @@ impl EventLoop {
             frames: ReceiveBatch::new(config.frame_batch.clamp(1, MAX_BATCH), BUFFER_LEN),
             messages: ReceiveBatch::new(config.message_batch.clamp(1, MAX_BATCH), BUFFER_LEN),
             transmit_queue: TransmitQueue::new(),
+            leases: Leases::default(),
             stats: UserPlaneStats::default(),
             unflushed_ports: Vec::new(),
             receiving_ports: Vec::new(),
@@ -324,6 +327,7 @@ impl EventLoop {
                     self.seal.set_sender(addr);
                     let _ = reply.send(());
                 }
+                Command::SetGroPeers { vteps } => self.leases.set_peers(&vteps),
                 Command::Attach {
                     port,
                     device,

@@ -29,6 +29,7 @@ mod config;
 mod device;
 mod error;
 mod event_loop;
+mod gro_port;
 mod plane;
 mod port;
 mod probe_socket;

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::thread::{self, JoinHandle};
 
@@ -157,6 +157,11 @@ impl UserPlane {
     pub fn set_sender(&self, addr: IpAddr) -> Result<(), UserPlaneError> {
         self.commands
             .request(|reply| Command::SetSender { addr, reply })
+    }
+
+    /// Sets the nodes that have the same [`UserPlaneConfig::gro_port`] as this one.
+    pub fn set_gro_peers(&self, vteps: BTreeSet<IpAddr>) {
+        let _ = self.commands.send(Command::SetGroPeers { vteps }); // fails if the thread has stopped
     }
 
     /// Connects a port to a device, and closes its previous one.

@@ -36,12 +36,15 @@ pub struct UnderlayStats {
     pub received_messages: u64,
     /// Received datagrams.
     pub received_datagrams: u64,
+    /// Received datagrams that shared their message with others, thanks to GRO.
+    pub received_merged: u64,
     /// Received datagrams that contained an unsegmented super-frame, as a kernel VXLAN device sends
     /// over a virtual link.
     pub received_unsegmented: u64,
     /// Bytes of received payloads.
     pub received_bytes: u64,
-    /// Messages dropped because they were too long or had no sender address.
+    /// Messages dropped because they were too long or had no sender address, and plaintext
+    /// datagrams at the GRO port.
     pub malformed: u64,
     /// Datagrams that the kernel dropped because the receive buffer was full or they had no checksum.
     pub kernel_drops: u64,

@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Instant;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -15,6 +16,7 @@ use overlay_core::seal::Seal;
 use overlay_core::wire::{Ecn, VxlanHeader};
 use overlay_core::{Encapsulation, Vni};
 
+use super::gro_port::{Burst, Leases, Target};
 use super::stats::UnderlayStats;
 use super::sys::{OutgoingMessage, RawSocketAddr, SendBatch};
 use super::underlay::Underlay;
@@ -51,7 +53,9 @@ pub(super) struct OutgoingFrame<'b> {
 
 /// The parts of the event loop that the queue borrows in order to send.
 pub(super) struct TransmitContext<'c> {
+    pub(super) now: Instant,
     pub(super) underlay: &'c Underlay,
+    pub(super) leases: &'c mut Leases,
     pub(super) seal: &'c mut Seal,
     pub(super) stats: &'c mut UnderlayStats,
 }
@@ -61,6 +65,8 @@ struct Message {
     to: RawSocketAddr,
     vtep: IpAddr,
     ecn: Ecn,
+    /// The network, if it is encrypted. Its datagrams share a message with no others.
+    encrypted: Option<Vni>,
     /// The index of the sending socket.
     socket: usize,
     segment_len: usize,
@@ -83,6 +89,7 @@ struct Chunk {
 struct Datagram {
     headers: Chunk,
     payload: Chunk,
+    encrypted: Option<Vni>,
     ecn: Ecn,
 }
 
@@ -161,6 +168,11 @@ impl TransmitQueue {
             }
         }
 
+        // Probes follow right behind the data, so that they run into any rate limit that it has hit.
+        for message in &self.messages[..self.queued] {
+            message.renew_lease(context);
+        }
+
         self.queued = 0;
         self.arena.clear();
     }
@@ -195,6 +207,7 @@ impl TransmitQueue {
         Datagram {
             headers: in_arena,
             payload: in_storage,
+            encrypted: None,
             ecn: frame.ecn,
         }
     }
@@ -228,6 +241,7 @@ impl TransmitQueue {
         Some(Datagram {
             headers: all,
             payload: Chunk { len: 0, ..all },
+            encrypted: Some(vni),
             ecn: frame.ecn,
         })
     }
@@ -250,13 +264,18 @@ impl TransmitQueue {
             .rfind(|message| message.vtep == vtep && message.socket == socket);
         if let Some(message) = last
             && message.ecn == datagram.ecn
+            && message.encrypted == datagram.encrypted
             && message.has_room(len)
         {
             message.append(datagram, len);
             return;
         }
 
-        let Some(to) = context.underlay.remote(vtep) else {
+        let target = match datagram.encrypted {
+            Some(_) => context.leases.target(context.now, vtep),
+            None => Target::VxlanPort,
+        };
+        let Some(to) = context.underlay.remote(vtep, target) else {
             context.stats.send_errors += 1;
             context.stats.last_error = Some(Errno::EAFNOSUPPORT);
             return;
@@ -272,6 +291,7 @@ impl TransmitQueue {
         *message = Message {
             chunks,
             ecn: datagram.ecn,
+            encrypted: datagram.encrypted,
             socket,
             segment_len: len,
             ..Message::new(to, vtep)
@@ -359,6 +379,7 @@ impl Message {
             to,
             vtep,
             ecn: Ecn::NotEct,
+            encrypted: None,
             socket: 0,
             segment_len: 0,
             total_len: 0,
@@ -396,6 +417,28 @@ impl Message {
         debug_assert!(self.count == 0 || self.has_room(len));
         self.total_len += len;
         self.count += 1;
+    }
+
+    /// Probes the peer's GRO port if that is due.
+    fn renew_lease(&self, context: &mut TransmitContext<'_>) {
+        let Some(vni) = self.encrypted else {
+            return;
+        };
+        let burst = Burst {
+            vni,
+            datagrams: self.count,
+            datagram_len: self.segment_len,
+        };
+        let Some((probes, len)) = context.leases.handle_burst(context.now, self.vtep, burst) else {
+            return;
+        };
+
+        for probe in probes {
+            let payload = probe.emit(context.seal.session(), len);
+            context
+                .underlay
+                .send_probe(self.socket, self.vtep, probe.target, &payload);
+        }
     }
 
     /// The length of the segments, if the kernel has to segment the message.

@@ -7,10 +7,12 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, SockaddrIn6, socket};
 use overlay_core::offload::VerifiedChecksum;
+use overlay_core::wire::Ecn;
 
 use super::config::UserPlaneConfig;
 use super::error::UserPlaneError;
-use super::sys::{self, FilterInstruction, RawSocketAddr};
+use super::gro_port::Target;
+use super::sys::{self, FilterInstruction, OutgoingMessage, RawSocketAddr, SendBatch};
 use crate::keeper::{Kept, SocketKeeper};
 
 /// One receiving socket, and several sending ones, each with its own source port.
@@ -21,6 +23,7 @@ pub(super) struct Underlay {
     pub(super) senders: Vec<OwnedFd>,
     reachable: Reachable,
     remote_port: u16,
+    gro_port: Option<u16>,
 }
 
 /// The addresses to which the sockets can send.
@@ -41,6 +44,12 @@ impl Underlay {
             .open(&format!("underlay {local}"), || open_receiver(config))
             .map_err(|source| UserPlaneError::Listen { local, source })?;
 
+        // This is not part of opening the socket, because an inherited one needs it too.
+        if config.gro_port.is_some() {
+            report_destinations(receiver.as_fd(), local)
+                .map_err(|source| UserPlaneError::Listen { local, source })?;
+        }
+
         // The kernel's UDP sockets have a fixed source port, so spreading flows over ECMP paths and receive queues
         // takes several of them.
         let senders = (0..config.source_ports.max(1))
@@ -60,11 +69,12 @@ impl Underlay {
             senders,
             reachable,
             remote_port: config.remote_port,
+            gro_port: config.gro_port,
         })
     }
 
     /// The socket address of another node, or `None` if our sockets cannot send to its IP version.
-    pub(super) fn remote(&self, vtep: IpAddr) -> Option<RawSocketAddr> {
+    pub(super) fn remote(&self, vtep: IpAddr, target: Target) -> Option<RawSocketAddr> {
         let vtep = match (self.reachable, vtep) {
             (Reachable::V4, IpAddr::V4(_)) | (Reachable::V6 | Reachable::Both, IpAddr::V6(_)) => {
                 vtep
@@ -72,8 +82,41 @@ impl Underlay {
             (Reachable::Both, IpAddr::V4(addr)) => IpAddr::V6(addr.to_ipv6_mapped()),
             (Reachable::V4, IpAddr::V6(_)) | (Reachable::V6, IpAddr::V4(_)) => return None,
         };
-        Some(RawSocketAddr::from(SocketAddr::new(vtep, self.remote_port)))
+        let port = match target {
+            Target::VxlanPort => self.remote_port,
+            Target::GroPort => self.gro_port?,
+        };
+        Some(RawSocketAddr::from(SocketAddr::new(vtep, port)))
     }
+
+    /// Whether plaintext is acceptable at a destination port. At the GRO port it never is, because
+    /// any process of a peer can send there.
+    pub(super) fn accepts_plaintext(&self, to_port: Option<u16>) -> bool {
+        self.gro_port
+            .is_none_or(|gro_port| to_port.is_some_and(|port| port != gro_port))
+    }
+
+    /// Sends a probe or an ack from one of the sending sockets. An error is just another way to lose it.
+    pub(super) fn send_probe(&self, socket: usize, vtep: IpAddr, target: Target, payload: &[u8]) {
+        let Some((socket, to)) = self.senders.get(socket).zip(self.remote(vtep, target)) else {
+            return;
+        };
+
+        let message = OutgoingMessage {
+            to,
+            segment_len: None,
+            ecn: Ecn::NotEct,
+            slices: std::iter::once(payload),
+        };
+        let _ = SendBatch::default().send(socket.as_fd(), std::iter::once(message));
+    }
+}
+
+fn report_destinations(fd: BorrowedFd<'_>, local: SocketAddr) -> io::Result<()> {
+    if local.is_ipv6() {
+        sys::set_int_option(fd, libc::IPPROTO_IPV6, libc::IPV6_RECVORIGDSTADDR, 1)?;
+    }
+    sys::set_int_option(fd, libc::IPPROTO_IP, libc::IP_RECVORIGDSTADDR, 1)
 }
 
 fn open_receiver(config: &UserPlaneConfig) -> io::Result<OwnedFd> {

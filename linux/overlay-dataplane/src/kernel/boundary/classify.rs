@@ -270,6 +270,9 @@ pub(super) fn add_sets(table: &mut Table, topology: &Topology) {
     for port in topology.control_ports.iter().chain([&next_port]) {
         ports = ports.member(port_key(*port));
     }
+    if let Some(port) = topology.valid_gro_port() {
+        ports = ports.member(port_key(PortKey::new(Protocol::Udp, port)));
+    }
     table.set(CLUSTER_PORTS, ports);
 
     for ip in IpFields::BOTH {

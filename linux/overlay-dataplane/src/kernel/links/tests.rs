@@ -138,6 +138,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
             forwarding: Default::default(),
             uplinks: Default::default(),
             kernel_vxlan: true,
+            gro_port: None,
             ipv6: HostIpv6::Disabled,
         },
         vxlan_port: 4789,

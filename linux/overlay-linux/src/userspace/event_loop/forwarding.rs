@@ -16,6 +16,7 @@ use overlay_core::wire::Ecn;
 use overlay_core::{OuterHeaders, PortId, Ports, Verdict};
 
 use super::EventLoop;
+use crate::userspace::gro_port::{Probe, Target};
 use crate::userspace::port::Port;
 use crate::userspace::transmit_queue::{OutgoingFrame, TransmitContext};
 use crate::userspace::unsegmented::unsegmented;
@@ -47,7 +48,9 @@ impl EventLoop {
 
         // Queued datagrams refer to the buffers of this batch, which the next one overwrites.
         let mut context = TransmitContext {
+            now,
             underlay: &self.underlay,
+            leases: &mut self.leases,
             seal: &mut self.seal,
             stats: &mut self.stats.underlay,
         };
@@ -119,7 +122,9 @@ impl EventLoop {
             ecn,
         };
         let mut context = TransmitContext {
+            now,
             underlay: &self.underlay,
+            leases: &mut self.leases,
             seal: &mut self.seal,
             stats: &mut self.stats.underlay,
         };
@@ -154,11 +159,13 @@ impl EventLoop {
                 }
             };
 
+            let accepts_plaintext = self.underlay.accepts_plaintext(received.to_port);
+
             // Test for a super-frame first, because its `segment_len` describes the inner datagrams and must not be
             // used to split the message.
             let Range { mut start, end } = received.range();
             let message = &self.messages.storage()[start..end];
-            if let Some(offload) = unsegmented(message, received.segment_len) {
+            if accepts_plaintext && let Some(offload) = unsegmented(message, received.segment_len) {
                 self.stats.underlay.received_datagrams += 1;
                 self.stats.underlay.received_unsegmented += 1;
                 self.deliver_datagram(now, from, received.ecn, start..end, Some(offload));
@@ -173,7 +180,16 @@ impl EventLoop {
             while start < end {
                 let next = end.min(start + segment_len);
                 self.stats.underlay.received_datagrams += 1;
-                self.deliver_datagram(now, from, received.ecn, start..next, None);
+                self.stats.underlay.received_merged += u64::from(segment_len < received.len);
+
+                let payload = &self.messages.storage()[start..next];
+                if let Some(probe) = Probe::parse(payload) {
+                    self.handle_probe(from, probe);
+                } else if accepts_plaintext || Seal::is_encrypted(payload) {
+                    self.deliver_datagram(now, from, received.ecn, start..next, None);
+                } else {
+                    self.stats.underlay.malformed += 1;
+                }
                 start = next;
             }
         }
@@ -186,6 +202,14 @@ impl EventLoop {
         }
 
         count
+    }
+
+    fn handle_probe(&mut self, from: IpAddr, probe: Probe) {
+        if let Some(ack) = self.leases.handle_probe(from, probe) {
+            let payload = ack.emit(self.seal.session(), Probe::LEN);
+            self.underlay
+                .send_probe(0, from, Target::VxlanPort, &payload);
+        }
     }
 
     /// Decapsulates and delivers one datagram. `offload` is set if it contains an unsegmented

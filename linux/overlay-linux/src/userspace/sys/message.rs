@@ -80,8 +80,9 @@ pub(super) struct Control {
 }
 
 impl Control {
-    /// `UDP_GRO`, `IP_TOS` and `IPV6_TCLASS` need 24 bytes each, `PACKET_AUXDATA` 40.
-    pub(super) const LEN: usize = 64;
+    /// `UDP_GRO`, `IP_TOS` and `IPV6_TCLASS` need 24 bytes each, `PACKET_AUXDATA` 40 and
+    /// `IPV6_ORIGDSTADDR` 48.
+    pub(super) const LEN: usize = 128;
 
     pub(super) const EMPTY: Self = Self {
         bytes: [0; Self::LEN],
@@ -142,6 +143,15 @@ impl Control {
         }
 
         (control, len)
+    }
+
+    /// The port that a received message was sent to, which `tproxy` may have made differ from the socket's.
+    pub(super) fn destination_port(&self, len: usize) -> Option<u16> {
+        let addr = self
+            .find(len, libc::IPPROTO_IP, libc::IP_ORIGDSTADDR)
+            .or_else(|| self.find(len, libc::IPPROTO_IPV6, libc::IPV6_ORIGDSTADDR))?;
+        let [_, _, port @ ..] = *addr.first_chunk::<4>()?;
+        Some(u16::from_be_bytes(port))
     }
 
     /// The ECN field of a received message.

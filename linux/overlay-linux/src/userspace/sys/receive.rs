@@ -38,6 +38,8 @@ pub(in super::super) struct Received {
     pub(in super::super) len: usize,
     /// The address of the sender.
     pub(in super::super) from: Option<IpAddr>,
+    /// The destination port, if the socket asks for it.
+    pub(in super::super) to_port: Option<u16>,
     /// The length of each datagram but the last, if the kernel has coalesced several.
     pub(in super::super) segment_len: Option<u16>,
     /// The ECN field of the outer IP header.
@@ -222,6 +224,7 @@ impl ReceiveBatch {
                 start: index * self.buffer_len,
                 len: len.min(self.buffer_len),
                 from: sender.ip(),
+                to_port: control.destination_port(control_len),
                 segment_len,
                 ecn: control.ecn(control_len),
                 truncated: header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0,

@@ -55,9 +55,10 @@ impl TunnelKeys {
 }
 
 /// Splits a UDP payload that may hold a batch, because a capture sees packets before segmentation and
-/// after GRO. It is not told the segment size, but the datagrams of a batch begin with the same bytes.
+/// after GRO. It is not told the segment size, but the datagrams of a batch have the same session, even if
+/// they belong to different networks.
 pub(super) fn datagrams(payload: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut windows = payload.windows(COMMON_PREFIX_LEN);
+    let mut windows = payload.windows(SESSION_LEN).skip(SESSION_OFFSET);
     let first = windows.next();
     let second_start = windows
         .position(|window| Some(window) == first)
@@ -66,8 +67,8 @@ pub(super) fn datagrams(payload: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 const VNI_OFFSET: usize = 4;
-/// The flags, key id, VNI and session.
-const COMMON_PREFIX_LEN: usize = 16;
+const SESSION_OFFSET: usize = 8;
+const SESSION_LEN: usize = 8;
 const ETHERNET_HEADER_LEN: usize = 14;
 
 #[cfg(test)]
@@ -77,9 +78,9 @@ mod tests {
     #[test]
     fn a_batch_is_split_into_its_datagrams() {
         let batch = [
-            "the same sixteen: one",
-            "the same sixteen: two",
-            "the same sixteen: 3",
+            "network1 session: one",
+            "network2 session: two",
+            "network1 session: 3",
         ];
         for count in 0..=batch.len() {
             let payload = batch[..count].concat();

@@ -86,7 +86,7 @@ impl Watches {
         ];
         let encrypted = match keys {
             Some(keys) => Some(EncryptedCapture {
-                capture: Capture::of_encrypted_tunnels(flows.vxlan_port)?,
+                capture: Capture::of_encrypted_tunnels()?,
                 keys,
                 budget: MAX_DECRYPTED,
             }),

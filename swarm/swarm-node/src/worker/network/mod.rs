@@ -31,8 +31,8 @@ use std::{
 };
 
 use overlay_dataplane::{
-    Config, DataPlane, HostProfile, NetNs, NetworkKind, Phase, PortKey, PublishedPort, StartError,
-    State, UpdateError,
+    Config, DataPlane, GroPort, HostProfile, NetNs, NetworkKind, Phase, PortKey, PublishedPort,
+    StartError, State, UpdateError,
 };
 #[cfg(feature = "unstable")]
 use overlay_dataplane::{DataPlaneFailure, FailedObject};
@@ -112,6 +112,13 @@ impl NodeNetwork {
         settings.is_paused = true;
         settings.socket_hold_time = Some(SOCKET_HOLD_TIME);
         settings.trusts_clock = false; // the leader sends its time with each session
+
+        // Firewalls already pass the gossip port, but the agent binds it only at the control address.
+        settings.gro_port = Some(if source == config.addresses.control.local {
+            GroPort::Shared(config.node.gossip_port)
+        } else {
+            GroPort::Dedicated(config.node.gossip_port)
+        });
 
         Ok(Self {
             data_plane: Arc::new(DataPlane::start(settings)?),

@@ -1,0 +1,171 @@
+//! Decides when encrypted datagrams go to a peer's [GRO port](super::UserPlaneConfig::gro_port).
+//!
+//! ```text
+//!   a burst of data ─▶ probe to the GRO port   ─▶ ack ─┬─▶ a lease of one second
+//!                      probe to the VXLAN port ─▶ ack ─┘
+//! ```
+//!
+//! Nothing has to detect a failure: whatever stops the acks lets the lease expire, and traffic
+//! returns to the VXLAN port. That port must answer too, so that blocking it still blocks the
+//! tunnel. Only bursts cause probes, so there is no timer and quiet peers cost nothing.
+
+mod probe;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::mem;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use overlay_core::Vni;
+
+pub(super) use self::probe::{Probe, Target};
+
+/// The peers that have a GRO port, and which of them may currently be sent data there.
+#[derive(Debug, Default)]
+pub(super) struct Leases {
+    peers: BTreeMap<IpAddr, Peer>,
+    /// Randomly keyed, so that an off-path attacker cannot guess nonces and forge acks.
+    nonces: RandomState,
+}
+
+/// Encrypted datagrams that were sent in one message.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Burst {
+    pub(super) vni: Vni,
+    pub(super) datagrams: usize,
+    pub(super) datagram_len: usize,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    lease_end: Option<Instant>,
+    next_round: Option<Instant>,
+    round: Option<Round>,
+    /// The longest datagram since the last round, which is what the next probes have to match.
+    longest: usize,
+    /// One bit for each recent round, set if only the GRO port lost its probe.
+    failures: u16,
+}
+
+/// One probe to each port.
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    start: Instant,
+    nonce: u64,
+    has_vxlan_ack: bool,
+    has_gro_ack: bool,
+}
+
+impl Leases {
+    pub(super) fn set_peers(&mut self, vteps: &BTreeSet<IpAddr>) {
+        self.peers.retain(|vtep, _| vteps.contains(vtep));
+        for vtep in vteps {
+            self.peers.entry(*vtep).or_default();
+        }
+    }
+
+    /// Where to send encrypted datagrams for a peer.
+    pub(super) fn target(&self, now: Instant, vtep: IpAddr) -> Target {
+        match self.peers.get(&vtep).and_then(|peer| peer.lease_end) {
+            Some(end) if now < end => Target::GroPort,
+            Some(_) | None => Target::VxlanPort,
+        }
+    }
+
+    /// Returns the probes to send and their length, if a round is due.
+    pub(super) fn handle_burst(
+        &mut self,
+        now: Instant,
+        vtep: IpAddr,
+        burst: Burst,
+    ) -> Option<([Probe; 2], usize)> {
+        let peer = self.peers.get_mut(&vtep)?;
+        peer.longest = peer.longest.max(burst.datagram_len);
+        if burst.datagrams < MIN_BURST || peer.next_round.is_some_and(|next| now < next) {
+            return None;
+        }
+
+        // A rate limit passes probes again as soon as the data has left the port. Stay away for a
+        // while, or traffic would flap and keep using up the allowance of the port's other user.
+        peer.end_round();
+        if peer.failures.count_ones() >= MAX_FAILURES {
+            *peer = Peer {
+                next_round: Some(now + HOLD_DOWN),
+                ..Peer::default()
+            };
+            return None;
+        }
+
+        let nonce = self.nonces.hash_one((now, vtep));
+        peer.next_round = Some(now + ROUND_INTERVAL);
+        peer.round = Some(Round {
+            start: now,
+            nonce,
+            has_vxlan_ack: false,
+            has_gro_ack: false,
+        });
+
+        // The GRO port goes first, so that a queue that fills up in between is not blamed on it.
+        let probes = [Target::GroPort, Target::VxlanPort].map(|target| Probe {
+            is_ack: false,
+            target,
+            vni: burst.vni,
+            nonce,
+        });
+        Some((probes, mem::take(&mut peer.longest)))
+    }
+
+    /// Handles a probe or an ack, and returns the ack to send. Strangers are ignored.
+    pub(super) fn handle_probe(&mut self, from: IpAddr, probe: Probe) -> Option<Probe> {
+        let peer = self.peers.get_mut(&from)?;
+        if probe.is_ack {
+            peer.handle_ack(probe);
+            return None;
+        }
+
+        Some(Probe {
+            is_ack: true,
+            ..probe
+        })
+    }
+}
+
+impl Peer {
+    fn end_round(&mut self) {
+        let Some(round) = self.round.take() else {
+            return;
+        };
+
+        // If both probes were lost, the peer is restarting or overloaded, and the port is not to blame.
+        let has_failed = round.has_vxlan_ack && !round.has_gro_ack;
+        self.failures = (self.failures << 1) | u16::from(has_failed);
+    }
+
+    fn handle_ack(&mut self, ack: Probe) {
+        let Some(round) = self.round.as_mut().filter(|round| round.nonce == ack.nonce) else {
+            return;
+        };
+        match ack.target {
+            Target::VxlanPort => round.has_vxlan_ack = true,
+            Target::GroPort => round.has_gro_ack = true,
+        }
+
+        // Count from the probe, because a late ack says nothing about the path as it is now.
+        if round.has_vxlan_ack && round.has_gro_ack {
+            self.lease_end = Some(round.start + LEASE);
+        }
+    }
+}
+
+/// Shorter bursts gain too little from being merged.
+const MIN_BURST: usize = 4;
+/// Also the longest round-trip time at which a steady sender gets a lease.
+const ROUND_INTERVAL: Duration = Duration::from_millis(300);
+/// Outlasts two lost rounds, and bounds the outage when the port is suddenly blocked.
+const LEASE: Duration = Duration::from_secs(1);
+/// This many failures within 16 rounds start the hold-down.
+const MAX_FAILURES: u32 = 2;
+const HOLD_DOWN: Duration = Duration::from_secs(30);
