@@ -56,15 +56,15 @@ pub enum Field {
     Icmp6Type,
     /// The target address of a neighbour solicitation or advertisement. Match the type first.
     NeighbourTarget,
-    /// The first byte of a VXLAN header. Match VXLAN's UDP port first.
+    /// The first byte of a VXLAN header. Match VXLAN's UDP port too.
     VxlanFlags,
-    /// The network identifier of a VXLAN header. Match VXLAN's UDP port first.
+    /// The network identifier of a VXLAN header. Match VXLAN's UDP port too.
     VxlanVni,
-    /// The destination of the frame in a VXLAN packet. Match VXLAN's UDP port first.
+    /// The destination of the frame in a VXLAN packet. Match VXLAN's UDP port too.
     VxlanEtherDestination,
-    /// The source of the frame in a VXLAN packet. Match VXLAN's UDP port first.
+    /// The source of the frame in a VXLAN packet. Match VXLAN's UDP port too.
     VxlanEtherSource,
-    /// The EtherType of the frame in a VXLAN packet. Match VXLAN's UDP port first.
+    /// The EtherType of the frame in a VXLAN packet. Match VXLAN's UDP port too.
     VxlanEtherType,
     /// The type of the route to the packet's destination: [`Field::LOCAL`] if it is an address of
     /// this host.
@@ -105,6 +105,8 @@ impl Field {
     pub const BROADCAST: u32 = 1;
     /// Value of [`Field::PacketType`].
     pub const MULTICAST: u32 = 2;
+    /// Value of [`Field::PacketType`]: unicast to a MAC address that the device does not have.
+    pub const OTHER_HOST: u32 = 3;
     /// Value of [`Field::RouteOfDestination`]: an address of another host.
     pub const UNICAST: u32 = 1;
     /// Value of [`Field::RouteOfDestination`]: an address of this host.

@@ -10,7 +10,7 @@ use super::ruleset::{BaseChain, Set, SetData};
 use super::uapi::*;
 use super::user_data::{
     TAG_COMMENT, TAG_DATA_INTERVAL, TAG_DATA_ORDER, TAG_FINGERPRINT, TAG_KEY_ORDER, TAG_OWNER,
-    put_tag,
+    put_tag, table_comment,
 };
 use super::value::{Type, encoded_len};
 use crate::netlink::Attributes;
@@ -113,11 +113,7 @@ impl Op {
 
     fn table_attributes(&self, owner: &str, protected: bool) -> Attributes {
         let mut tags = Vec::new();
-        put_tag(
-            &mut tags,
-            TAG_COMMENT,
-            format!("managed by {owner}\0").as_bytes(),
-        );
+        put_tag(&mut tags, TAG_COMMENT, table_comment(owner).as_bytes());
         put_tag(&mut tags, TAG_OWNER, owner.as_bytes());
 
         let mut a = self.with_table(NFTA_TABLE_NAME);

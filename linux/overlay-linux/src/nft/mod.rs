@@ -20,7 +20,7 @@
 //! | `Statement::Forward { device, neighbour }` | `fwd ip to neighbour device …` |
 //! | `Statement::Transmit(device)` | `fwd to device` |
 //! | `Statement::Duplicate(device)` | `dup to device` |
-//! | `.when(Field::VxlanVni, 4097_u32)` | `udp … @th,96,24 4097` |
+//! | `.when(Field::VxlanVni, 4097_u32)` | `@th,96,24 4097` |
 //! | `Statement::TransparentProxy(socket)` | `tproxy to socket` |
 //!
 //! There is no statement for rewriting raw packet bytes, because Linux 6.18.44 and later reject

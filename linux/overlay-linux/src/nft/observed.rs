@@ -7,7 +7,7 @@ use super::program::EncodedData;
 use super::rule::Verdict;
 use super::ruleset::{Family, TableKey};
 use super::uapi::*;
-use super::user_data::{TAG_FINGERPRINT, TAG_OWNER, find_tag};
+use super::user_data::{TAG_FINGERPRINT, find_tag, is_owned_by};
 use crate::netlink::{attributes, find, find_str, find_u32, find_u64, text};
 
 /// The observed tables of one owner, and the names of all others.
@@ -49,8 +49,8 @@ impl Observed {
         };
         let key = TableKey { family, name };
 
-        let owner = find(message, NFTA_TABLE_USERDATA).and_then(|data| find_tag(data, TAG_OWNER));
-        if owner != Some(self.owner.as_bytes()) {
+        let user_data = find(message, NFTA_TABLE_USERDATA);
+        if !user_data.is_some_and(|data| is_owned_by(data, &self.owner)) {
             self.foreign.insert(key);
             return;
         }

@@ -124,18 +124,15 @@ impl Rule {
     /// Matches if the address is in `network`.
     #[must_use]
     pub fn when_in_network(self, address: Field, network: IpNet) -> Self {
-        self.when_between(address, network.network(), network.broadcast())
+        let prefix = Expression::from(address).network(network.netmask());
+        self.when(prefix, network.network())
     }
 
     /// Matches if the address is outside `network`.
     #[must_use]
     pub fn unless_in_network(self, address: Field, network: IpNet) -> Self {
-        self.then(Statement::Between {
-            left: address.into(),
-            from: network.network().into(),
-            to: network.broadcast().into(),
-            negate: true,
-        })
+        let prefix = Expression::from(address).network(network.netmask());
+        self.unless(prefix, network.network())
     }
 
     /// Writes a field.

@@ -370,6 +370,18 @@ impl Set {
         self
     }
 
+    /// Sets the [`size`](Self::size) to a power of two with room for the current elements. The kernel then
+    /// uses a hash table that cannot grow, which is faster.
+    ///
+    /// A set whose size changes has to be recreated, which resets its counters and takes
+    /// [`Nft::reconcile`](super::Nft::reconcile).
+    #[must_use]
+    pub fn with_fixed_size(mut self) -> Self {
+        let size = self.elements.len().next_power_of_two().max(256);
+        self.size = u32::try_from(size).ok();
+        self
+    }
+
     /// Adds a key to a set.
     #[must_use]
     pub fn member(mut self, key: impl Into<Value>) -> Self {

@@ -23,6 +23,20 @@ pub(super) fn find_tag(mut data: &[u8], kind: u8) -> Option<&[u8]> {
     }
 }
 
+/// The comment of an owner's tables, as it is stored.
+pub(super) fn table_comment(owner: &str) -> String {
+    format!("managed by {owner}\0")
+}
+
+/// Whether a table with this user data belongs to `owner`. A copy that `nft` has restored from a file
+/// has lost our tag, and has only the comment.
+pub(super) fn is_owned_by(data: &[u8], owner: &str) -> bool {
+    match find_tag(data, TAG_OWNER) {
+        Some(tag) => tag == owner.as_bytes(),
+        None => find_tag(data, TAG_COMMENT) == Some(table_comment(owner).as_bytes()),
+    }
+}
+
 /// In tables and rules: the comment that `nft list` shows.
 pub(super) const TAG_COMMENT: u8 = 0;
 /// In sets: the byte order of the key, for `nft list`.

@@ -1,10 +1,12 @@
 //! DNAT rules that distribute the connections to a virtual IP (VIP) over its servers.
 //!
 //! ```text
+//!   vips       virtual IP
+//!   balanced   virtual IP                                   those with several servers
 //!   counters   virtual IP          → jump next-ADDRESS      ct mark set numgen inc mod SLOTS
 //!                                                           or: ct mark set jhash saddr mod SLOTS
 //!   servers    virtual IP . slot   → server                 some slots are empty
-//!   refused    virtual IP
+//!   refused    virtual IP                                   those with no server
 //! ```
 //!
 //! For round robin, the `rewrite` chain advances through the slots until it finds a server. The
@@ -42,7 +44,7 @@ impl Ruleset {
     /// round robin.
     ///
     /// Because DNAT happens on the client's side, servers see the client's real address. The tables
-    /// are called `name`. Servers of the wrong IP version are ignored, and the rules overwrite the
+    /// are called `name`. Servers of the wrong IP version are ignored, and the rules may overwrite the
     /// conntrack mark of the connections that they handle.
     ///
     /// Existing connections keep their server. A UDP client that keeps sending stays with a removed
@@ -128,6 +130,8 @@ impl Ruleset {
 
 fn add_sets(table: &mut Table, address: Type) {
     table
+        .set("vips", Set::keys([address]))
+        .set("balanced", Set::keys([address]))
         .set("counters", Set::verdicts([address]))
         .set("servers", Set::map([address, Type::Mark], [address]))
         .set("refused", Set::keys([address]));
@@ -171,6 +175,10 @@ fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: VipServers) {
         insert(table, "servers", key, ElementData::Value((*server).into()));
     }
 
+    insert(table, "vips", vip.into(), ElementData::Nothing);
+    if servers.len() > 1 {
+        insert(table, "balanced", vip.into(), ElementData::Nothing);
+    }
     if servers.is_empty() {
         insert(table, "refused", vip.into(), ElementData::Nothing);
     }
@@ -195,34 +203,43 @@ fn add_base_chains(table: &mut Table, destination: Field) {
         key: destination.into(),
         map: VerdictMapRef::Named("counters".into()),
     });
-    let try_slot = dnat_to_slot(destination, Field::CtMark.into());
+    let try_slot = Rule::new().then(dnat_to_slot(destination, Field::CtMark.into()));
+    let to_first_slot = dnat_to_slot(destination, 0_u32.into());
+
+    // These two cases are frequent, and would have the longest search.
+    let is_no_vip = Rule::new().unless_in_set(destination, "vips");
+    let has_no_choice = Rule::new().unless_in_set(destination, "balanced");
+    let mut rewrite = Chain::base(BaseChain::nat(Hook::Output, -100))
+        .rule(is_no_vip.verdict(Verdict::Accept))
+        .rule(has_no_choice.then(to_first_slot.clone()));
 
     // nf_tables has no loops, so unroll the search. An empty slot fails the lookup and falls
     // through to the next pair of rules.
-    let mut rewrite = Chain::base(BaseChain::nat(Hook::Output, -100));
     for _ in 0..MIN_SLOTS {
         rewrite.rules.extend([next_slot.clone(), try_slot.clone()]);
     }
 
     // Connections on other CPUs advance the same counter, so every attempt can miss. Fall back to
     // slot 0, which is filled whenever there is a server.
-    rewrite.rules.push(dnat_to_slot(destination, 0_u32.into()));
+    rewrite.rules.push(Rule::new().then(to_first_slot));
     table.chain("rewrite", rewrite);
 
+    // As a NAT chain, this sees only the first packet of a connection, and only if no other chain has
+    // translated it.
     let reject = Rule::new()
         .when_in_set(destination, "refused")
         .then(Statement::Reject(Reject::PortUnreachable));
-    let refuse = Chain::base(BaseChain::filter(Hook::Output, 0)).rule(reject);
+    let refuse = Chain::base(BaseChain::nat(Hook::Output, 0)).rule(reject);
     table.chain("refuse", refuse);
 }
 
 /// DNAT to the server in this slot of the packet's VIP.
-fn dnat_to_slot(destination: Field, slot: Expression) -> Rule {
+fn dnat_to_slot(destination: Field, slot: Expression) -> Statement {
     let target = NatTarget {
         to: Expression::Concat(vec![destination.into(), slot]).lookup("servers"),
         types: vec![destination.ty()],
     };
-    Rule::new().then(Statement::DestinationNat(target))
+    Statement::DestinationNat(target)
 }
 
 fn insert(table: &mut Table, set: &str, key: Value, data: ElementData) {

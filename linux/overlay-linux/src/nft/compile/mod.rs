@@ -6,12 +6,14 @@
 //!   builder       registers, sets and protocol checks of one program
 //!      ▲
 //!   expressions   expression → registers
+//!   inline_loads  cheaper loads for the VXLAN fields of odd sizes
 //!      ▲
 //!   this file     statement → instructions
 //! ```
 
 mod builder;
 mod expressions;
+mod inline_loads;
 mod protocol;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -180,6 +182,10 @@ impl ProgramBuilder<'_> {
             return self.set_match(left, &set, op == CompareOp::Ne);
         }
 
+        if *left == Expression::Field(Field::VxlanEtherSource) && op == CompareOp::Eq {
+            return self.match_inner_source(&value);
+        }
+
         let register = self.evaluate(left, &types)?;
         if !is_equality && self.convert_to_network_order(register, &types)? {
             value.reverse();
@@ -249,7 +255,7 @@ impl ProgramBuilder<'_> {
         match set {
             SetRef::Named(name) => {
                 let types = &self.named_set(name)?.key;
-                let register = self.evaluate(left, types)?;
+                let register = self.evaluate_key(left, types)?;
                 self.push(instruction::lookup(name, register, None, negate));
             }
             SetRef::Anonymous(keys) => {

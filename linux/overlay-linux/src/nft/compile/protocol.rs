@@ -45,14 +45,7 @@ impl Protocol {
             | Field::CtIp6Source
             | Field::CtIp6Destination => Some(Self::Ipv6),
             Field::TcpSource | Field::TcpDestination | Field::TcpFlags => Some(Self::Tcp),
-            Field::UdpSource
-            | Field::UdpDestination
-            | Field::UdpLength
-            | Field::VxlanFlags
-            | Field::VxlanVni
-            | Field::VxlanEtherSource
-            | Field::VxlanEtherDestination
-            | Field::VxlanEtherType => Some(Self::Udp),
+            Field::UdpSource | Field::UdpDestination | Field::UdpLength => Some(Self::Udp),
             Field::IifName
             | Field::OifName
             | Field::Iif
@@ -70,6 +63,11 @@ impl Protocol {
             | Field::NfProtocol
             | Field::TransportSource
             | Field::TransportDestination
+            | Field::VxlanFlags
+            | Field::VxlanVni
+            | Field::VxlanEtherSource
+            | Field::VxlanEtherDestination
+            | Field::VxlanEtherType
             | Field::RouteOfDestination
             | Field::RouteOfSource
             | Field::ReversePath
@@ -163,11 +161,13 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::TcpFlags => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 13, 1, dest),
         // These offsets count from the UDP header, so VXLAN starts at 8 and the inner frame at 16.
         Field::VxlanFlags => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 8, 1, dest),
-        Field::VxlanVni => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 12, 3, dest),
+        Field::VxlanVni => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, VNI_OFFSET, 3, dest),
         Field::VxlanEtherDestination => {
             instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 16, 6, dest)
         }
-        Field::VxlanEtherSource => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 22, 6, dest),
+        Field::VxlanEtherSource => {
+            instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, INNER_SOURCE_OFFSET, 6, dest)
+        }
         Field::VxlanEtherType => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 28, 2, dest),
         Field::RouteOfSource => instruction::fib(NFT_FIB_RESULT_ADDRTYPE, NFTA_FIB_F_SADDR, dest),
         Field::RouteOfDestination => {
@@ -204,3 +204,6 @@ pub(super) fn write(field: WritableField, source: u32) -> Instruction {
         WritableField::TcpSegmentSize => instruction::tcp_option_write(2, 2, 2, source),
     }
 }
+
+pub(super) const VNI_OFFSET: u32 = 12;
+pub(super) const INNER_SOURCE_OFFSET: u32 = 22;
