@@ -91,6 +91,8 @@ pub enum Cause {
     NearlyFullDisk,
     /// The host's firewall drops traffic of the swarm.
     HostFirewall,
+    /// The firewall that the host loads at boot contains the swarm's tables, and will not load.
+    SavedFirewall,
     /// The host does not route the packets of a device.
     ForwardingDisabled,
     /// The conntrack table of the host or of a workload is full, or nearly.
@@ -129,6 +131,7 @@ pub(crate) fn from_data_plane(finding: overlay_dataplane::Finding) -> Finding {
         DataPlaneCause::SmallPathMtu => Cause::SmallPathMtu,
         DataPlaneCause::LossyTunnel => Cause::LossyTunnel,
         DataPlaneCause::HostFirewall => Cause::HostFirewall,
+        DataPlaneCause::SavedFirewall => Cause::SavedFirewall,
         DataPlaneCause::ForwardingDisabled => Cause::ForwardingDisabled,
         DataPlaneCause::FullConntrack => Cause::FullConntrack,
         DataPlaneCause::FullNeighbourTable => Cause::FullNeighbourTable,

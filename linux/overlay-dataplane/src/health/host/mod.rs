@@ -3,6 +3,7 @@
 mod firewall;
 mod kernel_tables;
 mod open_files;
+mod saved_firewall;
 
 use std::{collections::BTreeMap, fs};
 
@@ -15,6 +16,7 @@ use overlay_linux::{
 use self::{
     firewall::{Flow, Uplink, Uplinks},
     kernel_tables::{KernelTables, WorkloadTables},
+    saved_firewall::SavedFirewall,
 };
 use super::cluster_view::ClusterView;
 use crate::{Cause, Finding, HostId, WorkloadId, model::topology::Topology};
@@ -22,6 +24,7 @@ use crate::{Cause, Finding, HostId, WorkloadId, model::topology::Topology};
 /// Runs the checks in rounds, and holds what one round needs from the previous one.
 #[derive(Debug)]
 pub(crate) struct HostChecks {
+    saved_firewall: SavedFirewall,
     kernel_tables: KernelTables,
     workload_tables: WorkloadTables,
     /// Cached, because looking for them takes milliseconds on a host with many workloads.
@@ -43,6 +46,7 @@ pub(crate) struct HostProblems {
 impl HostChecks {
     pub(crate) fn new() -> Self {
         Self {
+            saved_firewall: SavedFirewall::default(),
             kernel_tables: KernelTables::new(),
             workload_tables: WorkloadTables::default(),
             uplinks: None,
@@ -60,6 +64,7 @@ impl HostChecks {
             ..HostProblems::default()
         };
         problems.findings.extend(open_files::examine());
+        problems.findings.extend(self.saved_firewall.examine());
 
         if let Some(topology) = topology {
             problems.full_workloads = self.workload_tables.examine(topology);
