@@ -10,8 +10,7 @@ use crate::{
         boundary::{self, RemoteAddresses, SourceGuards},
         gro_port_rules,
         link_indexes::LinkIndexes,
-        masquerade, namespace,
-        probe_rules::{self, echo},
+        masquerade, namespace, probe_rules,
         routing_mesh::{self, Destinations},
         switch, tunnel_traffic, user_plane_rules,
     },
@@ -140,8 +139,8 @@ impl HostRules {
     fn update(&mut self, desired: &Rules) -> Option<usize> {
         let applied = self.applied.take()?;
 
-        // An incremental update cannot create or delete tables and sets.
-        if !set_names(&applied.tables).eq(set_names(&desired.tables)) {
+        // An incremental update cannot create or delete tables and sets, or resize a set.
+        if !set_sizes(&applied.tables).eq(set_sizes(&desired.tables)) {
             return None;
         }
         if desired.indexes.has_replaced_links(&applied.indexes) {
@@ -229,7 +228,6 @@ fn tables(topology: &Topology, indexes: &LinkIndexes) -> Ruleset {
     masquerade::add_tables(&mut ruleset, topology);
     routing_mesh::add_tables(&mut ruleset, topology, indexes);
     probe_rules::add_table(&mut ruleset, topology);
-    echo::add_table(&mut ruleset, topology, indexes);
     tunnel_traffic::add_tables(&mut ruleset, topology);
     user_plane_rules::add_table(&mut ruleset, topology);
     gro_port_rules::add_table(&mut ruleset, topology);
@@ -257,9 +255,9 @@ fn try_update(nft: &mut Nft, from: &Ruleset, to: &Ruleset) -> Option<usize> {
     }
 }
 
-fn set_names(ruleset: &Ruleset) -> impl Iterator<Item = (&TableKey, Vec<&String>)> {
-    ruleset
-        .tables
-        .iter()
-        .map(|(key, table)| (key, table.sets.keys().collect()))
+fn set_sizes(ruleset: &Ruleset) -> impl Iterator<Item = (&TableKey, Vec<(&String, Option<u32>)>)> {
+    ruleset.tables.iter().map(|(key, table)| {
+        let sizes = table.sets.iter().map(|(name, set)| (name, set.size));
+        (key, sizes.collect())
+    })
 }

@@ -1,8 +1,8 @@
 //! Connects the local workloads of a kernel network with each other and with its VXLAN device.
 //!
 //! ```text
-//!   workload ═veth═ ve.… ─ source guard ─▶ egress of ov… ─┬─▶ a local workload, by MAC address
-//!                                                         └─▶ the tunnel
+//!   workload ═veth═ ve.… ─ source guard ─┬─▶ a local workload, by MAC address
+//!                                        └─▶ ov… ─▶ the tunnel
 //!   the tunnel ─▶ ingress of ov… ─▶ a local workload, by MAC address
 //! ```
 //!
@@ -11,7 +11,7 @@
 //! would send every frame through the host's firewall and conntrack.
 
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, Rule, Ruleset, Set, Statement, TableKey, Type, Value,
+    Chain, Expression, Field, Rule, Ruleset, Set, Statement, TableKey, Type, Value, Verdict,
 };
 
 use crate::{
@@ -31,10 +31,25 @@ pub(crate) fn table() -> TableKey {
     TableKey::netdev("swarm-switch")
 }
 
-/// The chain that delivers a frame to the local workloads of a network. It returns if the frame may
-/// also be for other hosts.
-pub(crate) fn chain_name(vni: Vni) -> String {
-    format!("deliver-{vni}")
+/// Passes on a frame of a local workload, to its local neighbours or into the tunnel.
+pub(crate) fn send(vni: Vni) -> Statement {
+    Statement::Verdict(Verdict::Goto(send_chain_name(vni)))
+}
+
+/// Delivers a frame to the local workload that has its destination address. If there is none, evaluation
+/// continues with the next rule.
+pub(crate) fn deliver(vni: Vni) -> Statement {
+    let port = Expression::concat([Expression::from(vni), Field::EtherDestination.into()]);
+    Statement::Transmit(port.lookup(PORTS))
+}
+
+/// Copies broadcast and multicast frames to the local workloads, and continues with the next rule.
+pub(crate) fn flood(vni: Vni) -> Rule {
+    // The first condition spares unicast frames the range, which is slower.
+    Rule::new()
+        .unless(Field::PacketType, Field::OTHER_HOST)
+        .when_between(Field::PacketType, Field::BROADCAST, Field::MULTICAST)
+        .jump(flood_chain_name(vni))
 }
 
 pub(crate) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
@@ -42,28 +57,16 @@ pub(crate) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
 
     for (_, network) in topology.kernel_overlays() {
         let vni = network.vni;
-        let device = vxlan_name(vni);
-        if indexes.of(&device).is_none() {
+        let Some(tunnel) = indexes.of(&vxlan_name(vni)) else {
             continue;
-        }
-
-        // If the destination is not a local workload's MAC address, the lookup fails and evaluation
-        // continues with the rule for broadcast and multicast.
-        let port = Expression::concat([Expression::from(vni), Field::EtherDestination.into()]);
-        let to_group =
-            Rule::new().when_between(Field::PacketType, Field::BROADCAST, Field::MULTICAST);
-        let deliver = Chain::regular()
-            .rule(Rule::new().then(Statement::Transmit(port.lookup(PORTS))))
-            .rule(to_group.goto(flood_chain_name(vni)));
-
-        let egress = Hook::Egress {
-            device: device.to_string(),
         };
-        let to_tunnel =
-            Chain::base(BaseChain::filter(egress, 0)).rule(Rule::new().goto(chain_name(vni)));
+
+        let send = Chain::regular()
+            .rule(Rule::new().then(deliver(vni)))
+            .rule(flood(vni))
+            .rule(Rule::new().then(Statement::Transmit(tunnel.into())));
         table
-            .chain(format!("to-{device}"), to_tunnel)
-            .chain(chain_name(vni), deliver)
+            .chain(send_chain_name(vni), send)
             .chain(flood_chain_name(vni), Chain::regular());
     }
 
@@ -89,7 +92,11 @@ pub(crate) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
                 .push(from_other.then(Statement::Duplicate(index.into())));
         }
     }
-    table.set(PORTS, ports);
+    table.set(PORTS, ports.with_fixed_size());
+}
+
+fn send_chain_name(vni: Vni) -> String {
+    format!("send-{vni}")
 }
 
 fn flood_chain_name(vni: Vni) -> String {

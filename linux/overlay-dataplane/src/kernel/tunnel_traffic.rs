@@ -1,15 +1,15 @@
 //! Counts the traffic of workloads that this host sends to each VTEP, and receives from it.
 //!
 //! ```text
-//!   output hook ─ sent ═════▶ input hook ─┬─ received: networks of the user-space data plane
-//!                                         └─ tag ─▶ VXLAN device ─ received: kernel networks
+//!   output hook ─ sent ═════▶ tag ─┬─▶ input hook ─── received: networks of the user-space data plane
+//!                                  └─▶ VXLAN device ─ received: kernel networks
 //! ```
 //!
 //! Each count is a lookup in a set with per-element counters, which survive a restart. Packets are
 //! counted as early as possible when sent and as late as possible when received, so that the
 //! difference covers the firewalls and network cards of both hosts. The kernel only verifies the UDP
 //! checksum just before it removes the outer header, so the sender's identity is carried past that
-//! point as a *tag* in the packet's priority.
+//! point as a [tag](super::peer_tags) in the packet's priority.
 
 use std::{
     collections::BTreeMap,
@@ -18,16 +18,18 @@ use std::{
 };
 
 use overlay_linux::nft::{
-    BaseChain, Chain, Counter, Expression, Field, Hook, Nft, Rule, Ruleset, Set, Statement, Type,
-    Verdict, WritableField,
+    BaseChain, Chain, Counter, Field, Hook, Nft, Rule, Ruleset, Set, Statement, Type, Verdict,
+    WritableField,
 };
 
 use crate::{
     HostId, NetworkId,
     kernel::{
         gro_port_rules,
-        probe_rules::{SAMPLE_MAC, echo, presence::fnv1a},
+        peer_tags::{tag, when_from_peer},
+        probe_rules::{self, SAMPLE_MAC, echo},
         switch,
+        udp_port::to_udp_port,
     },
     model::{
         ip_fields::IpFields,
@@ -105,24 +107,23 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
     let vteps = topology.peers.values().map(|peer| peer.vtep);
     let vteps = Vec::from_iter(vteps.filter(|vtep| ip.matches(*vtep)));
 
-    let mut tags = Set::map([ip.address_type], [Type::Integer]);
     let mut received = Set::keys([Type::Integer]).with_counters();
     for &vtep in &vteps {
-        tags = tags.entry(vtep, tag(vtep));
         received = received.member(tag(vtep));
     }
     ruleset.table(switch::table()).set(RECEIVED, received);
 
     let counters = ip.set_of(vteps).with_counters();
-    ruleset
+    let table = ruleset
         .table(ip.table(TABLE))
         .set(SENT, counters.clone())
         .set(RECEIVED, counters)
-        .set(TAGS, tags)
         .set(VNIS, vnis(topology.networks()))
         .set(USER_SPACE_VNIS, vnis(topology.user_space_networks()))
-        .chain("outgoing", outgoing(topology, ip))
-        .chain("incoming", incoming(topology, ip));
+        .chain("outgoing", outgoing(topology, ip));
+    if topology.user_space_networks().next().is_some() {
+        table.chain("incoming", incoming(topology, ip));
+    }
 }
 
 /// The rule for the ingress hook of a VXLAN device. It counts a frame and removes its tag.
@@ -135,15 +136,21 @@ pub(crate) fn count_decapsulated() -> Rule {
 fn outgoing(topology: &Topology, ip: IpFields) -> Chain {
     // Conntrack is of no use for tunnels, because both directions go to the same port. Samples and
     // returning echoes end at the peer's probe socket, so counting them would look like a loss.
-    let count = Rule::new()
-        .when(Field::UdpDestination, topology.vxlan_port)
-        .when_in_set(Field::VxlanVni, VNIS)
-        .then(Statement::NoTrack)
-        .unless(Field::VxlanEtherSource, SAMPLE_MAC)
+    let [samples, others] = [
+        probe_rules::samples(topology),
+        to_udp_port(Rule::new(), topology.vxlan_port),
+    ]
+    .map(|rule| {
+        rule.when_in_set(Field::VxlanVni, VNIS)
+            .then(Statement::NoTrack)
+    });
+    let count = others
         .unless(Field::VxlanEtherType, echo::ETHER_TYPE)
         .when_in_set(ip.destination, SENT);
 
-    let mut chain = Chain::base(BaseChain::filter(Hook::Output, -300)).rule(count);
+    let mut chain = Chain::base(BaseChain::filter(Hook::Output, -300))
+        .rule(samples.verdict(Verdict::Accept))
+        .rule(count);
     if let Some(datagrams) = gro_port_rules::encrypted_datagrams(topology) {
         let count = datagrams.when_in_set(ip.destination, SENT);
         chain.rules.push(count.then(Statement::NoTrack));
@@ -153,31 +160,16 @@ fn outgoing(topology: &Topology, ip: IpFields) -> Chain {
 
 /// This is the last chain of its hook, so it only sees what the host's firewall has accepted.
 fn incoming(topology: &Topology, ip: IpFields) -> Chain {
-    // The boundary has given the datagrams of strangers and foreign networks a non-zero priority,
-    // which makes the VXLAN devices drop them and must not be overwritten.
-    let from_peer = Rule::new()
-        .when(Field::UdpDestination, topology.vxlan_port)
-        .when(Field::Priority, 0_u32);
-
-    let count = from_peer
-        .clone()
+    let count = when_from_peer(to_udp_port(Rule::new(), topology.vxlan_port))
         .when_in_set(Field::VxlanVni, USER_SPACE_VNIS)
         .unless(Field::VxlanEtherSource, SAMPLE_MAC)
-        .when_in_set(ip.source, RECEIVED)
-        .verdict(Verdict::Accept);
-    let tag = from_peer.set(
-        WritableField::Priority,
-        Expression::from(ip.source).lookup(TAGS),
-    );
+        .when_in_set(ip.source, RECEIVED);
 
-    let mut chain = Chain::base(BaseChain::filter(Hook::Input, i32::MAX));
-    if topology.user_space_networks().next().is_some() {
-        chain.rules.push(count);
-    }
+    let mut chain = Chain::base(BaseChain::filter(Hook::Input, i32::MAX)).rule(count);
     if let Some(datagrams) = gro_port_rules::encrypted_datagrams(topology) {
         chain.rules.push(datagrams.when_in_set(ip.source, RECEIVED));
     }
-    chain.rule(tag)
+    chain
 }
 
 fn vnis<'a>(networks: impl Iterator<Item = (&'a NetworkId, &'a OverlayNetwork)>) -> Set {
@@ -185,27 +177,13 @@ fn vnis<'a>(networks: impl Iterator<Item = (&'a NetworkId, &'a OverlayNetwork)>)
     for (_, network) in networks {
         vnis = vnis.member(network.vni);
     }
-    vnis
-}
-
-/// The priority value that identifies a peer. It is a hash, so that it does not change when other hosts come and go.
-/// Two peers with the same tag share a counter, which can hide a loss but never invent one.
-fn tag(vtep: IpAddr) -> u32 {
-    let hash = match vtep {
-        IpAddr::V4(addr) => fnv1a(&addr.octets()),
-        IpAddr::V6(addr) => fnv1a(&addr.octets()),
-    };
-    let [.., a, b, c] = hash.to_be_bytes();
-    u32::from_be_bytes([TAG_PREFIX, a, b, c])
+    vnis.with_fixed_size()
 }
 
 const TABLE: &str = "swarm-tunnels";
 const SENT: &str = "sent";
 const RECEIVED: &str = "received";
-const TAGS: &str = "tags";
 const VNIS: &str = "vnis";
 const USER_SPACE_VNIS: &str = "user-space-vnis";
 
-/// Keeps tags apart from the priorities that the boundary uses, which begin with 0x5a and 0x5b.
-const TAG_PREFIX: u8 = 0x5c;
 const VXLAN_AND_ETHERNET_LEN: u64 = 8 + 14;

@@ -7,8 +7,8 @@ use overlay_linux::{
     link::LinkName,
     netns::NetNs,
     nft::{
-        BaseChain, Chain, ChainKind, Field, Hook, NatTarget, Nft, NftError, Reject, Rule, Ruleset,
-        Statement, Table, TableKey, Verdict, VipServers,
+        BaseChain, Chain, Field, Hook, NatTarget, Nft, NftError, Reject, Rule, Ruleset, Statement,
+        Table, TableKey, Verdict, VipServers,
     },
 };
 
@@ -253,15 +253,12 @@ fn serve_forwarded_packets(table: &mut Table) {
             continue;
         };
 
-        let hook = if base.kind == ChainKind::Nat {
-            Hook::Prerouting
-        } else {
-            Hook::Forward
-        };
+        // DNAT has to precede routing, whereas only packets that are really forwarded may be refused.
         let mut copy = chain.clone();
-        copy.base = Some(BaseChain {
-            hook,
-            ..base.clone()
+        copy.base = Some(if base.priority < 0 {
+            BaseChain::nat(Hook::Prerouting, base.priority)
+        } else {
+            BaseChain::filter(Hook::Forward, base.priority)
         });
         copies.push((format!("{name}-forwarded"), copy));
     }

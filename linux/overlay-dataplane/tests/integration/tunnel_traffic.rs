@@ -31,6 +31,19 @@ fn a_counter_outlives_new_hosts_and_a_comparison_of_all_rules() {
 
     assert!(sent(&cluster, 0, "1") >= BLOCK_LEN);
     assert!(sent(&cluster, 0, "new") < BLOCK_LEN / 10);
+
+    // So many hosts outgrow the sets of a fixed size.
+    cluster.planes[0].update(|state| {
+        for number in 0..=u8::MAX {
+            state.set_host(
+                format!("far-{number}"),
+                Host::new([198, 51, 100, number].into()),
+            );
+        }
+    });
+    cluster.sync(0).check().unwrap();
+    send_block(&cluster, 2, Kind::Kernel);
+    assert!(sent(&cluster, 0, "1") >= 2 * BLOCK_LEN);
 }
 
 fn send_in_each_network(cluster: &Cluster) {

@@ -13,6 +13,7 @@ use super::{
     policy::{self, Access, Destination, Source},
 };
 use crate::{
+    Protocol,
     kernel::ip_forwarding,
     model::{ip_fields::IpFields, topology::Topology},
 };
@@ -51,6 +52,9 @@ impl Checkpoint {
 
     fn add_chains(self, table: &mut Table, topology: &Topology) {
         let mut base = Chain::base(self.base_chain());
+        if self == Self::Arrival {
+            base.rules.extend(frames_of_peers(topology));
+        }
 
         // The host's own traffic needs only one comparison to skip all sources behind our devices.
         if self != Self::Departure {
@@ -69,9 +73,9 @@ impl Checkpoint {
     /// The chain for the packets that have entered through one of our devices.
     fn own_devices(self, table: &mut Table, topology: &Topology) -> Chain {
         let sources = [
+            Source::RoutingMesh,
             Source::Workload,
             Source::InternalWorkload,
-            Source::RoutingMesh,
         ];
         let mut chain = Chain::regular();
 
@@ -125,13 +129,13 @@ impl Checkpoint {
     fn rules_of(self, source: Source, topology: &Topology) -> Vec<Rule> {
         let mut steps = Vec::new();
         for &destination in self.destinations() {
-            let action = self.action(policy::access(source, destination), destination);
+            let action = self.action(source, destination, topology);
             steps.push((classify::destination(destination, topology), action));
         }
 
         // What no destination matches is left to a later checkpoint, if there is one.
         let rest = match self.remaining_destination() {
-            Some(destination) => self.action(policy::access(source, destination), destination),
+            Some(destination) => self.action(source, destination, topology),
             None if source == Source::Impostor => vec![deny(Rule::new())],
             None => vec![Rule::new().verdict(Verdict::Accept)],
         };
@@ -155,9 +159,9 @@ impl Checkpoint {
         rules
     }
 
-    /// The rules that carry out a decision, for a packet that is known to have this destination.
-    fn action(self, access: Access, destination: Destination) -> Vec<Rule> {
-        let accept = match (access, destination) {
+    /// The rules that carry out the policy, for a packet that is known to have this source and destination.
+    fn action(self, source: Source, destination: Destination, topology: &Topology) -> Vec<Rule> {
+        let accept = match (policy::access(source, destination), destination) {
             (Access::Deny, _) => return vec![deny(Rule::new())],
             (Access::RepliesOnly, _) => {
                 let reply = Rule::new().when(Field::CtDirection, Field::REPLY);
@@ -167,11 +171,11 @@ impl Checkpoint {
                 return vec![Rule::new().goto(AS_BEFORE)];
             }
 
-            // Conntrack is of no use for tunnels, because both directions go to the same port. Reset the priority,
-            // which already says `UNVERIFIED` if the packet came through another program's VXLAN link.
+            // Conntrack is of no use for tunnels, because both directions go to the same port. The tag replaces
+            // the priority, which says `UNVERIFIED` if the packet came through another program's VXLAN link.
             (Access::Allow, Destination::Tunnel) => Rule::new()
-                .then(Statement::NoTrack)
-                .set(WritableField::Priority, 0_u32),
+                .set(WritableField::Priority, classify::tag_of_peer(topology))
+                .then(Statement::NoTrack),
             (Access::Allow, Destination::ForeignVxlan) => {
                 Rule::new().set(WritableField::Priority, UNVERIFIED)
             }
@@ -272,18 +276,43 @@ impl Checkpoint {
     }
 }
 
+/// Decides the most frequent packets in one rule, as the chain of [`Source::Peer`] would.
+///
+/// The rule needs no condition for the sender, because its action begins by looking up the peer's tag.
+fn frames_of_peers(topology: &Topology) -> Vec<Rule> {
+    let action = Checkpoint::Arrival.action(Source::Peer, Destination::Tunnel, topology);
+
+    let mut rules = Vec::new();
+    for device in &topology.underlay.tunnel_devices {
+        for step in &action {
+            let mut rule = classify::to_own_network(topology).when(Field::IifName, device.as_str());
+            rule.statements.extend_from_slice(&step.statements);
+            rules.push(rule);
+        }
+    }
+    rules
+}
+
 /// Tags the datagrams of the data plane's sockets for [`Checkpoint::Departure`], which cannot look
 /// at sockets. This is the last chain of its hook, so no firewall rule can replace the tag.
 fn identify_sockets(topology: &Topology) -> Chain {
-    let tag = classify::to_vxlan_port(topology)
+    // The kernel's tunnel packets fail both rules at the condition that follows the port.
+    let to_port = Rule::new().when(Field::TransportDestination, topology.vxlan_port);
+    let tag = to_port
+        .clone()
         .when(Field::SocketTransparent, 1_u8)
+        .when(Field::L4Protocol, Protocol::Udp.number())
         .set(WritableField::Priority, SENT_BY_DATA_PLANE);
 
     // With IPv6, a process needs no privilege to send from an address that the host does not have.
-    let impostor = deny(classify::claims_to_be_peer(topology));
+    let addr = topology.underlay.addr;
+    let mut impostor = to_port.unless(IpFields::of(addr).source, addr);
+    impostor
+        .statements
+        .extend(classify::claims_to_be_peer(topology).statements);
 
     Chain::base(BaseChain::filter(Hook::Output, i32::MAX))
-        .rule(impostor)
+        .rule(deny(impostor))
         .rule(tag)
 }
 

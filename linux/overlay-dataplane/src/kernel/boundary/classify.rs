@@ -11,9 +11,10 @@ use super::policy::{Destination, Source};
 use crate::{
     PortKey, Protocol,
     kernel::{
-        netlink,
+        netlink, peer_tags,
         probe_rules::{self, presence},
         routing_mesh::{LOOPBACK_CLIENT, port_key},
+        udp_port::to_udp_port,
     },
     model::{
         ip_fields::IpFields,
@@ -46,12 +47,27 @@ pub(super) fn from_own_device() -> Rule {
 
 /// Matches packets to the VXLAN port of any machine.
 pub(super) fn to_vxlan_port(topology: &Topology) -> Rule {
-    Rule::new().when(Field::UdpDestination, topology.vxlan_port)
+    to_udp_port(Rule::new(), topology.vxlan_port)
 }
 
 /// Matches datagrams that claim to be tunnel packets of a peer.
 pub(super) fn claims_to_be_peer(topology: &Topology) -> Rule {
     to_vxlan_port(topology).when_in_set(IpFields::of(topology.underlay.addr).source, VTEPS)
+}
+
+/// The tag of the peer that has a packet's source address. For any other address, the rule stops here.
+pub(super) fn tag_of_peer(topology: &Topology) -> Expression {
+    Expression::from(IpFields::of(topology.underlay.addr).source).lookup(TAGS)
+}
+
+/// Matches the part of [`Destination::Tunnel`] that carries frames.
+pub(super) fn to_own_network(topology: &Topology) -> Rule {
+    to_tunnel_address(topology).when_in_set(Field::VxlanVni, VNIS)
+}
+
+fn to_tunnel_address(topology: &Topology) -> Rule {
+    let addr = topology.underlay.addr;
+    to_vxlan_port(topology).when(IpFields::of(addr).destination, addr)
 }
 
 /// The sources behind our own devices. Returns nothing for the others, which each checkpoint
@@ -106,13 +122,10 @@ pub(super) fn destination(destination: Destination, topology: &Topology) -> Vec<
     let to_own_device = Rule::new().when(own_group(Field::OifGroup), group());
 
     match destination {
-        Destination::Tunnel => {
-            let to_tunnel = to_vxlan_port.when(tunnel_ip.destination, topology.underlay.addr);
-            vec![
-                to_tunnel.clone().when_in_set(Field::VxlanVni, VNIS),
-                to_tunnel.when(Field::VxlanFlags, probe_rules::PATH_MTU_FLAGS),
-            ]
-        }
+        Destination::Tunnel => vec![
+            to_own_network(topology),
+            to_tunnel_address(topology).when(Field::VxlanFlags, probe_rules::PATH_MTU_FLAGS),
+        ],
         Destination::TunnelSocket => tunnel_sockets(topology),
         Destination::ForeignVxlan => vec![to_vxlan_port],
         // Behind NAT, a peer receives tunnel packets at an address other than its VTEP.
@@ -176,7 +189,7 @@ fn tunnel_sockets(topology: &Topology) -> Vec<Rule> {
     let probes = probe_rules::socket_addr(topology);
     let mut rules = vec![to_any_address];
     for addr in [topology.underlay.addr, probes.ip()] {
-        let to_next_port = Rule::new().when(Field::UdpDestination, probes.port());
+        let to_next_port = to_udp_port(Rule::new(), probes.port());
         rules.push(to_next_port.when(IpFields::of(addr).destination, addr));
     }
     rules
@@ -255,7 +268,7 @@ pub(super) fn add_sets(table: &mut Table, topology: &Topology) {
     for (_, network) in topology.networks() {
         vnis = vnis.member(network.vni);
     }
-    table.set(VNIS, vnis);
+    table.set(VNIS, vnis.with_fixed_size());
 
     // A host that has been replaced may still be listed with the address that this one has now.
     let vteps = topology
@@ -263,7 +276,15 @@ pub(super) fn add_sets(table: &mut Table, topology: &Topology) {
         .values()
         .map(|peer| peer.vtep)
         .filter(|vtep| *vtep != topology.underlay.addr);
-    table.set(VTEPS, IpFields::of(topology.underlay.addr).set_of(vteps));
+    let tunnel_ip = IpFields::of(topology.underlay.addr);
+    table.set(VTEPS, tunnel_ip.set_of(vteps.clone()));
+
+    // Linux 6.1 cannot use a map as a set, so this one cannot replace `VTEPS`.
+    let mut tags = Set::map([tunnel_ip.address_type], [Type::Integer]);
+    for vtep in vteps.filter(|vtep| tunnel_ip.matches(*vtep)) {
+        tags = tags.entry(vtep, peer_tags::tag(vtep));
+    }
+    table.set(TAGS, tags.with_fixed_size());
 
     let next_port = PortKey::new(Protocol::Udp, probe_rules::socket_addr(topology).port());
     let mut ports = Set::keys([Type::Protocol, Type::Port]);
@@ -297,6 +318,7 @@ fn addresses_with_way_out(topology: &Topology, ip: IpFields) -> impl Iterator<It
 
 const VNIS: &str = "vnis";
 const VTEPS: &str = "vteps";
+const TAGS: &str = "tags";
 const CLUSTER_PORTS: &str = "cluster-ports";
 const HOSTS: &str = "hosts";
 const WORKLOADS: &str = "workloads";

@@ -33,7 +33,12 @@ use super::{
 use crate::{
     LinkName, MacAddr, Vni,
     kernel::{
-        host_access, link_indexes::LinkIndexes, multicast, routing_mesh::mesh_network, switch,
+        host_access,
+        link_indexes::LinkIndexes,
+        multicast,
+        probe_rules::echo,
+        routing_mesh::{forwarding, mesh_network},
+        switch,
         tunnel_traffic::count_decapsulated,
     },
     model::{
@@ -77,14 +82,14 @@ impl SourceGuards {
             for link in topology.interfaces(workload) {
                 let vni = link.network.vni;
                 let mac = link.interface.mac;
-                let guard = indexes.of(&vxlan_name(vni)).map(|tunnel| Guard {
+                let guard = indexes.of(&vxlan_name(vni)).map(|_| Guard {
                     mac,
                     addresses: link
                         .interface
                         .ips()
                         .chain([mac.link_local().into()])
                         .collect(),
-                    pass: Statement::Transmit(tunnel.into()),
+                    pass: switch::send(vni),
                     may_route_in: workload.may_route().then_some(vni),
                     confined_to: workload.is_confined().then_some(vni),
                     mesh_replies: Vec::new(),
@@ -169,7 +174,7 @@ impl Guard {
         Self {
             mac,
             addresses,
-            pass: Statement::Verdict(Verdict::Accept),
+            pass: Statement::Verdict(forwarding::from_namespace(namespace)),
             may_route_in: None,
             confined_to: None,
             mesh_replies,
@@ -181,7 +186,7 @@ impl Guard {
     fn rules(&self) -> Vec<Rule> {
         let mut rules = vec![deny(Rule::new().unless(Field::EtherSource, self.mac))];
         for reply in &self.mesh_replies {
-            rules.push(reply.clone().verdict(Verdict::Accept));
+            rules.push(reply.clone().then(self.pass.clone()));
         }
         rules.extend(
             self.confined_to
@@ -196,7 +201,7 @@ impl Guard {
         rules.extend(self.check_neighbour_discovery());
         rules.extend(self.pass_own(Field::Ip6Source, IpVersion::V6));
         for reply in &self.host_replies {
-            rules.push(reply.clone().verdict(Verdict::Accept));
+            rules.push(reply.clone().then(self.pass.clone()));
         }
 
         // What is left has a source that is not the workload's own. A router's frames get a second
@@ -300,39 +305,42 @@ pub(super) fn add_shared_chains(ruleset: &mut Ruleset, topology: &Topology, inde
     let unverified = deny(Rule::new().when(Field::Priority, UNVERIFIED));
     for (_, network) in topology.kernel_overlays() {
         let device = vxlan_name(network.vni);
-        let Some(index) = indexes.of(&device) else {
+        if indexes.of(&device).is_none() {
             continue;
-        };
+        }
 
-        let deliver = Rule::new().goto(switch::chain_name(network.vni));
+        // The first rule decides a peer's unicast frames. The device's own answers to ARP have no tag.
+        let deliver = switch::deliver(network.vni);
         let from_tunnel = ingress_chain(&device)
+            .rule(count_decapsulated().then(deliver.clone()))
             .rule(unverified.clone())
-            .rule(count_decapsulated())
-            .rule(deliver);
+            .rule(Rule::new().then(deliver))
+            .rule(switch::flood(network.vni));
         table
             .chain(format!("from-{device}"), from_tunnel)
-            .chain(routed_chain_name(network.vni), routed(network.vni, index))
+            .chain(routed_chain_name(network.vni), routed(network.vni))
             .chain(
                 targets_chain_name(network.vni),
                 advertised_targets(network.vni),
             );
     }
 
-    // The routing mesh has its own chain on this device, and the rest goes to the checkpoints.
+    // What is neither an echo nor a request for a workload goes to the checkpoints.
     let ingress = name(INGRESS_DEVICE);
-    if indexes.of(&ingress).is_some() {
-        let accept = Rule::new().verdict(Verdict::Accept);
-        let from_tunnel = ingress_chain(&ingress)
+    if let Some(index) = indexes.of(&ingress) {
+        let mut from_tunnel = ingress_chain(&ingress)
             .rule(unverified)
-            .rule(count_decapsulated())
-            .rule(accept);
+            .rule(count_decapsulated());
+        from_tunnel.rules.extend(echo::reflect(topology, index));
+        from_tunnel.rules.extend(forwarding::from_tunnel());
+        from_tunnel.rules.push(Rule::new().verdict(Verdict::Accept));
         table.chain(format!("from-{ingress}"), from_tunnel);
     }
 }
 
 /// Passes frames whose source address belongs to no endpoint of the network.
-fn routed(vni: Vni, tunnel: u32) -> Chain {
-    let pass = Statement::Transmit(tunnel.into());
+fn routed(vni: Vni) -> Chain {
+    let pass = switch::send(vni);
 
     // A dual-stack socket would report such a source as the IPv4 address.
     let mapped = IpNet::new_assert(Ipv4Addr::UNSPECIFIED.to_ipv6_mapped().into(), 96);
@@ -409,7 +417,7 @@ fn ingress_chain(device: &LinkName) -> Chain {
     let device = device.to_string();
     Chain::base(BaseChain::allow_list(
         Hook::Ingress { device },
-        BEFORE_ROUTING_MESH,
+        BEFORE_FILTER,
     ))
 }
 
@@ -423,7 +431,8 @@ fn targets_chain_name(vni: Vni) -> String {
 
 const LOCAL: &str = "local";
 const REMOTE: &str = "remote";
-const BEFORE_ROUTING_MESH: i32 = -10;
+/// Ahead of other programs' chains at the standard priority.
+const BEFORE_FILTER: i32 = -10;
 
 const REDIRECT: u8 = 137;
 /// IPv4, ARP, IPv6, and the two kinds of VLAN tags.

@@ -2,43 +2,29 @@
 
 use std::net::Ipv4Addr;
 
-use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, Statement, TableKey};
+use overlay_linux::nft::{Field, Rule, Statement};
 
-use super::TABLE;
 use crate::{
     MacAddr,
-    kernel::link_indexes::LinkIndexes,
-    model::{
-        link_names::{INGRESS_DEVICE, name},
-        topology::{IngressNetwork, Topology},
-    },
+    kernel::udp_port::to_udp_port,
+    model::topology::{IngressNetwork, Topology},
 };
 
-/// Adds the rule that returns the echoes of other hosts. The links must exist.
-pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
-    let Some(ingress) = kernel_ingress(topology) else {
-        return;
-    };
-    let Some(index) = indexes.of(&name(INGRESS_DEVICE)) else {
-        return;
-    };
-
-    let reflect = Rule::new()
+/// The rule that returns the echoes of other hosts, for the ingress device with this index.
+pub(crate) fn reflect(topology: &Topology, device: u32) -> Option<Rule> {
+    let ingress = kernel_ingress(topology)?;
+    let rule = Rule::new()
         .when(Field::EtherType, ETHER_TYPE)
         .when(Field::EtherSource, source_mac(ingress.address))
-        .then(Statement::Transmit(index.into()));
-
-    let device = INGRESS_DEVICE.to_owned();
-    let chain = Chain::base(BaseChain::filter(Hook::Ingress { device }, -1)).rule(reflect);
-    ruleset.table(TableKey::netdev(TABLE)).chain("echo", chain);
+        .then(Statement::Transmit(device.into()));
+    Some(rule)
 }
 
 /// Matches the VXLAN packets with which this host's own echoes return.
 pub(crate) fn returned_echoes(topology: &Topology) -> Option<Rule> {
     let ingress = kernel_ingress(topology)?;
-    let rule = Rule::new()
-        .when(Field::UdpDestination, topology.vxlan_port)
-        .when(Field::VxlanEtherType, ETHER_TYPE)
+    let echoes = Rule::new().when(Field::VxlanEtherType, ETHER_TYPE);
+    let rule = to_udp_port(echoes, topology.vxlan_port)
         .when(Field::VxlanVni, ingress.network.vni)
         .when(
             Field::VxlanEtherDestination,

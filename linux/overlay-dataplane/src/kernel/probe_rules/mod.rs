@@ -10,6 +10,7 @@ use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, Statement
 
 use crate::{
     MacAddr,
+    kernel::{peer_tags::when_from_peer, udp_port::to_udp_port},
     model::{ip_fields::IpFields, topology::Topology},
 };
 
@@ -21,15 +22,9 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     }
 
     let ip = IpFields::of(topology.underlay.addr);
-    let probes = Rule::new()
-        .when(Field::UdpDestination, topology.vxlan_port)
-        .when(Field::VxlanFlags, PATH_MTU_FLAGS);
-
-    // The boundary has already given the datagrams of strangers and foreign networks a non-zero priority.
-    let samples = Rule::new()
-        .when(Field::UdpDestination, topology.vxlan_port)
-        .when(Field::VxlanEtherSource, SAMPLE_MAC)
-        .when(Field::Priority, 0_u32);
+    let flagged = Rule::new().when(Field::VxlanFlags, PATH_MTU_FLAGS);
+    let probes = to_udp_port(flagged, topology.vxlan_port);
+    let samples = when_from_peer(samples(topology));
 
     // The user-space data plane claims all packets of its networks at priority -150, including samples.
     // The last `tproxy` statement wins, so this chain runs after that one.
@@ -46,6 +41,12 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     }
     chain.rules.push(presence::rule(topology));
     ruleset.table(ip.table(TABLE)).chain("probes", chain);
+}
+
+/// Matches the VXLAN packets that carry a [sample](crate::health::samples).
+pub(crate) fn samples(topology: &Topology) -> Rule {
+    let from_sampler = Rule::new().when(Field::VxlanEtherSource, SAMPLE_MAC);
+    to_udp_port(from_sampler, topology.vxlan_port)
 }
 
 /// The address of the socket. It has the port of the user-space data plane, so that the host loses

@@ -7,15 +7,14 @@ use overlay_linux::nft::{Field, Reject, Rule, Statement};
 
 use crate::{
     HostId, MacAddr,
+    kernel::{peer_tags::fnv1a, udp_port::to_udp_port},
     model::{ip_fields::IpFields, topology::Topology},
 };
 
 /// Matches all probes. They are too short to hold a frame, so anyone may send them.
 pub(crate) fn probes(topology: &Topology) -> Rule {
-    Rule::new()
-        .when(Field::UdpDestination, topology.vxlan_port)
-        .when(Field::VxlanFlags, FLAGS)
-        .when(Field::UdpLength, UDP_LEN)
+    let flagged = Rule::new().when(Field::VxlanFlags, FLAGS);
+    to_udp_port(flagged, topology.vxlan_port).when(Field::UdpLength, UDP_LEN)
 }
 
 /// Answers the probes that carry the digest of this host's id.
@@ -57,15 +56,6 @@ impl Answer {
 pub(crate) fn digest(host: &HostId) -> MacAddr {
     let [_, _, octets @ ..] = fnv1a(host.as_str().as_bytes()).to_be_bytes();
     MacAddr::new(octets)
-}
-
-/// A hash that is stable across versions, unlike those of the standard library.
-pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    for &byte in bytes {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    hash
 }
 
 /// A reserved VXLAN flag, so that VXLAN devices drop the probe. Path MTU probes use a different one.

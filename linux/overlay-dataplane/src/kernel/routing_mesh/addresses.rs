@@ -16,7 +16,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use overlay_linux::link::IpVersion;
 
-use crate::{MacAddr, WorkloadId, kernel::probe_rules::presence::fnv1a};
+use crate::{MacAddr, WorkloadId, kernel::peer_tags::fnv1a};
 
 /// Whether these subnets can yield mesh addresses, which takes exactly one IPv4 subnet no larger
 /// than a /8.

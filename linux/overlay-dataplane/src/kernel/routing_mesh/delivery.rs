@@ -21,11 +21,7 @@ use overlay_linux::{
     },
 };
 
-use super::{
-    addresses::host_part,
-    forwarding::{FOR_THIS_HOST, ingress_chain},
-    mesh_network, neighbour_addr,
-};
+use super::{addresses::host_part, forwarding::FOR_THIS_HOST, mesh_network, neighbour_addr};
 use crate::{
     Protocol,
     model::{
@@ -37,7 +33,8 @@ use crate::{
 /// A netdev chain that makes the stack accept frames sent to the workloads' ingress MAC addresses,
 /// which no device has. `None` if no workload is in the routing mesh.
 pub(crate) fn accept_frames(namespace: &LocalNamespace) -> Option<Chain> {
-    let mut chain = ingress_chain(namespace.gateway_interface.as_str());
+    let device = namespace.gateway_interface.to_string();
+    let mut chain = Chain::base(BaseChain::filter(Hook::Ingress { device }, 0));
     for endpoint in namespace.mesh_endpoints() {
         let to_workload = Rule::new().when(Field::EtherDestination, endpoint.mac);
         let accept = to_workload.set(WritableField::PacketType, FOR_THIS_HOST);

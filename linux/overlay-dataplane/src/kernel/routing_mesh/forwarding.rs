@@ -2,32 +2,52 @@
 //!
 //! Packets are forwarded between the ingress device and the workload's gateway link straight from
 //! the devices' ingress hooks. They bypass this host's conntrack, routing tables and firewall, and
-//! keep their addresses.
+//! keep their addresses. The source guards already have a chain at each of these hooks, so the rules are
+//! in their table and run from there.
 
 use std::net::{IpAddr, Ipv6Addr};
 
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, Rule, Ruleset, Set, Statement, Table, TableKey,
-    Type, Verdict, VerdictMapRef, WritableField,
+    Chain, Expression, Field, Rule, Ruleset, Set, Statement, Type, Verdict, VerdictMapRef,
+    WritableField,
 };
 
 use super::{
-    LOOPBACK_CLIENT, TABLE, addresses::reply_key, host_addr, mesh_addr, mesh_network,
-    neighbour_addr,
+    LOOPBACK_CLIENT, addresses::reply_key, host_addr, mesh_addr, mesh_network, neighbour_addr,
 };
 use crate::{
     AccessPolicy,
-    kernel::link_indexes::LinkIndexes,
+    kernel::{link_indexes::LinkIndexes, switch},
     model::{
         link_names::{INGRESS_DEVICE, gateway_link_name, name},
-        topology::{IngressEndpoint, Topology},
+        topology::{IngressEndpoint, LocalNamespace, Topology},
     },
 };
 
-/// Adds the table, skipping missing devices, whose failure has already been reported.
-pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
+/// The rules for the frames that arrive on the ingress device.
+pub(crate) fn from_tunnel() -> [Rule; 2] {
+    // Requests are dispatched by MAC address, because the mesh address that they are sent to differs
+    // for each entry host.
+    let to_workload = Rule::new().then(Statement::VerdictMap {
+        key: Field::EtherDestination.into(),
+        map: VerdictMapRef::Named(WORKLOADS.to_owned()),
+    });
+    [to_workload, reply_to_loopback()]
+}
+
+/// The verdict for the frames that have passed the source guard of a namespace's gateway link.
+pub(crate) fn from_namespace(namespace: &LocalNamespace) -> Verdict {
+    if namespace.has_published_ports() {
+        Verdict::Goto(replies_chain_name(namespace))
+    } else {
+        Verdict::Accept
+    }
+}
+
+/// Adds the chains, skipping missing devices, whose failure has already been reported.
+pub(super) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
     let ingress_device = indexes.of(&name(INGRESS_DEVICE));
-    let mut table = Table::default();
+    let table = ruleset.table(switch::table());
     let mut by_mac = Set::verdicts([Type::Ether]);
 
     for namespace in topology
@@ -42,13 +62,13 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &Li
 
         // Each endpoint needs both directions: a chain that requests for its MAC address jump to,
         // and rules on the workload's link that send its replies back into the tunnel.
-        let mut from_workload = ingress_chain(link.as_str());
+        let mut from_workload = Chain::regular();
         for workload in &namespace.workloads {
             let (Some(endpoint), Some(ingress_device)) = (workload.ingress, ingress_device) else {
                 continue;
             };
 
-            let name = format!("to-{}", endpoint.address);
+            let name = format!("mesh-to-{}", endpoint.address);
             table.chain(
                 name.clone(),
                 requests(topology, endpoint, &workload.access, link_index),
@@ -59,26 +79,16 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &Li
             let rules = replies(topology, endpoint, ingress_device);
             from_workload.rules.extend(rules);
         }
-        from_workload.rules.push(reply_to_loopback());
-        table.chain(format!("from-{link}"), from_workload);
+        let to_host = Rule::new().verdict(Verdict::Accept);
+        from_workload.rules.extend([reply_to_loopback(), to_host]);
+        table.chain(replies_chain_name(namespace), from_workload);
     }
 
-    // Requests from the tunnel are dispatched by MAC address, because the mesh address that they
-    // are sent to differs for each entry host.
-    if topology.ingress.is_some() && ingress_device.is_some() {
-        let to_workload = Rule::new().then(Statement::VerdictMap {
-            key: Field::EtherDestination.into(),
-            map: VerdictMapRef::Named("workloads".to_owned()),
-        });
-        let from_ingress = ingress_chain(INGRESS_DEVICE)
-            .rule(to_workload)
-            .rule(reply_to_loopback());
-        table
-            .set("workloads", by_mac)
-            .chain("from-ingress", from_ingress);
-    }
+    table.set(WORKLOADS, by_mac);
+}
 
-    *ruleset.table(TableKey::netdev(TABLE)) = table;
+fn replies_chain_name(namespace: &LocalNamespace) -> String {
+    format!("mesh-from-{}", namespace.bridge_addr)
 }
 
 fn requests(
@@ -163,11 +173,7 @@ fn reply_to_loopback() -> Rule {
         })
 }
 
-pub(super) fn ingress_chain(device: &str) -> Chain {
-    let device = device.to_owned();
-    Chain::base(BaseChain::filter(Hook::Ingress { device }, 0))
-}
-
+const WORKLOADS: &str = "mesh-workloads";
 /// `PACKET_HOST`. It has to be set explicitly, because a bridge port classifies frames for the
 /// bridge as `PACKET_OTHERHOST`.
 pub(super) const FOR_THIS_HOST: u8 = 0;

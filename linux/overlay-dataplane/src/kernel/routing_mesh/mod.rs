@@ -41,7 +41,7 @@
 mod addresses;
 pub(crate) mod delivery;
 mod entry;
-mod forwarding;
+pub(crate) mod forwarding;
 mod port_maps;
 pub(crate) mod uplinks;
 
@@ -67,7 +67,7 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
         uplinks::add_chains(table, topology);
     }
 
-    forwarding::add_table(ruleset, topology, indexes);
+    forwarding::add_chains(ruleset, topology, indexes);
 }
 
 /// The DNAT targets for each IP version.

@@ -4,10 +4,10 @@
 //! or cut off. We drop rather than reject, because it may just as well be ahead of us, and then the
 //! client's retransmission succeeds.
 
-use overlay_linux::nft::{Chain, Field, Rule, Table, Verdict};
+use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Table, Verdict};
 
 use super::{
-    matches::{accept_subnets, both, request_filter},
+    matches::{BETWEEN_CONNTRACK_AND_DNAT, accept_subnets, both, request_filter},
     published::port,
 };
 use crate::{
@@ -20,6 +20,7 @@ use crate::{
 
 pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &LocalNamespace) {
     let mut to_workloads = Vec::new();
+    let mut limits_clients = false;
     for workload in &namespace.workloads {
         let (Some(endpoint), Some(access)) = (workload.ingress, &workload.mesh_access) else {
             continue;
@@ -33,11 +34,17 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &Loc
             to_workloads.push(request.goto(name.clone()));
         }
         table.chain(name, workload_chain(access));
+        limits_clients |= access.iter().any(|access| access.clients.is_some());
     }
 
     if !to_workloads.is_empty() {
         let mut requests = request_filter(Verdict::Accept);
         requests.rules.extend(to_workloads);
+
+        // If all clients are welcome, only new connections can be dropped, and a NAT chain sees just those.
+        if !limits_clients {
+            requests.base = Some(BaseChain::nat(Hook::Prerouting, BETWEEN_CONNTRACK_AND_DNAT));
+        }
         table.chain("mesh-requests", requests);
     }
 }
