@@ -49,15 +49,24 @@ fn datagrams_are_merged_behind_nat() {
 }
 
 #[test(slow, namespaces, programs("ethtool", "ip", "nft"))]
-fn a_connection_survives_a_firewall_that_closes_the_port() {
-    for (host, hook) in [(0, "output"), (1, "input")] {
+fn a_connection_survives_a_firewall_that_closes_or_limits_the_port() {
+    for (host, hook, limit) in [
+        (0, "output", ""),
+        (1, "input", ""),
+        (1, "input", "limit rate over 1 mbytes/second"),
+    ] {
         let pair = Pair::enabled(Cluster::new(2));
         pair.wait_until_merged();
 
-        let chain = format!("type filter hook {hook} priority 0; udp dport {PORT} drop;");
+        let chain = format!("type filter hook {hook} priority 0; udp dport {PORT} {limit} drop;");
         let script = format!("nft 'table inet firewall {{ chain rules {{ {chain} }}; }}'");
         shell(pair.cluster.hosts[host].netns(), &script);
-        pair.transfer();
+        wait_until("the data has left the port", TIMEOUT, || {
+            let before = pair.received("merged");
+            pair.transfer();
+            pair.transfer();
+            pair.received("merged") == before
+        });
     }
 }
 

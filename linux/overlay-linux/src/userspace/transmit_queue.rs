@@ -168,8 +168,17 @@ impl TransmitQueue {
             }
         }
 
-        // Probes follow right behind the data, so that they run into any rate limit that it has hit.
-        for message in &self.messages[..self.queued] {
+        // A probe travels behind the whole batch, so its ack will count all of it.
+        let messages = &self.messages[..self.queued];
+        for message in messages
+            .iter()
+            .filter(|message| message.encrypted.is_some())
+        {
+            context
+                .leases
+                .count_sent(context.now, message.vtep, message.count);
+        }
+        for message in messages {
             message.renew_lease(context);
         }
 

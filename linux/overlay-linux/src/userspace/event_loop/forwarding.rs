@@ -18,6 +18,7 @@ use overlay_core::{OuterHeaders, PortId, Ports, Verdict};
 use super::EventLoop;
 use crate::userspace::gro_port::{Probe, Target};
 use crate::userspace::port::Port;
+use crate::userspace::sys;
 use crate::userspace::transmit_queue::{OutgoingFrame, TransmitContext};
 use crate::userspace::unsegmented::unsegmented;
 
@@ -177,6 +178,11 @@ impl EventLoop {
                 .segment_len
                 .map_or(received.len, usize::from)
                 .max(1);
+            if !accepts_plaintext {
+                self.leases
+                    .count_received(from, received.len.div_ceil(segment_len));
+            }
+
             while start < end {
                 let next = end.min(start + segment_len);
                 self.stats.underlay.received_datagrams += 1;
@@ -205,7 +211,10 @@ impl EventLoop {
     }
 
     fn handle_probe(&mut self, from: IpAddr, probe: Probe) {
-        if let Some(ack) = self.leases.handle_probe(from, probe) {
+        if let Some(mut ack) = self.leases.handle_probe(from, probe) {
+            let drops = sys::drops(self.underlay.receiver.as_fd()).unwrap_or(0);
+            ack.overflows = u32::try_from(drops).unwrap_or(u32::MAX);
+
             let payload = ack.emit(self.seal.session(), Probe::LEN);
             self.underlay
                 .send_probe(0, from, Target::VxlanPort, &payload);

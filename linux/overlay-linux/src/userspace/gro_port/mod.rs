@@ -46,8 +46,13 @@ struct Peer {
     round: Option<Round>,
     /// The longest datagram since the last round, which is what the next probes have to match.
     longest: usize,
-    /// One bit for each recent round, set if only the GRO port lost its probe.
+    /// One bit for each recent round, set if the GRO port lost data, or was alone in losing its probe.
     failures: u16,
+    /// Datagrams to the peer's GRO port, and from the peer to ours. Both wrap around.
+    sent: u32,
+    received: u32,
+    /// The last ack for the GRO port, and `sent` at the time of its probe.
+    last_ack: Option<(Probe, u32)>,
 }
 
 /// One probe to each port.
@@ -57,6 +62,8 @@ struct Round {
     nonce: u64,
     has_vxlan_ack: bool,
     has_gro_ack: bool,
+    sent: u32,
+    has_lost_data: bool,
 }
 
 impl Leases {
@@ -72,6 +79,22 @@ impl Leases {
         match self.peers.get(&vtep).and_then(|peer| peer.lease_end) {
             Some(end) if now < end => Target::GroPort,
             Some(_) | None => Target::VxlanPort,
+        }
+    }
+
+    /// Counts encrypted datagrams that were sent to the current [`target`](Self::target).
+    pub(super) fn count_sent(&mut self, now: Instant, vtep: IpAddr, datagrams: usize) {
+        if self.target(now, vtep) == Target::GroPort
+            && let Some(peer) = self.peers.get_mut(&vtep)
+        {
+            add(&mut peer.sent, datagrams);
+        }
+    }
+
+    /// Counts datagrams that have arrived at this node's GRO port.
+    pub(super) fn count_received(&mut self, from: IpAddr, datagrams: usize) {
+        if let Some(peer) = self.peers.get_mut(&from) {
+            add(&mut peer.received, datagrams);
         }
     }
 
@@ -94,6 +117,7 @@ impl Leases {
         if peer.failures.count_ones() >= MAX_FAILURES {
             *peer = Peer {
                 next_round: Some(now + HOLD_DOWN),
+                received: peer.received,
                 ..Peer::default()
             };
             return None;
@@ -106,6 +130,8 @@ impl Leases {
             nonce,
             has_vxlan_ack: false,
             has_gro_ack: false,
+            sent: peer.sent,
+            has_lost_data: false,
         });
 
         // The GRO port goes first, so that a queue that fills up in between is not blamed on it.
@@ -114,6 +140,8 @@ impl Leases {
             target,
             vni: burst.vni,
             nonce,
+            received: 0,
+            overflows: 0,
         });
         Some((probes, mem::take(&mut peer.longest)))
     }
@@ -128,6 +156,7 @@ impl Leases {
 
         Some(Probe {
             is_ack: true,
+            received: peer.received,
             ..probe
         })
     }
@@ -140,7 +169,7 @@ impl Peer {
         };
 
         // If both probes were lost, the peer is restarting or overloaded, and the port is not to blame.
-        let has_failed = round.has_vxlan_ack && !round.has_gro_ack;
+        let has_failed = round.has_lost_data || (round.has_vxlan_ack && !round.has_gro_ack);
         self.failures = (self.failures << 1) | u16::from(has_failed);
     }
 
@@ -153,6 +182,17 @@ impl Peer {
             Target::GroPort => round.has_gro_ack = true,
         }
 
+        // A rate limit passes most probes, because TCP backs off. Only the counts give it away. If
+        // the peer's own socket has overflowed, though, the slower port would make things worse.
+        if ack.target == Target::GroPort
+            && let Some((last, sent_before)) = self.last_ack.replace((ack, round.sent))
+            && last.overflows == ack.overflows
+        {
+            let sent = round.sent.wrapping_sub(sent_before);
+            let lost = sent.saturating_sub(ack.received.wrapping_sub(last.received));
+            round.has_lost_data |= lost >= MIN_LOST.max(sent / LOSS_DIVISOR);
+        }
+
         // Count from the probe, because a late ack says nothing about the path as it is now.
         if round.has_vxlan_ack && round.has_gro_ack {
             self.lease_end = Some(round.start + LEASE);
@@ -160,6 +200,13 @@ impl Peer {
     }
 }
 
+fn add(counter: &mut u32, datagrams: usize) {
+    *counter = counter.wrapping_add(u32::try_from(datagrams).unwrap_or(u32::MAX));
+}
+
+/// A round has lost data if this many datagrams are missing, and at least 5 % of all.
+const MIN_LOST: u32 = 4;
+const LOSS_DIVISOR: u32 = 20;
 /// Shorter bursts gain too little from being merged.
 const MIN_BURST: usize = 4;
 /// Also the longest round-trip time at which a steady sender gets a lease.

@@ -1,8 +1,8 @@
 //! The wire format of probes and acks.
 //!
 //! ```text
-//!   0        2      4     7   8         16           24      32
-//!   | 0x4801 | kind | VNI | 0 | session | counter: 0 | nonce | padding of a probe …
+//!   0        2      4     7   8         16           24      32         36          40
+//!   | 0x4801 | kind | VNI | 0 | session | counter: 0 | nonce | received | overflows | padding of a probe …
 //! ```
 //!
 //! They begin like encrypted datagrams, so every rule on the way treats them as it treats the data.
@@ -19,6 +19,10 @@ pub(in super::super) struct Probe {
     pub(in super::super) target: Target,
     pub(super) vni: Vni,
     pub(super) nonce: u64,
+    /// In an ack, how many of the other node's datagrams have arrived at the GRO port. Wraps around.
+    pub(super) received: u32,
+    /// In an ack, how many messages the receiving socket has dropped.
+    pub(in super::super) overflows: u32,
 }
 
 /// One of the two ports of a peer.
@@ -30,18 +34,19 @@ pub(in super::super) enum Target {
 
 impl Probe {
     /// The length without padding.
-    pub(in super::super) const LEN: usize = 32;
+    pub(in super::super) const LEN: usize = 40;
 
     /// Returns `None` for all other datagrams.
     #[inline]
     pub(in super::super) fn parse(payload: &[u8]) -> Option<Self> {
-        let ([start, _session, NO_COUNTER, nonce, ..], _) = payload.as_chunks::<8>() else {
+        let ([start, _session, NO_COUNTER, nonce, counts, ..], _) = payload.as_chunks::<8>() else {
             return None;
         };
         let [FLAGS, VERSION, is_ack @ 0..=1, target, a, b, c, 0] = *start else {
             return None;
         };
 
+        let [r0, r1, r2, r3, overflows @ ..] = *counts;
         Some(Self {
             is_ack: is_ack == 1,
             target: match target {
@@ -51,6 +56,8 @@ impl Probe {
             },
             vni: Vni::from_be_bytes([a, b, c]),
             nonce: u64::from_be_bytes(*nonce),
+            received: u32::from_be_bytes([r0, r1, r2, r3]),
+            overflows: u32::from_be_bytes(overflows),
         })
     }
 
@@ -63,6 +70,8 @@ impl Probe {
         payload.extend(session.get().to_be_bytes());
         payload.extend(NO_COUNTER);
         payload.extend(self.nonce.to_be_bytes());
+        payload.extend(self.received.to_be_bytes());
+        payload.extend(self.overflows.to_be_bytes());
         payload.resize(len.max(Self::LEN), 0);
         payload
     }

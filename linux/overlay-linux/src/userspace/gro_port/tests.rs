@@ -36,6 +36,20 @@ fn a_lossy_port_is_avoided_for_a_while_but_a_restarting_peer_is_not() {
 }
 
 #[test]
+fn a_port_that_passes_probes_but_loses_data_is_avoided() {
+    for (arriving, expected) in [(990, GroPort), (900, VxlanPort)] {
+        let (mut leases, mut now) = start();
+        for _ in 0..4 {
+            round(&mut leases, now, BOTH);
+            leases.count_sent(now, PEER, 1000);
+            leases.count_received(PEER, arriving);
+            now += ROUND_INTERVAL;
+        }
+        assert_eq!(round(&mut leases, now, BOTH), expected);
+    }
+}
+
+#[test]
 fn only_bursts_cause_probes_which_match_the_longest_datagram() {
     let (mut leases, now) = start();
     let single = Burst {
