@@ -5,8 +5,9 @@ use std::{fmt::Display, net::Ipv4Addr, sync::Arc};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{
-    AccessPolicy, Algorithm, AllowList, Config, DataPlane, Endpoint, Forwarding, Host, Interface,
-    Keyring, Network, Permission, PortRange, Protocol, Service, State, UpdateError, Workload,
+    AccessPolicy, Algorithm, AllowList, Config, DataPlane, Endpoint, Forwarding, GroPort, Host,
+    Interface, Keyring, Network, Permission, PortRange, Protocol, Service, State, UpdateError,
+    Workload,
 };
 use swarm_client::system_error::Context as _;
 
@@ -97,6 +98,8 @@ impl Setup {
             }
         }
 
+        runtime.block_on(exchange_profiles(&running, &sides))?;
+
         let mut testbed = Testbed::between_containers(sides);
         if self.forwarding == Forwarding::UserSpace {
             testbed.forwarders.push(std::process::id());
@@ -119,7 +122,7 @@ impl Setup {
         }
 
         // Every swarm has an ingress network. Its VXLAN device occupies the UDP port, so the
-        // user-space data plane receives without GRO. Leaving it out would flatter the results.
+        // user-space data plane gets no GRO there. Leaving it out would flatter the results.
         let unused_vni = vni(self.unused_networks + 1)?;
         networks.push(Network::ingress(unused_vni, INGRESS_SUBNET));
         Ok(networks)
@@ -143,9 +146,26 @@ pub(super) fn without_access_table(config: &TestbedConfig) -> Result<Testbed, Be
 
 fn start(config: &TestbedConfig, side: &Side) -> Result<DataPlane, BenchError> {
     let name = side.node.addr.to_string();
-    let settings = Config::new(name.as_str(), side.node.addr.into(), config.dir.join(&name));
+    let mut settings = Config::new(name.as_str(), side.node.addr.into(), config.dir.join(&name));
+    settings.gro_port = Some(GroPort::Dedicated(7946));
     let started = side.node.netns.run(|| DataPlane::start(settings));
     started.context("enter a node")?.map_err(failure)
+}
+
+/// Tells the running data planes about each other's GRO port, as gossip does in a swarm.
+async fn exchange_profiles(planes: &[DataPlane], sides: &[Side]) -> Result<(), BenchError> {
+    for (source, side) in planes.iter().zip(sides) {
+        let id = side.node.addr.to_string();
+        let host = source.read(|state| state.description().hosts.remove(id.as_str()));
+        let mut host = host.ok_or_else(|| failure("a node does not know itself"))?;
+        host.profile = source.sync().await.profile.clone().unwrap_or_default();
+
+        for plane in planes {
+            plane.update(|state| state.set_host(id.as_str(), host.clone()));
+            plane.sync().await.check().map_err(failure)?;
+        }
+    }
+    Ok(())
 }
 
 fn describe(
