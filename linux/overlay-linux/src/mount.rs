@@ -3,9 +3,16 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::panic::resume_unwind;
 use std::path::Path;
+use std::thread;
 
-use nix::mount::{MsFlags, mount};
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::{NixPath as _, libc};
 
 /// Makes all mounts private, so that later mounts are not propagated between this and the parent
 /// namespace. Call it first in a new mount namespace.
@@ -61,6 +68,46 @@ pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Bind mounts the socket `source` in place of the socket `target` of another mount namespace, such
+/// as `/proc/PID/ns/mnt`. Does nothing if `target` already is that socket, or is not a socket.
+///
+/// A bind mount refers to an inode, so it stops working when a server creates its socket again.
+///
+/// # Errors
+///
+/// One of the paths does not exist, or this process has no privileges over the namespace.
+pub fn replace_socket(
+    namespace: &File,
+    source: &Path,
+    target: &Path,
+    is_read_only: bool,
+) -> io::Result<()> {
+    let wanted = fs::metadata(source)?;
+    let tree = clone_tree(source)?;
+
+    in_namespace(namespace, || {
+        let found = fs::metadata(target)?;
+        let is_current = (found.dev(), found.ino()) == (wanted.dev(), wanted.ino());
+        if is_current || !found.file_type().is_socket() {
+            return Ok(());
+        }
+
+        // Nothing can be mounted on top of a deleted file. `EINVAL` means that there is no mount.
+        match umount2(target, MntFlags::MNT_DETACH) {
+            Ok(()) | Err(Errno::EINVAL) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        attach_tree(&tree, target)?;
+
+        mount(NONE, target, NONE, MsFlags::MS_PRIVATE, NONE)?;
+        if is_read_only {
+            let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+            mount(NONE, target, NONE, flags, NONE)?;
+        }
+        Ok(())
+    })
+}
+
 /// Sets the host name of the current UTS namespace (see
 /// [`Namespaces::HOSTNAME`](crate::userns::Namespaces::HOSTNAME)).
 ///
@@ -69,6 +116,49 @@ pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
 /// `EPERM` without `CAP_SYS_ADMIN`; `InvalidInput` if it is longer than 64 bytes.
 pub fn set_hostname(name: &str) -> io::Result<()> {
     Ok(nix::unistd::sethostname(name)?)
+}
+
+/// Runs `work` on a new thread, whose root directory is that of the mount namespace.
+fn in_namespace(namespace: &File, work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().spawn_scoped(scope, || {
+            unshare(CloneFlags::CLONE_FS)?;
+            setns(namespace, CloneFlags::CLONE_NEWNS)?;
+            work()
+        })?;
+        thread.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
+}
+
+/// Creates a bind mount that belongs to no namespace yet.
+fn clone_tree(source: &Path) -> io::Result<OwnedFd> {
+    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC;
+    let result = source.with_nix_path(|path| {
+        // SAFETY: open_tree(2) only reads the path, which ends with a null byte.
+        unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) }
+    })?;
+    let raw_fd = libc::c_int::try_from(Errno::result(result)?).map_err(|_| Errno::EBADF)?;
+
+    // SAFETY: the descriptor is new, so nothing else owns it.
+    Ok(unsafe { OwnedFd::from_raw_fd(raw_fd) })
+}
+
+fn attach_tree(tree: &OwnedFd, target: &Path) -> io::Result<()> {
+    let result = target.with_nix_path(|path| {
+        // SAFETY: move_mount(2) only reads the two paths, which end with null bytes.
+        unsafe {
+            libc::syscall(
+                libc::SYS_move_mount,
+                tree.as_raw_fd(),
+                c"".as_ptr(),
+                libc::AT_FDCWD,
+                path.as_ptr(),
+                MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_SYMLINKS,
+            )
+        }
+    })?;
+    Errno::result(result)?;
+    Ok(())
 }
 
 /// The kernel mounts a directory only on a directory, and a file only on a file.
@@ -84,5 +174,7 @@ fn create_mount_point(source: &Path, target: &Path) -> io::Result<()> {
     Ok(())
 }
 
+const MOVE_MOUNT_F_EMPTY_PATH: libc::c_uint = 0x04;
+const MOVE_MOUNT_T_SYMLINKS: libc::c_uint = 0x10;
 /// An unused argument of `mount(2)`.
 const NONE: Option<&str> = None;

@@ -12,6 +12,7 @@ use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializa
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{LinkAttribute, LinkFlags};
 use netlink_packet_route::route::RouteProtocol;
+use netlink_packet_route::rule::RuleAttribute;
 use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
 use overlay_core::offload::Coalescer;
@@ -23,7 +24,7 @@ use super::device::Link;
 use super::encode;
 use super::error::LinkError;
 use super::name::LinkName;
-use super::route::Route;
+use super::route::{Route, Rule};
 use crate::netlink::{self, RequestError, Socket};
 use crate::netns::NetNs;
 
@@ -156,6 +157,27 @@ impl Netlink {
                 error,
             )),
         }
+    }
+
+    /// Adds a rule that belongs to no [`Ownership`](super::Ownership), after those with the same
+    /// preference. With `skips_default_route`, it has `suppress_prefixlength 0`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kernel rejects the rule.
+    pub fn add_unowned_rule(
+        &self,
+        rule: &Rule,
+        skips_default_route: bool,
+    ) -> Result<(), LinkError> {
+        let mut message = encode::rule(rule);
+        if skips_default_route {
+            message.attributes.push(RuleAttribute::SuppressPrefixLen(0));
+        }
+
+        self.request(&RouteNetlinkMessage::NewRule(message), NLM_F_CREATE)
+            .map_err(|cause| LinkError::new(format!("{rule}: add"), None, cause))?;
+        Ok(())
     }
 
     /// Adds a route that belongs to no [`Ownership`](super::Ownership), as `ip route replace` does.
