@@ -55,6 +55,10 @@ pub struct Workload {
     /// Whether the workload's runtime binds `host_ports` itself, as Podman does. If so, the data
     /// plane neither reserves the ports nor treats the runtime's sockets as a conflict.
     pub runtime_holds_ports: bool,
+    /// Whether outbound connections, and those to published ports with a wildcard socket, use the
+    /// namespace's address on the gateway bridge instead of an overlay address. They then survive
+    /// the removal of this workload, provided that all workloads of the namespace set this.
+    pub uses_gateway_addr: bool,
     /// Where each of the `host_ports` is exposed. Ports without an entry are open on all addresses.
     pub publish_on: BTreeMap<PortKey, PublishOn>,
     /// Upstream DNS servers for names outside the cluster. If empty, the servers from the
@@ -233,6 +237,7 @@ impl Workload {
             service: None,
             host_ports: Vec::new(),
             runtime_holds_ports: false,
+            uses_gateway_addr: false,
             publish_on: BTreeMap::new(),
             dns_servers: Vec::new(),
             namespace_dns_servers: Vec::new(),

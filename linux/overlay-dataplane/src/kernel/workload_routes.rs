@@ -11,7 +11,10 @@
 //! A second unused table tells the next data plane which gateway address belongs to which workload,
 //! by means of a route to that address through the workload's first interface.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 use ipnet::IpNet;
 use overlay_linux::link::{
@@ -51,18 +54,22 @@ pub(crate) fn sync(
         netlink.set_up(&loopback)?;
     }
 
-    let mut desired = Desired::default();
-    let records = namespace
+    // An address that several workloads share is recorded for the first of them.
+    let mut recorded = BTreeSet::new();
+    let records: Vec<Route> = namespace
         .workloads
         .iter()
-        .filter_map(|workload| address_record(workload));
-    desired.routes.extend(records.clone());
+        .filter_map(|workload| address_record(workload))
+        .filter(|record| recorded.insert(record.dest))
+        .collect();
+    let mut desired = Desired::default();
+    desired.routes.extend(records.iter().cloned());
 
     // A missing record means that its link was recreated. In that case the kernel has removed the
     // routes with a source address on the old link from the main table, but left their copies.
     let present = netlink.routes_of_all_tables()?;
-    let has_new_link = records.take(1).any(|first| {
-        same_destination(&present, &first).is_none_or(|record| record.dev != first.dev)
+    let has_new_link = records.first().is_some_and(|first| {
+        same_destination(&present, first).is_none_or(|record| record.dev != first.dev)
     });
     let routes = initial_routes(topology, namespace);
     let withdrawals = withdrawals(&routes, &present);

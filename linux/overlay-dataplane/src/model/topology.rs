@@ -172,6 +172,7 @@ pub(crate) struct LocalWorkload {
     pub(crate) interfaces: Vec<LocalInterface>,
     pub(crate) host_ports: Vec<PublishedPort>,
     pub(crate) runtime_holds_ports: bool,
+    pub(crate) uses_gateway_addr: bool,
     /// Whether the workload has at least one network and all of them are internal.
     pub(crate) is_internal: bool,
     /// Whether the workload may send only from its own addresses.
@@ -415,9 +416,12 @@ impl Topology {
             .unwrap_or_else(|| self.gateway_addr(workload, version))
     }
 
-    /// A namespace's first address, which it uses as the source of outbound connections.
+    /// The source of a namespace's outbound connections, which is normally its first address.
     pub(crate) fn source_addr(&self, namespace: &LocalNamespace, version: IpVersion) -> IpAddr {
         let on_bridge = self.gateway.interface(namespace.bridge_addr, version);
+        if namespace.uses_gateway_addr() {
+            return on_bridge.addr();
+        }
         first_of(namespace.interfaces(), version).unwrap_or(on_bridge.addr())
     }
 
@@ -586,6 +590,12 @@ impl LocalNamespace {
 
     pub(crate) fn is_internal(&self) -> bool {
         self.workloads.iter().all(|workload| workload.is_internal)
+    }
+
+    pub(crate) fn uses_gateway_addr(&self) -> bool {
+        self.workloads
+            .iter()
+            .all(|workload| workload.uses_gateway_addr)
     }
 
     /// The namespace's IPv4 addresses on the gateway bridge. The IPv6 addresses are derived from them.

@@ -154,7 +154,7 @@ impl State {
     pub(super) fn join_namespace(
         &mut self,
         id: WorkloadId,
-        attached: AttachedWorkload,
+        mut attached: AttachedWorkload,
         gateway_interface: LinkName,
         inventory: &Inventory,
     ) {
@@ -170,6 +170,10 @@ impl State {
                 (free.unwrap_or(attached.bridge_addr), Vec::new())
             }
         };
+
+        if attached.workload.uses_gateway_addr {
+            attached.bridge_addr = bridge_addr;
+        }
 
         // The workload may have moved here from another namespace.
         if let Some(former) = self.workloads.insert(id.clone(), attached)

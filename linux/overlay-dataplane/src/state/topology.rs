@@ -199,6 +199,7 @@ impl State {
             interfaces,
             host_ports: self.served_host_ports(id, attached),
             runtime_holds_ports: workload.runtime_holds_ports,
+            uses_gateway_addr: workload.uses_gateway_addr,
             is_internal: self.is_internal(workload),
             is_guarded: workload.is_guarded,
             peer: Peer::of(id, workload.service.as_ref()),

@@ -113,6 +113,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         }],
         host_ports: Vec::new(),
         runtime_holds_ports: false,
+        uses_gateway_addr: false,
         is_internal: false,
         is_guarded: false,
         access: AccessPolicy::default(),

@@ -65,6 +65,12 @@ pub(crate) fn add_chains(
     let mut published = Chain::base(BaseChain::nat(Hook::Prerouting, -110));
     let mut dnat = Chain::base(BaseChain::nat(Hook::Prerouting, -90));
     dnat.rules = to_wildcard_sockets(topology, namespace, ip, default_source);
+    if namespace.uses_gateway_addr() {
+        let to_wildcard = when_marked(Rule::new())
+            .when(Field::L4Protocol, Protocol::Tcp.number())
+            .when(Field::SocketWildcard, 1_u8);
+        dnat.rules.push(dnat_to(to_wildcard, source_addr));
+    }
 
     let mut own_addresses = BTreeSet::from([source_addr, default_source]);
     for workload in &namespace.workloads {
@@ -202,14 +208,15 @@ fn subnets(namespace: &LocalNamespace, ip: IpFields) -> impl Iterator<Item = IpN
     subnets.filter(move |subnet| ip.matches(subnet.addr()))
 }
 
-/// The subnets that are reached from a source address other than the namespace's first.
+/// The subnets that are reached from a source address other than that of outbound connections.
 fn hidden_subnets(namespace: &LocalNamespace, ip: IpFields) -> impl Iterator<Item = IpNet> {
     let first = namespace
         .interfaces()
-        .find(|interface| interface.addresses.iter().any(|net| ip.matches(net.addr())));
+        .find(|interface| interface.addresses.iter().any(|net| ip.matches(net.addr())))
+        .filter(|_| !namespace.uses_gateway_addr());
     let of_first = first.map_or(&[][..], |interface| &interface.other_subnets);
 
-    let others = subnets(namespace, ip).skip(1);
+    let others = subnets(namespace, ip).skip(usize::from(first.is_some()));
     others.filter(move |subnet| !of_first.contains(subnet))
 }
 

@@ -14,7 +14,7 @@ use super::{
     device::OpenDevice,
     readiness::wait_for_tables,
     reports,
-    reserve::{Source, no_address, reserve},
+    reserve::{Source, check_host_ports, no_address, reserve},
     supervisor,
     table::{Attachments, Entry},
 };
@@ -58,6 +58,9 @@ pub(crate) async fn attach(
         && present.device.identity() == device.identity()
         && is_assigned(&attachments, present.id)
     {
+        if options.keeps_connections && options != present.current_options() {
+            return update(&attachments, present, options).await;
+        }
         return repeat(&attachments, present).await;
     }
 
@@ -88,10 +91,18 @@ pub(crate) async fn attach(
     finish(&attachments, &entry, assignment, None).await
 }
 
-/// Compares options, ignoring `aliases_are_optional` because it has no effect once the aliases are granted.
+/// Compares options, ignoring `aliases_are_optional` because it has no effect once the aliases are granted,
+/// and whatever [`update`] can change.
 fn is_same_attachment(present: &AttachOptions, wanted: &AttachOptions) -> bool {
     let mut wanted = wanted.clone();
     wanted.aliases_are_optional = present.aliases_are_optional;
+    if wanted.keeps_connections {
+        wanted.host_ports.clone_from(&present.host_ports);
+        wanted.dns_servers.clone_from(&present.dns_servers);
+        wanted
+            .namespace_dns_servers
+            .clone_from(&present.namespace_dns_servers);
+    }
     *present == wanted
 }
 
@@ -140,6 +151,29 @@ async fn finish(
 fn is_assigned(attachments: &Attachments, id: TaskId) -> bool {
     let assignment = attachments.cluster.assignment();
     assignment.is_some_and(|assignment| assignment.attachment(id).is_some())
+}
+
+/// Changes the options that only concern this node, and leaves the interface in place.
+async fn update(
+    attachments: &Attachments,
+    entry: &Entry,
+    options: AttachOptions,
+) -> Result<AttachmentStatus, RequestError> {
+    check_host_ports(attachments, &options, &entry.device, Some(entry.id))?;
+
+    let before = entry.status().ok_or_else(lost)?;
+    let status = AttachmentStatus {
+        options,
+        ..before.clone()
+    };
+    attachments.set_status(entry, status).await?;
+
+    let updated = repeat(attachments, entry).await;
+    if updated.is_err() {
+        attachments.set_status(entry, before).await?;
+        repeat(attachments, entry).await?;
+    }
+    updated
 }
 
 /// Handles a repeated call, which needs no leader.

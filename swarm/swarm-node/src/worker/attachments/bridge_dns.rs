@@ -111,7 +111,7 @@ async fn find(entry: &Entry, of_host: &[IpAddr]) -> bool {
 
     // Don't enter the namespace if there is nothing to find or clear, or if the caller has listed the servers itself.
     let has_none = of_host.is_empty() && entry.state.borrow().bridge_dns_servers.is_empty();
-    if has_none || !entry.options.namespace_dns_servers.is_empty() {
+    if has_none || !entry.current_options().namespace_dns_servers.is_empty() {
         return false;
     }
 

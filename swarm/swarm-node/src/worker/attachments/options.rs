@@ -72,6 +72,13 @@ pub struct AttachOptions {
     /// them, and rejects a port that is in use by another process.
     #[serde(default)]
     pub runtime_holds_ports: bool,
+    /// Set this on all attachments of a namespace whose networks change while it is in use.
+    ///
+    /// Connections to the outside and to shared host ports then use the address of `gw0` instead of the first
+    /// overlay address, so they last until the final attachment is detached. Attaching again with other host
+    /// ports or DNS servers updates the attachment instead of replacing it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_connections: bool,
     /// Upstream DNS servers for names outside the swarm. If empty, the node's servers are used. They can be
     /// anywhere the workload has a route to, including its own networks.
     #[serde(default)]
@@ -148,6 +155,7 @@ impl AttachOptions {
             service: None,
             host_ports: Vec::new(),
             runtime_holds_ports: false,
+            keeps_connections: false,
             guarded: None,
             dns_servers: Vec::new(),
             namespace_dns_servers: Vec::new(),

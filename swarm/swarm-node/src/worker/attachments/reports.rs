@@ -100,8 +100,8 @@ fn report(entry: &Entry) -> AttachmentReport {
         Readiness::Ready
     };
 
-    let ports = entry
-        .options
+    let ports = status
+        .map_or(&entry.options, |status| &status.options)
         .host_ports
         .iter()
         .map(|port| (port.protocol.to_spec(), port.host_port));
@@ -111,7 +111,7 @@ fn report(entry: &Entry) -> AttachmentReport {
     }
 }
 
-/// Compares the parts of two reports that stay the same for as long as an attachment exists.
+/// Compares the parts of two reports that come from an attachment's options.
 fn has_same_options(one: &AttachmentReport, other: &AttachmentReport) -> bool {
     one.host_ports == other.host_ports && one.has_allow_from == other.has_allow_from
 }

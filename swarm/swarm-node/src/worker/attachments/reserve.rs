@@ -117,7 +117,7 @@ pub(super) fn no_address(options: &AttachOptions) -> RequestError {
     RequestError::new(RequestErrorKind::Unavailable, text)
 }
 
-fn check_host_ports(
+pub(super) fn check_host_ports(
     attachments: &Attachments,
     options: &AttachOptions,
     device: &OpenDevice,

@@ -45,6 +45,7 @@ pub(super) type Entries = BTreeMap<TaskId, Arc<Entry>>;
 #[derive(Debug)]
 pub(in crate::worker) struct Entry {
     pub(super) id: TaskId,
+    /// As first requested. See [`current_options`](Self::current_options) for host ports and DNS servers.
     pub(super) options: AttachOptions,
     pub(super) device: OpenDevice,
     pub(super) slot: Slot,
@@ -233,6 +234,12 @@ impl Entry {
         self.state.borrow().status.clone()
     }
 
+    /// The options, including later updates.
+    pub(super) fn current_options(&self) -> AttachOptions {
+        self.status()
+            .map_or_else(|| self.options.clone(), |status| status.options)
+    }
+
     /// Builds the request to the leader. A connected attachment asks for its current addresses, in case the
     /// managers have lost it, for example in a restore.
     pub(super) fn request(&self) -> AttachRequest {
@@ -253,19 +260,21 @@ impl Entry {
             Some(_) => HostAccess::Addresses,
             None => HostAccess::GatewayOnly,
         };
-        let mut namespace_dns_servers = self.options.namespace_dns_servers.clone();
+        let options = self.current_options();
+        let mut namespace_dns_servers = options.namespace_dns_servers;
         namespace_dns_servers.extend(&self.state.borrow().bridge_dns_servers);
 
         LocalWorkload {
             device: self.device.to_local(),
-            host_ports: self.options.host_ports.clone(),
+            host_ports: options.host_ports,
             default_dns_servers: Vec::new(),
             attachment: Some(AttachmentSettings {
                 interface: self.slot.interface.clone(),
                 dns_addr: self.slot.dns_addr,
                 runtime_holds_ports: self.options.runtime_holds_ports,
+                uses_gateway_addr: self.options.keeps_connections,
                 guarded: self.options.guarded,
-                dns_servers: self.options.dns_servers.clone(),
+                dns_servers: options.dns_servers,
                 namespace_dns_servers,
                 host_access,
                 access: self.options.access.clone(),

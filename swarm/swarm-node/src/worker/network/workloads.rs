@@ -42,6 +42,7 @@ pub(in crate::worker) struct AttachmentSettings {
     pub(in crate::worker) interface: Option<LinkName>,
     pub(in crate::worker) dns_addr: Ipv4Addr,
     pub(in crate::worker) runtime_holds_ports: bool,
+    pub(in crate::worker) uses_gateway_addr: bool,
     /// `None` uses the default for the device type.
     pub(in crate::worker) guarded: Option<bool>,
     pub(in crate::worker) dns_servers: Vec<IpAddr>,
@@ -159,6 +160,7 @@ impl AttachmentSettings {
             .clone_from(&self.namespace_dns_servers);
         workload.host_access = self.host_access;
         workload.runtime_holds_ports = self.runtime_holds_ports;
+        workload.uses_gateway_addr = self.uses_gateway_addr;
         if let Some(guarded) = self.guarded {
             workload.is_guarded = guarded;
         }
