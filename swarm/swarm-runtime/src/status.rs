@@ -18,6 +18,8 @@ pub struct EngineStatus {
     pub failure: Option<String>,
     /// Why a responsive engine still cannot run tasks, such as the `userns-remap` setting.
     pub incompatibility: Option<String>,
+    /// Whether the engine is a node of a swarm of its own.
+    pub is_in_swarm_mode: bool,
     /// The engine's labels, available to placement constraints as `engine.labels`.
     pub labels: BTreeMap<String, String>,
 }

@@ -27,6 +27,14 @@ impl Remedies for Docker {
             .to_owned()
     }
 
+    fn end_engine_swarm_mode(&self, socket: &str) -> String {
+        format!(
+            "Only if you no longer need the services and secrets of Docker's own swarm, end it with `docker -H \
+             unix://{socket} swarm leave --force`. If an installer has created it, run that again \
+             with this daemon's socket as root's Docker context"
+        )
+    }
+
     fn reset_clone(&self, copy: IpAddr) -> String {
         format!(
             "Only if \"docker info\" on {copy} also says that it is a clone, run \"docker swarm \

@@ -109,6 +109,8 @@ pub enum Cause {
     ExpiringCertificate,
     /// The node's container engine does not work.
     FailedEngine,
+    /// The node's container engine is also a node of a swarm of its own.
+    EngineSwarmMode,
     /// Tasks do not listen on the target of a published port.
     ClosedTargetPort,
     /// Tasks listen only on a loopback address.

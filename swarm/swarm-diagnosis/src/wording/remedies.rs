@@ -31,6 +31,13 @@ pub trait Remedies {
             .to_owned()
     }
 
+    /// The container engine at `socket` runs a swarm of its own.
+    fn end_engine_swarm_mode(&self, socket: &str) -> String {
+        format!(
+            "Save the services and secrets of that swarm, then make the engine at {socket} leave it"
+        )
+    }
+
     /// Another host is said to be a clone.
     fn reset_clone(&self, copy: IpAddr) -> String {
         format!(

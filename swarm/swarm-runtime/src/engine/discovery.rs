@@ -32,6 +32,8 @@ pub enum EngineChoice {
 pub(super) struct Engine {
     pub(super) status: EngineStatus,
     pub(super) client: Client,
+    /// Where dockerd keeps its state.
+    pub(super) root_dir: Option<PathBuf>,
 }
 
 impl EngineChoice {
@@ -141,7 +143,11 @@ impl Engine {
             api_version: answer.api_version,
             ..EngineStatus::default()
         };
-        Some(Self { status, client })
+        Some(Self {
+            status,
+            client,
+            root_dir: None,
+        })
     }
 }
 

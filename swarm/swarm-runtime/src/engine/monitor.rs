@@ -27,7 +27,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         if let Some(engine) = shared.engine().filter(Engine::works) {
             let events_ended = Notify::new();
             let error = tokio::select! {
-                error = ping_until_failure(&engine.client, &events_ended) => error,
+                error = ping_until_failure(&shared, &engine.client, &events_ended) => error,
                 never = follow_events(&shared, &engine.client, &events_ended) => match never {},
             };
 
@@ -102,7 +102,11 @@ fn publish(shared: &Shared, engine: Engine) {
 
 /// Returns the error of the first failed ping. A closed event stream often means that the engine has stopped, so it
 /// triggers a ping immediately.
-async fn ping_until_failure(client: &Client, events_ended: &Notify) -> EngineError {
+async fn ping_until_failure(
+    shared: &Shared,
+    client: &Client,
+    events_ended: &Notify,
+) -> EngineError {
     loop {
         tokio::select! {
             () = sleep(PING_INTERVAL) => {}
@@ -110,6 +114,13 @@ async fn ping_until_failure(client: &Client, events_ended: &Notify) -> EngineErr
         }
         if let Err(error) = client.get("/_ping").timeout(PING_TIMEOUT).send().await {
             return error;
+        }
+
+        if let Some(mut engine) = shared.engine()
+            && settings::has_swarm_mode_changed(&engine).await
+            && settings::update(&mut engine).await.is_ok()
+        {
+            publish(shared, engine);
         }
     }
 }

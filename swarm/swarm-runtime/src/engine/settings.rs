@@ -1,6 +1,10 @@
 //! Reads dockerd's node-wide settings. Podman has no equivalent.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde::Deserialize;
 use swarm_io::{engine::EngineError, files};
@@ -12,9 +16,23 @@ use crate::status::EngineStatus;
 pub(super) async fn update(engine: &mut Engine) -> Result<(), EngineError> {
     if !engine.is_podman() {
         let request = engine.client.get("/info").timeout(TIMEOUT);
-        request.parse::<Info>().await?.apply(&mut engine.status);
+        let mut info = request.parse::<Info>().await?;
+        engine.root_dir = info.docker_root_dir.take();
+        info.apply(&mut engine.status);
     }
     Ok(())
+}
+
+/// Whether dockerd seems to have joined or left a swarm since the last [`update`].
+///
+/// It sends no event for that, and runs several programs to answer `/info`, so we poll its state file.
+pub(super) async fn has_swarm_mode_changed(engine: &Engine) -> bool {
+    let Some(dir) = &engine.root_dir else {
+        return false;
+    };
+    let file = dir.join("swarm/docker-state.json");
+    let exists = swarm_io::blocking(move || file.try_exists()).await;
+    exists.is_ok_and(|exists| exists != engine.status.is_in_swarm_mode)
 }
 
 /// The engine's labels as of the last time that the node started a container. Blocks.
@@ -37,7 +55,15 @@ pub(super) async fn save_labels(data_dir: &Path, labels: &BTreeMap<String, Strin
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
+struct SwarmMode {
+    local_node_state: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
 struct Info {
+    docker_root_dir: Option<PathBuf>,
+    swarm: Option<SwarmMode>,
     labels: Option<Vec<String>>,
     security_options: Option<Vec<String>>,
 }
@@ -49,6 +75,12 @@ impl Info {
             .filter_map(|label| label.split_once('='))
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect();
+
+        let state = self
+            .swarm
+            .as_ref()
+            .map(|swarm| swarm.local_node_state.as_str());
+        status.is_in_swarm_mode = !matches!(state, None | Some("" | "inactive"));
 
         // In both modes, a pause container lacks the privileges to enter our namespace.
         let setting =

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Map, Value, json};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::swarm_info::{swarm_info, warnings};
 use super::{kernel_release, server_version};
@@ -38,7 +38,10 @@ async fn runtime_fields(app: &AppState) -> (Map<String, Value>, Vec<String>) {
     };
 
     let warnings = match engine_info(app).await {
-        Ok(theirs) => copy_engine_fields(&mut info, theirs),
+        Ok(theirs) => {
+            let _ = timeout(ENGINE_TIMEOUT, until_swarm_mode_is_known(app, &theirs)).await;
+            copy_engine_fields(&mut info, theirs)
+        }
         Err(_) if engine.failure.is_some() => Vec::new(), // the node has a finding
         Err(reason) => vec![format!("WARNING: {reason}")],
     };
@@ -58,6 +61,22 @@ async fn runtime_fields(app: &AppState) -> (Map<String, Value>, Vec<String>) {
         "Error": engine.failure.unwrap_or_default(),
     }})));
     (info, warnings)
+}
+
+/// The node polls for the engine's own swarm mode, so its finding can lag behind the engine's response.
+async fn until_swarm_mode_is_known(app: &AppState, theirs: &Map<String, Value>) {
+    let state = theirs
+        .get("Swarm")
+        .map(|swarm| swarm.text("/LocalNodeState"));
+    let is_active = !matches!(state, None | Some("" | "inactive"));
+
+    let node = app.node.raw();
+    while node
+        .engine()
+        .is_some_and(|engine| engine.is_in_swarm_mode != is_active)
+    {
+        sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Fetches the engine's own `/info`, with a timeout.
