@@ -116,6 +116,18 @@ impl Engine {
             .map(drop)
     }
 
+    /// Sends `connect` through Podman's own API, which has more options.
+    pub(crate) async fn connect_with_libpod(
+        &self,
+        network: &str,
+        body: &Value,
+    ) -> Result<(), ApiError> {
+        let path = format!("/v4.0.0/libpod/networks/{}/connect", encoded(network));
+        self.request(Method::POST, &path, Some(body))
+            .await
+            .map(drop)
+    }
+
     async fn request(
         &self,
         method: Method,

@@ -1,6 +1,9 @@
 //! Classifies the engine's containers. A `container` argument may be a list entry, `inspect` output or an
 //! event's actor.
 
+use std::fs;
+use std::path::PathBuf;
+
 use serde_json::Value;
 use swarm_state::TaskId;
 
@@ -53,6 +56,30 @@ pub(super) fn is_running(details: &Value) -> bool {
         "paused" | "restarting" | "stopping"
     );
     is_alive || details.at("/State/Running") == true
+}
+
+/// The directory in `/proc` of a running container's first process.
+///
+/// The engine's PIDs may be from a different PID namespace, as in the demo, so we confirm that the process is
+/// the container by looking for its ID in its mounts or its control group.
+pub(super) fn process_dir(details: &Value) -> Option<PathBuf> {
+    let pid = details.at("/State/Pid").as_u64().filter(|pid| *pid > 0)?;
+    let dir = PathBuf::from(format!("/proc/{pid}"));
+
+    // A container that joins another one's network has that one's files in `/etc`.
+    let id = details.text("/Id");
+    let layer = details.text("/GraphDriver/Data/UpperDir");
+    let is_container = ["mountinfo", "cgroup"].iter().any(|name| {
+        let content = fs::read(dir.join(name)).unwrap_or_default();
+        let content = String::from_utf8_lossy(&content);
+        content.contains(id) || content.lines().any(|line| is_root_mount(line, layer))
+    });
+    is_container.then_some(dir)
+}
+
+/// Whether a line of `mountinfo` describes a root directory with this writable layer.
+fn is_root_mount(line: &str, layer: &str) -> bool {
+    !layer.is_empty() && line.split(' ').nth(4) == Some("/") && line.contains(layer)
 }
 
 pub(super) fn labels_of(container: &Value) -> &Value {

@@ -3,11 +3,12 @@
 //! | requests | answered by |
 //! |---|---|
 //! | images, volumes, exec, build, plugins | the engine alone: [`forward_or`] |
-//! | containers | the engine, with corrections: [`containers`], [`attached`] |
+//! | containers | the engine, with corrections: [`containers`], [`attached`], [`api_socket`] |
 //! | networks, events | both: [`networks`], [`events`] |
 //!
 //! A request about the swarm never fails because of the engine.
 
+pub(crate) mod api_socket;
 pub(crate) mod attached;
 mod client;
 pub(crate) mod containers;

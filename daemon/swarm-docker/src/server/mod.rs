@@ -13,6 +13,7 @@ use std::{
     future::Future,
     io,
     panic::resume_unwind,
+    path::PathBuf,
     sync::{Arc, LazyLock},
     time::Duration,
 };
@@ -31,10 +32,10 @@ use tokio::{
 
 use crate::{
     api::{
-        app::{AppState, DetachNotes},
+        app::{AppState, DetachNotes, sockets::ContainerSockets},
         version,
     },
-    engine::attached,
+    engine::{api_socket, attached},
 };
 use connections::Connections;
 use http::{Access, HttpServer};
@@ -47,7 +48,13 @@ pub use web::WebServer;
 /// tasks stop when the last clone is dropped, and a panic in one of them is logged.
 pub async fn router(node: Node) -> Router {
     let tasks = Arc::new(TaskGroup::new(&Alarm::default()));
-    let app = start(node, DetachNotes::default(), &tasks).await;
+    let app = start(node, Vec::new(), &tasks).await;
+
+    let served = app.clone();
+    tasks.spawn("container sockets", async move {
+        let (_sender, never) = watch::channel(());
+        serve_containers(&served, never).await;
+    });
 
     // The layer only exists to own the tasks.
     version::route_versions(routes::routes(app)).layer(map_response(move |response: Response| {
@@ -97,8 +104,8 @@ pub async fn serve_all(
 ) -> io::Result<()> {
     let alarm = Alarm::default();
     let tasks = TaskGroup::new(&alarm);
-    let socket = listeners.iter().find_map(Listener::path);
-    let app = start(node, DetachNotes::next_to(socket.as_deref()), &tasks).await;
+    let paths = listeners.iter().filter_map(Listener::path).collect();
+    let app = start(node, paths, &tasks).await;
     let router = version::route_versions(routes::routes(app.clone()));
 
     let (shutdown_sender, shutdown_started) = watch::channel(());
@@ -117,8 +124,10 @@ pub async fn serve_all(
         accept_connections(listener, server)
     });
 
+    let for_containers = serve_containers(&app, shutdown_started.clone());
+
     // Dropping the sender tells the listeners to stop, and the join then waits for their running requests.
-    tokio::join!(join_all(servers), async {
+    tokio::join!(join_all(servers), for_containers, async {
         tokio::select! {
             () = shutdown => {}
             () = app.detach_notes.execute_regularly(&app.node) => {}
@@ -133,14 +142,41 @@ pub async fn serve_all(
         .map_or(Ok(()), |failure| Err(io::Error::other(failure)))
 }
 
-async fn start(node: Node, notes: DetachNotes, tasks: &TaskGroup) -> AppState {
+/// `paths` are the server's unix sockets.
+async fn start(node: Node, paths: Vec<PathBuf>, tasks: &TaskGroup) -> AppState {
     crate::wording::use_docker_wording();
 
     blocking(|| LazyLock::force(&system::info::OS_RELEASE)).await;
 
-    let app = AppState::start(node, notes, tasks.spawner());
+    let notes = DetachNotes::next_to(paths.first().map(PathBuf::as_path));
+    let sockets = ContainerSockets::new(node.data_dir(), paths);
+    let app = AppState::start(node, notes, sockets, tasks.spawner());
     attached::watch(&app).await;
+    tasks.spawn_loop("socket watcher", api_socket::watch(app.clone()));
     app
+}
+
+/// Serves the sockets that standalone containers mount, from when they are opened until the shutdown.
+async fn serve_containers(app: &AppState, mut shutdown: watch::Receiver<()>) {
+    tokio::select! {
+        () = app.sockets.until_open() => {}
+        _ = shutdown.changed() => return,
+    }
+
+    let server = HttpServer {
+        router: version::route_versions(routes::routes(app.clone())),
+        access: Access::FilePermissions,
+        shutdown,
+    };
+    let sockets = Arc::clone(&app.sockets);
+    let mut servers = Vec::new();
+    for listener in blocking(move || sockets.take_listeners()).await {
+        match UnixListener::from_std(listener) {
+            Ok(listener) => servers.push(accept_connections(listener.into(), server.clone())),
+            Err(error) => tracing::warn!(%error, "cannot serve the Docker socket of containers"),
+        }
+    }
+    join_all(servers).await;
 }
 
 /// Serves a router that checks a token on a loopback port, with the limits of [`serve_all`].

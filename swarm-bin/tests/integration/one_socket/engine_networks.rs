@@ -1,8 +1,6 @@
 //! Containers that are in a bridge network of the engine and in an overlay network.
 
-use serde_json::{Value, json};
-
-use super::{SERVER, add_manager, expect_error};
+use super::{SERVER, add_manager, create_again, expect_error, mounted_socket, open_connections};
 use crate::machine::{Machine, Site};
 
 #[test(slow, root)]
@@ -31,11 +29,13 @@ fn containers_of_dockerd_are_in_bridge_and_overlay_networks() {
 
 #[test(slow, root)]
 fn containers_of_podman_are_in_bridge_and_overlay_networks() {
-    both_networks("podman5");
+    let node = both_networks("podman5");
+    mounted_socket::survives_a_daemon_restart(&node);
 }
 
 fn both_networks(engine: &str) -> Machine {
-    let node = add_manager(&Site::new(), engine);
+    let site = Site::new();
+    let node = add_manager(&site, engine);
     node.sh("docker network create local");
     for (name, network) in [("db", "local"), ("proxy", "app")] {
         node.sh(&format!(
@@ -80,6 +80,8 @@ fn both_networks(engine: &str) -> Machine {
 
     node.sh("docker rm -f local-first app-first proxy db");
     node.expect_output(&format!("{} ps -aq", node.engine_command()), "");
+
+    open_connections::survive_changes_of_networks(&site, &node);
     node
 }
 
@@ -89,36 +91,6 @@ fn expect_member_of_both(node: &Machine, name: &str) {
          docker exec db wget -qO- {name}
          docker exec proxy wget -qO- {name}"
     ));
-}
-
-/// Replaces a container in the way of Watchtower, and compares the new one with it.
-fn create_again(node: &Machine, name: &str) {
-    let inspect = || -> Value {
-        let format = "{{json .}}";
-        serde_json::from_str(&node.sh(&format!("docker inspect -f '{format}' {name}"))).unwrap()
-    };
-    let old = inspect();
-
-    let mut request = old["Config"].clone();
-    request["HostConfig"] = old["HostConfig"].clone();
-    request["NetworkingConfig"] = json!({"EndpointsConfig": old["NetworkSettings"]["Networks"]});
-    node.write("/root/request.json", &request.to_string());
-    node.sh(&format!(
-        "docker rm -f {name}
-         curl -sS --fail-with-body --unix-socket /run/swarm-bin.sock -d @/root/request.json \
-           -H 'Content-Type: application/json' 'http://docker/containers/create?name={name}' >&2
-         docker start {name}"
-    ));
-
-    let new = inspect();
-    for place in [
-        "/Config/Hostname",
-        "/HostConfig/NetworkMode",
-        "/HostConfig/PortBindings",
-        "/NetworkSettings/Networks/app/Aliases",
-    ] {
-        assert_eq!(new.pointer(place), old.pointer(place), "{place}");
-    }
 }
 
 const REACH_BOTH: &str = "wget -qO- proxy && wget -qO- db";

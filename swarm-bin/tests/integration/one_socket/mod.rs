@@ -2,9 +2,13 @@
 
 mod engine_networks;
 mod forwarding;
+mod mounted_socket;
+mod open_connections;
 mod overlay_networks;
 
 use std::rc::Rc;
+
+use serde_json::{Value, json};
 
 use crate::machine::{Machine, Site};
 
@@ -31,6 +35,38 @@ fn add_manager(site: &Rc<Site>, engine: &str) -> Machine {
     manager.sh("docker swarm init --advertise-addr eth1");
     manager.sh("docker network create -d overlay --attachable --subnet 10.7.0.0/24 app");
     manager
+}
+
+/// Replaces a container in the way of Watchtower, and compares the new one with it.
+fn create_again(node: &Machine, name: &str) {
+    let inspect = || -> Value {
+        let format = "{{json .}}";
+        serde_json::from_str(&node.sh(&format!("docker inspect -f '{format}' {name}"))).unwrap()
+    };
+    let old = inspect();
+
+    let mut request = old["Config"].clone();
+    request["HostConfig"] = old["HostConfig"].clone();
+    request["NetworkingConfig"] = json!({"EndpointsConfig": old["NetworkSettings"]["Networks"]});
+    node.write("/root/request.json", &request.to_string());
+    node.sh(&format!(
+        "docker rm -f {name}
+         curl -sS --fail-with-body --unix-socket /run/swarm-bin.sock -d @/root/request.json \
+           -H 'Content-Type: application/json' 'http://docker/containers/create?name={name}' >&2
+         docker start {name}"
+    ));
+
+    let new = inspect();
+    for place in [
+        "/Config/Hostname",
+        "/HostConfig/Binds",
+        "/HostConfig/Mounts",
+        "/HostConfig/NetworkMode",
+        "/HostConfig/PortBindings",
+        "/NetworkSettings/Networks/app/Aliases",
+    ] {
+        assert_eq!(new.pointer(place), old.pointer(place), "{place}");
+    }
 }
 
 /// Runs a script that must fail with this text.

@@ -2,6 +2,7 @@
 
 mod notes;
 pub(crate) mod records;
+pub(crate) mod sockets;
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use swarm_state::{NodeId, Operation, Reply, ReplyValue, RequestError, State, Tim
 
 pub(crate) use self::notes::DetachNotes;
 pub(crate) use self::records::Records;
+use self::sockets::ContainerSockets;
 use crate::api::error::ApiError;
 use crate::api::events::EventLog;
 use crate::clock;
@@ -25,6 +27,7 @@ pub(crate) struct AppState {
     pub(crate) detach_notes: Arc<DetachNotes>,
     /// The engine's containers that have overlay networks.
     pub(crate) containers: Arc<Records>,
+    pub(crate) sockets: Arc<ContainerSockets>,
     /// Spawns tasks that end with the server.
     pub(crate) tasks: Spawner,
     /// When this server started.
@@ -32,7 +35,12 @@ pub(crate) struct AppState {
 }
 
 impl AppState {
-    pub(crate) fn start(node: Node, detach_notes: DetachNotes, tasks: Spawner) -> Self {
+    pub(crate) fn start(
+        node: Node,
+        detach_notes: DetachNotes,
+        sockets: ContainerSockets,
+        tasks: Spawner,
+    ) -> Self {
         let event_log = EventLog::start(node.raw().changes(), &tasks);
         let health_events = Arc::clone(&event_log).follow_health(node.raw().health_changes());
         tasks.spawn("health events", health_events);
@@ -40,6 +48,7 @@ impl AppState {
         let containers = Arc::new(Records::new(node.data_dir()));
         Self {
             containers,
+            sockets: Arc::new(sockets),
             tasks,
             node,
             event_log,

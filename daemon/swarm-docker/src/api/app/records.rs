@@ -1,6 +1,6 @@
 //! Persistent records of containers in overlay networks, stored in `<data dir>/attached/<key>/record.json`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,6 +38,8 @@ pub(crate) struct Record {
     pub(crate) settings: Option<Value>,
     /// The ports published for the current run.
     pub(crate) ports: Vec<HostPort>,
+    /// The exposed ports, which the engine leaves out of its list of containers.
+    pub(crate) exposed_ports: BTreeSet<String>,
     /// Whether attachments or a running pause container may exist.
     pub(crate) is_up: bool,
     /// The engine's original `resolv.conf`, saved while ours is in place.

@@ -6,8 +6,8 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 use swarm_node::Network;
 
-use super::lifecycle::{make_way_for_engine, reconcile};
-use super::{engine_networks, pause, policy};
+use super::lifecycle::{find_namespace, make_way_for_engine, reconcile};
+use super::{default_route, engine_networks, pause, policy};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, EngineEndpoint, Locked, Record};
 use crate::api::error::{ApiError, truncated};
@@ -75,37 +75,72 @@ pub(crate) async fn change_engine_network(
         policy::check(details.at("/Config"), [&truncated(term)])?;
     }
 
-    // A container that owns its namespace can be connected by the engine as usual.
-    if !locked.record.has_pause() {
-        // Detach the overlay networks only if this is a new connection. Scripts often repeat `connect` and
-        // ignore the error, and that must not interrupt traffic.
-        if action == "connect" {
-            let network = engine_networks::name(engine, term).await?;
-            let joined = details.at("/NetworkSettings/Networks");
-            if joined.get(&network).is_none() {
-                make_way_for_engine(app, &mut locked.record, &details).await?;
-            }
+    let namespace = find_namespace(app, &locked.record, &details).await.ok();
+    default_route::yield_during(namespace.as_deref(), async {
+        if action == "disconnect" && !record.has_pause() {
+            let response = engine.forward(request).await;
+            reconcile(app, engine, &mut locked).await?;
+            return response;
         }
-        let response = engine.forward(request).await;
-        reconcile(app, engine, &mut locked).await?;
-        return response;
+
+        // If a pause container owns the namespace, it joins or leaves in the container's place.
+        let network = engine_networks::name(engine, term).await?;
+        let settings = body.at("/EndpointConfig");
+        if action == "disconnect" {
+            disconnect_pause(app, engine, &mut locked, &network).await?;
+        } else if record.has_pause() {
+            let endpoint = EngineEndpoint::parse(settings);
+            connect_pause(app, engine, &mut locked, network, endpoint, &details).await?;
+        } else {
+            connect_owner(app, engine, &mut locked, &network, settings, &details).await?;
+        }
+        Ok(StatusCode::OK.into_response())
+    })
+    .await
+}
+
+/// Connects a container that owns its namespace to an engine network.
+async fn connect_owner(
+    app: &AppState,
+    engine: &Engine,
+    locked: &mut Locked<'_>,
+    network: &str,
+    settings: &Value,
+    details: &Value,
+) -> Result<(), ApiError> {
+    // Scripts often repeat `connect` and ignore the error, and that must not interrupt anything.
+    if is_running(details)
+        && details
+            .at("/NetworkSettings/Networks")
+            .get(network)
+            .is_some()
+    {
+        return Err(already_connected(details, network));
     }
 
-    // Otherwise the pause container owns the namespace, and joins or leaves in the container's place.
-    let network = engine_networks::name(engine, term).await?;
-    if action == "connect" {
-        let endpoint = EngineEndpoint::parse(body.at("/EndpointConfig"));
-        connect_pause(app, engine, &mut locked, network, endpoint, &details).await?;
-    } else {
-        if locked.record.engine_endpoints.remove(&network).is_none() {
-            return Err(not_connected(&record.container, &network));
-        }
-        let pause = pause::of(app, &record).name();
-        engine_networks::disconnect_pause(engine, &pause, &network).await?;
-        locked.save().await?;
-        reconcile(app, engine, &mut locked).await?;
+    make_way_for_engine(app, &mut locked.record, details).await?;
+    let interfaces = engine_networks::overlay_interfaces(app, &locked.record);
+    let id = details.text("/Id");
+    let joined = engine_networks::join(engine, id, network, settings.clone(), interfaces).await;
+
+    let reconciled = reconcile(app, engine, locked).await;
+    joined.and(reconciled)
+}
+
+async fn disconnect_pause(
+    app: &AppState,
+    engine: &Engine,
+    locked: &mut Locked<'_>,
+    network: &str,
+) -> Result<(), ApiError> {
+    if locked.record.engine_endpoints.remove(network).is_none() {
+        return Err(not_connected(&locked.record.container, network));
     }
-    Ok(StatusCode::OK.into_response())
+
+    let pause = pause::of(app, &locked.record).name();
+    engine_networks::disconnect_pause(engine, &pause, network).await?;
+    locked.save().await?;
+    reconcile(app, engine, locked).await
 }
 
 async fn connect_pause(
@@ -121,14 +156,12 @@ async fn connect_pause(
         return Err(already_connected(details, &network));
     }
 
-    make_way_for_engine(app, &mut locked.record, details).await?;
     locked
         .record
         .engine_endpoints
         .insert(network.clone(), endpoint);
     let joined = engine_networks::join_outdated(app, engine, locked, name_of(details)).await;
 
-    // Roll back on failure, and in either case reattach the overlay networks that were removed above.
     if joined.is_err() {
         locked.record.engine_endpoints.remove(&network);
         locked.save().await?;

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use swarm_node::runtime::remove_default_route;
 
 use super::pause;
-use crate::api::app::AppState;
 use crate::api::app::records::{EngineEndpoint, Locked, Record};
+use crate::api::app::{AppState, sha256_hex};
 use crate::api::error::ApiError;
 use crate::api::json::Fields as _;
 use crate::engine::{Engine, encoded};
@@ -61,7 +61,7 @@ pub(super) fn outdated(record: &Record, container_name: &str) -> Vec<String> {
     outdated.map(|(network, _)| network.clone()).collect()
 }
 
-/// Connects the pause container to the [`outdated`] networks. The container must have no attachments.
+/// Connects the pause container to the [`outdated`] networks.
 pub(super) async fn join_outdated(
     app: &AppState,
     engine: &Engine,
@@ -70,6 +70,7 @@ pub(super) async fn join_outdated(
 ) -> Result<(), ApiError> {
     let pause = pause::of(app, &locked.record).name();
     let short_id = format!("{:.12}", locked.record.container);
+    let interfaces = overlay_interfaces(app, &locked.record);
 
     for network in outdated(&locked.record, container_name) {
         let Some(endpoint) = locked.record.engine_endpoints.get_mut(&network) else {
@@ -86,13 +87,82 @@ pub(super) async fn join_outdated(
 
         // Aliases cannot be changed, so a renamed container has to leave and join again.
         disconnect_pause(engine, &pause, &network).await?;
-        let request = json!({"Container": pause, "EndpointConfig": settings});
-        engine.change_network(&network, "connect", &request).await?;
+        join(engine, &pause, &network, settings, interfaces).await?;
 
         container_name.clone_into(&mut endpoint.joined_as);
         locked.save().await?;
     }
     Ok(())
+}
+
+/// How many `ethN` names we have taken in the container's namespace.
+pub(super) fn overlay_interfaces(app: &AppState, record: &Record) -> usize {
+    let attachments = app.node.attachments();
+    attachments
+        .iter()
+        .filter(|attachment| attachment.owner == record.container)
+        .count()
+}
+
+/// Connects the container that owns a namespace to `network`.
+///
+/// The engine names the interface without looking at the namespace, and fails if one of our
+/// [`overlay_interfaces`] has that name. So we choose the name where the engine lets us.
+pub(super) async fn join(
+    engine: &Engine,
+    container: &str,
+    network: &str,
+    mut settings: Value,
+    overlay_interfaces: usize,
+) -> Result<(), ApiError> {
+    let mut retries = 0;
+    if overlay_interfaces > 0 {
+        let interface = format!("net{:.8}", sha256_hex(&[network.as_bytes()]));
+        if engine.is_podman() {
+            let request = libpod_request(container, &settings, &interface);
+            return engine.connect_with_libpod(network, &request).await;
+        }
+
+        if engine.is_older_than(1, 48) {
+            // Before Docker 28, each attempt uses the next number, even if the last one has failed.
+            retries = overlay_interfaces;
+        } else if settings.at("/DriverOpts").get(INTERFACE_OPTION).is_none() {
+            settings.set(&["DriverOpts", INTERFACE_OPTION], interface);
+        }
+    }
+
+    let request = json!({"Container": container, "EndpointConfig": settings});
+    loop {
+        match engine.change_network(network, "connect", &request).await {
+            Err(error) if retries > 0 && error.status == StatusCode::INTERNAL_SERVER_ERROR => {
+                retries -= 1
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Translates the `EndpointSettings` that Podman's compatible API reads.
+fn libpod_request(container: &str, settings: &Value, interface: &str) -> Value {
+    let places = [
+        "/IPAddress",
+        "/IPAMConfig/IPv4Address",
+        "/IPAMConfig/IPv6Address",
+    ];
+    let mut addresses = places.map(|place| settings.text(place)).to_vec();
+    addresses.retain(|address| !address.is_empty());
+    addresses.dedup();
+
+    let mut request = json!({
+        "container": container,
+        "interface_name": interface,
+        "aliases": settings.at("/Aliases"),
+        "static_ips": addresses,
+    });
+    if settings.is_set("/MacAddress") {
+        request.set(&["static_mac"], settings.text("/MacAddress"));
+    }
+    request
 }
 
 /// Disconnects the pause container from `network` if it is connected, and from `none`, which Docker won't
@@ -228,5 +298,6 @@ fn has_dns(network: &str) -> bool {
     !matches!(network, "bridge" | "podman" | "host" | "none")
 }
 
+const INTERFACE_OPTION: &str = "com.docker.network.endpoint.ifname";
 const NETWORKS: &str = "/NetworkSettings/Networks";
 const DOCKER_DNS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);

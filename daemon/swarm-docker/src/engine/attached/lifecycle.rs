@@ -13,7 +13,7 @@ use crate::api::app::records::{Endpoint, Locked, Record};
 use crate::api::error::ApiError;
 use crate::api::json::Fields as _;
 use crate::engine::Engine;
-use crate::engine::kind::{is_running, name_of};
+use crate::engine::kind::{is_running, name_of, process_dir};
 
 /// Brings a container's networking in line with its current state in the engine.
 pub(super) async fn reconcile(
@@ -54,16 +54,9 @@ pub(super) fn attachments(app: &AppState, record: &Record) -> Vec<Attachment> {
 }
 
 /// The path of the network namespace of a running container.
-///
-/// The engine's PIDs may be from a different PID namespace, as in the demo, so we confirm that the process is
-/// the container by looking for its ID in its mounts.
 pub(super) fn namespace_of(details: &Value) -> Option<PathBuf> {
-    let pid = details.at("/State/Pid").as_u64().filter(|pid| *pid > 0)?;
-    let mounts = fs::read(format!("/proc/{pid}/mountinfo")).ok()?;
-
-    let is_container = String::from_utf8_lossy(&mounts).contains(details.text("/Id"));
-    let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
-    (is_container && fs::metadata(&path).is_ok()).then_some(path)
+    let path = process_dir(details)?.join("ns/net");
+    fs::metadata(&path).is_ok().then_some(path)
 }
 
 pub(super) async fn prepare_start(
@@ -126,8 +119,9 @@ async fn connect(
     locked: &mut Locked<'_>,
     details: &Value,
 ) -> Result<(), ApiError> {
+    // A renamed container has to join all of its networks again.
     if !engine_networks::outdated(&locked.record, name_of(details)).is_empty() {
-        make_way_for_engine(app, &mut locked.record, details).await?;
+        detach_all(app, &locked.record).await?;
         engine_networks::join_outdated(app, engine, locked, name_of(details)).await?;
     }
 
@@ -175,6 +169,7 @@ async fn connect(
     for endpoint in &record.endpoints {
         let mut options = options(record, endpoint, namespace.clone(), details);
         options.access = policy::parse(details.at("/Config"))?;
+        options.keeps_connections = true;
         options.namespace_dns_servers.clone_from(&engine_dns);
         options.runtime_holds_ports = engine.is_podman() && !record.has_pause();
         if options.dns_servers.is_empty() {
@@ -184,6 +179,7 @@ async fn connect(
     }
 
     record.is_up = true;
+    record.exposed_ports = ports::exposed(record.setting(""), details);
     if record.has_pause() {
         files::write_own(
             &app.containers.dir_of(record),
@@ -204,7 +200,7 @@ async fn connect(
 }
 
 /// Returns the path of the container's network namespace, going through its pause container if it has one.
-async fn find_namespace(
+pub(super) async fn find_namespace(
     app: &AppState,
     record: &Record,
     details: &Value,
@@ -235,16 +231,23 @@ async fn detach_disconnected(app: &AppState, record: &Record) -> Result<(), ApiE
     Ok(())
 }
 
-/// Removes our interfaces and DNS servers before the engine adds a network to a running container. The engine
-/// doesn't check what is already in the namespace, and fails if its interface name or the default route is
-/// taken. The next [`reconcile`] reattaches the container with the same addresses.
+/// Hands `resolv.conf` and the published ports back to the engine, which sets them up when it connects a
+/// container that has no pause container. The next [`reconcile`] takes over what the engine has not.
 pub(super) async fn make_way_for_engine(
     app: &AppState,
     record: &mut Record,
     details: &Value,
 ) -> Result<(), ApiError> {
     files::restore_dns_servers(record, details).await;
-    detach_all(app, record).await
+
+    for attachment in attachments(app, record) {
+        let mut options = attachment.options.clone();
+        if !options.host_ports.is_empty() {
+            options.host_ports.clear();
+            app.node.attach(options).await?;
+        }
+    }
+    Ok(())
 }
 
 fn options(
@@ -277,14 +280,8 @@ fn options(
     let servers = settings.texts("/HostConfig/Dns");
     options.dns_servers = servers.filter_map(|addr| addr.parse().ok()).collect();
 
-    // Publish the ports through a single attachment, preferring a non-internal network.
-    let with_ports = record
-        .endpoints
-        .iter()
-        .min_by_key(|endpoint| endpoint.network.internal);
-    if with_ports == Some(endpoint) {
-        options.host_ports.clone_from(&record.ports);
-    }
+    // All attachments share the ports, so that any of them can be detached.
+    options.host_ports.clone_from(&record.ports);
     options
 }
 

@@ -16,6 +16,7 @@
 
 mod connect;
 mod create;
+mod default_route;
 mod engine_networks;
 mod files;
 mod forward;

@@ -37,6 +37,13 @@ pub(super) fn are_published_by_engine(details: &Value) -> bool {
             .any(|(_, bindings)| bindings.is_set(""))
 }
 
+/// The ports that the request or the image exposes, such as `80/tcp`.
+pub(super) fn exposed(settings: &Value, details: &Value) -> BTreeSet<String> {
+    let of_request = settings.entries("/ExposedPorts");
+    let all = of_request.chain(details.entries("/Config/ExposedPorts"));
+    all.map(|(port, _)| port.clone()).collect()
+}
+
 /// Picks the host ports for one run. `details` is the `inspect` output, which lists the image's exposed
 /// ports, and `default_addr` applies to bindings that have no host address.
 pub(super) async fn select(
@@ -49,8 +56,7 @@ pub(super) async fn select(
     // `-P` publishes every exposed port that has no binding yet. An empty binding asks for any free host
     // port.
     if settings.at("/HostConfig/PublishAllPorts") == true {
-        let of_request = settings.entries("/ExposedPorts");
-        for (port, _) in of_request.chain(details.entries("/Config/ExposedPorts")) {
+        for port in &exposed(settings, details) {
             if requested.get(port).is_none() {
                 requested.set(&[port], json!([{}]));
             }

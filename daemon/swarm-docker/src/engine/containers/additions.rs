@@ -17,9 +17,9 @@ use swarm_state::{AssignedNetwork, Assignment};
 use super::mounts::restore_task_mounts;
 use crate::api::app::AppState;
 use crate::api::json::Fields as _;
-use crate::engine::attached;
 use crate::engine::endpoints::{NetworkAddition, endpoint_settings};
 use crate::engine::kind::{is_running, is_task, name_of, task_of};
+use crate::engine::{api_socket, attached};
 
 /// A snapshot of the node's state, shared by all containers in one response.
 pub(super) struct Additions<'a> {
@@ -50,9 +50,21 @@ impl<'a> Additions<'a> {
     /// Augments a `docker ps` entry.
     pub(super) fn add_to_summary(&self, container: &mut Value) {
         let network = self.network(container);
+        api_socket::restore(self.app, container);
         network.add_endpoints(container);
 
         let mut ports = container.items("/Ports").to_vec();
+        if ports.is_empty()
+            && is_alive(container)
+            && let Some(record) = self.app.containers.of(container.text("/Id"))
+        {
+            ports.extend(
+                record
+                    .exposed_ports
+                    .iter()
+                    .filter_map(|port| exposed_entry(port)),
+            );
+        }
         for port in &network.ports {
             let protocol = port.protocol.to_string();
 
@@ -90,17 +102,21 @@ impl<'a> Additions<'a> {
     /// Augments a `docker inspect` response.
     pub(super) fn add_to_details(&self, container: &mut Value) {
         let network = self.network(container);
+        api_socket::restore(self.app, container);
         network.add_endpoints(container);
 
         // Reverse proxies look here for the image's exposed ports. The engine omits them for a container that
         // shares another's network.
-        if is_task(container)
+        let has_record = self.app.containers.of(container.text("/Id")).is_some();
+        if (is_task(container) || has_record)
             && is_alive(container)
             && network.mode.as_deref() != Some(NetworkTarget::HOST)
         {
             let exposed = container.at("/Config/ExposedPorts").clone();
             for (port, _) in exposed.entries("") {
-                container.set(&["NetworkSettings", "Ports", port], Value::Null);
+                if container.at("/NetworkSettings/Ports").get(port).is_none() {
+                    container.set(&["NetworkSettings", "Ports", port], Value::Null);
+                }
             }
         }
 
@@ -279,6 +295,12 @@ fn health_state(health: &TaskHealth, is_alive: bool) -> Value {
 /// Accepts both `inspect` output and list entries.
 fn is_alive(container: &Value) -> bool {
     is_running(container) || matches!(container.text("/State"), "running" | "paused")
+}
+
+/// The `docker ps` entry for a port such as `80/tcp` that is not published.
+fn exposed_entry(port: &str) -> Option<Value> {
+    let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
+    Some(json!({"PrivatePort": number.parse::<u16>().ok()?, "Type": protocol}))
 }
 
 fn host_addr(port: &HostPort) -> IpAddr {

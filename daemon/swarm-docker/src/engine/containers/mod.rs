@@ -29,7 +29,7 @@ use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::Params;
 use crate::api::json::Fields as _;
-use crate::engine::{Engine, decoded, json_request, read_json, read_request};
+use crate::engine::{Engine, api_socket, decoded, json_request, read_json, read_request};
 use crate::{api::handlers::unsupported, engine::attached};
 
 /// `docker create`, `docker run`.
@@ -39,7 +39,9 @@ pub(crate) async fn create(
 ) -> Result<Response, ApiError> {
     if let Some(engine) = app.engine() {
         let (parts, mut body) = read_request(request).await?;
+        mounts::restore_case(&mut body);
         mounts::expand_volumes_from(&app, &engine, &mut body).await?;
+        let body = api_socket::substitute(&app, &engine, body).await?;
         request = json_request(parts, &body);
     }
     attached::create(State(app), request).await

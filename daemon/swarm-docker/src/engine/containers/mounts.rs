@@ -8,7 +8,7 @@ use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::json::Fields as _;
 use crate::engine::kind::{is_task, labels_of};
-use crate::engine::{Engine, attached};
+use crate::engine::{Engine, api_socket, attached};
 
 /// Strips our own mounts from a task's container, leaving those that its service requested.
 pub(super) fn restore_task_mounts(container: &mut Value) {
@@ -51,8 +51,31 @@ pub(super) fn restore_task_mounts(container: &mut Value) {
     container.set(&["Mounts"], mounts);
 }
 
+/// Gives the fields for mounts their documented spelling, because the engine accepts them in any case.
+pub(super) fn restore_case(body: &mut Value) {
+    respell(body, &["HostConfig"]);
+    let Some(config) = body.get_mut("HostConfig") else {
+        return;
+    };
+
+    respell(config, &["Binds", "Mounts", "Tmpfs", "VolumesFrom"]);
+    if let Some(Value::Array(mounts)) = config.get_mut("Mounts") {
+        mounts.iter_mut().for_each(crate::api::json::restore_case);
+    }
+}
+
+fn respell(object: &mut Value, names: &[&str]) {
+    let Value::Object(fields) = object else {
+        return;
+    };
+    for (key, value) in std::mem::take(fields) {
+        let name = names.iter().find(|name| name.eq_ignore_ascii_case(&key));
+        fields.insert(name.map_or(key, |name| (*name).to_owned()), value);
+    }
+}
+
 /// Expands `VolumesFrom` entries into explicit mounts when the source container has hidden ones, so that the
-/// new container doesn't inherit those.
+/// new container doesn't inherit those, or when it has a socket that we need to substitute.
 pub(super) async fn expand_volumes_from(
     app: &AppState,
     engine: &Engine,
@@ -74,10 +97,11 @@ pub(super) async fn expand_volumes_from(
             restore_task_mounts(&mut source);
         } else if let Some(record) = record.filter(|record| record.has_pause()) {
             attached::restore_request(app, &record, &mut source);
-        } else {
+        } else if !api_socket::is_bypassed_by(app, engine, &source).await {
             kept.insert(0, entry);
             continue;
         }
+        api_socket::restore(app, &mut source);
         copy_mounts(&source, mode.split(',').any(|option| option == "ro"), body);
     }
 

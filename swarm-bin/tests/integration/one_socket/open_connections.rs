@@ -1,0 +1,89 @@
+//! `docker network connect` and `disconnect` leave a container's other connections open.
+
+use std::rc::Rc;
+
+use crate::machine::{Machine, Site};
+
+/// `node` is the only machine of the site so far.
+pub(super) fn survive_changes_of_networks(site: &Rc<Site>, node: &Machine) {
+    let outside = site.add_machine("outside", &[]);
+    outside.start("echo", ECHO);
+    node.sh(&format!(
+        "docker network create -d overlay --attachable first
+         for name in a b c; do docker network create $name; done
+         docker run -d --name peer --network app busybox {ECHO}
+         docker run -d --name proxy --network first -p 7001:7000 busybox {ECHO}
+         docker run -d --name plain --network a -p 7002:7000 busybox {ECHO}"
+    ));
+
+    // Docker takes the default route from the network whose name sorts first, so `b` replaces `c`.
+    let of_proxy = [
+        "connect c",
+        "connect b",
+        "disconnect first",
+        "disconnect b",
+        "disconnect c",
+        "connect first",
+    ];
+    let of_plain = [
+        "connect b",
+        "connect first",
+        "disconnect b",
+        "disconnect first",
+    ];
+
+    for (name, port, changes) in [
+        ("proxy", 7001, &of_proxy[..]),
+        ("plain", 7002, &of_plain[..]),
+    ] {
+        let published = format!("busybox nc 192.168.99.1 {port}");
+        let outbound = format!("docker exec -i {name} nc 192.168.99.2 7000");
+        let overlay = format!("docker exec -i {name} nc peer 7000");
+        expect_new_connection(&outside, &published);
+
+        let mut connections = vec![
+            Connection::open(&outside, format!("{name}-published"), &published),
+            Connection::open(node, format!("{name}-outbound"), &outbound),
+        ];
+        node.sh(&format!("docker network connect app {name}"));
+        connections.push(Connection::open(node, format!("{name}-overlay"), &overlay));
+
+        for change in changes {
+            node.sh(&format!("docker network {change} {name}"));
+            for connection in &connections {
+                connection.expect_echo(change);
+            }
+            expect_new_connection(&outside, &published);
+            expect_new_connection(node, &outbound);
+        }
+    }
+}
+
+/// A client of an echo server, which reads from a FIFO.
+struct Connection<'a> {
+    machine: &'a Machine,
+    name: String,
+}
+
+impl<'a> Connection<'a> {
+    fn open(machine: &'a Machine, name: String, client: &str) -> Self {
+        machine.sh(&format!(
+            "mkfifo {name}; {client} <> {name} > {name}.received 2>&1 &"
+        ));
+        let connection = Self { machine, name };
+        connection.expect_echo("hello");
+        connection
+    }
+
+    fn expect_echo(&self, line: &str) {
+        let Self { machine, name } = self;
+        machine.sh(&format!("echo '{line}' 1<> {name}"));
+        machine.eventually(&format!("grep -x '{line}' {name}.received"));
+    }
+}
+
+fn expect_new_connection(machine: &Machine, client: &str) {
+    machine.eventually(&format!("echo new | timeout 10 {client} | grep new"));
+}
+
+const ECHO: &str = "busybox nc -ll -p 7000 -e cat";
