@@ -1,7 +1,8 @@
 //! The differences that `from-docker.md` lists.
 //!
 //! The last column of its tables has their keys in backticks, where `*` stands for any text. An
-//! option such as `--network host` limits the keys after it to the services that have this option.
+//! option such as `--network host` limits the keys after it to the services that have this option, and
+//! `--attachable` limits them to standalone containers.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Runs the same services in dockerd's own swarm mode and in ours, and compares what programs can
+//! Runs the same services and standalone containers in dockerd's own swarm mode and in ours, and compares what programs can
 //! observe. The differences must be exactly those that `docs/handbook/from-docker.md` lists.
 //!
 //! ```text
@@ -13,6 +13,7 @@
 mod listed;
 mod observations;
 mod scenarios;
+mod standalone;
 mod swarm;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ use self::swarm::{PEER, Service, Swarm};
 fn the_handbook_lists_exactly_the_differences_from_docker() {
     let mut comparison = Comparison::start();
     comparison.run_packed();
+    comparison.run_standalone();
     comparison.finish();
 }
 
@@ -47,6 +49,7 @@ fn single_options_and_random_combinations_show_no_other_differences() {
     for batch in scenarios.chunks(10) {
         comparison.run(batch);
     }
+    comparison.run_standalone();
     comparison.finish();
 }
 
@@ -89,6 +92,24 @@ impl Comparison {
         let mut scenarios = self.samples.packed();
         scenarios.push(Scenario(String::new()));
         self.run(&scenarios);
+    }
+
+    /// Takes containers of `docker run` and Compose through their lives, and compares after each step.
+    fn run_standalone(&mut self) {
+        for swarm in &self.swarms {
+            swarm.prepare_standalone();
+        }
+
+        for (container, command) in standalone::STEPS {
+            for swarm in &self.swarms {
+                swarm.sh(command);
+            }
+            let options = format!("--attachable {command}");
+            let subject = format!("{container}, after {command:.40}");
+            self.compare(&subject, &options, |swarm| {
+                swarm.observe_standalone(container)
+            });
+        }
     }
 
     /// Creates, updates and removes a service for each scenario, and compares after each step.

@@ -13,7 +13,7 @@ use crate::machine::{Machine, Site};
 pub struct Swarm {
     pub machine: Machine,
     socket: &'static str,
-    placeholders: Placeholders,
+    pub placeholders: Placeholders,
 }
 
 /// A service of the scenario.
@@ -134,7 +134,7 @@ impl Swarm {
             .iter()
             .find(|task| task["Status"]["State"] == "running")
         {
-            self.observe_container(task, &mut seen);
+            self.observe_container(container_id(task), &mut seen);
             self.observe_dns(name, task, &peer, &mut seen);
 
             let logs = self.run(&format!("docker service logs --raw {name} 2> /run/stderr"));
@@ -145,9 +145,8 @@ impl Swarm {
         seen.normalized(&self.placeholders)
     }
 
-    fn observe_container(&self, task: &Value, seen: &mut Observations) {
-        let id = container_id(task);
-        let inside = self.exec(task, "/probe inside");
+    pub fn observe_container(&self, id: &str, seen: &mut Observations) {
+        let inside = self.run(&format!("docker exec {id} /probe inside"));
         seen.add_lines("", &inside.unwrap_or_default());
 
         // Whether a health check is running at this moment is a matter of chance.
@@ -347,7 +346,7 @@ impl Swarm {
         serde_json::from_value(self.get(&format!("{path}?filters={filters}"))).unwrap()
     }
 
-    fn get(&self, path: &str) -> Value {
+    pub fn get(&self, path: &str) -> Value {
         let request = format!("curl -sS --unix-socket {} '{API}{path}'", self.socket);
         serde_json::from_str(&self.machine.run(&request).expect_success()).unwrap()
     }
@@ -357,12 +356,12 @@ impl Swarm {
     }
 
     /// Returns the output of a script, if it succeeds.
-    fn run(&self, script: &str) -> Option<String> {
+    pub fn run(&self, script: &str) -> Option<String> {
         let output = self.machine.run(&self.with_client(script));
         output.succeeded.then_some(output.stdout)
     }
 
-    fn sh(&self, script: &str) {
+    pub fn sh(&self, script: &str) {
         self.machine.run(&self.with_client(script)).expect_success();
     }
 
@@ -408,7 +407,7 @@ fn container_id(task: &Value) -> &str {
     text(&task["Status"]["ContainerStatus"]["ContainerID"])
 }
 
-fn text(value: &Value) -> &str {
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 

@@ -162,8 +162,14 @@ fn nameservers(attachments: &[AttachmentStatus]) -> String {
 }
 
 fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefaults) -> String {
-    let mut content =
-        String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
+    let mut content = String::from(
+        "127.0.0.1\tlocalhost\n\
+         ::1\tlocalhost ip6-localhost ip6-loopback\n\
+         fe00::0\tip6-localnet\n\
+         ff00::0\tip6-mcastprefix\n\
+         ff02::1\tip6-allnodes\n\
+         ff02::2\tip6-allrouters\n",
+    );
 
     // `--add-host NAME:host-gateway` means the engine's configured address, or else our gateway.
     let mut gateways = defaults.host_gateway.clone();
