@@ -7,7 +7,7 @@ use test_harness::wait_until;
 
 use super::observations::{Observations, Placeholders};
 use super::scenarios::Scenario;
-use crate::machine::{Machine, Site};
+use crate::machine::{Machine, Site, engine_api_version};
 
 /// Each swarm has its own site, so both have the same host name and address.
 pub struct Swarm {
@@ -226,7 +226,10 @@ impl Swarm {
         let socket = self.socket;
         self.machine.start(
             "events",
-            &format!("curl -sSN -o /run/events --unix-socket {socket} {API}/events"),
+            &format!(
+                "curl -sSN -o /run/events --unix-socket {socket} {}",
+                url("/events")
+            ),
         );
         self.flush_events("start");
     }
@@ -347,7 +350,7 @@ impl Swarm {
     }
 
     pub fn get(&self, path: &str) -> Value {
-        let request = format!("curl -sS --unix-socket {} '{API}{path}'", self.socket);
+        let request = format!("curl -sS --unix-socket {} '{}'", self.socket, url(path));
         serde_json::from_str(&self.machine.run(&request).expect_success()).unwrap()
     }
 
@@ -367,7 +370,8 @@ impl Swarm {
 
     fn with_client(&self, script: &str) -> String {
         let socket = self.socket;
-        format!("export DOCKER_HOST=unix://{socket} DOCKER_API_VERSION=1.41\n{script}")
+        let version = engine_api_version();
+        format!("export DOCKER_HOST=unix://{socket} DOCKER_API_VERSION={version}\n{script}")
     }
 }
 
@@ -411,6 +415,10 @@ pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+fn url(path: &str) -> String {
+    format!("http://swarm/v{}{path}", engine_api_version())
+}
+
 fn sorted_lines(text: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.sort_unstable();
@@ -420,7 +428,5 @@ fn sorted_lines(text: &str) -> String {
 /// A service that resolves the names of the others. It is only in the network `front`.
 pub const PEER: &str = "peer";
 
-/// The newest version that the engine of the tests has.
-const API: &str = "http://swarm/v1.41";
 const CREATE: &str = "docker service create --detach --no-resolve-image";
 const TIMEOUT: Duration = Duration::from_secs(180);

@@ -1,11 +1,25 @@
 //! The container engines of a machine.
 
-use std::fs;
 use std::time::Duration;
+use std::{env, fs};
 
 use test_harness::runtime_layer;
 
 use super::Machine;
+
+/// The layer that a test gets when it asks for `docker`. `dev/scripts/engines` selects newer ones.
+pub fn docker_layer() -> String {
+    env::var("TEST_ENGINE").unwrap_or_else(|_| "docker".to_owned())
+}
+
+/// An API version that the engine of [`docker_layer`] accepts.
+pub fn engine_api_version() -> &'static str {
+    if docker_layer() == "docker" {
+        "1.41"
+    } else {
+        "1.44"
+    }
+}
 
 impl Machine {
     /// Starts the engine of the machine's layer under the name `engine`: dockerd for `docker`,
@@ -16,6 +30,11 @@ impl Machine {
             self.sh("mkdir -p /run/podman");
             let service = format!("podman system service -t 0 unix://{PODMAN_SOCKET}");
             self.start("engine", &service);
+        } else if self.has_current_docker() {
+            self.start(
+                "engine",
+                &format!("{LIKE_DOCKER_29} dockerd --log-level warn"),
+            );
         } else {
             self.start("engine", "dockerd --log-level warn");
         }
@@ -28,6 +47,9 @@ impl Machine {
         self.sh(&format!(
             "{engine} image inspect busybox > /dev/null || {engine} load -i /var/lib/busybox.tar"
         ));
+        if self.has_current_docker() {
+            self.sh(&format!("{engine} info | grep io.containerd.snapshotter"));
+        }
     }
 
     /// Gives the engine an image of `dev/scripts/images`, such as `nginx`, under a name of Docker Hub.
@@ -65,11 +87,17 @@ impl Machine {
         }
     }
 
+    fn has_current_docker(&self) -> bool {
+        self.layers.iter().any(|layer| layer.starts_with("docker-"))
+    }
+
     fn has_podman(&self) -> bool {
         self.path("/etc/containers/containers.conf").exists()
     }
 }
 
+/// The defaults of Docker 29. They are variables because tests write their own `daemon.json`.
+const LIKE_DOCKER_29: &str = "TEST_INTEGRATION_USE_SNAPSHOTTER=1 DOCKER_MIN_API_VERSION=1.44";
 const LOAD_TIMEOUT: Duration = Duration::from_secs(240);
 const PODMAN_SOCKET: &str = "/run/podman/podman.sock";
 

@@ -29,6 +29,7 @@ use tempfile::TempDir;
 use test_cluster::{Isolation, SubprocessNode};
 use test_harness::{assert_no_panic, require_program, runtime_layer, wait_for, wait_until_stable};
 
+pub use self::engine::{docker_layer, engine_api_version};
 use crate::common::{CommandOutput, assert_no_panics_in_demos, entries};
 
 /// A switch for machines, and the memory that holds their disks.
@@ -42,6 +43,7 @@ pub struct Site {
 pub struct Machine {
     pub name: String,
     pub addr: String,
+    layers: Vec<String>,
     node: SubprocessNode,
     site: Rc<Site>,
 }
@@ -68,10 +70,17 @@ impl Site {
     pub fn add_machine(self: &Rc<Self>, name: &str, layers: &[&str]) -> Machine {
         self.machines.set(self.machines.get() + 1);
         let addr = [192, 168, 99, self.machines.get()].into();
+        let layers: Vec<String> = layers
+            .iter()
+            .map(|&layer| match layer {
+                "docker" => docker_layer(),
+                _ => layer.to_owned(),
+            })
+            .collect();
         let isolation = Isolation::Files {
             layers: layers
                 .iter()
-                .copied()
+                .map(String::as_str)
                 .chain(["base"])
                 .map(runtime_layer)
                 .collect(),
@@ -83,6 +92,7 @@ impl Site {
             node: SubprocessNode::boot(&mut lab, self.disks.path(), name, addr, isolation).unwrap(),
             name: name.to_owned(),
             addr: addr.to_string(),
+            layers,
             site: Rc::clone(self),
         }
     }
