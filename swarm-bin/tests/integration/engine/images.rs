@@ -1,14 +1,17 @@
 //! Pulls from a registry with a password.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use swarm_node::runtime::{EngineChoice, EngineConfig, EngineRuntime, LaunchSpec, TaskRuntime};
+use test_harness::wait_until;
 
 use super::{Host, IDLE};
 
 with_each_engine!(
     images_are_pulled_with_the_credentials_of_service_or_node,
-    only_pulled_images_are_removed
+    only_pulled_images_are_removed,
+    only_images_from_the_registry_follow_their_tag
 );
 
 fn images_are_pulled_with_the_credentials_of_service_or_node(layer: &str) {
@@ -88,6 +91,55 @@ fn only_pulled_images_are_removed(layer: &str) {
         assert!(tokio.block_on(runtime.unused_images()).is_empty());
         host.sh("engine image inspect busybox; ! engine images | grep 5000/app");
     }
+}
+
+fn only_images_from_the_registry_follow_their_tag(layer: &str) {
+    let host = Host::boot(layer);
+    start_registry(&host);
+    host.start_engine();
+    let first = format!("127.0.0.1:5000/app@{}", push(&host, IMAGE));
+    push(&host, IMAGE);
+
+    let data_dir = tempfile::tempdir().unwrap();
+    let mut config = EngineConfig::new(data_dir.path());
+    config.engine = EngineChoice::Socket(host.path(host.engine_socket()));
+    let tokio = tokio::runtime::Runtime::new().unwrap();
+    let _context = tokio.enter();
+    let launch = LaunchSpec {
+        image: IMAGE.to_owned(),
+        registry_auth: serde_json::from_value(REGISTRY_AUTH.into()).unwrap(),
+        ..LaunchSpec::default()
+    };
+    let restarted = || tokio.block_on(EngineRuntime::connect(config.clone()));
+    let tagged_id = || host.sh(&format!("engine image inspect -f '{{{{.Id}}}}' {IMAGE}"));
+    let prepared_id = || {
+        tokio
+            .block_on(restarted().prepare(&launch, &|_| {}))
+            .unwrap();
+        tagged_id()
+    };
+    let newest = prepared_id();
+
+    // A build under the tag that the node has pulled is neither replaced nor cleaned up.
+    host.sh(&format!(
+        "engine create --name fix busybox; engine commit fix {IMAGE}"
+    ));
+    let built = tagged_id();
+    assert_eq!(prepared_id(), built);
+    tokio.block_on(restarted().remove_image(IMAGE));
+    assert_eq!(tagged_id(), built);
+
+    // An older version that the user has pulled is updated.
+    host.sh(&format!(
+        "engine login -u alice -p secret 127.0.0.1:5000
+         engine pull {first}; engine tag {first} {IMAGE}"
+    ));
+    assert_ne!(tagged_id(), newest);
+    wait_until(
+        "the tag follows the registry",
+        Duration::from_secs(40),
+        || prepared_id() == newest,
+    );
 }
 
 #[test(slow, root)]

@@ -13,7 +13,7 @@ use swarm_io::{
     files::{self, LoadError},
 };
 use swarm_state::spec::{HealthCheck, RegistryAuth};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{pull::Pulls, reference::Reference, shared::lock};
 use crate::task_runtime::{RuntimeError, engine_error};
@@ -23,6 +23,8 @@ pub(super) struct Images {
     pulls: Pulls,
     /// The file that lists the images pulled by this node.
     record: PathBuf,
+    /// The file that lists what each tag pointed to after its last pull, as `NAME ID`.
+    tags: PathBuf,
     /// Images that recently failed to pull, with the time until which optional pulls are skipped.
     failed: Mutex<BTreeMap<String, Instant>>,
 }
@@ -30,6 +32,7 @@ pub(super) struct Images {
 /// An image that a task needs.
 pub(super) struct ImageRequest<'a> {
     pub(super) client: &'a Client,
+    pub(super) is_podman: bool,
     pub(super) image: &'a str,
     pub(super) auth: Option<&'a RegistryAuth>,
     /// Whether a built-in stand-in can run instead.
@@ -65,17 +68,21 @@ impl Image {
             .any(|tag| !tag.contains('@'))
     }
 
-    /// Returns `false` for an image that was built or loaded locally and never pushed.
-    fn is_from_registry(&self) -> bool {
-        self.repo_digests.iter().flatten().next().is_some()
+    fn digests(&self) -> BTreeSet<&str> {
+        self.repo_digests
+            .iter()
+            .flatten()
+            .filter_map(|name| Reference::parse(name).digest)
+            .collect()
     }
 }
 
 impl Images {
-    pub(super) fn new(record: PathBuf) -> Self {
+    pub(super) fn new(data_dir: &Path) -> Self {
         Self {
             pulls: Pulls::default(),
-            record,
+            record: data_dir.join("pulled-images"),
+            tags: data_dir.join("pulled-tags"),
             failed: Mutex::default(),
         }
     }
@@ -93,7 +100,7 @@ impl Images {
         // registry to ask. Only a tag from a registry can be out of date.
         let local = match local {
             Some(local) if reference.digest.is_some() || reference.is_id() => return Ok(local),
-            Some(local) if !local.is_from_registry() => return Ok(local),
+            Some(local) if !self.is_from_registry(request, &local).await => return Ok(local),
             local => local,
         };
 
@@ -112,9 +119,13 @@ impl Images {
             return Err(RuntimeError::NoSuchImage { image });
         };
 
+        if reference.digest.is_none() {
+            self.record_tag(reference, Some(&pulled.id)).await;
+        }
+
         let image = image.to_owned();
         let pulled_id = pulled.id.clone();
-        self.change_record(move |record| match local {
+        change_record(&self.record, move |record| match local {
             None => record.extend([image]),
             // The tag has moved, so track the old image by its id.
             Some(old) if old.id != pulled_id && record.contains(&image) => record.extend([old.id]),
@@ -138,27 +149,65 @@ impl Images {
             return Ok(());
         }
 
-        // If an image that we pulled by digest has since been tagged, the user has adopted it.
+        // The user has adopted an image that we pulled by digest by tagging it, and a tag by giving it
+        // to another image.
         let reference = Reference::parse(image);
         let was_untagged = reference.digest.is_some() || reference.is_id();
-        let local = inspect(client, image).await?;
-        if local.is_some_and(|local| !(was_untagged && local.has_tag())) {
+        let pulled_id = self.last_pulled_id(reference).await;
+        if let Some(local) = inspect(client, image).await?
+            && !(was_untagged && local.has_tag())
+            && pulled_id.is_none_or(|id| id == local.id)
+        {
             let path = format!("/images/{}", reference.local_name());
             client.delete(&path).send().await?;
         }
 
         let image = image.to_owned();
-        self.change_record(move |record| record.retain(|name| *name != image))
-            .await;
+        change_record(&self.record, move |record| {
+            record.retain(|name| *name != image)
+        })
+        .await;
+        self.record_tag(reference, None).await;
         Ok(())
+    }
+
+    /// Returns `false` for an image that was built or loaded locally and never pushed.
+    async fn is_from_registry(&self, request: &ImageRequest<'_>, local: &Image) -> bool {
+        // Docker's classic store only knows a digest from a pull or a push. Podman has one for every
+        // image, and so does the containerd store, where it is also the ID.
+        let digests = local.digests();
+        if !request.is_podman && !digests.contains(local.id.as_str()) {
+            return !digests.is_empty();
+        }
+
+        let reference = Reference::parse(request.image);
+        if self.last_pulled_id(reference).await.as_ref() == Some(&local.id) {
+            return true;
+        }
+
+        // Someone else may have pulled or pushed it. Pulling its digest tells whether the registry has
+        // it, without downloading a layer or moving the tag.
+        let deadline = Instant::now() + LOOKUP_TIMEOUT;
+        for digest in digests {
+            let pinned = format!("{}@{digest}", reference.repository);
+            if self.has_failed_recently(&pinned) {
+                continue;
+            }
+
+            let pull = self.pulls.join(request.client, &pinned, request.auth);
+            if let Ok(Ok(())) = timeout_at(deadline, pull.finish(None, &|_| {})).await {
+                return true;
+            }
+            lock(&self.failed).insert(pinned, Instant::now() + LOCAL_COPY_PAUSE);
+        }
+        false
     }
 
     /// Pulls an image. If the task can run without the pull, this gives up quickly on an
     /// unreachable registry.
     async fn pull(&self, request: &ImageRequest<'_>, is_optional: bool) -> Result<(), String> {
         let image = request.image;
-        lock(&self.failed).retain(|_, until| *until > Instant::now());
-        if is_optional && lock(&self.failed).contains_key(image) {
+        if self.has_failed_recently(image) && is_optional {
             return Err("a recent pull has failed".to_owned());
         }
 
@@ -179,23 +228,47 @@ impl Images {
         result
     }
 
-    async fn change_record(&self, change: impl FnOnce(&mut BTreeSet<String>) + Send + 'static) {
-        let changed = files::with(&self.record, |path| {
-            let before = read_record(path).map_err(std::io::Error::other)?;
-            let mut record = before.clone();
-            change(&mut record);
-            if record == before {
-                return Ok(());
-            }
+    fn has_failed_recently(&self, image: &str) -> bool {
+        let mut failed = lock(&self.failed);
+        failed.retain(|_, until| *until > Instant::now());
+        failed.contains_key(image)
+    }
 
-            let lines: String = record.iter().map(|image| format!("{image}\n")).collect();
-            files::sync::replace(path, lines.as_bytes(), 0o600)
-        });
+    async fn last_pulled_id(&self, tag: Reference<'_>) -> Option<String> {
+        let prefix = format!("{} ", tag.local_name());
+        let lines = files::with(&self.tags, read_record).await.ok()?;
+        let id = lines.iter().find_map(|line| line.strip_prefix(&prefix))?;
+        Some(id.to_owned())
+    }
 
-        // At worst, an unrecorded image is never cleaned up.
-        if let Err(error) = changed.await {
-            tracing::warn!(%error, "cannot record the pulled images");
+    /// Records the ID that a tag was pulled as, or forgets the tag.
+    async fn record_tag(&self, tag: Reference<'_>, id: Option<&str>) {
+        let prefix = format!("{} ", tag.local_name());
+        let entry = id.map(|id| format!("{prefix}{id}"));
+        change_record(&self.tags, move |lines| {
+            lines.retain(|line| !line.starts_with(&prefix));
+            lines.extend(entry);
+        })
+        .await;
+    }
+}
+
+async fn change_record(path: &Path, change: impl FnOnce(&mut BTreeSet<String>) + Send + 'static) {
+    let changed = files::with(path, |path| {
+        let before = read_record(path).map_err(std::io::Error::other)?;
+        let mut record = before.clone();
+        change(&mut record);
+        if record == before {
+            return Ok(());
         }
+
+        let lines: String = record.iter().map(|image| format!("{image}\n")).collect();
+        files::sync::replace(path, lines.as_bytes(), 0o600)
+    });
+
+    // At worst, an unrecorded image is never cleaned up.
+    if let Err(error) = changed.await {
+        tracing::warn!(%error, "cannot record the pulled images");
     }
 }
 
@@ -217,5 +290,7 @@ const INSPECT: &str = "inspect the image";
 
 /// How long an optional pull waits for the registry's first response.
 const PATIENCE: Duration = Duration::from_secs(4);
+/// How long a local image waits for the registry to say whether it has that image.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCAL_COPY_PAUSE: Duration = Duration::from_secs(60);
 const STAND_IN_PAUSE: Duration = Duration::from_secs(600);

@@ -89,7 +89,7 @@ impl EngineRuntime {
     /// an engine that starts later is picked up too. No containers are touched yet.
     pub async fn connect(config: EngineConfig) -> Self {
         let processes = ProcessRuntime::new(config.data_dir.join("tasks"));
-        let images = Images::new(config.data_dir.join("pulled-images"));
+        let images = Images::new(&config.data_dir);
         let shared = Arc::new(Shared::new(config));
 
         let alarm = Alarm::default();
@@ -197,6 +197,7 @@ impl EngineRuntime {
             };
             let request = ImageRequest {
                 client: &engine.client,
+                is_podman: engine.is_podman(),
                 image,
                 auth,
                 has_stand_in,
