@@ -13,6 +13,8 @@ pub struct EngineStatus {
     pub version: String,
     /// The newest version of the Engine API that it speaks, such as `1.41`.
     pub api_version: String,
+    /// The oldest version that it accepts.
+    pub min_api_version: String,
     /// Why the engine is currently unusable, and how to fix it. Meanwhile, the node is not assigned
     /// tasks that need an engine.
     pub failure: Option<String>,

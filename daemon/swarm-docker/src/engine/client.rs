@@ -58,6 +58,11 @@ impl Engine {
         self.status.api_version.parse().ok()
     }
 
+    /// Returns the oldest API version that the engine accepts, if it is known.
+    pub(crate) fn min_api_version(&self) -> Option<ApiVersion> {
+        self.status.min_api_version.parse().ok()
+    }
+
     pub(crate) fn socket(&self) -> &Path {
         &self.status.socket
     }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::with_params;
+use super::{read_json, with_params};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::Params;
@@ -45,7 +45,7 @@ pub(crate) async fn combine(
     };
     app.tasks.spawn("engine events", source.run());
 
-    let of_engine = stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
+    let of_engine = stream::poll_fn(move |context| receiver.poll_recv(context));
     Ok(own.map(|body| Body::from_stream(stream::select(body.into_data_stream(), of_engine))))
 }
 
@@ -75,7 +75,7 @@ struct Source {
     /// The client has received every event before this time, so a reconnect resumes here.
     since_ns: i64,
     has_end: bool,
-    lines: mpsc::Sender<Bytes>,
+    lines: mpsc::Sender<Result<Bytes, axum::Error>>,
 }
 
 impl Source {
@@ -90,8 +90,8 @@ impl Source {
     async fn follow(&mut self) {
         loop {
             if let Some(response) = self.request().await {
-                // Don't retry a rejected request. Podman, for example, rejects filters on swarm objects.
                 if !response.status().is_success() {
+                    self.handle_refusal(response).await;
                     return;
                 }
                 self.copy(response.into_body()).await;
@@ -105,6 +105,19 @@ impl Source {
         }
     }
 
+    /// Aborts the client's stream, which would otherwise look complete.
+    async fn handle_refusal(&mut self, response: Response) {
+        // Podman rejects filters on swarm objects, for which it has no events anyway.
+        if self.app.engine().is_some_and(|engine| engine.is_podman()) {
+            return;
+        }
+
+        if let Err(ApiError { message, .. }) = read_json(response).await {
+            tracing::warn!(reason = %message, "the container engine refuses to send events");
+            let _ = self.lines.send(Err(axum::Error::new(message))).await;
+        }
+    }
+
     /// Subscribes with `since`, so that no events are lost before we connect or while we reconnect.
     async fn request(&mut self) -> Option<Response> {
         let seconds = self.since_ns.div_euclid(1_000_000_000);
@@ -114,7 +127,7 @@ impl Source {
         let request = with_params(request, &[("since", &since)]);
 
         let engine = self.app.working_engine()?;
-        engine.forward(request).await.ok()
+        engine.fetch_part(request).await.ok()
     }
 
     async fn copy(&mut self, body: Body) {
@@ -128,7 +141,12 @@ impl Source {
             if !is_shown(&self.app, &event).await {
                 continue;
             }
-            if self.lines.send(format!("{event}\n").into()).await.is_err() {
+            if self
+                .lines
+                .send(Ok(format!("{event}\n").into()))
+                .await
+                .is_err()
+            {
                 return;
             }
         }

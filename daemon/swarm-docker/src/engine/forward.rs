@@ -52,6 +52,23 @@ impl Engine {
         Ok(response)
     }
 
+    /// Fetches the engine's part of a response that we merge with the swarm's: networks or events.
+    ///
+    /// A client that is too old for the engine still gets that part, because these objects have kept their
+    /// fields. For other requests the version decides what they mean, such as which volumes are pruned, so
+    /// [`forward`](Self::forward) passes the engine's refusal on.
+    pub(crate) async fn fetch_part(&self, mut request: Request) -> Result<Response, ApiError> {
+        if let Some(version) = request.extensions_mut().get_mut::<ApiVersion>()
+            && let Some(oldest) = self.min_api_version()
+        {
+            *version = oldest.max(*version);
+        }
+
+        // We parse the response, so the client must not choose its format.
+        request.headers_mut().clear();
+        self.forward(request).await
+    }
+
     /// The path with the client's API version, or with the engine's if that is older.
     fn uri_for(&self, request: &Request) -> Result<Uri, ApiError> {
         let path = request

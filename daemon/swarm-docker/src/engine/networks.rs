@@ -201,10 +201,9 @@ async fn ask_both(
         return Ok((own, Err(no_answer())));
     };
 
-    let mut request = Request::from_parts(parts, Body::empty());
-    request.headers_mut().clear();
+    let request = Request::from_parts(parts, Body::empty());
     let of_engine = timeout(engine_timeout, async {
-        read_json(engine.forward(request).await?).await
+        read_json(engine.fetch_part(request).await?).await
     });
     Ok((own, of_engine.await.unwrap_or_else(|_| Err(no_answer()))))
 }

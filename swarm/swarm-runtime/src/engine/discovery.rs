@@ -141,6 +141,7 @@ impl Engine {
             name: if is_podman { PODMAN } else { "Docker" }.to_owned(),
             version: answer.version,
             api_version: answer.api_version,
+            min_api_version: answer.min_api_version,
             ..EngineStatus::default()
         };
         Some(Self {

@@ -46,12 +46,13 @@ fn ping_headers(local: &LocalStatus) -> [(&'static str, &'static str); 4] {
 /// `docker version`.
 pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
     let version = server_version(&app);
+    let min_api_version = min_api_version(&app);
     let details = [
         ("ApiVersion", MAX_API_VERSION.to_owned()),
         ("Arch", arch().to_owned()),
         ("Experimental", "false".to_owned()),
         ("KernelVersion", kernel_release()),
-        ("MinAPIVersion", MIN_API_VERSION.to_owned()),
+        ("MinAPIVersion", min_api_version.clone()),
         ("Os", "linux".to_owned()),
     ]
     .map(|(name, value)| (name.to_owned(), value));
@@ -78,7 +79,7 @@ pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
         components,
         version,
         api_version: MAX_API_VERSION,
-        min_api_version: MIN_API_VERSION,
+        min_api_version,
         git_commit: "",
         go_version: "none (Rust)",
         os: "linux",
@@ -86,6 +87,14 @@ pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
         kernel_version: kernel_release(),
         build_time: "",
     })
+}
+
+/// The oldest version in which every request works, including those for the engine.
+fn min_api_version(app: &AppState) -> String {
+    match app.engine().and_then(|engine| engine.min_api_version()) {
+        Some(oldest) if Some(oldest) > MIN_API_VERSION.parse().ok() => oldest.to_string(),
+        Some(_) | None => MIN_API_VERSION.to_owned(),
+    }
 }
 
 /// Clients use this to reject old Docker releases, so we report the release that matches our API version and
@@ -118,7 +127,7 @@ pub(crate) struct VersionView {
     version: String,
     api_version: &'static str,
     #[serde(rename = "MinAPIVersion")]
-    min_api_version: &'static str,
+    min_api_version: String,
     git_commit: &'static str,
     go_version: &'static str,
     os: &'static str,
