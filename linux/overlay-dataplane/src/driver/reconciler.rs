@@ -16,7 +16,7 @@ use crate::{
     DataPlaneFailure, FailedObject, Report,
     driver::{kept_sockets, lock::NamespaceLock},
     kernel::{
-        host_access,
+        firewalld, host_access,
         host_rules::HostRules,
         ip_forwarding,
         links::{HostLinks, LinkSync},
@@ -96,7 +96,10 @@ impl Reconciler {
             .map_or(0, |last| last.desired.topology.peers.len());
         let is_cheap = self.namespaces.are_few() && peers <= FEW_PEERS;
 
-        !is_cheap && self.rules.are_unchanged() && self.namespaces.are_unchanged(netlink)
+        !is_cheap
+            && !self.rules.has_firewall_failure()
+            && self.rules.are_unchanged()
+            && self.namespaces.are_unchanged(netlink)
     }
 
     /// Whether no other program has changed the host's rules since the last pass.
@@ -316,6 +319,10 @@ pub fn remove_all(state_dir: &Path) -> Vec<DataPlaneFailure> {
     });
     if let Err(error) = cleared {
         failures.push(DataPlaneFailure::of_host(error));
+    }
+
+    if let Err(error) = firewalld::leave_zone() {
+        failures.push(DataPlaneFailure::new(FailedObject::OtherProgram, error));
     }
 
     let deleted = netlink::open_netlink()

@@ -8,14 +8,13 @@ use crate::{
     DataPlaneFailure, FailedObject, PortKey, Report,
     kernel::{
         boundary::{self, RemoteAddresses, SourceGuards},
-        gro_port_rules,
+        firewalld, gro_port_rules,
         link_indexes::LinkIndexes,
         masquerade, namespace, probe_rules,
         routing_mesh::{self, Destinations},
         switch, tunnel_traffic, user_plane_rules,
     },
     model::{
-        link_names::{GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE},
         tables::Ports,
         topology::{DesiredState, Topology},
     },
@@ -29,6 +28,7 @@ pub(crate) struct HostRules {
     applied: Option<Rules>,
     /// Why the rules that accept workload traffic could not be added to the host's firewall.
     firewall_failure: Option<DataPlaneFailure>,
+    zone: firewalld::Zone,
     /// Whether a full comparison had to change the rules for published ports.
     has_repaired_ports: bool,
 }
@@ -61,6 +61,11 @@ impl HostRules {
     /// The only socket that may change the host's tables, once they have been applied.
     pub(crate) const fn socket(&mut self) -> Option<&mut Nft> {
         self.nft.as_mut()
+    }
+
+    /// Whether the host's firewall could not be opened, which only a full comparison tries again.
+    pub(crate) const fn has_firewall_failure(&self) -> bool {
+        self.firewall_failure.is_some()
     }
 
     /// Whether the ruleset is untouched since our last transaction.
@@ -206,15 +211,16 @@ impl HostRules {
 
         // Our own tables are in place even if this fails, so remember the failure and report it
         // with every pass instead of failing this one.
-        self.firewall_failure = None;
-        match nft.accept_forwarding(&[GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE]) {
+        let mut failure = None;
+        match nft.accept_forwarding(&firewalld::DEVICES) {
             Ok(accepted) => changes += accepted.ops.len(),
-            Err(error) => {
-                let failure = DataPlaneFailure::new(FailedObject::OtherProgram, error);
-                let part = "the host's firewall may drop traffic of workloads";
-                self.firewall_failure = Some(failure.in_part(part));
-            }
+            Err(error) => failure = Some(DataPlaneFailure::new(FailedObject::OtherProgram, error)),
         }
+        if let Err(error) = self.zone.join(&mut nft) {
+            failure = Some(DataPlaneFailure::new(FailedObject::OtherProgram, error));
+        }
+        let part = "the host's firewall may drop traffic of workloads";
+        self.firewall_failure = failure.map(|failure| failure.in_part(part));
 
         self.nft = Some(nft);
         Ok(changes)

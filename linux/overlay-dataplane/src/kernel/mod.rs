@@ -5,6 +5,7 @@
 //! differs. When that happens is decided by the [`driver`](crate::driver).
 
 pub(crate) mod boundary;
+pub(crate) mod firewalld;
 mod gro_port_rules;
 pub mod host;
 pub(crate) mod host_access;

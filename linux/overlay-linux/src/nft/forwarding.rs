@@ -5,7 +5,7 @@
 //! ufw and Docker do. The accepting rules have to be in the firewall's own chains. They go just
 //! before its [default](super::firewall_defaults), so that the administrator's rules still apply.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::batch::{Action, Batch, Op};
 use super::compile::compile;
@@ -13,7 +13,7 @@ use super::error::NftError;
 use super::field::Field;
 use super::firewall_defaults::{Effect, ForeignRule, ForeignTable};
 use super::handle::{MAX_ATTEMPTS, Nft, Report};
-use super::observed::fingerprint;
+use super::observed::{Observed, fingerprint};
 use super::plan::PlanError;
 use super::program::Program;
 use super::rule::{Rule, Verdict};
@@ -32,7 +32,8 @@ impl Nft {
     ///
     /// # Errors
     /// As for [`Nft::reconcile`], but one failing table does not prevent changes to the others.
-    /// Tables held by a running process (`flags owner`) cannot be changed.
+    /// Tables held by a running process (`flags owner`) cannot be changed. Those of firewalld are
+    /// skipped without an error: see [`Nft::firewalld_interfaces`].
     pub fn accept_forwarding(&mut self, devices: &[&str]) -> Result<Report, NftError> {
         let mut report = Report::default();
         let mut is_unchanged = true;
@@ -76,6 +77,34 @@ impl Nft {
         })
     }
 
+    /// The interfaces that firewalld has assigned to zones, without the wildcard at the end of a name.
+    ///
+    /// Returns `None` unless firewalld runs in this network namespace and has locked its table, in
+    /// which case a zone is the only way to get forwarded packets accepted.
+    ///
+    /// # Errors
+    /// The ruleset cannot be read.
+    pub fn firewalld_interfaces(&mut self) -> Result<Option<BTreeSet<String>>, NftError> {
+        let key = TableKey::inet(FIREWALLD);
+        if !self.table_names()?.locked.contains(&key) {
+            return Ok(None);
+        }
+
+        let mut filter = Attributes::default();
+        filter.put_str(NFTA_RULE_TABLE, FIREWALLD);
+        let mut interfaces = BTreeSet::new();
+        self.list(
+            "list rules",
+            NFT_MSG_GETRULE,
+            key.family.number(),
+            &filter,
+            |_, rule| {
+                interfaces.extend(input_interface(rule));
+            },
+        )?;
+        Ok(Some(interfaces))
+    }
+
     /// The operations for each table that needs any.
     fn plan_forwarding(
         &mut self,
@@ -107,7 +136,12 @@ impl Nft {
 
     /// The tables of other owners that have a base chain at the forward hook, with all their rules.
     fn foreign_forward_tables(&mut self) -> Result<BTreeMap<TableKey, ForeignTable>, NftError> {
-        let foreign = self.table_names()?.foreign;
+        let Observed {
+            mut foreign,
+            locked,
+            ..
+        } = self.table_names()?;
+        foreign.retain(|key| !(locked.contains(key) && key.name.starts_with(FIREWALLD)));
         let all = Attributes::default();
 
         let mut tables: BTreeMap<TableKey, ForeignTable> = BTreeMap::new();
@@ -157,6 +191,23 @@ fn is_forward_chain(family: Family, chain: &[u8]) -> bool {
     let hook = find(chain, NFTA_CHAIN_HOOK).and_then(|hook| find_u32(hook, NFTA_HOOK_HOOKNUM));
     matches!(family, Family::Ip | Family::Ip6 | Family::Inet)
         && hook == Some(Hook::Forward.number(family))
+}
+
+/// The name in a rule that starts with `iifname NAME`.
+fn input_interface(rule: &[u8]) -> Option<String> {
+    let mut expressions = attributes(find(rule, NFTA_RULE_EXPRESSIONS)?);
+    let mut next = |kind: &str| {
+        let (_, expression) = expressions.next()?;
+        if find_str(expression, NFTA_EXPR_NAME)? != kind {
+            return None;
+        }
+        find(expression, NFTA_EXPR_DATA)
+    };
+
+    if find_u32(next("meta")?, NFTA_META_KEY)? != NFT_META_IIFNAME {
+        return None;
+    }
+    find_str(find(next("cmp")?, NFTA_CMP_DATA)?, NFTA_DATA_VALUE)
 }
 
 /// The comment of a rule. `nft` stores it in the user data, `iptables` in a match.
@@ -247,5 +298,7 @@ fn accepting_rules(
     Ok(programs)
 }
 
+/// The name of firewalld's main table, and the start of the names of its others.
+const FIREWALLD: &str = "firewalld";
 /// Identifies our rules.
 const COMMENT: &str = "overlay networks";

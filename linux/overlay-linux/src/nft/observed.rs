@@ -19,6 +19,8 @@ pub struct Observed {
     pub(super) generation: Option<u32>,
     pub(super) tables: BTreeMap<TableKey, ObservedTable>,
     pub(crate) foreign: BTreeSet<TableKey>,
+    /// The foreign tables that only the process holding them can change.
+    pub(super) locked: BTreeSet<TableKey>,
 }
 
 impl Observed {
@@ -49,13 +51,16 @@ impl Observed {
         };
         let key = TableKey { family, name };
 
+        let flags = find_u32(message, NFTA_TABLE_FLAGS).unwrap_or(0);
         let user_data = find(message, NFTA_TABLE_USERDATA);
         if !user_data.is_some_and(|data| is_owned_by(data, &self.owner)) {
+            if flags & NFT_TABLE_F_OWNER != 0 {
+                self.locked.insert(key.clone());
+            }
             self.foreign.insert(key);
             return;
         }
 
-        let flags = find_u32(message, NFTA_TABLE_FLAGS).unwrap_or(0);
         let table = ObservedTable {
             dormant: flags & NFT_TABLE_F_DORMANT != 0,
             persistent: flags & NFT_TABLE_F_PERSIST != 0,

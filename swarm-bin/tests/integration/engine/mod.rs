@@ -22,6 +22,7 @@ macro_rules! with_each_engine {
     )*};
 }
 
+mod current_hosts;
 mod diagnosis;
 mod failures;
 mod images;

@@ -266,8 +266,9 @@ fn forwarding_remedy(blocker: &Blocker) -> String {
         let accept = format!("accept the packets from and to the devices {devices} before it");
         if blocker.table.ends_with("firewalld") {
             return format!(
-                "Set NftablesTableOwner=no in /etc/firewalld/firewalld.conf and restart firewalld, \
-                 or {accept}"
+                "If that rule is not meant for the swarm, let the zone of the devices {FORWARDED_DEVICES} \
+                 forward their packets; see \"firewall-cmd --get-active-zones\" and \"firewall-cmd \
+                 --list-all-policies\""
             );
         }
         return format!("If that rule is not meant for the swarm, {accept}");

@@ -246,16 +246,13 @@ fn our_rules_move_behind_a_rule_that_the_administrator_appends() {
 #[test(namespaces)]
 fn a_table_that_cannot_be_changed_does_not_affect_others() {
     in_namespace(|nft| {
-        let mut firewalld = Nft::open()
-            .unwrap()
-            .with_owner("firewalld")
-            .with_protection();
+        let mut locker = Nft::open().unwrap().with_owner("locker").with_protection();
         let mut protected = Ruleset::default();
         let chain = Chain::base(BaseChain::allow_list(Hook::Forward, 10));
         protected
-            .table(TableKey::inet("firewalld"))
+            .table(TableKey::inet("locker"))
             .chain("filter_FORWARD", chain.clone());
-        firewalld.reconcile(&protected).unwrap();
+        locker.reconcile(&protected).unwrap();
         let mut other = Ruleset::default();
         other
             .table(TableKey::inet("zzz"))
@@ -274,8 +271,8 @@ fn a_table_that_cannot_be_changed_does_not_affect_others() {
         {
             cannot_run("needs persistent tables of Linux 6.9");
         }
-        assert!(accepted.unwrap_err().to_string().contains("firewalld"));
-        drop(firewalld);
+        assert!(accepted.unwrap_err().to_string().contains("locker"));
+        drop(locker);
         assert_eq!(
             nft.accept_forwarding(&["ofabric"]).unwrap().ops.len(),
             2,
