@@ -118,7 +118,7 @@ fn execute(command: Vec<OsString>) -> ExitCode {
 }
 
 fn advice(error: &io::Error) -> &'static str {
-    if error.kind() == io::ErrorKind::PermissionDenied {
+    if error.kind() == io::ErrorKind::PermissionDenied && !nix::unistd::geteuid().is_root() {
         "; run the command as root, or as the user who has started the demo"
     } else {
         ""

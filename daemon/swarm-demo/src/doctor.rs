@@ -171,7 +171,10 @@ impl ProbeArgs {
 
 /// Explains how to solve a [`swarm_node::check_kernel`] failure.
 pub fn kernel_remedy(failures: &[DataPlaneFailure]) -> &'static str {
-    if failures.iter().any(|failure| failure.permission_denied) {
+    let is_denied = failures.iter().any(|failure| failure.permission_denied);
+    if is_denied && userns::is_host_root() {
+        "check what restricts this process: its capabilities, a container, AppArmor or SELinux"
+    } else if is_denied {
         "the kernel does not allow unprivileged users to do this: run swarm-bin with sudo"
     } else {
         "load the kernel's modules with `sudo modprobe -a bridge macvlan veth vxlan nf_tables nf_nat nft_socket nft_fwd_netdev nft_dup_netdev nft_fib_inet`, or use a kernel that has them"

@@ -80,23 +80,38 @@ pub fn enter_as_root() -> Result<(), UserNsError> {
     write("/proc/self/gid_map", format!("0 {group} 1"))
 }
 
+/// Whether the process is root on the host, rather than only in a user namespace. Advice to run it as
+/// root is then of no use.
+#[must_use]
+pub fn is_host_root() -> bool {
+    // A kernel without user namespaces has no such file.
+    let is_remapped = fs::read_to_string("/proc/self/uid_map")
+        .is_ok_and(|map| !map.split_whitespace().take(2).eq(["0", "0"]));
+    geteuid().is_root() && !is_remapped
+}
+
 /// Why the process cannot enter a user namespace.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum UserNsError {
     /// Unprivileged user namespaces are disabled by Debian's sysctl.
-    #[error("user namespaces are disabled: set kernel.unprivileged_userns_clone=1, or run as root")]
+    #[error(
+        "user namespaces are disabled: set kernel.unprivileged_userns_clone=1{}",
+        or_as_root()
+    )]
     Disabled,
     /// AppArmor (Ubuntu 23.10 and later) restricts user namespaces to programs with a profile.
     #[error(
         "AppArmor does not allow this program to create user namespaces: set \
-         kernel.apparmor_restrict_unprivileged_userns=0, add a profile with `userns,`, or run as root"
+         kernel.apparmor_restrict_unprivileged_userns=0, add a profile with `userns,`{}",
+        or_as_root()
     )]
     AppArmor,
     /// The limit on user namespaces has been reached. Some distributions set it to 0.
     #[error(
-        "the maximum number of user namespaces is reached: increase user.max_user_namespaces (now {limit}), or run as root"
+        "the maximum number of user namespaces is reached: increase user.max_user_namespaces (now {limit}){}",
+        or_as_root()
     )]
     Limit { limit: u64 },
     /// The process has more than one thread, or shares its root directory.
@@ -105,7 +120,7 @@ pub enum UserNsError {
     )]
     Threads,
     /// Another reason, such as a container's seccomp filter or a chroot.
-    #[error("user namespaces are not allowed here ({}), maybe because of a container or a chroot: run as root", errno.desc())]
+    #[error("user namespaces are not allowed here ({}), maybe because of a container or a chroot: leave it{}", errno.desc(), or_as_root())]
     Forbidden { errno: Errno },
     /// The id maps could not be written, which leaves the process stuck as `nobody` in the new
     /// namespace.
@@ -114,6 +129,14 @@ pub enum UserNsError {
         path: &'static str,
         source: io::Error,
     },
+}
+
+fn or_as_root() -> &'static str {
+    if is_host_root() {
+        ""
+    } else {
+        ", or run as root"
+    }
 }
 
 /// Retries on `EINVAL`, because joining a thread returns slightly before the kernel has removed it

@@ -9,6 +9,23 @@ use crate::common::{Cluster, User, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+#[test(slow, root)]
+fn a_failed_join_names_the_command_that_moves_a_manager_off_loopback() {
+    let site = crate::machine::Site::new();
+    let [manager, worker] = ["manager", "worker"].map(|name| site.add_machine(name, &[]));
+    manager.start_daemon();
+    worker.start_daemon();
+    manager.sh("swarm-bin swarm init --advertise-addr 127.0.0.1");
+    let token = manager.sh("swarm-bin swarm join-token -q worker");
+    let join = format!("swarm-bin swarm join --token {token} {}", manager.addr);
+
+    let error = worker.run(&join).stderr;
+    assert!(!error.contains("firewall"), "{error}");
+    let remedy = error.split('"').nth(1).expect(&error);
+    manager.sh(&remedy.replace("ADDRESS", &manager.addr));
+    worker.eventually(&join);
+}
+
 #[test(slow, programs("docker", "nsenter", "curl", "ip"))]
 fn a_new_node_works_at_the_address_of_one_that_is_down() {
     let cluster = Cluster::start(User::current(), 3);

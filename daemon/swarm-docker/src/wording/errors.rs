@@ -120,8 +120,17 @@ impl Errors for Docker {
 
     fn unreachable_manager(&self, problem: &str) -> String {
         format!(
-            "{problem}. Check the routes and firewalls between them. If that address is mistyped, \
-             \"docker info\" on the manager says how to correct it"
+            "{problem}. Check the routes and firewalls between them. If that address is wrong, and \
+             only if the swarm has no other manager, run \"docker swarm init \
+             --force-new-cluster --advertise-addr ADDRESS\" on that one, which keeps its services"
+        )
+    }
+
+    fn loopback_manager(&self, problem: &str) -> String {
+        format!(
+            "{problem}. No other host can use a loopback address. Only if the swarm has no other \
+             manager, run \"docker swarm init \
+             --force-new-cluster --advertise-addr ADDRESS\" on that one, which keeps its services"
         )
     }
 

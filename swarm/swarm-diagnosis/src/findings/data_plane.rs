@@ -6,6 +6,7 @@ use overlay_dataplane::{
     DataPlane, DataPlaneFailure, FailedObject, HostId, NetworkId, PortKey, Protocol, WorkloadId,
     health::ClusterView,
 };
+use overlay_linux::userns;
 use swarm_state::{Assignment, NodeId};
 
 use super::{Cause, Finding, from_data_plane};
@@ -92,14 +93,24 @@ fn explain(failure: &DataPlaneFailure, view: &SwarmView<'_>) -> Finding {
         None => failure.to_string(),
     };
 
-    let remedy = if failure.permission_denied {
-        "Run the daemon as root"
-    } else if failure.object == FailedObject::OtherProgram {
+    let remedy = remedy(failure, userns::is_host_root());
+    Finding::new(Cause::DataPlaneFailure, problem.clone(), &remedy).about(problem)
+}
+
+fn remedy(failure: &DataPlaneFailure, is_root: bool) -> String {
+    // The kernel also answers EPERM when another program holds a lock, which no privilege overrides.
+    let remedy = if failure.object == FailedObject::OtherProgram {
         "Change that program or setting; the node then recovers automatically"
+    } else if failure.open_file_limit.is_some() {
+        "Raise the daemon's limit on open files"
+    } else if failure.permission_denied && is_root {
+        "Check what restricts the daemon: its capabilities, a container, AppArmor or SELinux"
+    } else if failure.permission_denied {
+        "Run the daemon as root"
     } else {
-        &wording().check_kernel()
+        return wording().check_kernel();
     };
-    Finding::new(Cause::DataPlaneFailure, problem.clone(), remedy).about(problem)
+    remedy.to_owned()
 }
 
 /// The task or network that a failure is about, if its name is known.
@@ -115,4 +126,27 @@ fn subject(failure: &DataPlaneFailure, view: &SwarmView<'_>) -> Option<String> {
         }
     };
     Some(format!("network {}", view.network_name(network)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn root_is_only_advised_where_it_would_help() {
+        for (object, is_root, helps) in [
+            (FailedObject::Host, false, true),
+            (FailedObject::Host, true, false),
+            (FailedObject::OtherProgram, false, false),
+        ] {
+            let failure = DataPlaneFailure {
+                object,
+                impaired_network: None,
+                reason: String::new(),
+                permission_denied: true,
+                open_file_limit: None,
+            };
+            assert_eq!(remedy(&failure, is_root).contains("as root"), helps);
+        }
+    }
 }

@@ -117,6 +117,13 @@ pub trait Errors {
         )
     }
 
+    /// The manager advertises a loopback address, so no other host can join it.
+    fn loopback_manager(&self, problem: &str) -> String {
+        format!(
+            "{problem}. Give the manager an address that other hosts can reach, with `Builder::advertise`"
+        )
+    }
+
     /// No manager has answered in time. Further sentences may follow.
     fn join_timeout(&self) -> String {
         "no manager answers; the node keeps trying to join in the background.".to_owned()

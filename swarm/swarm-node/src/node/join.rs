@@ -351,7 +351,11 @@ impl Enrollment<'_> {
                      {source} ({error})",
                     location.manager
                 );
-                let text = wording().unreachable_manager(&problem);
+                let text = if location.manager.ip().is_loopback() {
+                    wording().loopback_manager(&problem)
+                } else {
+                    wording().unreachable_manager(&problem)
+                };
                 return Err(unavailable(text).into());
             }
         };

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use overlay_linux::userns;
 use serde::Deserialize;
 use swarm_io::engine::{ApiVersion, Client, EngineError};
 
@@ -181,7 +182,11 @@ fn existing_default_sockets() -> Vec<&'static Path> {
 pub(super) fn explain(error: &EngineError) -> String {
     let remedy = match error {
         EngineError::Connect(source) if source.kind() == io::ErrorKind::PermissionDenied => {
-            "run as root, or as a member of the socket's group"
+            if userns::is_host_root() {
+                "check whether AppArmor or SELinux denies access to the socket"
+            } else {
+                "run as root, or as a member of the socket's group"
+            }
         }
         EngineError::Connect(_) => {
             "start it with `systemctl start docker` or `systemctl start podman.socket`"

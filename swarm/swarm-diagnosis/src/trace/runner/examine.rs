@@ -233,6 +233,14 @@ fn accept_command(blocker: &Blocker, packet: &HostPacket, is_of_workload: bool) 
         );
     }
 
+    // firewalld refuses or discards rules that are added with `nft`.
+    if blocker.table.ends_with("firewalld") {
+        let family = if peer.is_ipv4() { "ipv4" } else { "ipv6" };
+        return format!(
+            "firewall-cmd --policy=POLICY --add-rich-rule='rule priority=-1 family={family} destination address={peer} port port={port} protocol={protocol} accept'"
+        );
+    }
+
     let insert = blocker.insert_command();
     let end = if is_inbound { 's' } else { 'd' };
 

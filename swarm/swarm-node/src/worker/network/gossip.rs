@@ -58,12 +58,16 @@ pub(in crate::worker) async fn run(
         .map(|assignment| assignment.clone());
     let Ok(Some(first)) = first else { return };
 
+    let mut logged_error = String::new();
     let (agent, events) = loop {
         match start(&network, &first).await {
             Ok(started) => break started,
             Err(error) => {
                 let port = config.node.gossip_port;
-                tracing::warn!(port, %error, "cannot start the gossip agent; trying again every second");
+                if logged_error != error.to_string() {
+                    tracing::warn!(port, %error, "cannot start the gossip agent; trying again every second");
+                    logged_error = error.to_string();
+                }
                 sleep(START_RETRY_INTERVAL).await;
             }
         }
