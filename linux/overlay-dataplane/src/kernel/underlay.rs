@@ -16,6 +16,7 @@ use overlay_linux::{
 
 use crate::{
     kernel::{
+        firewalld,
         host::{external_interfaces, is_external, is_own_link, networks_of_others},
         netlink,
         routing_mesh::uplinks,
@@ -94,6 +95,7 @@ impl Underlay {
             kernel_vxlan,
             gro_port: None,
             ipv6: HostIpv6::read(&interfaces),
+            has_firewalld: firewalld::is_present(),
         })
     }
 }

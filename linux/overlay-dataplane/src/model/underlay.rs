@@ -45,6 +45,7 @@ pub(crate) struct Underlay {
     /// From the configuration.
     pub(crate) gro_port: Option<GroPort>,
     pub(crate) ipv6: HostIpv6,
+    pub(crate) has_firewalld: bool,
 }
 
 /// What a foreign bridge connects to.

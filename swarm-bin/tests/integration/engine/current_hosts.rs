@@ -71,6 +71,7 @@ fn firewalld_works_as_installed() {
         "nft list table inet firewalld > /run/rules
          ! grep -rE 'swarm-|vg\\.' /run/rules /etc/firewalld",
     );
+    host.sh("! ip -6 rule | grep iif");
 }
 
 fn start_firewalld(host: &Machine) {

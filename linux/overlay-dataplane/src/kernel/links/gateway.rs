@@ -1,9 +1,10 @@
 //! The gateway bridge with its routes and sysctls.
 
 use overlay_core::MacAddr;
-use overlay_linux::link::{Change, Desired, Link, Op, Route};
+use overlay_linux::link::{Change, Desired, IpVersion, Link, Op, Route, Rule};
 
 use super::{accept_replies, ignore_router_advertisements, set_ipv6};
+use crate::kernel::routing_mesh::uplinks;
 use crate::model::{
     link_names::{GATEWAY_BRIDGE, name},
     topology::Topology,
@@ -34,6 +35,37 @@ pub(super) fn add_bridge(desired: &mut Desired, topology: &Topology) {
     add_sysctls(desired, topology);
 }
 
+/// Lets IPv6 packets of workloads pass firewalld's strict reverse-path filter, which no zone is exempt from.
+///
+/// They arrive on the bridge, whereas the routes to workloads point at their veths. The filter looks a route
+/// up as if the host were sending, so such lookups get a table that points at the bridge. Forwarded packets
+/// still take the veths. Call this after the routes to exposed networks have been added.
+pub(super) fn add_reverse_paths(desired: &mut Desired, topology: &Topology) {
+    if !topology.underlay.has_firewalld || !topology.gateway.ipv6 {
+        return;
+    }
+
+    let subnet = topology.gateway.own(IpVersion::V6).trunc();
+    let mut routes = vec![Route::on_link(subnet, name(GATEWAY_BRIDGE))];
+    for route in &desired.routes {
+        if route.via.is_some_and(|router| subnet.contains(&router)) {
+            routes.push(Route {
+                dev: Some(name(GATEWAY_BRIDGE)),
+                onlink: false,
+                ..route.clone()
+            });
+        }
+    }
+
+    for route in routes {
+        desired.routes.insert(route.in_table(REVERSE_PATHS));
+    }
+    desired.rules.insert(Rule {
+        iif: Some(name("lo")),
+        ..Rule::new(IpVersion::V6, uplinks::RULE_PREFERENCE, REVERSE_PATHS)
+    });
+}
+
 fn add_sysctls(desired: &mut Desired, topology: &Topology) {
     ignore_router_advertisements(desired, topology, GATEWAY_BRIDGE);
 
@@ -54,5 +86,7 @@ pub(super) fn delete_subnet_route(topology: &Topology) -> Op {
     Op::new(Change::DeleteRoute { route })
 }
 
+/// One of our routing tables. No uplink uses it, because no interface has the index 0.
+const REVERSE_PATHS: u32 = uplinks::uplink_mark(0);
 /// DSCP 63. Route lookups use only the lower three bits of a packet's DSCP, so none matches this.
 const UNUSED_TOS: u8 = 0xfc;

@@ -38,6 +38,7 @@ fn desired(topology: &Topology) -> Desired {
         }
     }
     host_access::add_routes(&mut desired, topology);
+    gateway::add_reverse_paths(&mut desired, topology);
 
     desired
 }

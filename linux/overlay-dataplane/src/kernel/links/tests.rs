@@ -126,6 +126,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         host: "host".into(),
         host_netns: Arc::new(NetNs::current().unwrap()),
         underlay: Underlay {
+            has_firewalld: false,
             networks: Vec::new(),
             interface: None,
             addr: "192.0.2.1".parse().unwrap(),
