@@ -3,10 +3,12 @@
 //! The last column of its tables has their keys in backticks, where `*` stands for any text. An
 //! option such as `--network host` limits the keys after it to the services that have this option, and
 //! `--attachable` limits them to standalone containers.
+//! The keys after `newer Docker` do not apply to Docker 20.10.
 
 use std::fs;
 
 use super::scenarios::NO_OPTIONS;
+use crate::machine::docker_layer;
 
 pub struct ListedDifferences(Vec<Entry>);
 
@@ -14,12 +16,15 @@ struct Entry {
     pattern: String,
     /// Empty if the entry applies to all services.
     option: String,
+    /// Whether this engine has to show the difference. Each key is verified with one engine.
+    is_expected: bool,
     is_found: bool,
 }
 
 impl ListedDifferences {
     pub fn from_handbook() -> Self {
         let page = fs::read_to_string(PAGE).unwrap();
+        let engine = docker_layer();
         let mut entries = Vec::new();
 
         for row in page.lines().filter(|line| line.starts_with('|')) {
@@ -30,13 +35,21 @@ impl ListedDifferences {
             assert!(!reason.trim().is_empty(), "this row has no reason: {row}");
 
             let mut option = "";
+            let mut shown_by = "docker";
             for word in keys.split('`').skip(1).step_by(2) {
-                if word.starts_with("--") || word == NO_OPTIONS {
+                if word == "newer Docker" {
+                    if engine == "docker" {
+                        break;
+                    }
+                    option = "";
+                    shown_by = "docker-stable";
+                } else if word.starts_with("--") || word == NO_OPTIONS {
                     option = word;
                 } else {
                     entries.push(Entry {
                         pattern: word.to_owned(),
                         option: option.to_owned(),
+                        is_expected: engine == shown_by,
                         is_found: false,
                     });
                 }
@@ -61,7 +74,7 @@ impl ListedDifferences {
         let lines = self
             .0
             .iter()
-            .filter(|entry| !entry.is_found)
+            .filter(|entry| entry.is_expected && !entry.is_found)
             .map(|entry| format!("`{}` {}", entry.pattern, entry.option));
         lines.collect::<Vec<_>>().join("\n")
     }

@@ -189,7 +189,8 @@ fn replace_runs(
 const ITEM_NAMES: [&str; 2] = ["Destination", "Target"];
 
 /// The ends of the keys for which only the presence of a value is compared.
-const VARYING: [&str; 12] = [
+const VARYING: [&str; 13] = [
+    ".execDuration",
     ".vxlanid_list",
     ".Index",
     ".Pid",
