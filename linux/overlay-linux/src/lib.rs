@@ -16,6 +16,7 @@
 //!
 //! # Feature flags
 //!
+//! - `fast-path`: the bytecode of the eBPF programs, and its loader.
 //! - `serde`: serialisation of link names, conntrack entries and process ids.
 //! - `tracing`: logs every link and nf_tables change at debug level.
 //!
@@ -29,6 +30,8 @@
 //! | [`nft`] | nf_tables |
 //! | [`notifications`] | change notifications for links, addresses, routes and nf_tables |
 //! | [`conntrack`] | connection tracking: list and delete entries |
+//! | [`fast_path`] | eBPF programs that tunnel known traffic ahead of the VXLAN devices |
+//! | [`ipsec`] | whether the host has IPsec policies |
 //! | [`firewall`] | which rule of another program drops a packet |
 //! | [`capture`], [`address_conflict`] | packet captures and probes for duplicate addresses, for diagnosis |
 //! | [`sockets`] | the sockets on which programs listen |
@@ -46,7 +49,9 @@ pub mod address_conflict;
 pub mod capture;
 pub mod conntrack;
 pub mod enter;
+pub mod fast_path;
 pub mod firewall;
+pub mod ipsec;
 pub mod keeper;
 pub mod link;
 pub mod mount;

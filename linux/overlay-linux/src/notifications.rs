@@ -83,6 +83,16 @@ impl Notifications {
         Self::of_groups(&[libc::RTNLGRP_IPV4_IFADDR, libc::RTNLGRP_IPV6_IFADDR], &[])
     }
 
+    /// Like [`open`](Self::open), but changes of qdiscs and tc filters count as changes of links.
+    ///
+    /// # Errors
+    ///
+    /// See [`open`](Self::open).
+    pub fn with_traffic_control() -> io::Result<Self> {
+        let groups = [ROUTE_GROUPS.as_slice(), &[libc::RTNLGRP_TC]].concat();
+        Self::of_groups(&groups, &[NFNLGRP_NFTABLES])
+    }
+
     fn of_groups(route: &[u32], netfilter: &[u32]) -> io::Result<Self> {
         let route = subscribe(libc::NETLINK_ROUTE, route, RECEIVE_BUFFER_LEN)?;
         let netfilter = subscribe(libc::NETLINK_NETFILTER, netfilter, RECEIVE_BUFFER_LEN)?;
@@ -122,7 +132,7 @@ impl Notifications {
 
         while let Some(notification) = receive(&self.route)? {
             match notification {
-                Notification::Message(libc::RTM_NEWLINK | libc::RTM_DELLINK) => {
+                Notification::Message(libc::RTM_NEWLINK | libc::RTM_DELLINK | libc::RTM_NEWQDISC..=libc::RTM_DELTFILTER) => {
                     changes.links = true;
                 }
                 Notification::Message(libc::RTM_NEWADDR | libc::RTM_DELADDR) => {
@@ -157,6 +167,33 @@ impl AsFd for Notifications {
 impl AsRawFd for Notifications {
     fn as_raw_fd(&self) -> RawFd {
         self.as_fd().as_raw_fd()
+    }
+}
+
+/// A subscription to changes of [IPsec policies](crate::ipsec). The descriptor is readable after one.
+#[derive(Debug)]
+pub struct IpsecChanges(Socket);
+
+impl IpsecChanges {
+    /// Subscribes to the calling thread's network namespace.
+    ///
+    /// # Errors
+    ///
+    /// See [`has_policies`](crate::ipsec::has_policies).
+    pub fn open() -> io::Result<Self> {
+        let groups = [XFRMNLGRP_EXPIRE, XFRMNLGRP_POLICY];
+        subscribe(libc::NETLINK_XFRM, &groups, RECEIVE_BUFFER_LEN).map(Self)
+    }
+
+    /// Discards the pending notifications. Does not block.
+    pub fn drain(&self) {
+        while let Ok(Some(_)) = receive(&self.0) {}
+    }
+}
+
+impl AsRawFd for IpsecChanges {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
     }
 }
 
@@ -322,6 +359,8 @@ const ROUTE_GROUPS: [u32; 7] = [
 ];
 const SYSCTL_GROUPS: [u32; 2] = [libc::RTNLGRP_IPV4_NETCONF, libc::RTNLGRP_IPV6_NETCONF];
 const NFNLGRP_NFTABLES: u32 = libc::NFNLGRP_NFTABLES.cast_unsigned();
+const XFRMNLGRP_EXPIRE: u32 = 2;
+const XFRMNLGRP_POLICY: u32 = 4;
 /// In bytes.
 const RECEIVE_BUFFER_LEN: usize = 64 * 1024;
 /// Room for the notifications of all namespaces between two checks. Only what is queued takes memory.

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::Bound};
 use super::rules::{BaseChain, ByteRange, Condition, Rule, Table, masked};
 use super::{Tool, matches, packet::Field};
 use crate::link::IpVersion;
-use crate::netlink::{Attributes, attributes, find, find_str, find_u32};
+use crate::netlink::{Attributes, attributes, find, find_str, find_u32, text};
 use crate::nft::foreign_verdict::{Verdict, verdict};
 use crate::nft::uapi::*;
 use crate::nft::{Family, Nft, NftError, TableKey};
@@ -61,6 +61,29 @@ impl Nft {
             }
         }
         Ok(tables)
+    }
+
+    /// The devices on which other owners have ingress or egress chains, each with one such table.
+    ///
+    /// # Errors
+    /// The process lacks `CAP_NET_ADMIN`, or the rules changed while they were being read.
+    pub fn foreign_device_hooks(&mut self) -> Result<BTreeMap<String, TableKey>, NftError> {
+        let mut devices = BTreeMap::new();
+        for key in self.table_names()?.foreign {
+            if !matches!(key.family, Family::Netdev | Family::Inet) {
+                continue;
+            }
+
+            for chain in self.list_in(&key, "list chains", NFT_MSG_GETCHAIN)? {
+                let hook = find(&chain, NFTA_CHAIN_HOOK).unwrap_or_default();
+                let list = attributes(find(hook, NFTA_HOOK_DEVS).unwrap_or_default());
+                let names = list.filter_map(|(_, name)| text(name));
+                for name in names.chain(find_str(hook, NFTA_HOOK_DEV)) {
+                    devices.insert(name, key.clone());
+                }
+            }
+        }
+        Ok(devices)
     }
 
     /// The rules of a table, by chain.
@@ -130,7 +153,7 @@ impl Decoder<'_> {
 
             // An unknown instruction may have written any register, and a verdict map may accept the packet.
             self.registers.clear();
-            self.conditions.push(Condition::Unknown);
+            self.conditions.push(unknown_condition(&name, data));
             if name == "lookup" && find_u32(data, NFTA_LOOKUP_DREG) == Some(NFT_REG_VERDICT) {
                 self.add_rule(None, Verdict::Accept);
             }
@@ -320,6 +343,15 @@ impl Loaded {
             ranges,
             is_negated,
         }
+    }
+}
+
+fn unknown_condition(instruction: &str, data: &[u8]) -> Condition {
+    let key = find_u32(data, NFTA_META_KEY);
+    match instruction {
+        "hash" | "inner" | "limit" | "numgen" | "payload" | "quota" => Condition::PerPacket,
+        "meta" if matches!(key, Some(NFT_META_LEN | NFT_META_PRANDOM)) => Condition::PerPacket,
+        _ => Condition::Unknown,
     }
 }
 

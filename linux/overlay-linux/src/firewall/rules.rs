@@ -1,13 +1,13 @@
 //! A common representation of iptables and nf_tables rules, and its evaluation.
 
 use std::{
-    collections::BTreeMap,
-    ops::{Bound, RangeBounds},
+    collections::{BTreeMap, BTreeSet},
+    ops::{Bound, Range, RangeBounds},
 };
 
 use super::{Blocker, Packet, Tool, packet::Field};
 use crate::{
-    link::IpVersion,
+    link::{IpVersion, Vxlan},
     nft::{Family, Hook, TableKey, foreign_verdict::Verdict},
 };
 
@@ -46,6 +46,8 @@ pub(crate) enum Condition {
         is_negated: bool,
     },
     Unknown,
+    /// Unknown, and different for the packets between two hosts, such as a length or a rate limit.
+    PerPacket,
 }
 
 /// Values are compared byte by byte, as in the kernel.
@@ -78,6 +80,68 @@ impl Table {
                 base_chain: base.name.clone(),
                 rule,
             });
+        }
+        None
+    }
+
+    pub(super) fn find_selective_rule(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {
+        if ![Family::Inet, table_family(packet.version)].contains(&self.key.family) {
+            return None;
+        }
+
+        self.base_chains_at(hook).find_map(|base| {
+            let mut visited = BTreeSet::new();
+            let rule = self.search_selective(&base.name, packet, false, &mut visited, 0)?;
+            Some(Blocker {
+                tool: self.tool,
+                table: self.name_for_tool(),
+                base_chain: base.name.clone(),
+                rule: Some(rule),
+            })
+        })
+    }
+
+    /// `is_selected` says whether only some of the packets get this far.
+    fn search_selective<'t>(
+        &'t self,
+        chain: &'t str,
+        packet: &Packet,
+        mut is_selected: bool,
+        visited: &mut BTreeSet<(&'t str, bool)>,
+        depth: usize,
+    ) -> Option<(String, usize)> {
+        if depth > MAX_DEPTH || !visited.insert((chain, is_selected)) {
+            return None;
+        }
+
+        for rule in self.chains.get(chain)? {
+            let never_applies = rule.conditions.iter().any(|condition| {
+                condition.holds_for(packet) == Some(false) && !condition.varies(packet)
+            });
+            if never_applies {
+                continue;
+            }
+
+            let varies = rule.conditions.iter().any(|condition| condition.varies(packet));
+            let selects = is_selected || varies;
+            match &rule.verdict {
+                Verdict::Accept | Verdict::Drop if selects => {
+                    return Some((chain.to_owned(), rule.position));
+                }
+                Verdict::Jump(next) | Verdict::Goto(next) => {
+                    let found = self.search_selective(next, packet, selects, visited, depth + 1);
+                    if found.is_some() {
+                        return found;
+                    }
+                }
+                Verdict::Return => is_selected = selects,
+                Verdict::Accept | Verdict::Drop => {}
+            }
+
+            let ends_chain = !matches!(rule.verdict, Verdict::Jump(_));
+            if ends_chain && !varies && rule.applies_to(packet) == Some(true) {
+                break;
+            }
         }
         None
     }
@@ -161,6 +225,18 @@ impl Condition {
         }
     }
 
+    /// Whether the result can differ for packets with the same addresses and destination port.
+    fn varies(&self, packet: &Packet) -> bool {
+        match self {
+            Self::InRanges { field: Field::Transport { offset: 0, len: 2 }, ranges, .. } => {
+                ranges.iter().any(|range| range.splits(Vxlan::SOURCE_PORTS))
+            }
+            Self::InRanges { field, .. } => packet.load(*field).is_none(),
+            Self::Unknown => false,
+            Self::PerPacket => true,
+        }
+    }
+
     fn holds_for(&self, packet: &Packet) -> Option<bool> {
         let Self::InRanges {
             field,
@@ -187,6 +263,12 @@ impl ByteRange {
             Bound::Included(first.to_vec()),
             Bound::Included(last.to_vec()),
         )
+    }
+
+    /// Whether it contains some of these ports, but not all.
+    fn splits(&self, mut ports: Range<u16>) -> bool {
+        let has_first = self.contains(&ports.start.to_be_bytes().to_vec());
+        ports.any(|port| self.contains(&port.to_be_bytes().to_vec()) != has_first)
     }
 
     fn contains(&self, value: &Vec<u8>) -> bool {

@@ -123,6 +123,17 @@ impl Netlink {
         })
     }
 
+    /// The index of the interface through which a packet would leave, and its gateway. This is cheaper
+    /// than [`route_of`](Self::route_of), which lists all links.
+    ///
+    /// # Errors
+    ///
+    /// As for `route_of`.
+    pub fn next_hop_of(&self, query: &RouteQuery) -> Result<Option<(u32, Option<IpAddr>)>, LinkError> {
+        let raw = self.look_up(query)?.ok().as_ref().and_then(decode::route);
+        Ok(raw.and_then(|raw| Some((raw.index?, raw.route.via))))
+    }
+
     /// Recent kernels report `rp_filter` with the same error as a blackhole route. The filter is to
     /// blame if the destination is routable and replies would not use the incoming interface.
     fn fails_reverse_path(&self, query: &RouteQuery) -> Result<bool, LinkError> {

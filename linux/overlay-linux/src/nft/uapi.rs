@@ -205,6 +205,8 @@ pub(crate) const NFTA_EXTHDR_LEN: u16 = 4;
 pub(crate) const NFTA_EXTHDR_OP: u16 = 6;
 pub(crate) const NFTA_EXTHDR_SREG: u16 = 7;
 
+pub(crate) const NFT_META_LEN: u32 = 0;
+pub(crate) const NFT_META_PRANDOM: u32 = 24;
 pub(crate) const NFT_META_PROTOCOL: u32 = 1;
 pub(crate) const NFT_META_PRIORITY: u32 = 2;
 pub(crate) const NFT_META_MARK: u32 = 3;
