@@ -12,7 +12,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use swarm_client::connection_args::ConnectionArgs;
 use swarm_client::system_error::{Context as _, SystemError};
 use swarm_node::{
-    ErrorKind, Node, State,
+    ErrorKind, FastPath, Node, State,
     runtime::{EngineChoice, EngineConfig, EngineRuntime},
 };
 use tokio::signal::unix::{SignalKind, signal};
@@ -53,6 +53,9 @@ pub(crate) struct DaemonArgs {
     /// Container engine that runs images: the unix socket of Docker or Podman, `auto` or `none`
     #[arg(long, value_name = "SOCKET", default_value = "auto")]
     engine: EngineChoice,
+    /// Forwards the traffic of tasks with eBPF: `auto` where that is safe, or `off`. `docker info` shows the outcome
+    #[arg(long, value_name = "auto|off", default_value_t)]
+    fast_path: FastPath,
     /// Serves Prometheus metrics on this address, such as 127.0.0.1:9323 or [::]:9323.
     /// Anyone who can reach it can read the names of nodes, services and networks [default: off]
     #[arg(long, value_name = "IP:PORT")]
@@ -156,6 +159,7 @@ impl DaemonArgs {
 
         let mut builder = Node::builder(self.data_dir)
             .version(env!("CARGO_PKG_VERSION"))
+            .fast_path(self.fast_path)
             .runtime(runtime.clone());
         if let Some(hostname) = self.hostname {
             builder = builder.hostname(hostname);

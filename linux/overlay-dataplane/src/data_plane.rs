@@ -15,8 +15,8 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, Finding, HostId,
-    ReplaceError, Report, State, Tunnel, WorkloadId, WorkloadSettings,
+    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, FastPathStatus, Finding,
+    HostId, ReplaceError, Report, State, Tunnel, WorkloadId, WorkloadSettings,
     driver::{
         self, Request, Shared,
         lock::{LockError, NamespaceLock},
@@ -300,6 +300,12 @@ impl DataPlane {
     #[must_use]
     pub fn connections(&self) -> Vec<Connections> {
         self.shared.read_connections()
+    }
+
+    /// Whether the [fast path](crate::FastPath) is active or why not, and how many packets it has carried.
+    #[must_use]
+    pub fn fast_path(&self) -> FastPathStatus {
+        self.shared.fast_path.status()
     }
 
     /// The name of the interface that has [`Config::addr`], and whose MTU limits the tunnels.

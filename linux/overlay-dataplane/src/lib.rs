@@ -8,8 +8,8 @@
 //!                      ◀── Report ──────────── └── repairs changes of other programs┘
 //! ```
 //!
-//! The types below describe the cluster. The only Cargo feature, `serde`, makes them serialisable
-//! so that a control plane can send them to its hosts.
+//! The types below describe the cluster. The Cargo feature `serde` makes them serialisable
+//! so that a control plane can send them to its hosts. The default feature `fast-path` adds the [`FastPath`].
 //!
 //! | type | describes |
 //! |---|---|
@@ -55,6 +55,7 @@ pub use health::stats::DataPlaneStats;
 pub use health::traffic::Traffic;
 pub use kernel::host;
 pub use kernel::namespace_sync::clear_namespace;
+pub use model::fast_path::{FastPathObstacle, FastPathStatus};
 pub use model::open_files::OpenFileLimit;
 pub use model::peer::Peer;
 pub use model::report::{DataPlaneFailure, FailedObject, Report};

@@ -132,7 +132,11 @@ impl Notifications {
 
         while let Some(notification) = receive(&self.route)? {
             match notification {
-                Notification::Message(libc::RTM_NEWLINK | libc::RTM_DELLINK | libc::RTM_NEWQDISC..=libc::RTM_DELTFILTER) => {
+                Notification::Message(
+                    libc::RTM_NEWLINK
+                    | libc::RTM_DELLINK
+                    | libc::RTM_NEWQDISC..=libc::RTM_DELTFILTER,
+                ) => {
                     changes.links = true;
                 }
                 Notification::Message(libc::RTM_NEWADDR | libc::RTM_DELADDR) => {

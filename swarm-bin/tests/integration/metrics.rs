@@ -115,7 +115,7 @@ fn counters_outlive_tasks_and_do_not_jump_after_a_restart() {
     // Prometheus takes a lower value for a reset, and counts all of it as new.
     terminate_process(daemon.program_pid());
     daemon.finish();
-    let _daemon = start_with_metrics(&cluster, 0);
+    let _daemon = start_with_metrics(&cluster, 0, "");
     let first = wait_for("the task is adopted", TIMEOUT, || {
         sample(&cluster, connections)
     });
@@ -288,22 +288,64 @@ fn check_conventions(metrics: &str) {
     }
 }
 
+#[test(slow, root, programs("docker", "nsenter", "curl"))]
+fn info_doctor_and_the_metrics_say_whether_the_fast_path_is_active() {
+    let cluster = crate::diagnosis::healthy_swarm(User::current(), 1, 1);
+    let _daemons = [
+        restart_with_metrics(&cluster, 0),
+        restart_with_options(&cluster, 1, "--fast-path off"),
+    ];
+
+    wait_until("the fast path carries requests", TIMEOUT, || {
+        send_requests(&cluster, 1);
+        let sent = r#"swarm_fast_path_packets_total{direction="sent"} "#;
+        scrape(&cluster, 0)
+            .lines()
+            .any(|line| line.strip_prefix(sent).is_some_and(|count| count != "0"))
+    });
+    for (node, status, sample) in [
+        (
+            0,
+            "Fast path: active",
+            r#"swarm_fast_path_active{obstacle="none"} 1"#,
+        ),
+        (
+            1,
+            "Fast path: inactive: it is turned off",
+            r#"swarm_fast_path_active{obstacle="off"} 0"#,
+        ),
+    ] {
+        wait_until(status, TIMEOUT, || {
+            cluster.docker(node, "info").stdout.contains(status)
+        });
+        assert!(scrape(&cluster, node).contains(sample), "{sample}");
+    }
+    wait_until("doctor gives the reason", TIMEOUT, || {
+        let report = cluster.swarm_bin(0, "doctor").stdout;
+        report.contains("active on 1 of 2 nodes") && report.contains("inactive: it is turned off")
+    });
+}
+
 fn restart_with_metrics(cluster: &Cluster, node: usize) -> BackgroundCommand {
+    restart_with_options(cluster, node, "")
+}
+
+fn restart_with_options(cluster: &Cluster, node: usize, options: &str) -> BackgroundCommand {
     let pid = cluster.nodes[node].daemon_pid;
     terminate_process(pid);
     wait_until("the daemon ends", TIMEOUT, || !is_running(pid));
-    start_with_metrics(cluster, node)
+    start_with_metrics(cluster, node, options)
 }
 
-fn start_with_metrics(cluster: &Cluster, index: usize) -> BackgroundCommand {
+fn start_with_metrics(cluster: &Cluster, index: usize, options: &str) -> BackgroundCommand {
     let node = &cluster.nodes[index];
     let line = format!(
-        "daemon --engine none --metrics [::]:9323 --data-dir {} --host {}",
+        "daemon --engine none --metrics [::]:9323 --data-dir {} --host {} {options}",
         cluster.data_dir(index),
         node.docker_host
     );
     let mut args = vec![env!("CARGO_BIN_EXE_swarm-bin")];
-    args.extend(line.split(' '));
+    args.extend(line.split_whitespace());
 
     let mut daemon = cluster.session().start_on_node(node.pid, &args);
     wait_until("the daemon answers", TIMEOUT, || {

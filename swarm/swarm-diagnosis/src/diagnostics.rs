@@ -56,6 +56,7 @@ impl Diagnostics {
         NodeReport {
             findings,
             links: self.links(),
+            fast_path: Some(self.node.data_plane.fast_path().to_string()),
         }
     }
 

@@ -14,6 +14,7 @@ use swarm_state::NodeId;
 use crate::{
     LinkReport,
     findings::{self, Finding},
+    untrusted_text::printable,
 };
 
 /// The state of a whole swarm, from which `Node::diagnose` makes its result.
@@ -43,12 +44,19 @@ pub struct NodeReport {
     pub findings: Vec<Finding>,
     /// Its tunnels to the other nodes.
     pub links: Vec<LinkReport>,
+    /// Whether its fast path is active or why not, in words. `None` for older versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fast_path: Option<String>,
 }
 
 impl NodeReport {
     /// Limits the size of an untrusted report, given the number of nodes in the swarm.
     pub fn sanitize(&mut self, nodes: usize) {
         self.links.truncate(nodes);
+        self.fast_path = self
+            .fast_path
+            .as_deref()
+            .map(|text| printable(text, MAX_STATUS_LEN));
         self.findings.truncate(MAX_FINDINGS);
         for finding in &mut self.findings {
             findings::sanitize(finding);
@@ -58,6 +66,7 @@ impl NodeReport {
 
 /// The maximum number of findings accepted from one node.
 const MAX_FINDINGS: usize = 50;
+const MAX_STATUS_LEN: usize = 500;
 
 #[cfg(test)]
 mod tests {

@@ -7,6 +7,7 @@ use std::{fs, net::IpAddr, path::PathBuf, time::Duration};
 #[cfg(feature = "manager")]
 use ipnet::IpNet;
 use ipnet::Ipv4Net;
+use overlay_dataplane::FastPath;
 #[cfg(feature = "manager")]
 use swarm_state::spec::SwarmSpec;
 
@@ -38,6 +39,8 @@ pub struct NodeConfig {
     /// Upstream DNS servers for names outside the swarm. If `None`, the node uses the container engine's
     /// servers and falls back to `/etc/resolv.conf`.
     pub upstream_dns: Option<Vec<IpAddr>>,
+    /// Whether to forward with eBPF where that is safe, which is the default.
+    pub fast_path: FastPath,
     /// Version of the embedding program, which `docker version` shows.
     pub version: String,
 }
@@ -61,6 +64,7 @@ impl NodeConfig {
             #[cfg(feature = "tasks")]
             image_cleanup_interval: Duration::from_secs(3600),
             upstream_dns: None,
+            fast_path: FastPath::Auto,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }

@@ -18,6 +18,7 @@
 //! | Cargo feature | adds |
 //! |---|---|
 //! | `manager` (default) | Raft and its log; without it, a node can only join as a worker |
+//! | `fast-path` (default) | the eBPF programs of the [`FastPath`] |
 //! | `tasks` | `Builder::runtime`, which lets the managers schedule tasks on this node |
 //! | `unstable` | the low-level `unstable` module, which is exempt from semver; implies the other two |
 //!
@@ -84,8 +85,9 @@ pub use model::{
 };
 pub use overlay_core::MacAddr;
 pub use overlay_dataplane::{
-    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, Permission, PortRange,
-    ServicePolicy, check_kernel, has_privileges,
+    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, FastPath,
+    FastPathObstacle, FastPathStatus, ParseFastPathError, Permission, PortRange, ServicePolicy,
+    check_kernel, has_privileges,
 };
 pub use swarm_diagnosis::findings::{Cause, Finding, Severity};
 #[cfg(feature = "tasks")]

@@ -176,6 +176,7 @@ impl SwarmCheck {
             write!(f, ", {} not sampled", links.len() - results.len())?;
         }
 
+        self.write_fast_path(f)?;
         writeln!(
             f,
             "\nChecked:  ports and lost traffic between nodes, host settings, listening sockets, quorum, replicas, free addresses"
@@ -184,6 +185,35 @@ impl SwarmCheck {
             f,
             "Untested: DNS, applications, and traffic to and from other machines; use trace for those"
         )
+    }
+
+    /// Counts the nodes whose fast path is active, and names those that say more than that.
+    fn write_fast_path(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut active = 0;
+        let mut remarks: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for node in &self.nodes {
+            let status = text(node, "/report/fast_path");
+            active += usize::from(status.starts_with("active"));
+            if !matches!(status, "" | "active") {
+                remarks.entry(status).or_default().push(text(node, "/name"));
+            }
+        }
+
+        write!(
+            f,
+            "\neBPF:     the fast path is active on {active} of {} nodes",
+            self.nodes.len()
+        )?;
+        for (status, mut names) in remarks.into_iter().take(MAX_PER_CAUSE) {
+            let others = if names.len() > MAX_NAMES {
+                " and others"
+            } else {
+                ""
+            };
+            names.truncate(MAX_NAMES);
+            write!(f, "\n          {}{others}: {status}", names.join(", "))?;
+        }
+        Ok(())
     }
 
     /// Writes each distinct problem once, with the nodes that report it. Problems sort before notes.

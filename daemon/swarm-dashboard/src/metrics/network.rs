@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use swarm_node::{
+    FastPathObstacle, FastPathStatus,
     diagnosis::LinkState,
     unstable::{DataPlaneStats, NodeStats, Traffic, diagnosis::LinkReport},
 };
@@ -15,6 +16,7 @@ use super::writer::{Writer, by};
 pub(super) fn write(out: &mut Writer<'_>, stats: &NodeStats) -> fmt::Result {
     write_traffic(out, &stats.services)?;
     write_drops(out, &stats.data_plane)?;
+    write_fast_path(out, &stats.fast_path)?;
 
     out.counters(
         "swarm_user_plane_packets",
@@ -110,6 +112,39 @@ fn write_drops(out: &mut Writer<'_>, stats: &DataPlaneStats) -> fmt::Result {
         "swarm_dropped_packets",
         "Packets that this host has dropped.",
         samples,
+    )
+}
+
+fn write_fast_path(out: &mut Writer<'_>, status: &FastPathStatus) -> fmt::Result {
+    let obstacle = status
+        .obstacle
+        .as_ref()
+        .map_or("none", FastPathObstacle::name);
+    out.gauges(
+        "swarm_fast_path_active",
+        "1 if this node uses the eBPF fast path.",
+        by("obstacle", [(obstacle, u32::from(status.is_active()))]),
+    )?;
+
+    let mut peers = BTreeMap::from([("none", u32::try_from(status.peers).unwrap_or(u32::MAX))]);
+    for obstacle in status.excluded_peers.values() {
+        *peers.entry(obstacle.name()).or_default() += 1;
+    }
+    out.gauges(
+        "swarm_fast_path_peers",
+        "Peers that share an unencrypted network with this node, by what keeps them off the fast path.",
+        by("obstacle", peers),
+    )?;
+
+    let packets = [
+        ("sent", status.sent_packets),
+        ("received", status.received_packets),
+        ("local", status.local_packets),
+    ];
+    out.counters(
+        "swarm_fast_path_packets",
+        "Packets that the fast path has carried.",
+        by("direction", packets),
     )
 }
 

@@ -5,9 +5,9 @@ use std::{fmt::Display, net::Ipv4Addr, sync::Arc};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{
-    AccessPolicy, Algorithm, AllowList, Config, DataPlane, Endpoint, Forwarding, GroPort, Host,
-    Interface, Keyring, Network, Permission, PortRange, Protocol, Service, State, UpdateError,
-    Workload,
+    AccessPolicy, Algorithm, AllowList, Config, DataPlane, Endpoint, FastPath, Forwarding, GroPort,
+    Host, Interface, Keyring, Network, Permission, PortRange, Protocol, Service, State,
+    UpdateError, Workload,
 };
 use swarm_client::system_error::Context as _;
 
@@ -148,6 +148,10 @@ fn start(config: &TestbedConfig, side: &Side) -> Result<DataPlane, BenchError> {
     let name = side.node.addr.to_string();
     let mut settings = Config::new(name.as_str(), side.node.addr.into(), config.dir.join(&name));
     settings.gro_port = Some(GroPort::Dedicated(7946));
+
+    // These layouts compare rules and tables with each other, which the fast path would bypass.
+    settings.fast_path = FastPath::Off;
+
     let started = side.node.netns.run(|| DataPlane::start(settings));
     started.context("enter a node")?.map_err(failure)
 }

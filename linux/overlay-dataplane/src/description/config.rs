@@ -4,7 +4,7 @@ use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use ipnet::Ipv4Net;
 
-use crate::{GroPort, HostId};
+use crate::{FastPath, GroPort, HostId};
 
 /// The settings of a [`DataPlane`](crate::DataPlane).
 ///
@@ -69,6 +69,10 @@ pub struct Config {
     /// A second UDP port, which makes encrypted networks faster. Defaults to `None`.
     #[cfg_attr(feature = "serde", serde(default))]
     pub gro_port: Option<GroPort>,
+    /// Whether to use eBPF where that is safe, which is the default.
+    /// [`DataPlane::fast_path`](crate::DataPlane::fast_path) returns the outcome.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub fast_path: FastPath,
 }
 
 impl Config {
@@ -86,6 +90,7 @@ impl Config {
             socket_hold_time: None,
             trusts_clock: true,
             gro_port: None,
+            fast_path: FastPath::Auto,
         }
     }
 }

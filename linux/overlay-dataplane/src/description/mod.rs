@@ -3,6 +3,7 @@
 mod cluster;
 mod config;
 mod endpoint;
+mod fast_path;
 mod host;
 mod id;
 mod keyring;
@@ -14,6 +15,7 @@ pub use cluster::Description;
 pub use config::Config;
 pub use endpoint::{Endpoint, Interface};
 pub use host::{GroPort, Host, HostProfile};
+pub use fast_path::{FastPath, ParseFastPathError};
 pub use id::{HostId, NetworkId, ObjectId, ServiceId, WorkloadId};
 pub use keyring::Keyring;
 pub use network::{Forwarding, Network, NetworkKind};

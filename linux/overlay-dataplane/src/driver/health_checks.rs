@@ -77,7 +77,9 @@ async fn count_connections(shared: &Arc<Shared>) {
 }
 
 /// Runs `work` on the blocking pool, propagating any panic. Returns `None` if the runtime is shutting down.
-async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Option<R> {
+pub(super) async fn run_blocking<R: Send + 'static>(
+    work: impl FnOnce() -> R + Send + 'static,
+) -> Option<R> {
     match spawn_blocking(work)
         .await
         .map_err(JoinError::try_into_panic)

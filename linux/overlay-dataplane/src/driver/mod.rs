@@ -10,6 +10,7 @@
 mod budget;
 pub(crate) mod check;
 mod check_schedule;
+mod fast_path;
 mod health_checks;
 mod kept_sockets;
 mod kernel_changes;
@@ -18,6 +19,7 @@ mod probes;
 pub(crate) mod reconciler;
 mod sampling;
 mod tasks;
+mod twin_probing;
 
 use std::{
     collections::BTreeMap,
@@ -50,6 +52,7 @@ use crate::{
         tunnels::TunnelChecks,
     },
     kernel::{
+        fast_path::Accelerator,
         stale_flows::StaleFlows,
         tap::{Pins, Routers},
         tunnel_traffic::TunnelTraffic,
@@ -79,6 +82,7 @@ pub(crate) struct Shared {
     pub(crate) host_problems: watch::Sender<Arc<HostProblems>>,
     pub(crate) tunnel_checks: watch::Sender<TunnelChecks>,
     pub(crate) tunnel_traffic: TunnelTraffic,
+    pub(crate) fast_path: Arc<Accelerator>,
     pub(crate) seal_session: Mutex<SealSession>,
     pub(crate) user_plane: UserPlaneHandle,
     pub(crate) counters: Counters,
@@ -101,6 +105,7 @@ impl Shared {
     pub(crate) fn new(config: Config, state: State, seal_session: SealSession) -> Self {
         let keeper_failure = KeeperFailure::default();
         let keeper = kept_sockets::take_over(&config, &keeper_failure);
+        let fast_path = Arc::default();
         Self {
             config,
             state: RwLock::new(state),
@@ -111,7 +116,8 @@ impl Shared {
             tunnels: Mutex::default(),
             host_problems: watch::Sender::default(),
             tunnel_checks: watch::Sender::default(),
-            tunnel_traffic: TunnelTraffic::open(),
+            tunnel_traffic: TunnelTraffic::open(Arc::clone(&fast_path)),
+            fast_path,
             seal_session: Mutex::new(seal_session),
             user_plane: UserPlaneHandle::new(keeper.clone()),
             counters: Counters::default(),
@@ -362,6 +368,8 @@ impl Driver<'_> {
             .ensure("stale flows", || Arc::clone(&self.shared.stale_flows).run());
         self.tasks
             .ensure("probes", || probes::start(Arc::clone(&self.shared)));
+        self.tasks
+            .ensure("fast path", || fast_path::run(Arc::clone(&self.shared)));
     }
 
     /// Waits for a reason to run a pass. Returns `None` when the data plane should stop.
@@ -638,8 +646,13 @@ impl Passes {
             shared.settle_counters(applied, &desired);
         }
 
+        if shared.fast_path.start(&shared.config) {
+            self.reconciler.anchor_fast_path();
+        }
+
         self.routers.release_unused(&topology);
         let mut report = self.reconciler.sync(desired.clone());
+        shared.fast_path.sync(&desired);
         if let Some(departures) = departures
             && let Some(nft) = self.reconciler.host_socket()
         {

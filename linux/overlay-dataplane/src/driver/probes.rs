@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{Shared, sampling::HostEnvironment};
+use super::{Shared, sampling::HostEnvironment, twin_probing::TwinProbing};
 use crate::{
     TunnelState,
     health::{
@@ -102,6 +102,7 @@ impl Driver {
         let (sender, mut requests) = mpsc::unbounded_channel();
         self.shared.echo_requests.send_replace(Some(sender));
         let shared = Arc::clone(&self.shared);
+        let mut twins = TwinProbing::new(&shared.fast_path);
 
         loop {
             while let Some(output) = discovery.poll_output() {
@@ -110,6 +111,7 @@ impl Driver {
             }
             while let Some((peer, status)) = sampler.poll_output() {
                 shared.tunnels().entry(peer).or_default().1 = status;
+                twins.handle_survey(peer, status);
 
                 // If the path MTU has shrunk, the networks should adapt before the loss is confirmed.
                 if status.has_passed == Some(false) {
@@ -135,13 +137,17 @@ impl Driver {
 
                     // Three protocols share this socket, and each ignores the datagrams of the others.
                     match Message::parse(payload, from.ip()) {
-                        Some(message) => discovery.handle_input(now(), from.ip(), message),
+                        Some(message) => {
+                            twins.handle_message(from.ip(), message);
+                            discovery.handle_input(now(), from.ip(), message);
+                        }
                         None => {
                             sampler.handle_datagram(now(), &env, from, payload);
                             echoes.handle_datagram(payload);
                         }
                     }
                 }
+                () = twins.probe(&env, &discovery) => {}
                 Some(request) = requests.recv() => {
                     echoes.start(now(), &topology, request, rand::random());
                 }

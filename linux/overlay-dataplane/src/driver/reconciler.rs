@@ -16,7 +16,7 @@ use crate::{
     DataPlaneFailure, FailedObject, Report,
     driver::{kept_sockets, lock::NamespaceLock},
     kernel::{
-        firewalld, host_access,
+        fast_path, firewalld, host_access,
         host_rules::HostRules,
         ip_forwarding,
         links::{HostLinks, LinkSync},
@@ -66,6 +66,11 @@ impl Reconciler {
             last: None,
             stale_flows,
         }
+    }
+
+    /// Makes the passes create the link that the fast path needs, instead of deleting it.
+    pub(crate) const fn anchor_fast_path(&mut self) {
+        self.links.has_fast_path = true;
     }
 
     /// Makes the next pass read all links, and the host's rules if another program has changed any.
@@ -171,7 +176,7 @@ impl Reconciler {
         self.user_networks.sync(desired, &mut Report::default());
     }
 
-    /// The fast path for the common case that only endpoints changed, which avoids rebuilding the
+    /// The shortcut for the common case that only endpoints changed, which avoids rebuilding the
     /// host's chains. Returns `None` if a full pass is needed.
     fn sync_tables(&mut self, last: &LastPass, desired: &DesiredState) -> Option<Report> {
         if desired.topology != last.desired.topology {
@@ -290,7 +295,7 @@ impl Reconciler {
 /// Removes everything that a data plane has set up in the calling thread's network namespace, and
 /// returns any failures.
 ///
-/// This deletes its links, routes and rules, and releases the TAP devices and kept sockets recorded
+/// This deletes its links, routes, rules and eBPF programs, and releases the TAP devices and kept sockets recorded
 /// in [`state_dir`](crate::Config::state_dir). IP forwarding is turned off again if only the data
 /// plane needed it; other sysctls are left as they are.
 ///
@@ -306,6 +311,10 @@ pub fn remove_all(state_dir: &Path) -> Vec<DataPlaneFailure> {
     let errors = Pins::new(state_dir).release_except(&BTreeSet::new());
     let mut failures: Vec<_> = errors.into_iter().map(DataPlaneFailure::of_host).collect();
     failures.extend(kept_sockets::close(state_dir).err());
+
+    if let Err(error) = fast_path::detach_all() {
+        failures.push(DataPlaneFailure::of_host(error).in_part("fast path"));
+    }
 
     // Turn forwarding off before deleting the rules that restrict it.
     if let Err(error) = ip_forwarding::restore() {

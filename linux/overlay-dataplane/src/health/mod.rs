@@ -16,6 +16,7 @@ pub(crate) mod samples;
 pub(crate) mod stats;
 pub(crate) mod traffic;
 pub(crate) mod tunnels;
+pub(crate) mod twin_probes;
 
 pub use cluster_view::ClusterView;
 pub use host::check_forwarding;

@@ -7,6 +7,7 @@
 pub(crate) mod boundary;
 pub(crate) mod firewalld;
 mod gro_port_rules;
+pub(crate) mod fast_path;
 pub mod host;
 pub(crate) mod host_access;
 pub(crate) mod host_rules;

@@ -14,7 +14,7 @@
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use overlay_linux::nft::{
@@ -28,6 +28,7 @@ use crate::{
         gro_port_rules,
         peer_tags::{tag, when_from_peer},
         probe_rules::{self, SAMPLE_MAC, echo},
+        fast_path::Accelerator,
         switch,
         udp_port::to_udp_port,
     },
@@ -37,15 +38,21 @@ use crate::{
     },
 };
 
-/// Reads the counters.
+/// Reads the counters, and adds those of the fast path.
 #[derive(Debug)]
-pub(crate) struct TunnelTraffic(Option<Mutex<Nft>>);
+pub(crate) struct TunnelTraffic {
+    nft: Option<Mutex<Nft>>,
+    fast_path: Arc<Accelerator>,
+}
 
 impl TunnelTraffic {
     /// Opens the calling thread's namespace. If that fails, so does the data plane's first pass,
     /// which reports the reason.
-    pub(crate) fn open() -> Self {
-        Self(Nft::open().ok().map(Mutex::new))
+    pub(crate) fn open(fast_path: Arc<Accelerator>) -> Self {
+        Self {
+            nft: Nft::open().ok().map(Mutex::new),
+            fast_path,
+        }
     }
 
     /// The bytes sent to each host, including all headers. Hosts without a counter in the kernel are left out.
@@ -59,13 +66,22 @@ impl TunnelTraffic {
         topology
             .peers
             .iter()
-            .filter_map(|(host, peer)| Some((host.clone(), *by_vtep.get(&peer.vtep)?)))
+            .filter_map(|(host, peer)| {
+                let fast = self.fast_path.traffic(peer.vtep);
+                let fast_bytes = fast.sent_bytes + fast.sent_packets * ip_and_udp_len(peer.vtep);
+                Some((host.clone(), by_vtep.get(&peer.vtep)? + fast_bytes))
+            })
             .collect()
     }
 
     /// The datagrams sent to a peer, and the bytes of their UDP payloads.
     pub(crate) fn sent_to(&self, vtep: IpAddr) -> Option<Counter> {
-        self.payloads(SENT, vtep)
+        let ordinary = self.payloads(SENT, vtep)?;
+        let fast = self.fast_path.traffic(vtep);
+        Some(Counter {
+            packets: ordinary.packets + fast.sent_packets,
+            bytes: ordinary.bytes + fast.sent_bytes,
+        })
     }
 
     /// The bytes of UDP payload that have come out of the tunnel from a peer.
@@ -77,7 +93,8 @@ impl TunnelTraffic {
             .ok()?;
 
         // The VXLAN device counts after decapsulation, so add the headers back to make the two counts comparable.
-        Some(in_user_space.bytes + in_kernel.bytes + in_kernel.packets * VXLAN_AND_ETHERNET_LEN)
+        let in_kernel = in_kernel.bytes + in_kernel.packets * VXLAN_AND_ETHERNET_LEN;
+        Some(in_user_space.bytes + in_kernel + self.fast_path.traffic(vtep).received_bytes)
     }
 
     /// Subtracts the outer headers, whose number changes with segmentation and GRO.
@@ -88,17 +105,20 @@ impl TunnelTraffic {
             .counter(&ip.table(TABLE), set, &vtep.into(), ip.address_type)
             .ok()?;
 
-        let ip_and_udp = if vtep.is_ipv4() { 20 + 8 } else { 40 + 8 };
         Some(Counter {
             packets,
-            bytes: bytes.saturating_sub(packets * ip_and_udp),
+            bytes: bytes.saturating_sub(packets * ip_and_udp_len(vtep)),
         })
     }
 
     fn lock(&self) -> Option<MutexGuard<'_, Nft>> {
-        let mutex = self.0.as_ref()?;
+        let mutex = self.nft.as_ref()?;
         Some(mutex.lock().unwrap_or_else(PoisonError::into_inner))
     }
+}
+
+const fn ip_and_udp_len(vtep: IpAddr) -> u64 {
+    if vtep.is_ipv4() { 20 + 8 } else { 40 + 8 }
 }
 
 /// Adds the rules that count tunnel packets, and keep the outgoing ones out of conntrack.

@@ -11,6 +11,9 @@ pub const INGRESS_DEVICE: &str = "swarm-ingress";
 pub(crate) const INGRESS_PORT: &str = "swarm-ingress-u";
 /// The bridge that connects workloads to networks outside the cluster.
 pub const GATEWAY_BRIDGE: &str = "swarm-gateway";
+/// An unused link without which the fast path stops. A version that has no fast path deletes it like any
+/// other stale link, so outdated maps do not survive a downgrade.
+pub(crate) const FAST_PATH_ANCHOR: &str = "swarm-fast-path";
 /// Matches all names of [`gateway_link_name`] in nf_tables rules.
 pub(crate) const GATEWAY_LINKS: &str = "vg.*";
 /// The link to a virtual machine, in the namespace of its router.

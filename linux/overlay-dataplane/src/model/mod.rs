@@ -3,6 +3,7 @@
 //! [`State`](crate::State) derives these values from the description, and the modules that program
 //! the kernel read them. Nothing here changes the kernel.
 
+pub(crate) mod fast_path;
 pub(crate) mod gateway;
 pub(crate) mod ip_fields;
 pub(crate) mod link_names;

@@ -1,13 +1,14 @@
 //! Hosts with data planes. The test is their control plane.
 
-use std::{net::IpAddr, path::PathBuf, sync::Arc};
+use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use overlay_dataplane::{
-    Algorithm, Config, DataPlane, Endpoint, Forwarding, Host, Interface, Keyring, NetNs, Network,
-    Report, State, Vni, Workload,
+    Algorithm, Config, DataPlane, Endpoint, FastPath, FastPathObstacle, Forwarding, Host,
+    Interface, Keyring, NetNs, Network, Report, State, Vni, Workload,
 };
 use overlay_lab::Lab;
 use tempfile::TempDir;
+use test_harness::wait_until;
 
 /// Hosts `0`, `1`, … at 192.0.2.10 and up, an ingress network, and a client at 192.0.2.99.
 pub(crate) struct Cluster {
@@ -61,7 +62,8 @@ impl Cluster {
 
             let vtep = addresses(10 + number)[1].addr();
             let state_dir = cluster.dir.path().join(format!("ipv6-{host}"));
-            let config = Config::new(host.to_string(), vtep, state_dir);
+            let mut config = Config::new(host.to_string(), vtep, state_dir);
+            config.fast_path = fast_path_setting();
             let started = cluster.hosts[host].run(|| DataPlane::start(config));
             cluster.planes[host] = started.unwrap().unwrap();
         }
@@ -87,6 +89,7 @@ impl Cluster {
         let name = host.to_string();
         let mut config = Config::new(name.as_str(), self.addr(host), self.state_dir(host));
         config.dns_servers = Some(vec![[192, 0, 2, 99].into()]);
+        config.fast_path = fast_path_setting();
         configure(&mut config);
         self.hosts[host]
             .run(|| DataPlane::start(config))
@@ -110,6 +113,39 @@ impl Cluster {
         self.planes[host] = plane;
         self.planes[host].resume();
         assert_eq!(self.sync(host).check(), Ok(()));
+    }
+
+    /// Waits until every host reaches the others through the fast path. Returns `false` if it is off, or if
+    /// the test runs without root.
+    pub(crate) fn wait_for_fast_path(&self) -> bool {
+        let obstacle = self.planes[0].fast_path().obstacle;
+        if matches!(
+            obstacle,
+            Some(FastPathObstacle::Off | FastPathObstacle::NotPermitted)
+        ) {
+            return false;
+        }
+
+        for plane in &self.planes {
+            wait_until("the fast path is active", Duration::from_secs(20), || {
+                plane.fast_path().peers == self.planes.len() - 1
+            });
+        }
+        true
+    }
+
+    /// Asserts that the fast path has carried traffic of host 0 in every direction, unless it is unavailable.
+    #[track_caller]
+    pub(crate) fn assert_fast_path_was_used(&self) {
+        let is_expected = self.wait_for_fast_path();
+        let status = self.planes[0].fast_path();
+        for packets in [
+            status.sent_packets,
+            status.received_packets,
+            status.local_packets,
+        ] {
+            assert_eq!(packets > 0, is_expected, "{status:?}");
+        }
     }
 
     pub(crate) fn state_dir(&self, host: usize) -> PathBuf {
@@ -275,6 +311,11 @@ impl Kind {
             }
         }
     }
+}
+
+/// `TEST_FAST_PATH=off` runs the tests with the rules alone.
+fn fast_path_setting() -> FastPath {
+    std::env::var("TEST_FAST_PATH").map_or(FastPath::Auto, |text| text.parse().unwrap())
 }
 
 fn addresses(last: u8) -> [ipnet::IpNet; 2] {

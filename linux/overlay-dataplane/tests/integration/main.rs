@@ -17,6 +17,7 @@ mod cluster;
 mod descriptions;
 mod dns;
 mod echo;
+mod fast_path;
 mod findings;
 mod gro_port;
 mod guests;

@@ -183,13 +183,20 @@ impl Peer {
 
     /// The programs write the rest of the entry.
     pub(super) fn encode(&self) -> Vec<u8> {
-        [self.slot, self.is_enabled.into()].map(u32::to_ne_bytes).concat()
+        [self.slot, self.is_enabled.into()]
+            .map(u32::to_ne_bytes)
+            .concat()
     }
 }
 
 impl Traffic {
     pub(super) fn encode(self) -> Vec<u8> {
-        let counters = [self.sent_packets, self.sent_bytes, self.received_packets, self.received_bytes];
+        let counters = [
+            self.sent_packets,
+            self.sent_bytes,
+            self.received_packets,
+            self.received_bytes,
+        ];
         counters.map(u64::to_ne_bytes).concat()
     }
 
@@ -197,8 +204,14 @@ impl Traffic {
     pub(super) fn decode(bytes: &[u8]) -> Self {
         let mut total = Self::default();
         for of_cpu in bytes.as_chunks::<8>().0.as_chunks::<4>().0 {
-            let [sent_packets, sent_bytes, received_packets, received_bytes] = of_cpu.map(u64::from_ne_bytes);
-            total += Self { sent_packets, sent_bytes, received_packets, received_bytes };
+            let [sent_packets, sent_bytes, received_packets, received_bytes] =
+                of_cpu.map(u64::from_ne_bytes);
+            total += Self {
+                sent_packets,
+                sent_bytes,
+                received_packets,
+                received_bytes,
+            };
         }
         total
     }

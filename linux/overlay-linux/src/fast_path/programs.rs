@@ -135,7 +135,11 @@ impl Programs {
 
 impl<K, V> Table<K, V> {
     const fn new(map: Map, encode_key: fn(&K) -> Vec<u8>, encode_value: fn(&V) -> Vec<u8>) -> Self {
-        Self { map, encode_key, encode_value }
+        Self {
+            map,
+            encode_key,
+            encode_value,
+        }
     }
 
     /// Sets or removes an entry. A full table ignores new keys, whose packets take the ordinary path.
@@ -168,7 +172,11 @@ impl<K, V> Table<K, V> {
             }
         }
         for (key, value) in &wanted {
-            if !self.map.get(key)?.is_some_and(|found| found.starts_with(value)) {
+            if !self
+                .map
+                .get(key)?
+                .is_some_and(|found| found.starts_with(value))
+            {
                 self.insert(key, value)?;
             }
         }
@@ -184,9 +192,16 @@ impl<K, V> Table<K, V> {
 }
 
 /// Suspends the instance that `program` belongs to, and returns its counters by VTEP.
-pub(super) fn retire(program: &Loaded, version: IpVersion) -> io::Result<BTreeMap<IpAddr, Traffic>> {
+pub(super) fn retire(
+    program: &Loaded,
+    version: IpVersion,
+) -> io::Result<BTreeMap<IpAddr, Traffic>> {
     let maps = Vec::from_iter(program.map_ids.iter().flat_map(|id| Map::by_id(*id)));
-    let find = |name| maps.iter().find(|map| map.name == name).ok_or(Errno::ENOENT);
+    let find = |name| {
+        maps.iter()
+            .find(|map| map.name == name)
+            .ok_or(Errno::ENOENT)
+    };
     find(SETTINGS)?.insert(&FIRST, &[])?;
 
     let mut counters = BTreeMap::new();
@@ -208,7 +223,9 @@ fn read_traffic(map: &Map, slot: &[u8; 4]) -> io::Result<Traffic> {
 /// Before Linux 6.7, a packet that skips the veth pair is missing from the workload's interface counters.
 fn counts_redirected_packets() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let numbers = release.split(['.', '-']).map_while(|part| part.trim().parse::<u32>().ok());
+    let numbers = release
+        .split(['.', '-'])
+        .map_while(|part| part.trim().parse::<u32>().ok());
     numbers.ge([6, 7])
 }
 

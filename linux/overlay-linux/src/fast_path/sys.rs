@@ -155,7 +155,11 @@ impl Map {
             map: self.fd.as_raw_fd(),
             padding: 0,
             key: key.map_or(0, |key| key.as_ptr() as u64),
-            value: if len == 0 { 0 } else { buffer.as_mut_ptr() as u64 },
+            value: if len == 0 {
+                0
+            } else {
+                buffer.as_mut_ptr() as u64
+            },
         };
 
         // SAFETY: The key has the map's length, and the callers pass the length that their command uses.
@@ -311,7 +315,11 @@ impl Tcx {
     }
 
     const fn number(self) -> u32 {
-        if self.is_egress { TCX_EGRESS } else { TCX_INGRESS }
+        if self.is_egress {
+            TCX_EGRESS
+        } else {
+            TCX_INGRESS
+        }
     }
 }
 

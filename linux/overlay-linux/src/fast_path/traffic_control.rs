@@ -70,18 +70,26 @@ impl TrafficControl {
         let mut hooks = BTreeMap::new();
         let mut queueing = BTreeSet::new();
 
-        socket.list(libc::RTM_GETQDISC, &[&Header::default().emit()], |message| {
-            let Some((header, attributes)) = Header::parse(message.body) else {
-                return;
-            };
-            let kind = find_str(attributes, TCA_KIND).unwrap_or_default();
-            if header.parent == TC_H_CLSACT {
-                hooks.insert(header.link, kind);
-            } else if kind != "noqueue" {
-                queueing.insert(header.link);
-            }
-        })?;
-        Ok(Self { socket, hooks, queueing })
+        socket.list(
+            libc::RTM_GETQDISC,
+            &[&Header::default().emit()],
+            |message| {
+                let Some((header, attributes)) = Header::parse(message.body) else {
+                    return;
+                };
+                let kind = find_str(attributes, TCA_KIND).unwrap_or_default();
+                if header.parent == TC_H_CLSACT {
+                    hooks.insert(header.link, kind);
+                } else if kind != "noqueue" {
+                    queueing.insert(header.link);
+                }
+            },
+        )?;
+        Ok(Self {
+            socket,
+            hooks,
+            queueing,
+        })
     }
 
     /// Attaches a program unless it is in place. It replaces that of any other instance.
@@ -131,7 +139,12 @@ impl TrafficControl {
         }
 
         if owns_qdisc && !is_shared {
-            self.change(libc::RTM_DELQDISC, 0, Header::of_qdisc(link), &of_kind(CLSACT))?;
+            self.change(
+                libc::RTM_DELQDISC,
+                0,
+                Header::of_qdisc(link),
+                &of_kind(CLSACT),
+            )?;
             self.hooks.remove(&link);
         }
         Ok(())
@@ -159,7 +172,11 @@ impl TrafficControl {
     /// # Errors
     ///
     /// The process lacks `CAP_SYS_ADMIN`.
-    pub fn retire(&mut self, link: u32, version: IpVersion) -> io::Result<BTreeMap<IpAddr, Traffic>> {
+    pub fn retire(
+        &mut self,
+        link: u32,
+        version: IpVersion,
+    ) -> io::Result<BTreeMap<IpAddr, Traffic>> {
         match self.filters(link, false)?.own {
             Some(id) => programs::retire(&Loaded::by_id(id)?, version),
             None => Ok(BTreeMap::new()),
@@ -179,14 +196,25 @@ impl TrafficControl {
         let needs_qdisc = !self.hooks.contains_key(&link);
         if needs_qdisc {
             let flags = NLM_F_CREATE | NLM_F_EXCL;
-            self.change(libc::RTM_NEWQDISC, flags, Header::of_qdisc(link), &of_kind(CLSACT))?;
+            self.change(
+                libc::RTM_NEWQDISC,
+                flags,
+                Header::of_qdisc(link),
+                &of_kind(CLSACT),
+            )?;
             self.hooks.insert(link, CLSACT.to_owned());
         }
         if !self.has_hook(link, is_egress) {
-            return Err(io::Error::other("it has an ingress qdisc; replace that with clsact"));
+            return Err(io::Error::other(
+                "it has an ingress qdisc; replace that with clsact",
+            ));
         }
 
-        let name = if needs_qdisc || filters.owns_qdisc { OWNER_NAME } else { PROGRAM_NAME };
+        let name = if needs_qdisc || filters.owns_qdisc {
+            OWNER_NAME
+        } else {
+            PROGRAM_NAME
+        };
         let mut options = Attributes::default();
         options
             .put(TCA_BPF_FD, &program.fd.as_raw_fd().to_ne_bytes())
@@ -195,12 +223,19 @@ impl TrafficControl {
             .put(TCA_BPF_FLAGS_GEN, &SKIP_HARDWARE.to_ne_bytes());
 
         let header = Header::of_filter(link, is_egress);
-        self.change(libc::RTM_NEWTFILTER, NLM_F_CREATE, header, of_kind("bpf").nest(TCA_OPTIONS, &options))
+        self.change(
+            libc::RTM_NEWTFILTER,
+            NLM_F_CREATE,
+            header,
+            of_kind("bpf").nest(TCA_OPTIONS, &options),
+        )
     }
 
     /// An `ingress` qdisc would treat a request for egress as one for ingress.
     fn has_hook(&self, link: u32, is_egress: bool) -> bool {
-        self.hooks.get(&link).is_some_and(|kind| kind == CLSACT || !is_egress)
+        self.hooks
+            .get(&link)
+            .is_some_and(|kind| kind == CLSACT || !is_egress)
     }
 
     fn filters(&mut self, link: u32, is_egress: bool) -> io::Result<Filters> {
@@ -209,21 +244,34 @@ impl TrafficControl {
             return Ok(filters);
         }
 
-        let all = Header { handle: 0, info: 0, ..Header::of_filter(link, is_egress) };
-        self.socket.list(libc::RTM_GETTFILTER, &[&all.emit()], |message| {
-            // Each priority starts with an entry that has no handle and is not a filter.
-            if let Some((header, attributes)) = Header::parse(message.body)
-                && header.handle != 0
-            {
-                filters.add(header, find(attributes, TCA_OPTIONS).unwrap_or_default());
-            }
-        })?;
+        let all = Header {
+            handle: 0,
+            info: 0,
+            ..Header::of_filter(link, is_egress)
+        };
+        self.socket
+            .list(libc::RTM_GETTFILTER, &[&all.emit()], |message| {
+                // Each priority starts with an entry that has no handle and is not a filter.
+                if let Some((header, attributes)) = Header::parse(message.body)
+                    && header.handle != 0
+                {
+                    filters.add(header, find(attributes, TCA_OPTIONS).unwrap_or_default());
+                }
+            })?;
         Ok(filters)
     }
 
-    fn change(&mut self, kind: u16, flags: u16, header: Header, attributes: &Attributes) -> io::Result<()> {
+    fn change(
+        &mut self,
+        kind: u16,
+        flags: u16,
+        header: Header,
+        attributes: &Attributes,
+    ) -> io::Result<()> {
         let attributes = attributes.finish().expect("they are short");
-        Ok(self.socket.request(kind, flags, &[&header.emit(), attributes], |_| {})?)
+        Ok(self
+            .socket
+            .request(kind, flags, &[&header.emit(), attributes], |_| {})?)
     }
 }
 
@@ -243,7 +291,12 @@ impl Filters {
 
 impl Header {
     const fn of_qdisc(link: u32) -> Self {
-        Self { link, handle: TC_H_CLSACT & 0xffff_0000, parent: TC_H_CLSACT, info: 0 }
+        Self {
+            link,
+            handle: TC_H_CLSACT & 0xffff_0000,
+            parent: TC_H_CLSACT,
+            info: 0,
+        }
     }
 
     fn of_filter(link: u32, is_egress: bool) -> Self {
@@ -260,11 +313,21 @@ impl Header {
         let (header, attributes) = body.split_first_chunk::<20>()?;
         let words = header.as_chunks::<4>().0.first_chunk::<5>()?;
         let [_family, link, handle, parent, info] = words.map(u32::from_ne_bytes);
-        Some((Self { link, handle, parent, info }, attributes))
+        Some((
+            Self {
+                link,
+                handle,
+                parent,
+                info,
+            },
+            attributes,
+        ))
     }
 
     fn emit(self) -> Vec<u8> {
-        [0, self.link, self.handle, self.parent, self.info].map(u32::to_ne_bytes).concat()
+        [0, self.link, self.handle, self.parent, self.info]
+            .map(u32::to_ne_bytes)
+            .concat()
     }
 }
 
@@ -276,7 +339,9 @@ fn detach_tcx(tcx: Tcx) -> io::Result<()> {
 }
 
 fn own_program(id: u32) -> Option<Loaded> {
-    Loaded::by_id(id).ok().filter(|program| program.name == PROGRAM_NAME)
+    Loaded::by_id(id)
+        .ok()
+        .filter(|program| program.name == PROGRAM_NAME)
 }
 
 fn of_kind(kind: &str) -> Attributes {

@@ -11,9 +11,10 @@ use crate::nft::foreign_verdict::Verdict;
 pub(crate) fn conditions(name: &str, revision: u32, data: &[u8]) -> Vec<Condition> {
     let known = match (name, revision) {
         ("comment", _) => Some(Vec::new()),
-        ("bpf" | "hashlimit" | "length" | "limit" | "quota" | "statistic" | "string" | "u32", _) => {
-            Some(vec![Condition::PerPacket])
-        }
+        (
+            "bpf" | "hashlimit" | "length" | "limit" | "quota" | "statistic" | "string" | "u32",
+            _,
+        ) => Some(vec![Condition::PerPacket]),
         ("tcp", 0) => tcp(data),
         ("udp", 0) => data.get(8).and_then(|inverted| ports(data, *inverted)),
         ("multiport", 1) => multiport(data),

@@ -122,7 +122,10 @@ impl Table {
                 continue;
             }
 
-            let varies = rule.conditions.iter().any(|condition| condition.varies(packet));
+            let varies = rule
+                .conditions
+                .iter()
+                .any(|condition| condition.varies(packet));
             let selects = is_selected || varies;
             match &rule.verdict {
                 Verdict::Accept | Verdict::Drop if selects => {
@@ -228,9 +231,11 @@ impl Condition {
     /// Whether the result can differ for packets with the same addresses and destination port.
     fn varies(&self, packet: &Packet) -> bool {
         match self {
-            Self::InRanges { field: Field::Transport { offset: 0, len: 2 }, ranges, .. } => {
-                ranges.iter().any(|range| range.splits(Vxlan::SOURCE_PORTS))
-            }
+            Self::InRanges {
+                field: Field::Transport { offset: 0, len: 2 },
+                ranges,
+                ..
+            } => ranges.iter().any(|range| range.splits(Vxlan::SOURCE_PORTS)),
             Self::InRanges { field, .. } => packet.load(*field).is_none(),
             Self::Unknown => false,
             Self::PerPacket => true,

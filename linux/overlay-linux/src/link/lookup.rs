@@ -129,7 +129,10 @@ impl Netlink {
     /// # Errors
     ///
     /// As for `route_of`.
-    pub fn next_hop_of(&self, query: &RouteQuery) -> Result<Option<(u32, Option<IpAddr>)>, LinkError> {
+    pub fn next_hop_of(
+        &self,
+        query: &RouteQuery,
+    ) -> Result<Option<(u32, Option<IpAddr>)>, LinkError> {
         let raw = self.look_up(query)?.ok().as_ref().and_then(decode::route);
         Ok(raw.and_then(|raw| Some((raw.index?, raw.route.via))))
     }

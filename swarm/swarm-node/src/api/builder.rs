@@ -3,7 +3,7 @@
 use std::{net::IpAddr, path::PathBuf};
 
 use super::{Error, ErrorKind, Node, membership::Addresses};
-use crate::{config::NodeConfig, node::RawNode};
+use crate::{FastPath, config::NodeConfig, node::RawNode};
 
 /// Configures and starts a [`Node`]. On a host with one IP address, the defaults are enough.
 ///
@@ -87,6 +87,13 @@ impl Builder {
     /// Sets the upstream DNS servers for names outside the cluster. Defaults to the servers in `/etc/resolv.conf`.
     pub fn dns_servers(mut self, servers: impl IntoIterator<Item = IpAddr>) -> Self {
         self.config.upstream_dns = Some(servers.into_iter().collect());
+        self
+    }
+
+    /// Sets whether eBPF programs carry the traffic of workloads where that is safe. Defaults to
+    /// [`FastPath::Auto`]. Nodes with different settings work together.
+    pub const fn fast_path(mut self, setting: FastPath) -> Self {
+        self.config.fast_path = setting;
         self
     }
 

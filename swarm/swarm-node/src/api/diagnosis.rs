@@ -42,6 +42,8 @@ pub struct Observations {
     pub findings: Vec<Finding>,
     /// Its tunnels to the other nodes.
     pub links: Vec<Link>,
+    /// Whether its [fast path](Node::fast_path) is active or why not, in words. `None` for older versions.
+    pub fast_path: Option<String>,
 }
 
 /// The tunnel to another node, as the probes of this node see it.
@@ -128,6 +130,7 @@ impl NodeDiagnosis {
             report: answer.report.map(|report| Observations {
                 findings: report.findings,
                 links: report.links.iter().map(Link::of).collect(),
+                fast_path: report.fast_path,
             }),
         }
     }

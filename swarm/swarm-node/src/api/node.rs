@@ -176,6 +176,13 @@ impl Node {
         self.raw.findings()
     }
 
+    /// Returns whether the [fast path](crate::FastPath) is active or why not, and how many packets it has
+    /// carried. `None` unless the node is active in a cluster.
+    #[must_use]
+    pub fn fast_path(&self) -> Option<crate::FastPathStatus> {
+        Some(self.raw.active()?.worker.data_plane().fast_path())
+    }
+
     /// Subscribes to changes to this node's state, and to peers, networks, services, workloads and findings. The
     /// stream starts with events that describe the current state and ends when the node stops. Available in
     /// every state.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use overlay_dataplane::{DataPlaneStats, Traffic};
+use overlay_dataplane::{DataPlaneStats, FastPathStatus, Traffic};
 use overlay_gossip::{MemberState, tokio::Agent};
 
 use super::RawNode;
@@ -18,6 +18,8 @@ pub struct NodeStats {
     pub gossip: Option<GossipStats>,
     /// DNS queries and dropped packets.
     pub data_plane: DataPlaneStats,
+    /// Whether the fast path is active, and what it has carried.
+    pub fast_path: FastPathStatus,
     /// The traffic of this node's tasks and attachments, by service name. The totals do not decrease when a task exits.
     /// Virtual machines and tasks in the host's network are not counted.
     pub services: BTreeMap<String, Traffic>,
@@ -68,6 +70,7 @@ impl RawNode {
 
         Some(NodeStats {
             manager,
+            fast_path: node.worker.data_plane().fast_path(),
             gossip: node.worker.gossip().map(|gossip| gossip_stats(&gossip)),
             data_plane: node.worker.data_plane().stats(),
             services: services.unwrap_or_default(),

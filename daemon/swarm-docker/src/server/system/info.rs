@@ -23,6 +23,13 @@ pub(crate) async fn info(State(app): State<AppState>) -> Json<Map<String, Value>
     info.extend(host_fields(&app));
     count_processes(&mut info, &app);
 
+    // `DriverStatus` is the only list of free text that the Docker CLI prints.
+    if let Some(fast_path) = app.node.fast_path()
+        && let Some(Value::Array(status)) = info.get_mut("DriverStatus")
+    {
+        status.push(json!(["Fast path", fast_path.to_string()]));
+    }
+
     let warnings = [warnings(&app), engine_warnings].concat();
     info.extend(fields(json!({"Swarm": swarm, "Warnings": warnings})));
     Json(info)

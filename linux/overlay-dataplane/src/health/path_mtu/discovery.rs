@@ -185,6 +185,17 @@ impl Discovery {
             .min()
     }
 
+    /// A probe that belongs to no search, so its ack is ignored here.
+    pub(crate) const fn probe(&self, size: u16, nonce: u64) -> Message {
+        Message {
+            kind: Kind::Probe,
+            size,
+            limit: self.limit,
+            interface_mtu: self.interface_mtu,
+            nonce,
+        }
+    }
+
     fn handle_probe(&mut self, now: Instant, from: IpAddr, probe: Message) {
         let interval = self.check_interval();
         let Some(peer) = self.peers.get_mut(&from) else {

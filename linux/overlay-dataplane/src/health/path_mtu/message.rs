@@ -80,6 +80,11 @@ impl Message {
         (payload.len() == message.payload_len(from)).then_some(message)
     }
 
+    /// `None` for a probe.
+    pub(crate) fn acknowledged_nonce(self) -> Option<u64> {
+        (self.kind == Kind::Ack).then_some(self.nonce)
+    }
+
     /// The UDP payload.
     pub(crate) fn emit(self, to: IpAddr) -> Vec<u8> {
         let kind = match self.kind {

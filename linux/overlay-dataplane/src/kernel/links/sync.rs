@@ -1,6 +1,6 @@
 //! Applies the desired links, incrementally where possible.
 
-use overlay_linux::link::{self, Change, Desired, LinkError, Netlink, Op};
+use overlay_linux::link::{self, Change, Desired, Link, LinkError, Netlink, Op};
 
 use super::{gateway, overlays::add_remote_endpoints};
 use crate::{
@@ -8,7 +8,8 @@ use crate::{
     kernel::netlink::{open_netlink, ownership},
     model::{
         link_names::{
-            GATEWAY_BRIDGE, gateway_link_name, guest_link_name, overlay_link_name, vxlan_name,
+            FAST_PATH_ANCHOR, GATEWAY_BRIDGE, gateway_link_name, guest_link_name, name,
+            overlay_link_name, vxlan_name,
         },
         topology::{DesiredState, LocalNamespace, Topology},
     },
@@ -17,6 +18,8 @@ use crate::{
 /// The links in the host's namespace, cached so that most passes need not read them.
 #[derive(Debug, Default)]
 pub(crate) struct HostLinks {
+    /// Whether to keep the [`FAST_PATH_ANCHOR`].
+    pub(crate) has_fast_path: bool,
     netlink: Option<Netlink>,
     /// `None` if the kernel has to be read.
     applied: Option<AppliedLinks>,
@@ -70,7 +73,14 @@ impl HostLinks {
             Some(netlink) => netlink,
             None => open_netlink()?.watching_other_namespaces(),
         };
-        let links = super::desired(&state.topology);
+        let mut links = super::desired(&state.topology);
+        if self.has_fast_path {
+            let anchor = Link {
+                up: false,
+                ..Link::bridge().with_mtu(1500_u16)
+            };
+            links.links.insert(name(FAST_PATH_ANCHOR), anchor);
+        }
 
         // Try the difference from the cache first, and compare everything with the kernel if that
         // is impossible or fails. Earlier failures carry over only in the first case, because a

@@ -114,7 +114,7 @@ pub(crate) const LOOPBACK_CLIENT: IpAddr =
     IpAddr::V6(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 3, 0, 0, 0, 1));
 
 /// These prefixes come right after the gateway bridge's IPv6 subnet.
-const MESH_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 1, 0, 0, 0, 0);
+pub(crate) const MESH_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 1, 0, 0, 0, 0);
 const HOST_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 2, 0, 0, 0, 0);
 
 #[cfg(test)]

@@ -49,8 +49,8 @@ use overlay_linux::nft::Ruleset;
 
 pub(crate) use self::{
     addresses::{
-        LOOPBACK_CLIENT, host_addr, ipv4_of, is_usable_ingress, masqueraded_clients, mesh_addr,
-        mesh_network, neighbour_addr, request_mac,
+        LOOPBACK_CLIENT, MESH_PREFIX, host_addr, ipv4_of, is_usable_ingress, masqueraded_clients,
+        mesh_addr, mesh_network, neighbour_addr, request_mac,
     },
     entry::kept_ports,
     port_maps::{Destinations, key as port_key},

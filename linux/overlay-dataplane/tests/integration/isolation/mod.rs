@@ -80,6 +80,7 @@ fn the_matrix_holds_with_an_encrypted_ingress_network() {
 
 fn check_matrix(setup: Setup) {
     let lab = Lab::new(setup);
+    lab.cluster.wait_for_fast_path();
     let before = lab.routes_and_addresses();
     let listeners = Listeners::start(&lab);
     let probes = senders::probes(&lab, Thoroughness::Full);
@@ -104,6 +105,7 @@ fn check_matrix(setup: Setup) {
     let surprises = surprises(&probes, &arrived);
     assert_eq!(cells(&probes, &arrived), expected_cells(), "\n{surprises}");
     assert_eq!(lab.routes_and_addresses(), before);
+    lab.cluster.assert_fast_path_was_used();
 }
 
 /// A chain that the matrix does not miss is either unnecessary or not tested.
@@ -117,6 +119,11 @@ fn the_matrix_fails_without_any_one_chain() {
     listeners.exchange(&lab, &probes, |_| true);
     for plane in &lab.cluster.planes {
         block_on(plane.stop());
+    }
+
+    // The fast path would hide the chains that only deliver.
+    for node in [0, 1] {
+        shell(lab.node(node), "ip link delete swarm-fast-path || true");
     }
     let observe = || cells(&probes, &listeners.exchange(&lab, &probes, |_| true));
     let intact = observe();

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use overlay_dataplane::MacAddr;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Shape {
+pub(crate) enum Shape {
     Udp,
     /// A SYN with data.
     Tcp,
@@ -19,17 +19,17 @@ pub(super) enum Shape {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Frame {
-    pub(super) shape: Shape,
-    pub(super) from_mac: MacAddr,
-    pub(super) to_mac: MacAddr,
-    pub(super) from: SocketAddr,
-    pub(super) to: SocketAddr,
+pub(crate) struct Frame {
+    pub(crate) shape: Shape,
+    pub(crate) from_mac: MacAddr,
+    pub(crate) to_mac: MacAddr,
+    pub(crate) from: SocketAddr,
+    pub(crate) to: SocketAddr,
 }
 
 impl Frame {
     /// `id` tells the fragments of different packets apart.
-    pub(super) fn build(&self, payload: &[u8], id: u16) -> Vec<Vec<u8>> {
+    pub(crate) fn build(&self, payload: &[u8], id: u16) -> Vec<Vec<u8>> {
         let udp = self.udp(payload);
         match self.shape {
             Shape::Udp => vec![self.ip(UDP, &udp, None)],

@@ -52,6 +52,15 @@ fn compare(kind: Kind, seed: u64) {
             .all(|count| *count > ROUNDS * PROBES_PER_ROUND / 5),
         "{verdicts:?}"
     );
+
+    // A restart in the last rounds may have reset a counter.
+    if matches!(kind, Kind::Kernel) {
+        swarm.cluster.wait_for_fast_path();
+        for _ in 0..100 {
+            probe(&mut rng, &swarm, &policies, ROUNDS);
+        }
+        swarm.cluster.assert_fast_path_was_used();
+    }
 }
 
 /// Makes one random request, checks it, and returns whether it was allowed.

@@ -55,6 +55,7 @@ impl Swarm {
             swarm.describe_member(index);
             serve_all(&swarm.members[index].netns);
         }
+        swarm.cluster.wait_for_fast_path();
         swarm
     }
 

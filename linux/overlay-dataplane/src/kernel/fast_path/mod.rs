@@ -1,0 +1,253 @@
+//! The [fast path](overlay_linux::fast_path), an accelerator in front of the rules.
+//!
+//! A pass only updates the maps, so that they never allow more than the rules do. Whatever is slow, such as
+//! attaching programs and reading the firewall, happens in the background while traffic takes the ordinary
+//! path. For the same reason, no failure here fails a pass.
+//!
+//! | module | concern |
+//! |---|---|
+//! | `layout`, `remotes` | the entries that follow from the desired state |
+//! | `inspection` | attaching the programs, and what they must not bypass |
+//! | `peers` | which hosts are enabled, and their counters |
+//! | `maps` | applying all of that |
+
+mod inspection;
+mod layout;
+mod maps;
+mod peers;
+mod remotes;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+};
+
+use nix::net::if_::if_nametoindex;
+use overlay_linux::{
+    fast_path::{Programs, Traffic, TrafficControl},
+    link::{IpVersion, Netlink},
+};
+use tokio::sync::{Notify, watch};
+
+pub(crate) use self::inspection::Inspector;
+use self::maps::Maps;
+use crate::{
+    Config, FastPath, FastPathObstacle as Obstacle, FastPathStatus,
+    model::{link_names::FAST_PATH_ANCHOR, topology::DesiredState},
+};
+
+/// The programs of this data plane.
+#[derive(Debug, Default)]
+pub(crate) struct Accelerator {
+    /// Signals that the desired state has changed since the last inspection.
+    pub(crate) changed: Notify,
+    /// The VTEPs to probe.
+    pub(crate) candidates: watch::Sender<BTreeSet<IpAddr>>,
+    programs: OnceLock<Result<Programs, Obstacle>>,
+    maps: Mutex<Maps>,
+}
+
+impl Accelerator {
+    /// On the first call, takes over from the previous data plane. Returns whether the programs are loaded.
+    pub(crate) fn start(&self, config: &Config) -> bool {
+        let programs = self.programs.get_or_init(|| {
+            // Suspend the old programs before the rules change, because nobody updates their maps.
+            let inherited = retire_predecessor(IpVersion::of(config.addr));
+            if let Ok(counters) = &inherited {
+                self.lock().peers.inherited.clone_from(counters);
+            }
+
+            let programs = load(config.fast_path);
+            if let Err(obstacle) = &programs {
+                tracing::info!(reason = %obstacle, "the fast path is inactive");
+            }
+            if (programs.is_err() || inherited.is_err())
+                && let Err(error) = detach_all()
+            {
+                tracing::warn!(%error, "cannot remove the previous programs of the fast path");
+            }
+            programs
+        });
+        programs.is_ok()
+    }
+
+    /// Updates the maps, after the links.
+    pub(crate) fn sync(&self, desired: &DesiredState) {
+        self.change(|maps, programs| {
+            let is_same = maps.desired.as_ref().is_some_and(|former| {
+                former.topology == desired.topology && former.tables.remote == desired.tables.remote
+            });
+            if !is_same {
+                self.changed.notify_one();
+            }
+            maps.sync(programs, desired.clone())
+        });
+    }
+
+    /// Attaches the programs and checks the host. This blocks, but does not hold up passes.
+    pub(crate) fn inspect(&self, inspector: &mut Inspector) {
+        let maps = self.lock();
+        let (Some(programs), Some(desired)) = (self.programs(), &maps.desired) else {
+            return;
+        };
+        let topology = Arc::clone(&desired.topology);
+        let needs = maps.needs();
+        drop(maps);
+
+        // A list can be interrupted by a change, which is no reason to suspend anything yet.
+        let outcome = inspector
+            .run(programs, &topology, &needs)
+            .or_else(|_| inspector.run(programs, &topology, &needs))
+            .unwrap_or_else(|error| Err(Obstacle::failed(error)));
+        self.change(|maps, programs| maps.record(programs, outcome));
+        self.publish_candidates();
+    }
+
+    /// Compares the kernel's maps with ours. Returns the number of entries.
+    pub(crate) fn repair(&self) -> usize {
+        self.change(Maps::repair);
+        self.lock().entry_count()
+    }
+
+    pub(crate) fn record_ipsec(&self, result: Result<(), Obstacle>) {
+        self.change(|maps, _| {
+            maps.ipsec = result;
+            Ok(())
+        });
+        self.publish_candidates();
+    }
+
+    pub(crate) fn record_probe(&self, vtep: IpAddr, result: Result<(), Obstacle>) {
+        self.change(|maps, programs| {
+            let former = maps.peers.probed.insert(vtep, result.clone());
+            if former.as_ref() != Some(&result)
+                && let Err(reason) = result
+            {
+                tracing::info!(peer = %vtep, %reason, "the fast path is not used for a peer");
+            }
+            maps.peers.apply_verdict(programs, vtep)
+        });
+    }
+
+    /// Returns whether the programs knew a way to the peer.
+    pub(crate) fn send_probe(&self, vtep: IpAddr, payload: &[u8]) -> bool {
+        self.programs()
+            .is_some_and(|programs| programs.send_probe(vtep, payload).unwrap_or(false))
+    }
+
+    /// The traffic that the counters of the rules have missed.
+    pub(crate) fn traffic(&self, vtep: IpAddr) -> Traffic {
+        let maps = self.lock();
+        match (self.programs(), maps.peers.entries.get(&vtep)) {
+            (Some(programs), Some(peer)) => programs.traffic(peer.slot).unwrap_or_default(),
+            _ => maps.peers.inherited.get(&vtep).copied().unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn status(&self) -> FastPathStatus {
+        let programs = match self.programs.get() {
+            Some(Ok(programs)) => programs,
+            Some(Err(obstacle)) => return inactive(obstacle.clone()),
+            None => return inactive(Obstacle::Starting),
+        };
+
+        let maps = self.lock();
+        let traffic = maps.peers.total_traffic(programs);
+        let mut status = FastPathStatus {
+            obstacle: maps.obstacle(),
+            excluded_links: maps.excluded_links.len(),
+            sent_packets: traffic.sent_packets,
+            received_packets: traffic.received_packets,
+            local_packets: programs.local_packets().unwrap_or(0),
+            ..FastPathStatus::default()
+        };
+        if status.is_active()
+            && let Some(desired) = &maps.desired
+        {
+            maps.peers.add_verdicts(&mut status, &desired.topology);
+        }
+        status
+    }
+
+    /// Changes the maps if the programs are loaded, and suspends those if that fails.
+    fn change(&self, change: impl FnOnce(&mut Maps, &Programs) -> io::Result<()>) {
+        let Some(programs) = self.programs() else {
+            return;
+        };
+        let mut maps = self.lock();
+        let before = maps.obstacle();
+
+        if let Err(error) = change(&mut maps, programs) {
+            maps.last_change = Err(Obstacle::failed(error));
+        }
+        if let Err(error) = maps.configure(programs) {
+            maps.last_change = Err(Obstacle::failed(error));
+        }
+
+        match maps.obstacle() {
+            unchanged if unchanged == before => {}
+            Some(reason) => tracing::info!(%reason, "the fast path is inactive"),
+            None => tracing::info!("the fast path is active"),
+        }
+    }
+
+    fn publish_candidates(&self) {
+        let maps = self.lock();
+        let candidates = match maps.obstacle() {
+            Some(_) => BTreeSet::new(),
+            None => maps.peers.candidates(),
+        };
+        self.candidates.send_replace(candidates);
+    }
+
+    fn programs(&self) -> Option<&Programs> {
+        self.programs.get()?.as_ref().ok()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Maps> {
+        self.maps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Removes the programs of any data plane from the calling thread's namespace.
+pub(crate) fn detach_all() -> io::Result<()> {
+    let mut control = TrafficControl::read()?;
+    let mut outcome = Ok(());
+    for interface in Netlink::open()?.interfaces().map_err(io::Error::other)? {
+        // A workload's links can vanish at any time, together with its namespace.
+        if let Err(error) = control.detach(interface.index)
+            && if_nametoindex(interface.name.as_str()).is_ok()
+        {
+            outcome = Err(error);
+        }
+    }
+    outcome
+}
+
+fn retire_predecessor(version: IpVersion) -> io::Result<BTreeMap<IpAddr, Traffic>> {
+    match if_nametoindex(FAST_PATH_ANCHOR) {
+        Ok(anchor) => TrafficControl::read()?.retire(anchor, version),
+        Err(_) => Ok(BTreeMap::new()),
+    }
+}
+
+fn load(setting: FastPath) -> Result<Programs, Obstacle> {
+    if setting == FastPath::Off {
+        return Err(Obstacle::Off);
+    }
+    match Programs::load() {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Err(Obstacle::NotPermitted)
+        }
+        result => result.map_err(Obstacle::failed),
+    }
+}
+
+fn inactive(obstacle: Obstacle) -> FastPathStatus {
+    FastPathStatus {
+        obstacle: Some(obstacle),
+        ..FastPathStatus::default()
+    }
+}

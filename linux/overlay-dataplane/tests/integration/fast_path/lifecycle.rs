@@ -1,0 +1,129 @@
+//! Restarts, repairs and removal.
+
+use std::{
+    sync::mpsc::{self, RecvTimeoutError},
+    thread,
+    time::Duration,
+};
+
+use overlay_dataplane::{FastPath, FastPathObstacle, remove_all};
+use test_harness::wait_until;
+
+use super::{LEASE, Pair, TIMEOUT, expect_carried};
+use crate::{
+    cluster::block_on,
+    programs::{ask_udp, expect, ip, serve, udp_socket},
+};
+
+#[test(root, programs("ip", "tc", "bpftool"))]
+fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
+    let mut pair = Pair::new();
+    let socket = udp_socket(&pair.client, ip("10.0.1.11"), 80);
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let (running, stopped) = mpsc::channel::<()>();
+    let client = thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout) {
+            ask_udp(&socket).expect("no datagram is lost");
+        }
+    });
+
+    for setting in [FastPath::Auto, FastPath::Off, FastPath::Auto] {
+        let was_active = pair.status(0).is_active();
+        let former = was_active.then(|| (map_id(&pair, "peers"), pair.status(0).sent_packets));
+        pair.cluster
+            .restart_plane_with(0, |config| config.fast_path = setting);
+
+        if setting == FastPath::Off {
+            assert_eq!(pair.status(0).obstacle, Some(FastPathObstacle::Off));
+            assert!(!pair.shell(0, "tc qdisc").contains("clsact"));
+            assert!(!pair.shell(0, "ip link").contains("swarm-fast-path"));
+        } else {
+            assert!(pair.status(0).sent_packets >= former.map_or(0, |(_, sent)| sent));
+            pair.expect_fast();
+        }
+        if let Some((map, _)) = former {
+            expect_freed(&pair, map);
+        }
+    }
+    drop(running);
+    client.join().unwrap();
+
+    let map = map_id(&pair, "peers");
+    leave(&pair);
+    pair.cluster.planes.clear();
+    expect_freed(&pair, map);
+    assert!(!pair.shell(0, "tc qdisc").contains("clsact"));
+}
+
+/// This is how a version without a fast path disables it.
+#[test(root, programs("ip"))]
+fn it_stops_when_its_link_is_deleted() {
+    let pair = Pair::new();
+    serve(&pair.cluster.add_dual_stack_workload(0, 12, &[1]), "local");
+    expect_carried(&pair.client, "10.0.1.12", 80, || {
+        vec![pair.status(0).local_packets]
+    });
+
+    block_on(pair.cluster.planes[0].stop());
+    pair.shell(0, "ip link delete swarm-fast-path");
+    thread::sleep(LEASE);
+
+    let before = pair.status(0);
+    pair.expect_ordinary();
+    let socket = udp_socket(&pair.client, ip("10.0.1.12"), 80);
+    expect("local 10.0.1.10", || ask_udp(&socket));
+    assert_eq!(pair.status(0), before);
+}
+
+#[test(slow, root, programs("ip", "tc", "bpftool"))]
+fn it_is_repaired() {
+    let pair = Pair::new();
+    let peers = map_id(&pair, "peers");
+    for damage in [
+        "for link in $(tc qdisc | awk '/clsact/ { print $5 }'); do tc qdisc del dev $link clsact; done",
+        "ip link delete swarm-fast-path",
+        "ip link delete ov001001",
+        "ip link delete $(ip -o link | grep -o 've\\.[0-9a-f.]*')",
+        &format!(
+            "bpftool map delete id {peers} key 192 0 2 11{}",
+            " 0".repeat(12)
+        ),
+    ] {
+        pair.shell(0, damage);
+        thread::sleep(LEASE);
+        pair.cluster.sync(0);
+        wait_until(damage, TIMEOUT, || {
+            crate::programs::shell(&pair.client, "ip route").contains("10.0.1.0")
+        });
+        pair.expect_fast();
+    }
+}
+
+pub(super) fn leave(pair: &Pair) {
+    block_on(pair.cluster.planes[0].stop());
+    let state_dir = pair.cluster.state_dir(0);
+    assert_eq!(
+        pair.cluster.hosts[0]
+            .run(|| remove_all(&state_dir))
+            .unwrap(),
+        []
+    );
+}
+
+fn map_id(pair: &Pair, name: &str) -> u32 {
+    let script = format!(
+        "program=$(tc filter show dev swarm-fast-path ingress | grep -o ' id [0-9]*')
+         for id in $(bpftool prog show $program | sed -n 's/.*map_ids //p' | tr , ' '); do bpftool map show id $id; done |
+         awk -F : '/name {name} / {{ print $1 }}'"
+    );
+    pair.shell(0, &script).trim().parse().unwrap()
+}
+
+/// A map lives for as long as any program that uses it is attached.
+#[track_caller]
+fn expect_freed(pair: &Pair, map: u32) {
+    let show = format!("bpftool map show id {map} 2>&1 || true");
+    wait_until("the programs are freed", TIMEOUT, || {
+        pair.shell(0, &show).contains("No such file")
+    });
+}
