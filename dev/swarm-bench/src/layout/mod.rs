@@ -2,6 +2,7 @@
 
 mod bare_vxlan;
 mod docker;
+mod fast_path;
 mod library;
 mod masquerade;
 mod raw;
@@ -110,6 +111,16 @@ impl Layout {
         )
         .runs(Software::OtherDaemon),
         Self::new(
+            "swarm_rules",
+            "to a task's address, with the fast path off",
+            |config| Daemon::RulesOnly.build(config, Route::Address),
+            &[
+                baseline("docker", "vs_docker"),
+                baseline("other", "vs_other"),
+            ],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
             "swarm_vip",
             "to a virtual IP",
             |config| Daemon::Tested.build(config, Route::Vip),
@@ -166,6 +177,7 @@ impl Layout {
             |config| Daemon::Tested.build(config, Route::Uplink),
             &[
                 baseline("raw", "vs_raw"),
+                baseline("swarm_uplink_rules", "vs_rules"),
                 baseline("other_uplink", "vs_other"),
             ],
         )
@@ -178,8 +190,18 @@ impl Layout {
         )
         .runs(Software::OtherDaemon),
         Self::new(
+            "swarm_uplink_rules",
+            "other traffic, with the fast path off",
+            |config| Daemon::RulesOnly.build(config, Route::Uplink),
+            &[
+                baseline("raw", "vs_raw"),
+                baseline("other_uplink", "vs_other"),
+            ],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
             "kernel_plane",
-            "the kernel data plane as a library, without a daemon",
+            "the kernel data plane as a library, without the fast path",
             |config| Setup::KERNEL.build(config),
             VS_UNCOUNTED,
         ),

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use swarm_client::system_error::Context as _;
 use test_cluster::Isolation;
 
+use super::fast_path;
 use super::services::{CLIENT, SERVER, Task, create_network, run_task, virtual_ip};
+use crate::daemon::other_executable;
 use crate::error::BenchError;
 use crate::managers::host::{ManagerHost, wait_for_answer};
 use crate::process::own_program;
@@ -32,6 +34,8 @@ pub(super) enum Route {
 pub(super) enum Daemon {
     /// The built-in one, or that of `--swarm-bin`.
     Tested,
+    /// The same with `--fast-path off`.
+    RulesOnly,
     /// That of `--other`.
     Other,
 }
@@ -61,7 +65,7 @@ impl Daemon {
 
         let mut testbed = Testbed::new(netns(&client)?, netns(&server)?, server.addr);
         match route {
-            Route::Address => {}
+            Route::Address | Route::Uplink => {}
             Route::Vip => testbed.server_addr = virtual_ip(&api).await?,
             Route::Mesh => {
                 testbed.client = config.create_outside_host(&first)?;
@@ -74,10 +78,27 @@ impl Daemon {
                         .push(node.daemon_pid().context("find a daemon")?);
                 }
             }
-            Route::Uplink => testbed = Testbed::new(first.netns, second.netns, second.addr),
+        }
+
+        if route != Route::Encrypted && self.has_fast_path(&manager).await? {
+            fast_path::wait_until_used(&api, &testbed).await?;
+            fast_path::wait_until_used(&worker.client(), &testbed).await?;
+        }
+
+        // The tasks' traffic has shown that the programs are attached to the uplinks.
+        if route == Route::Uplink {
+            testbed = Testbed::new(first.netns, second.netns, second.addr);
         }
         testbed.daemons = vec![manager.node, worker.node];
         Ok(testbed)
+    }
+
+    async fn has_fast_path(self, node: &ManagerHost) -> Result<bool, BenchError> {
+        match self {
+            Self::RulesOnly => Ok(false),
+            Self::Tested if other_executable().is_none() => Ok(true),
+            Self::Tested | Self::Other => fast_path::exists(&node.client()).await,
+        }
     }
 
     async fn start(
@@ -88,7 +109,7 @@ impl Daemon {
     ) -> Result<ManagerHost, BenchError> {
         let own = own_program();
         let program: &OsStr = match self {
-            Self::Tested => own.get_program(),
+            Self::Tested | Self::RulesOnly => own.get_program(),
             Self::Other => config
                 .other
                 .as_ref()
@@ -97,7 +118,10 @@ impl Daemon {
         };
 
         let mut host = ManagerHost::from(config.boot(node, name, Isolation::Network)?);
-        let command = host.daemon_command(program, "data");
+        let mut command = host.daemon_command(program, "data");
+        if self == Self::RulesOnly {
+            command.args(["--fast-path", "off"]);
+        }
         host.spawn_daemon(command).context("start a daemon")?;
         wait_for_answer(&host, &host.client()).await?;
         Ok(host)
