@@ -5,9 +5,9 @@
 //! differs. When that happens is decided by the [`driver`](crate::driver).
 
 pub(crate) mod boundary;
+pub(crate) mod fast_path;
 pub(crate) mod firewalld;
 mod gro_port_rules;
-pub(crate) mod fast_path;
 pub mod host;
 pub(crate) mod host_access;
 pub(crate) mod host_rules;

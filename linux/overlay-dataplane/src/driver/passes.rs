@@ -1,0 +1,136 @@
+//! What happens in one pass, from the snapshot of the description to the report.
+
+use std::sync::Arc;
+
+use super::{Cause, Shared, reconciler::Reconciler};
+use crate::{
+    DataPlaneFailure, Report,
+    connections::Departures,
+    health::path_mtu,
+    kernel::{
+        tap::{Pins, Routers},
+        underlay,
+    },
+    model::{
+        topology::{DesiredState, Topology},
+        underlay::Underlay,
+    },
+};
+
+/// State carried from one pass to the next.
+pub(super) struct Passes {
+    pub(super) reconciler: Reconciler,
+    routers: Routers,
+    kernel_vxlan: bool,
+    /// `None` if the host's interfaces have to be read.
+    pub(super) built: Option<BuiltTopology>,
+}
+
+/// The last topology, with the inputs from which it was built.
+pub(super) struct BuiltTopology {
+    pub(super) topology: Arc<Topology>,
+    underlay: Underlay,
+    version: u64,
+}
+
+impl Passes {
+    pub(super) fn new(shared: &Shared) -> Self {
+        Self {
+            reconciler: Reconciler::new(shared.user_plane.clone(), Arc::clone(&shared.stale_flows)),
+            routers: Routers::new(Pins::new(&shared.config.state_dir)),
+            kernel_vxlan: underlay::supports_vxlan(),
+            built: None,
+        }
+    }
+
+    pub(super) fn run(&mut self, shared: &Shared, cause: Cause) -> Report {
+        match cause {
+            Cause::Update => {}
+            Cause::Notification => self.reconciler.forget_links(),
+            Cause::Timer => self.reconciler.start_check(),
+        }
+
+        // Another program may also have changed the host's addresses or MTU, from which the
+        // topology is built.
+        if cause != Cause::Update {
+            self.built = None;
+            self.routers.forget();
+        }
+
+        let desired = match self.desired_state(shared) {
+            Ok(desired) => desired,
+            Err(failure) => return Report::aborted(failure),
+        };
+        let topology = Arc::clone(&desired.topology);
+
+        // Work out what is leaving now, because `sync` replaces the applied state.
+        let departures = Departures::between(self.reconciler.applied(), &desired);
+        if let Some(applied) = self.reconciler.applied() {
+            shared.settle_counters(applied, &desired);
+        }
+
+        if shared.fast_path.start(&shared.config) {
+            self.reconciler.anchor_fast_path();
+        }
+
+        self.routers.release_unused(&topology);
+        let mut report = self.reconciler.sync(desired.clone());
+        shared.fast_path.sync(&desired);
+        if let Some(departures) = departures
+            && let Some(nft) = self.reconciler.host_socket()
+        {
+            shared.retire_counters(nft, &departures, &topology);
+        }
+
+        self.routers.sync(&desired, &mut report);
+        path_mtu::add_failures(&mut report, &topology);
+        report.find_gateway_conflicts(&topology);
+
+        // Wake the subscribers only if the topology differs, since most passes change only
+        // endpoints.
+        shared.topology.send_if_modified(|published| {
+            published.replace(Arc::clone(&topology)) != Some(topology)
+        });
+        report
+    }
+
+    /// Forwards packets without changing the kernel.
+    pub(super) fn forward(&mut self, shared: &Shared) {
+        if let Ok(desired) = self.desired_state(shared) {
+            self.reconciler.forward(&desired);
+        }
+    }
+
+    /// Takes a snapshot of the description, rebuilding the topology only if its inputs may have
+    /// changed.
+    fn desired_state(&mut self, shared: &Shared) -> Result<DesiredState, DataPlaneFailure> {
+        let underlay = match &self.built {
+            Some(built) => built.underlay.clone(),
+            None => Underlay {
+                gro_port: shared.config.gro_port,
+                ..Underlay::read(shared.config.addr, self.kernel_vxlan)
+                    .map_err(DataPlaneFailure::of_host)?
+            },
+        };
+        let session = shared.seal_session();
+
+        let state = shared.read_state();
+        let version = state.topology_version();
+        let topology = match self.built.take() {
+            Some(built) if built.version == version && built.topology.seal_session == session => {
+                built.topology
+            }
+            Some(_) | None => Arc::new(state.topology(underlay.clone(), session)),
+        };
+
+        self.built = Some(BuiltTopology {
+            topology: Arc::clone(&topology),
+            underlay,
+            version,
+        });
+        Ok(DesiredState {
+            topology,
+            tables: state.tables(),
+        })
+    }
+}
