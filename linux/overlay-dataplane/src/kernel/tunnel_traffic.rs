@@ -25,10 +25,10 @@ use overlay_linux::nft::{
 use crate::{
     HostId, NetworkId,
     kernel::{
+        fast_path::Accelerator,
         gro_port_rules,
         peer_tags::{tag, when_from_peer},
         probe_rules::{self, SAMPLE_MAC, echo},
-        fast_path::Accelerator,
         switch,
         udp_port::to_udp_port,
     },

@@ -19,7 +19,7 @@ use crate::{
     published_ports::publish,
 };
 
-#[test(root, programs("nft"))]
+#[test(slow, root, programs("nft"))]
 fn both_paths_deliver_the_same_frames() {
     let seed = std::env::var("PROPTEST_RNG_SEED")
         .map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
@@ -121,8 +121,7 @@ fn build_lab(setting: FastPath) -> (Pair, Vec<Port>) {
     }
 
     // The workloads must not answer, because ICMP errors quote our frames and have a rate limit.
-    let mute =
-        "nft 'table inet mute { chain all { type filter hook prerouting priority -500; drop; }; }'";
+    let mute = "nft 'table inet mute { chain early { type filter hook prerouting priority -500; drop; }; }'";
     let mut ports = Vec::new();
     for workload in [&pair.client, &confined, &mesh, &pair.server, &stranger] {
         shell(workload, mute);

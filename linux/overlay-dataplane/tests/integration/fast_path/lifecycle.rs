@@ -1,6 +1,7 @@
 //! Restarts, repairs and removal.
 
 use std::{
+    io::ErrorKind,
     sync::mpsc::{self, RecvTimeoutError},
     thread,
     time::Duration,
@@ -12,10 +13,10 @@ use test_harness::wait_until;
 use super::{LEASE, Pair, TIMEOUT, expect_carried};
 use crate::{
     cluster::block_on,
-    programs::{ask_udp, expect, ip, serve, udp_socket},
+    programs::{ask_udp, expect, ip, serve, shell, udp_socket},
 };
 
-#[test(root, programs("ip", "tc", "bpftool"))]
+#[test(slow, root, programs("ip", "tc", "bpftool"))]
 fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
     let mut pair = Pair::new();
     let socket = udp_socket(&pair.client, ip("10.0.1.11"), 80);
@@ -23,7 +24,12 @@ fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
     let (running, stopped) = mpsc::channel::<()>();
     let client = thread::spawn(move || {
         while stopped.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout) {
-            ask_udp(&socket).expect("no datagram is lost");
+            socket.send(b"?").unwrap();
+
+            // The exit of a child process can interrupt a read that has a timeout.
+            while let Err(error) = socket.recv(&mut [0; 64]) {
+                assert_eq!(error.kind(), ErrorKind::Interrupted, "a datagram is lost");
+            }
         }
     });
 
@@ -93,7 +99,7 @@ fn it_is_repaired() {
         thread::sleep(LEASE);
         pair.cluster.sync(0);
         wait_until(damage, TIMEOUT, || {
-            crate::programs::shell(&pair.client, "ip route").contains("10.0.1.0")
+            shell(&pair.client, "ip route").contains("10.0.1.0")
         });
         pair.expect_fast();
     }
