@@ -92,7 +92,9 @@ impl Settings {
         let ports = Vxlan::SOURCE_PORTS;
         let [prefix @ .., _, _, _, _] = self.mesh_prefix.octets();
 
-        let mut bytes = encode_address(&self.vtep);
+        let is_active = 1_u32;
+        let mut bytes = is_active.to_ne_bytes().to_vec();
+        bytes.extend(encode_address(&self.vtep));
         bytes.extend(self.port.to_be_bytes());
         bytes.extend(ports.start.to_ne_bytes());
         bytes.extend((ports.end - ports.start).to_ne_bytes());

@@ -64,8 +64,12 @@ impl Programs {
     ///
     /// See `bpf(2)`.
     pub fn configure(&self, settings: Option<&Settings>) -> io::Result<()> {
-        let value = settings.map(|settings| settings.encode(self.skips_veth));
-        self.settings.insert(&FIRST, &value.unwrap_or_default())
+        match settings {
+            Some(settings) => self
+                .settings
+                .insert(&FIRST, &settings.encode(self.skips_veth)),
+            None => suspend(&self.settings),
+        }
     }
 
     /// Ties the programs to a link: they stop forwarding when it is deleted. A program that knows
@@ -202,7 +206,7 @@ pub(super) fn retire(
             .find(|map| map.name == name)
             .ok_or(Errno::ENOENT)
     };
-    find(SETTINGS)?.insert(&FIRST, &[])?;
+    suspend(find(SETTINGS)?)?;
 
     let mut counters = BTreeMap::new();
     for key in find(PEERS)?.keys()? {
@@ -214,6 +218,13 @@ pub(super) fn retire(
         }
     }
     Ok(counters)
+}
+
+/// Clears only `is_active`, because a running program may still be reading the other fields.
+fn suspend(settings: &Map) -> io::Result<()> {
+    let mut value = settings.get(&FIRST)?.ok_or(Errno::ENOENT)?;
+    *value.first_chunk_mut::<4>().ok_or(Errno::EINVAL)? = [0; 4];
+    settings.insert(&FIRST, &value)
 }
 
 fn read_traffic(map: &Map, slot: &[u8; 4]) -> io::Result<Traffic> {
@@ -229,7 +240,7 @@ fn counts_redirected_packets() -> bool {
     numbers.ge([6, 7])
 }
 
-// Other versions read these maps when they take over. Zeroed settings must always suspend the programs,
+// Other versions read these maps when they take over. The settings must always start with `is_active`,
 // and the other two need new names if their keys, slots or counters change.
 const SETTINGS: &str = "settings";
 const PEERS: &str = "peers";

@@ -1,11 +1,12 @@
 //! Attaches the programs to links, without getting in the way of other programs' qdiscs and filters.
 //!
-//! | link | attached as | because |
+//! | the link | attached as | because |
 //! |---|---|---|
-//! | our own | the last filter of a `clsact` qdisc | tcx stalls all link changes for an RCU grace period |
-//! | the uplink | a tcx program | others can still add an `ingress` or `clsact` qdisc |
-//! | the uplink's ingress, if it has such a qdisc | its last filter | tcx would run before its filters |
-//! | the uplink, before Linux 6.6 | the last filter of a `clsact` qdisc | there is no tcx |
+//! | has an `ingress` or `clsact` qdisc | its last filter | tcx would run before the other filters |
+//! | has neither | a tcx program | adding a qdisc drops packets for a moment, and keeps others from adding theirs |
+//! | has neither, before Linux 6.6 | the filter of a new `clsact` qdisc | there is no tcx |
+//!
+//! [`ToUplink`](Program::ToUplink) only watches, so it uses tcx whenever it can.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -92,6 +93,28 @@ impl TrafficControl {
         })
     }
 
+    /// Gives a link a qdisc for filters, unless it has one. Do this for new links before they carry traffic,
+    /// because each use of tcx stalls all link changes on the host for an RCU grace period.
+    ///
+    /// # Errors
+    ///
+    /// The link is gone, or the kernel lacks `clsact`.
+    pub fn prepare(&mut self, link: u32) -> io::Result<()> {
+        if self.has_hook(link, false) {
+            return Ok(());
+        }
+
+        let flags = NLM_F_CREATE | NLM_F_EXCL;
+        self.change(
+            libc::RTM_NEWQDISC,
+            flags,
+            Header::of_qdisc(link),
+            &of_kind(CLSACT),
+        )?;
+        self.hooks.insert(link, CLSACT.to_owned());
+        Ok(())
+    }
+
     /// Attaches a program unless it is in place. It replaces that of any other instance.
     ///
     /// # Errors
@@ -102,9 +125,8 @@ impl TrafficControl {
         let is_egress = program.is_egress();
         let tcx = Tcx { link, is_egress };
 
-        let is_uplink = matches!(program, Program::FromUplink | Program::ToUplink);
-        if is_uplink && let Some(ids) = tcx.programs() {
-            let uses_tcx = is_egress || !self.hooks.contains_key(&link);
+        if let Some(ids) = tcx.programs() {
+            let uses_tcx = program == Program::ToUplink || !self.has_hook(link, is_egress);
             let nearest = if is_egress { ids.first() } else { ids.last() };
             if uses_tcx && nearest == Some(&loaded.id) {
                 return Ok(());
@@ -118,7 +140,8 @@ impl TrafficControl {
         self.attach_filter(loaded, link, is_egress)
     }
 
-    /// Removes the programs of all instances from a link, and our qdisc if nobody else uses it.
+    /// Removes the programs of all instances from a link, and the qdisc if [`attach`](Self::attach) has added
+    /// it and nobody else uses it.
     ///
     /// # Errors
     ///
@@ -194,16 +217,7 @@ impl TrafficControl {
         }
 
         let needs_qdisc = !self.hooks.contains_key(&link);
-        if needs_qdisc {
-            let flags = NLM_F_CREATE | NLM_F_EXCL;
-            self.change(
-                libc::RTM_NEWQDISC,
-                flags,
-                Header::of_qdisc(link),
-                &of_kind(CLSACT),
-            )?;
-            self.hooks.insert(link, CLSACT.to_owned());
-        }
+        self.prepare(link)?;
         if !self.has_hook(link, is_egress) {
             return Err(io::Error::other(
                 "it has an ingress qdisc; replace that with clsact",

@@ -78,6 +78,7 @@ impl Inspector {
         else {
             return Ok(Err(Obstacle::Starting));
         };
+        control.prepare(anchor.index)?;
         control.attach(programs, Program::FromWorkload, anchor.index)?;
         programs.set_anchor(anchor.index)?;
 
@@ -137,7 +138,7 @@ impl Inspector {
 
         for interface in interfaces
             .iter()
-            .filter(|interface| !is_own_link(interface))
+            .filter(|interface| !is_own_link(interface) && Some(interface.index) != uplink)
         {
             control.detach(interface.index)?;
         }

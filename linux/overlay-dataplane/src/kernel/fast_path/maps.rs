@@ -25,6 +25,8 @@ pub(super) struct Maps {
     pub(super) ipsec: Result<(), Obstacle>,
     /// After a failed change, the maps are unknown until they are [repaired](Self::repair).
     pub(super) last_change: Result<(), Obstacle>,
+    /// The highest index of the links that may already carry traffic.
+    pub(super) newest_link: Option<u32>,
     host: Result<(), Obstacle>,
     layout: Layout,
     remotes: Remotes,
@@ -38,6 +40,7 @@ impl Default for Maps {
             excluded_links: BTreeSet::new(),
             ipsec: Err(Obstacle::Starting),
             last_change: Ok(()),
+            newest_link: None,
             host: Err(Obstacle::Starting),
             layout: Layout::default(),
             remotes: Remotes::default(),
@@ -88,6 +91,15 @@ impl Maps {
             self.peers.sync(programs, &desired.topology)?;
         }
         Ok(())
+    }
+
+    /// The links with programs that have been created since the last call.
+    pub(super) fn take_new_links(&mut self) -> Vec<u32> {
+        let known = self.newest_link;
+        self.newest_link = known.max(self.layout.newest_link);
+
+        let links = self.layout.attachments.iter().rev().map(|(link, _)| *link);
+        links.take_while(|link| Some(*link) > known).collect()
     }
 
     pub(super) fn needs(&self) -> Needs {

@@ -1,6 +1,6 @@
 //! The [fast path](overlay_linux::fast_path), an accelerator in front of the rules.
 //!
-//! A pass only updates the maps, so that they never allow more than the rules do. Whatever is slow, such as
+//! A pass updates the maps, so that they never allow more than the rules do. Whatever is slow, such as
 //! attaching programs and reading the firewall, happens in the background while traffic takes the ordinary
 //! path. For the same reason, no failure here fails a pass.
 //!
@@ -24,7 +24,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
-use nix::net::if_::if_nametoindex;
+use nix::net::if_::{if_nameindex, if_nametoindex};
 use overlay_linux::{
     fast_path::{Programs, Traffic, TrafficControl},
     link::{IpVersion, Netlink},
@@ -59,6 +59,10 @@ impl Accelerator {
                 self.lock().peers.inherited.clone_from(counters);
             }
 
+            if let Ok(links) = if_nameindex() {
+                self.lock().newest_link = links.iter().map(|link| link.index()).max();
+            }
+
             let programs = load(config.fast_path);
             if let Err(obstacle) = &programs {
                 tracing::info!(reason = %obstacle, "the fast path is inactive");
@@ -84,6 +88,17 @@ impl Accelerator {
             }
             maps.sync(programs, desired.clone())
         });
+
+        // This briefly drops a link's packets, so it cannot wait until the workload has started. If it
+        // fails, the programs are attached in another way.
+        let new_links = self.lock().take_new_links();
+        if !new_links.is_empty()
+            && let Ok(mut control) = TrafficControl::read()
+        {
+            for link in new_links {
+                let _ = control.prepare(link);
+            }
+        }
     }
 
     /// Attaches the programs and checks the host. This blocks, but does not hold up passes.

@@ -12,13 +12,18 @@ use test_harness::wait_until;
 
 use super::{LEASE, Pair, TIMEOUT, expect_carried};
 use crate::{
-    cluster::block_on,
+    cluster::{Cluster, block_on},
     programs::{ask_udp, expect, ip, serve, shell, udp_socket},
 };
 
 #[test(slow, root, programs("ip", "tc", "bpftool"))]
 fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
-    let mut pair = Pair::new();
+    // Before Linux 6.6 we would add and remove this qdisc ourselves, which drops packets.
+    let cluster = Cluster::new(2);
+    shell(cluster.hosts[0].netns(), "tc qdisc add dev eth1 clsact");
+    let mut pair = Pair::on(cluster);
+    pair.expect_fast();
+
     let socket = udp_socket(&pair.client, ip("10.0.1.11"), 80);
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (running, stopped) = mpsc::channel::<()>();
@@ -41,7 +46,6 @@ fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
 
         if setting == FastPath::Off {
             assert_eq!(pair.status(0).obstacle, Some(FastPathObstacle::Off));
-            assert!(!pair.shell(0, "tc qdisc").contains("clsact"));
             assert!(!pair.shell(0, "ip link").contains("swarm-fast-path"));
         } else {
             assert!(pair.status(0).sent_packets >= former.map_or(0, |(_, sent)| sent));
@@ -58,7 +62,7 @@ fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
     leave(&pair);
     pair.cluster.planes.clear();
     expect_freed(&pair, map);
-    assert!(!pair.shell(0, "tc qdisc").contains("clsact"));
+    assert_eq!(pair.shell(0, "tc qdisc").matches("clsact").count(), 1);
 }
 
 /// This is how a version without a fast path disables it.
@@ -103,6 +107,9 @@ fn it_is_repaired() {
         });
         pair.expect_fast();
     }
+
+    leave(&pair);
+    assert!(!pair.shell(0, "tc qdisc").contains("clsact"));
 }
 
 pub(super) fn leave(pair: &Pair) {

@@ -112,7 +112,9 @@ fn each_obstacle_is_named_and_traffic_takes_the_ordinary_path() {
             "filters or shapes",
         ),
         (
-            &format!("tc filter add dev ov001001 egress prio 1 {MATCH_ALL}"),
+            &format!(
+                "tc qdisc replace dev ov001001 clsact; tc filter add dev ov001001 egress prio 1 {MATCH_ALL}"
+            ),
             "tc filter del dev ov001001 egress",
             "filters or shapes",
         ),

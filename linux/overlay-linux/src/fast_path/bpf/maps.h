@@ -21,11 +21,12 @@ struct address {
 };
 
 struct settings {
+    __u32 is_active;
     struct address vtep;
     __be16 port;
     __u16 first_source_port;
     __u16 source_ports;
-    __u16 version; // of the tunnels' IP headers; 0 while the fast path is suspended
+    __u16 version; // of the tunnels' IP headers
     __be32 mesh_vni;
     __be32 mesh_prefix[3]; // of IPv6 mesh addresses
     struct mac mesh_mac;   // this host's, in the ingress network
@@ -116,7 +117,7 @@ INLINE void *element(struct map *array, __u32 index)
 INLINE const struct settings *active_settings(void)
 {
     const struct settings *host = element(&settings, 0);
-    return host && host->version ? host : NULL;
+    return host && host->is_active ? host : NULL;
 }
 
 INLINE bool is_anchored(void)
