@@ -45,6 +45,20 @@ impl State {
             .find(|network| PolicyDefault::is_closed(&network.spec.labels))
     }
 
+    /// A warning if a service's audit suspends the default of a closed network.
+    pub(crate) fn audit_warning(&self, id: ServiceId) -> Option<String> {
+        let service = self.service(id)?;
+        let network = self.closing_network(service)?;
+
+        service.spec.access().is_audit.then(|| {
+            format!(
+                "service {} admits everyone although network {} is closed, because it has \
+                 policy-mode=audit; remove that label to close it",
+                service.spec.name, network.spec.name
+            )
+        })
+    }
+
     /// Makes the MAC address of a new interface depend on its `holder`, if a service or an
     /// attachment in its network has `allow-from`.
     ///
@@ -123,6 +137,13 @@ impl Change {
             .details
             .iter()
             .find(|(name, ..)| name == POLICY_DETAIL)?;
+        if before == AUDIT && after == OPEN {
+            return Some(format!(
+                "service {} is no longer audited; {RESTORE}",
+                self.name
+            ));
+        }
+
         let is_lifted = |word: &str| before.contains(word) && !after.contains(word);
         let allow_from = AccessRule::AllowFrom.label();
 
@@ -141,8 +162,7 @@ impl Change {
             "is no longer restricted by"
         };
         Some(format!(
-            "service {} {effect} {}; if that is a mistake, restore its policy \
-             labels, in the stack file if it has one",
+            "service {} {effect} {}; {RESTORE}",
             self.name,
             lifted.join(" and ")
         ))
@@ -157,11 +177,11 @@ impl Change {
 /// `open`, `audit`, or labels such as `allow-from+allow-to`.
 fn enforced_lists(policy: &AccessPolicy) -> String {
     if policy.is_open() {
-        return "open".to_owned();
+        return OPEN.to_owned();
     }
     let enforced = policy.enforced();
     if enforced.is_open() {
-        return "audit".to_owned();
+        return AUDIT.to_owned();
     }
 
     let mut labels = Labels::new();
@@ -170,4 +190,8 @@ fn enforced_lists(policy: &AccessPolicy) -> String {
 }
 
 const CLOSED: &str = PolicyDefault::Closed.as_str();
+const OPEN: &str = "open";
+const AUDIT: &str = "audit";
+const RESTORE: &str =
+    "if that is a mistake, restore its policy labels, in the stack file if it has one";
 const POLICY_DETAIL: &str = "policy";

@@ -3,7 +3,9 @@
 //! In a stack, `api` can be the stack's own service or one outside. Once it has meant either, it never
 //! passes to the other. `./api` and `/api` choose one explicitly.
 
-use crate::object::Service;
+use std::collections::BTreeSet;
+
+use crate::object::{Service, TaskState};
 use crate::spec::{AllowList, Permission, PolicyClient, ServiceSpec, listed_clients};
 use crate::table::Key;
 use crate::{RequestError, RequestErrorKind, ServiceId, State};
@@ -65,6 +67,7 @@ impl State {
             .services
             .find(&Key::Client(absolute.clone()))
             .filter(|server| can_reach(client, server))
+            .filter(|server| self.client_name(server, &client.name) == client.name)
             .map(|server| server.id)
             .collect();
         for id in servers {
@@ -74,23 +77,62 @@ impl State {
         }
     }
 
+    /// Returns the server's [`removed_clients`](Service::removed_clients) for an update to `next`.
+    ///
+    /// A name that the update takes off the list keeps its meaning for as long as a rollback can restore it.
+    pub(crate) fn clients_to_remember(
+        &self,
+        server: &Service,
+        next: &ServiceSpec,
+        rollback: bool,
+    ) -> BTreeSet<String> {
+        let mut remembered = BTreeSet::new();
+        let Some(stack) = server.spec.stack() else {
+            return server.removed_clients.clone();
+        };
+        let (before, after) = (bare_names(&server.spec), bare_names(next));
+        let can_add = self.check_store_support().is_ok();
+
+        for name in before.union(&after) {
+            let (own, outside) = (format!("{stack}_{name}"), format!("/{name}"));
+            remembered.extend(server.removed_clients.get(&own).cloned());
+
+            // A name that is written anew prefers the stack's own service again.
+            if rollback || before.contains(name) {
+                remembered.extend(server.removed_clients.get(&outside).cloned());
+            }
+
+            if can_add && !after.contains(name) {
+                if self.client_name(server, name) == own {
+                    remembered.insert(own);
+                } else if self.has_admitted_outsider(server, name) {
+                    remembered.insert(outside);
+                }
+            }
+        }
+        remembered
+    }
+
     /// Rejects a stack's service if it would take over an entry that admits a service outside the stack.
     ///
     /// Letting the entry keep its meaning would not be safe either. A stack's services are created in any
     /// order, so a server that happens to come first would go on admitting a stranger, unnoticed.
     pub(crate) fn check_takeover(&self, client: &ServiceSpec) -> Result<(), RequestError> {
         let name = client.name.as_str();
-        let servers = self.servers_in_stack_of(client);
+        let key = Key::Name(client.name.clone());
+        if self
+            .services
+            .find(&key)
+            .any(|known| known.spec.stack() == client.stack())
+        {
+            return Ok(());
+        }
 
+        let servers = self.servers_in_stack_of(client);
         for server in servers.into_iter().filter_map(|id| self.service(id)) {
             let short = server.spec.name_for_policy(name);
-            let has_namesake = server.removed_clients.contains(&format!("/{short}"))
-                || self
-                    .services
-                    .find(&Key::Name(short.to_owned()))
-                    .any(|namesake| can_reach(&namesake.spec, server));
-
-            if has_namesake && self.client_name(server, short) != name {
+            if self.has_admitted_outsider(server, short) && self.client_name(server, short) != name
+            {
                 let server = &server.spec.name;
                 let text = format!(
                     "{name} would take over the entry {short} in allow-from of service {server}, which means \
@@ -104,6 +146,26 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    /// Whether a service whose full name is `name` has had the chance to connect to the server.
+    fn has_admitted_outsider(&self, server: &Service, name: &str) -> bool {
+        let has_namesake = self
+            .services
+            .find(&Key::Name(name.to_owned()))
+            .any(|namesake| can_reach(&namesake.spec, server));
+
+        server.removed_clients.contains(&format!("/{name}"))
+            || (has_namesake && !self.is_being_deployed(server))
+    }
+
+    /// Whether a service is so new that it has served nobody, and the rest of its stack may still follow.
+    fn is_being_deployed(&self, service: &Service) -> bool {
+        service.previous_spec.is_none()
+            && !service.spec.is_attachable()
+            && self
+                .tasks_of(service.id)
+                .all(|task| task.status.state < TaskState::Running)
     }
 
     fn has_client(&self, name: &str) -> bool {
@@ -139,6 +201,12 @@ impl State {
             None => format!("{stack}_{name}"),
         };
 
+        if server.removed_clients.contains(&format!("/{name}"))
+            && bare_names(&server.spec).contains(name)
+        {
+            return name.to_owned();
+        }
+
         let key = Key::Name(prefixed.clone());
         let is_in_stack = self
             .services
@@ -150,6 +218,14 @@ impl State {
             name.to_owned()
         }
     }
+}
+
+/// The listed names whose meaning depends on which services exist.
+fn bare_names(server: &ServiceSpec) -> BTreeSet<String> {
+    listed_clients(&server.access())
+        .filter(|name| !name.contains('/'))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Whether a client whose name has the prefix of the server's stack counts as part of it. The prefix

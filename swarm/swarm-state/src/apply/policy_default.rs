@@ -1,7 +1,7 @@
 //! Closes and opens existing networks.
 
 use super::{invalid_argument, not_found};
-use crate::spec::PolicyDefault;
+use crate::spec::{PolicyDefault, ServiceSpec};
 use crate::state::STORE_FORMAT;
 use crate::table::Key;
 use crate::{Change, NetworkId, ObjectKind, ReplyValue, RequestError, State};
@@ -37,6 +37,13 @@ impl State {
         change.add_detail(PolicyDefault::LABEL, former.as_str(), default.as_str());
         changes.push(change);
 
+        let mut warnings = Vec::new();
+        if default == PolicyDefault::Closed
+            && network.spec.labels.contains_key(ServiceSpec::STACK_LABEL)
+        {
+            warnings.push(STACK_FILE_ADVICE.to_owned());
+        }
+
         let members: Vec<_> = self
             .services
             .find(&Key::Network(id))
@@ -53,6 +60,7 @@ impl State {
         let mut affected = Vec::new();
         for (id, before) in members {
             let after = self.policy_summary(id);
+            warnings.extend(self.audit_warning(id));
 
             // `get_mut` marks the service as changed, so that its assignments are rebuilt.
             if let Some(service) = self.services.get_mut(&id)
@@ -61,17 +69,24 @@ impl State {
                 let mut change = Change::updated(ObjectKind::Service, id, &service.spec.name);
                 change.add_policy(before, after);
                 changes.push(change);
-                affected.push(service.spec.name.clone());
+                if !service.spec.access().is_audit {
+                    affected.push(service.spec.name.clone());
+                }
             }
         }
-        if affected.is_empty() {
+
+        if !affected.is_empty() {
+            affected.sort();
+            let names = affected.join(", ");
+            warnings.push(format!(
+                "these services have no allow-from, and are now {default} to all others: {names}"
+            ));
+        }
+        if warnings.is_empty() {
             return Ok(ReplyValue::Done);
         }
-
-        affected.sort();
-        let names = affected.join(", ");
-        Ok(ReplyValue::Warning(format!(
-            "these services have no allow-from, and are now {default} to all others: {names}"
-        )))
+        Ok(ReplyValue::Warning(warnings.join("; ")))
     }
 }
+
+const STACK_FILE_ADVICE: &str = "give the network the label policy-default=closed in its stack file too, or it will be open when it is next created";

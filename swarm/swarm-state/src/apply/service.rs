@@ -13,7 +13,7 @@ use crate::object::{
     JobStatus, Meta, Service, ServiceEndpoint, TaskState, UpdateState, UpdateStatus,
 };
 use crate::spec::{EndpointMode, LbPolicy, NetworkTarget, PublishOn, ServiceSpec};
-use crate::table::{Indexed, Key};
+use crate::table::Key;
 use crate::{
     Change, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, ServiceId, State,
     TaskId,
@@ -57,7 +57,9 @@ impl State {
         self.allocate_and_store(service, spec)?;
 
         changes.push(Change::created(ObjectKind::Service, id, &spec.name));
-        Ok(ReplyValue::Done)
+        Ok(self
+            .audit_warning(id)
+            .map_or(ReplyValue::Done, ReplyValue::Warning))
     }
 
     /// With `rollback`, the service returns to its previous specification, and `spec` is ignored.
@@ -92,17 +94,13 @@ impl State {
             None
         };
         service.previous_spec = Some(known.spec.clone());
-
-        // A name that has been taken off the list keeps its meaning for as long as a rollback can restore it.
-        if !rollback {
-            let listed = known.keys();
-            service
-                .removed_clients
-                .retain(|name| listed.contains(&Key::Client(name.clone())));
-        }
+        service.removed_clients = self.clients_to_remember(known, &new_spec, rollback);
 
         self.change_service(changes, service, &new_spec)?;
-        let warning = changes.iter().find_map(Change::policy_warning);
+        let warning = changes
+            .iter()
+            .find_map(Change::policy_warning)
+            .or_else(|| self.audit_warning(id));
         Ok(warning.map_or(ReplyValue::Done, ReplyValue::Warning))
     }
 
@@ -351,7 +349,7 @@ impl State {
     /// The specification with ids of networks instead of names.
     fn with_network_ids(&self, spec: &ServiceSpec) -> Result<ServiceSpec, RequestError> {
         let mut spec = spec.clone();
-        let on_host = spec.task_networks().iter().any(NetworkTarget::is_host);
+        let on_host = spec.uses_host_network();
         if on_host && (spec.task_networks().len() > 1 || !spec.endpoint().ports.is_empty()) {
             return Err(invalid_argument(
                 "a service on the host network can have no other network and publish no ports: its programs listen on the node itself",

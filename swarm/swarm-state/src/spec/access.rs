@@ -204,6 +204,11 @@ impl ServiceSpec {
         self.labels.get(Self::STACK_LABEL)
     }
 
+    /// Whether the tasks run in their hosts' network, where they cannot have a policy.
+    pub fn uses_host_network(&self) -> bool {
+        self.task_networks().iter().any(NetworkTarget::is_host)
+    }
+
     /// How the policies of other services see this one.
     pub fn as_client(&self) -> PolicyClient<'_> {
         PolicyClient::Service {
@@ -238,7 +243,7 @@ impl ServiceSpec {
     /// Checks the `audit-` labels, before the proposal.
     pub(crate) fn check_audit(&self) -> Result<(), AccessLabelError> {
         let lists = parse_audit(&self.labels)?;
-        if !lists.is_open() && self.task_networks().iter().any(NetworkTarget::is_host) {
+        if !lists.is_open() && self.uses_host_network() {
             return Err(AccessLabelError::HostNetwork);
         }
         Ok(())
@@ -246,7 +251,7 @@ impl ServiceSpec {
 
     pub(crate) fn check_access(&self) -> Result<(), AccessLabelError> {
         let policy = parse_without_audit(&self.labels)?;
-        if !policy.is_open() && self.task_networks().iter().any(NetworkTarget::is_host) {
+        if !policy.is_open() && self.uses_host_network() {
             return Err(AccessLabelError::HostNetwork);
         }
 

@@ -35,7 +35,7 @@ impl EndpointSpec {
     }
 
     /// Whether the routing mesh publishes a port.
-    pub(crate) fn has_ingress_ports(&self) -> bool {
+    pub fn has_ingress_ports(&self) -> bool {
         self.ingress_ports().next().is_some()
     }
 }

@@ -430,6 +430,10 @@ fn a_stacks_new_service_cannot_take_over_the_name_of_an_outside_client() {
         id: ServiceId::from_random(world.bits()),
         spec: serde_json::from_str(&web("shop_api", 1, 0, &["net"])).unwrap(),
     };
+
+    // In a first deployment, the server may come first. It has admitted nobody until it runs.
+    world.state.check_labels(&create).unwrap();
+    world.settle();
     assert!(world.state.check_labels(&create).is_err());
     assert!(world.refused(create.clone()).contains("write ./api"));
 
@@ -450,6 +454,76 @@ fn a_stacks_new_service_cannot_take_over_the_name_of_an_outside_client() {
         "api, shop_api, shop/*, edge/*, swarm.host, *"
     );
     assert_eq!(world.state.unknown_clients(db), ["api", "edge/*"]);
+}
+
+#[test]
+fn a_rollback_restores_what_a_name_meant() {
+    for meant in ["shop_api", "api"] {
+        let mut world = World::new(1);
+        upgrade(&mut world);
+        world.create_network(json!({"Name": "net"}));
+        world.create_service(web("api", 1, 0, &["net"]));
+        let own = web("shop_api", 1, 0, &["net"]);
+        let existing = (meant == "shop_api").then(|| world.create_service(&own));
+
+        let labels = json!({"allow-from": "api", "com.docker.stack.namespace": "shop"});
+        let db = world.create_service(service("shop_db", &labels, &["net"]));
+        world.settle();
+        world.update_service(db, |spec| {
+            spec.labels.insert("allow-from".into(), "none".into());
+        });
+
+        if let Some(id) = existing {
+            world.ok(Operation::RemoveService { id });
+        } else {
+            world.create_service(&own);
+        }
+
+        // The name survives rollbacks and unrelated updates. Written anew, it means the stack's own service.
+        for (rollback, expected) in [(true, meant), (true, "none"), (true, meant), (false, meant)] {
+            assert_eq!(clients_after(&mut world, db, "api", rollback), expected);
+        }
+        clients_after(&mut world, db, "none", false);
+        assert_eq!(clients_after(&mut world, db, "api", false), "shop_api");
+    }
+}
+
+fn clients_after(world: &mut World, id: ServiceId, list: &str, rollback: bool) -> String {
+    let known = world.state.service(id).unwrap();
+    let (version, mut spec) = (known.meta.version, Box::new(known.spec.clone()));
+    spec.labels.insert("allow-from".into(), list.into());
+    world.ok(Operation::UpdateService {
+        id,
+        version,
+        spec,
+        rollback,
+    });
+
+    let policy = world.state.access_of(world.state.service(id).unwrap());
+    policy.allow_from.unwrap().to_string()
+}
+
+#[test]
+fn an_audited_service_is_never_passed_off_as_closed() {
+    let mut world = World::new(1);
+    let labels = json!({"com.docker.stack.namespace": "shop"});
+    let network = world.create_network(json!({"Name": "net", "Labels": labels}));
+    let audit = json!({"policy-mode": "audit"});
+    world.create_service(service("audited", &audit, &["net"]));
+    world.create_service(service("plain", &json!({}), &["net"]));
+
+    let reply = world.ok(Operation::SetPolicyDefault {
+        id: network,
+        default: PolicyDefault::Closed,
+    });
+    for expected in ["audited admits everyone", "all others: plain", "stack file"] {
+        assert!(format!("{:?}", reply.value).contains(expected), "{reply:?}");
+    }
+
+    let id = ServiceId::from_random(world.bits());
+    let spec = serde_json::from_value(service("new", &audit, &["net"])).unwrap();
+    let reply = world.ok(Operation::CreateService { id, spec });
+    assert!(format!("{:?}", reply.value).contains("new admits everyone"));
 }
 
 #[test]
@@ -478,6 +552,8 @@ fn a_closed_network_closes_its_services_and_says_when_that_ends() {
             "net",
             "restricted by a closed network",
         ),
+        (json!({}), "other", "no longer audited"),
+        (json!({"policy-mode": "audit"}), "net", "admits everyone"),
         (json!({}), "net", "Done"),
     ] {
         let reply = world.ok(Operation::UpdateService {
