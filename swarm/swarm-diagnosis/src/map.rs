@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use swarm_state::{
     NodeId, State, Timestamp,
     object::Service,
-    spec::{Labels, NetworkTarget, set_access},
+    spec::{Labels, set_access},
 };
 
 /// The connections that the nodes have seen, from `RawNode::map`.
@@ -161,22 +161,16 @@ impl Counts {
 
 impl MapEntry {
     fn new(((client, server, traffic, rule), counts): (Edge, Counts)) -> Self {
-        let Counts {
-            opened,
-            audited,
-            denied,
-            last_seen,
-        } = counts;
         Self {
             client,
             server,
             port: traffic.name(),
             is_routed: traffic.is_routed,
             rule,
-            allowed: opened.saturating_sub(audited),
-            audited,
-            denied,
-            last_seen,
+            allowed: counts.opened.saturating_sub(counts.audited),
+            audited: counts.audited,
+            denied: counts.denied,
+            last_seen: counts.last_seen,
         }
     }
 }
@@ -272,16 +266,9 @@ fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
         }
     }
 
-    // Services in the host's network cannot have a policy.
     let services = state.services().values();
-    let services = services.filter(|service| {
-        !service
-            .spec
-            .task_networks()
-            .iter()
-            .any(NetworkTarget::is_host)
-    });
     let mut policies: Vec<_> = services
+        .filter(|service| !service.spec.uses_host_network())
         .map(|service| {
             let name = service.spec.name.as_str();
             let needs = AccessRule::ALL.map(|rule| needs.remove(&(name, rule)).unwrap_or_default());

@@ -11,7 +11,7 @@ use serde::Serialize;
 use swarm_state::{
     NodeId, ServiceId, State,
     object::{Node, Service, TaskState},
-    spec::{Labels, NetworkTarget, PolicyMode, PublishMode, set_access},
+    spec::{Labels, PolicyMode, set_access},
 };
 
 pub use self::applied::AppliedPolicies;
@@ -187,20 +187,10 @@ impl NodeStatus {
 
 /// The nodes that must have a service's policy: those with its workloads or its published ports.
 fn enforcing_nodes(state: &State, service: &Service) -> BTreeSet<NodeId> {
-    if service
-        .spec
-        .task_networks()
-        .iter()
-        .any(NetworkTarget::is_host)
-    {
+    if service.spec.uses_host_network() {
         return BTreeSet::new();
     }
-    if service
-        .endpoint
-        .ports
-        .iter()
-        .any(|port| port.mode() == PublishMode::Ingress)
-    {
+    if service.endpoint.spec.has_ingress_ports() {
         return state.nodes().keys().copied().collect();
     }
 
