@@ -106,6 +106,15 @@ pub struct AddArgs {
     /// Counts the connections that the access policy would deny, but lets them through
     #[arg(long, conflicts_with = "service")]
     audit: bool,
+    /// Counts what this list would deny in place of --allow-from, which stays enforced
+    #[arg(long, value_name = "SERVICES", conflicts_with = "service")]
+    audit_allow_from: Option<String>,
+    /// Counts what this list would deny in place of --allow-to, which stays enforced
+    #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
+    audit_allow_to: Option<String>,
+    /// Counts what this list would deny in place of --publish-from, which stays enforced
+    #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
+    audit_publish_from: Option<String>,
     /// Identifies the attachment in its network on this node [default: the name]
     #[arg(long)]
     owner: Option<String>,
@@ -190,11 +199,25 @@ impl AddArgs {
             "Interface": self.interface, "Aliases": self.aliases, "Addresses": self.addresses, "Mac": self.mac,
             "Service": self.service, "HostPorts": host_ports, "DnsServers": self.dns_servers,
             "Ready": !self.not_ready, "FollowsSockets": self.netns.is_some(),
-            "Access": {
-                "allow_from": self.allow_from, "allow_to": self.allow_to,
-                "publish_from": self.publish_from, "is_audit": self.audit,
-            },
+            "Access": self.access(),
         }))
+    }
+
+    /// Leaves out the lists that are not set, because an older daemon rejects those that it does not know.
+    fn access(&self) -> Value {
+        let lists = [
+            ("allow_from", &self.allow_from),
+            ("allow_to", &self.allow_to),
+            ("publish_from", &self.publish_from),
+            ("audit_allow_from", &self.audit_allow_from),
+            ("audit_allow_to", &self.audit_allow_to),
+            ("audit_publish_from", &self.audit_publish_from),
+        ];
+        lists
+            .into_iter()
+            .filter_map(|(key, list)| Some((key, Value::from(list.as_deref()?))))
+            .chain([("is_audit", Value::from(self.audit))])
+            .collect()
     }
 }
 
@@ -316,3 +339,23 @@ fn list(attachment: &Value, pointer: &str) -> String {
 
 /// The fields that a command-line argument is matched against.
 const KEYS: &[&str] = &["/Options/Name", "/Owner", "/Id"];
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+
+    #[test]
+    fn only_the_given_lists_are_sent() {
+        let line = "add vm --network app --tap tap0 --allow-from api --audit-allow-to none";
+        let matches = AddArgs::augment_args(clap::Command::new("add"))
+            .try_get_matches_from(line.split(' '))
+            .unwrap();
+
+        assert_eq!(
+            AddArgs::from_arg_matches(&matches).unwrap().access(),
+            json!({"allow_from": "api", "audit_allow_to": "none", "is_audit": false})
+        );
+    }
+}

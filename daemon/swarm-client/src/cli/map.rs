@@ -163,5 +163,6 @@ fn is_unnamed_client(entry: &Value, server: &str) -> bool {
     text(entry, "/server/name") == server
         && text(entry, "/rule") == "allow-from"
         && text(entry, "/client/kind") != "service"
+        && text(entry, "/client/name") != "swarm.host"
         && number(entry, "/allowed").max(number(entry, "/audited")) > 0
 }
