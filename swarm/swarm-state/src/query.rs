@@ -273,10 +273,10 @@ impl State {
             // desired.
             let is_completed =
                 service.spec.mode.is_job() && task.status.state == TaskState::Complete;
-            if task.should_run() && !is_completed {
+            if self.is_expected(task) && !is_completed {
                 counts.desired += 1;
             }
-            if task.should_run() && self.known_state(task) == TaskState::Running {
+            if self.is_expected(task) && self.known_state(task) == TaskState::Running {
                 counts.running += 1;
             }
             if is_completed {
@@ -292,6 +292,28 @@ impl State {
         }
 
         counts
+    }
+
+    /// Whether the task should run, but its node is down. It gets no traffic, and continues only if the node
+    /// returns before a replacement runs.
+    pub fn is_absent(&self, task: &Task) -> bool {
+        let node = task.node_id.and_then(|node| self.node(node));
+        task.should_run() && node.is_some_and(|node| node.status.state == NodeState::Down)
+    }
+
+    /// Whether the task should run and is not [absent](Self::is_absent).
+    pub fn is_expected(&self, task: &Task) -> bool {
+        task.should_run() && !self.is_absent(task)
+    }
+
+    /// The desired state for task lists. That of an [absent](Self::is_absent) task is `Shutdown`, because proxies
+    /// choose their backends by it.
+    pub fn listed_desired_state(&self, task: &Task) -> TaskState {
+        if self.is_absent(task) {
+            TaskState::Shutdown
+        } else {
+            task.desired_state
+        }
     }
 
     /// Returns the task's state, capped at `Assigned` if its node is [unconfirmed](Node::is_unconfirmed), because that

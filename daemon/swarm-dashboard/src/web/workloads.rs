@@ -79,7 +79,8 @@ pub(super) fn history(state: &State, service: &Service) -> Vec<Workload> {
 impl Workload {
     fn of_task(state: &State, task: &Task) -> Self {
         let known_state = state.known_state(task);
-        let mut condition = Condition::of_task(known_state, task.should_run(), &task.status.err);
+        let mut condition =
+            Condition::of_task(known_state, state.is_expected(task), &task.status.err);
         let has_ended = matches!(condition, Condition::Failed | Condition::Ended);
         if !has_ended && task.node_id.is_some_and(|node| is_down(state, node)) {
             condition = Condition::Lost;

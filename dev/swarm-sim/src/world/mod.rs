@@ -279,7 +279,7 @@ impl World {
             .flat_map(|worker| worker.running())
             .filter_map(|id| state.task(id));
         tasks
-            .filter(|task| task.service_id == service.id && task.should_run())
+            .filter(|task| task.service_id == service.id && state.is_expected(task))
             .count()
     }
 

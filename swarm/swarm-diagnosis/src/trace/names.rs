@@ -218,7 +218,7 @@ impl Name<'_> {
 
         let slot = asked_slot(asked);
         let mut tasks: Vec<&Task> = state.tasks_of(service.id).collect();
-        tasks.retain(|task| task.should_run() && slot.is_none_or(|slot| task.slot == slot));
+        tasks.retain(|task| state.is_expected(task) && slot.is_none_or(|slot| task.slot == slot));
         if let Some(slot) = slot
             && tasks.is_empty()
         {

@@ -150,7 +150,7 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
 
     let current = tasks
         .iter()
-        .filter(|task| task.should_run() && !task.has_ended());
+        .filter(|task| state.is_expected(task) && !task.has_ended());
     let mut reasons: Vec<String> = Vec::new();
     for task in current.take(2).chain(last_failure) {
         let status = &task.status;

@@ -71,7 +71,9 @@ impl Workload {
 
     /// The workloads of a service that should run, ordered by name.
     pub(super) fn of_service(state: &State, service: ServiceId) -> Vec<Self> {
-        let tasks = state.tasks_of(service).filter(|task| task.should_run());
+        let tasks = state
+            .tasks_of(service)
+            .filter(|task| state.is_expected(task));
         let mut workloads: Vec<Self> = tasks
             .filter_map(|task| Self::of_task(state, task))
             .collect();

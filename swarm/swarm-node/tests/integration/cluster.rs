@@ -288,9 +288,8 @@ impl Cluster {
     /// The number of the service's running tasks, as a manager sees it.
     pub fn running(&self, manager: usize, service: ServiceId) -> usize {
         self.read(manager, |state| {
-            let is_running = |task: &&Task| {
-                task.status.state == TaskState::Running && task.desired_state == TaskState::Running
-            };
+            let is_running =
+                |task: &&Task| task.status.state == TaskState::Running && state.is_expected(task);
             state.tasks_of(service).filter(is_running).count()
         })
     }

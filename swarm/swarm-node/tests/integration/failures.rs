@@ -69,7 +69,7 @@ fn has_left(cluster: &Cluster, manager: usize, node: NodeId) -> bool {
         state
             .tasks()
             .values()
-            .filter(|task| task.should_run())
+            .filter(|task| state.is_expected(task))
             .all(|task| task.node_id != Some(node))
     })
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::Leader;
+use crate::object::NodeStatus;
 use crate::spec::{Dispatcher, NodeState};
 use crate::worker::{AbsentMembers, queueing_time};
 use crate::{NodeId, NodeStatusUpdate, State};
@@ -63,7 +64,7 @@ impl Leader {
             .get(&node)
             .is_some_and(|session| session.is_connected);
         if members.left.contains(&node) && !is_connected {
-            return Some("the node has left");
+            return Some(NodeStatus::LEFT);
         }
 
         let silence = self.silence(now, node);

@@ -149,6 +149,8 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// The message of a node that is down because it has left the swarm.
+    pub(crate) const LEFT: &str = "the node has left";
     /// The message of an [unconfirmed](Node::is_unconfirmed) node.
     pub const UNCONFIRMED: &str = "not seen since the swarm was restored or forced to continue";
 }

@@ -12,6 +12,7 @@
 mod builder;
 mod dirty;
 mod global;
+mod outage;
 mod pull_first;
 mod reap;
 mod relocate;
@@ -137,6 +138,7 @@ fn service_deadline(
 ) -> Option<Timestamp> {
     let mut deadlines = Vec::new();
     restart::deadlines(service_tasks, &mut deadlines);
+    outage::deadlines(state, service_tasks, &mut deadlines);
     relocate::deadlines(service_tasks, &mut deadlines);
     start::deadlines(service_tasks, &mut deadlines);
     update::deadlines(state, service_tasks, time, &mut deadlines);

@@ -39,6 +39,7 @@ pub(super) fn predecessor<'s>(state: &'s State, task: &Task) -> Option<&'s Task>
             && other.spec_version != task.spec_version
             && other.desired_state == TaskState::Running
             && !other.has_ended()
+            && !state.is_absent(other)
     })
 }
 

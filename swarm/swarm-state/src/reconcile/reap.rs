@@ -138,7 +138,7 @@ fn is_down(node: &Node) -> bool {
     node.status.state == NodeState::Down
 }
 
-fn orphaned_at(node: &Node) -> Timestamp {
+pub(super) fn orphaned_at(node: &Node) -> Timestamp {
     node.status.since.plus(ORPHAN_DELAY)
 }
 

@@ -12,8 +12,8 @@ use super::builder::PlanBuilder;
 use super::dirty::is_dirty;
 use super::service_tasks::ServiceWithTasks;
 use crate::constraint::meets_constraints;
-use crate::object::{Service, Task, TaskSlot, TaskState};
-use crate::spec::{NodeState, UpdateOrder};
+use crate::object::{Node, Service, Task, TaskSlot, TaskState};
+use crate::spec::{Availability, NodeState, UpdateOrder};
 use crate::{State, Timestamp};
 
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
@@ -81,7 +81,7 @@ fn hand_over(
     }
 }
 
-/// Cancels the successor of a task that may stay after all, because its node is active again.
+/// Cancels the successor of a task that may stay after all, because its node is back or active again.
 fn stop_duplicates(plan: &mut PlanBuilder<'_>, service: &Service, tasks: &[&Task]) {
     let state = plan.state;
     let live = tasks.iter().filter(|task| task.is_live());
@@ -91,8 +91,10 @@ fn stop_duplicates(plan: &mut PlanBuilder<'_>, service: &Service, tasks: &[&Task
 
     let current =
         live.filter(|task| !must_move(state, service, task) && !is_dirty(state, service, task));
+
+    // In the history, a cancelled task would count as the slot's last run and as a restart attempt.
     for task in current.skip(1) {
-        plan.set_desired(task, TaskState::Shutdown);
+        plan.set_desired(task, TaskState::Remove);
     }
 }
 
@@ -112,11 +114,18 @@ pub(super) fn must_move(state: &State, service: &Service, task: &Task) -> bool {
         return true;
     };
 
+    node.evicts_tasks() || is_unwanted_on(node, service, task)
+}
+
+/// Whether the task would have to move even if its node were up.
+pub(super) fn is_unwanted_on(node: &Node, service: &Service, task: &Task) -> bool {
     let is_current = task.spec_version == service.spec_version;
     let constraints = if is_current || service.spec.mode.is_global() {
         service.spec.task_template.constraints()
     } else {
         task.spec.constraints()
     };
-    node.evicts_tasks() || !meets_constraints(node, constraints)
+    node.spec.availability == Availability::Drain
+        || node.description.is_shutting_down
+        || !meets_constraints(node, constraints)
 }

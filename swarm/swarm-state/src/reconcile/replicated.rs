@@ -7,7 +7,7 @@ use super::restart::{has_given_up, is_filled};
 use super::service_tasks::ServiceWithTasks;
 use crate::object::{Service, Task, TaskSlot, TaskState};
 use crate::spec::{ReplicatedJobMode, ServiceMode};
-use crate::{NodeId, Timestamp};
+use crate::{NodeId, State, Timestamp};
 
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     match &service_tasks.service.spec.mode {
@@ -46,7 +46,7 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
         return;
     }
 
-    for slot in surplus_slots(service_tasks, &filled_slots, replicas) {
+    for slot in surplus_slots(plan.state, service_tasks, &filled_slots, replicas) {
         remove_slot(plan, service_tasks, slot);
     }
 }
@@ -61,11 +61,16 @@ fn remove_slot(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>,
 
 /// The slots to remove when a service is scaled down. The remaining tasks are balanced among the
 /// nodes; slots with running tasks and low numbers are kept first, those without a node last.
-fn surplus_slots(service_tasks: &ServiceWithTasks<'_>, slots: &[u64], replicas: u64) -> Vec<u64> {
+fn surplus_slots(
+    state: &State,
+    service_tasks: &ServiceWithTasks<'_>,
+    slots: &[u64],
+    replicas: u64,
+) -> Vec<u64> {
     let mut ranks = Vec::new();
     for &slot in slots {
         let tasks = service_tasks.tasks_in(TaskSlot::Replica(slot));
-        let task = tasks.iter().rev().find(|task| task.should_run());
+        let task = tasks.iter().rev().find(|task| state.is_expected(task));
         let node = task.and_then(|task| task.node_id);
         ranks.push(SlotRank {
             has_no_node: node.is_none(),

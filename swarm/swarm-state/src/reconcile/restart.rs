@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::builder::PlanBuilder;
 use super::dirty::is_dirty;
+use super::outage::{KeptTask, was_lost};
 use super::relocate::{leaving_task, must_move};
 use super::service_tasks::ServiceWithTasks;
 use crate::object::{Node, Service, Task, TaskSlot, TaskState};
@@ -13,10 +14,16 @@ use crate::{State, Timestamp};
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     let service = service_tasks.service;
     for (task_slot, tasks) in &service_tasks.task_slots {
+        let kept = KeptTask::find(plan.state, service, tasks, plan.now);
+        if let Some(kept) = &kept {
+            kept.plan_successor(plan, service, *task_slot, tasks);
+        }
+        let kept = kept.map(|kept| kept.task.id);
+
         // A task that is waiting for its successor to come up is handled by `relocate`.
         let leaving = leaving_task(plan.state, service, tasks).map(|task| task.id);
         for task in tasks.iter().filter(|task| task.should_run()) {
-            if Some(task.id) == leaving {
+            if [leaving, kept].contains(&Some(task.id)) {
                 continue;
             }
 
@@ -62,10 +69,11 @@ fn create_replacement(
     // node is always replaced, even if the node has already stopped it in order to shut down.
     let is_interrupted =
         !task.has_ended() || matches!(task.status.state, TaskState::Orphaned | TaskState::Shutdown);
-    if must_move && is_interrupted {
+    let was_lost = was_lost(plan.state, task);
+    if (must_move && is_interrupted) || (was_lost && !service.spec.mode.is_global()) {
         plan.create_successor(service, task_slot, TaskState::Ready, runs_alongside);
     } else if should_restart(service, tasks, task, plan.now) {
-        let delay = if must_move {
+        let delay = if must_move || was_lost {
             Duration::ZERO
         } else {
             task.spec.restart_policy().delay().duration()

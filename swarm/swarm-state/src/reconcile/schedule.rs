@@ -14,6 +14,7 @@ use super::service_tasks::ServiceWithTasks;
 use crate::apply::{network_key, node_owner, task_and_node_requests};
 use crate::constraint::{label, meets_constraints};
 use crate::object::{Node, Task, TaskState};
+use crate::spec::NodeState;
 use crate::{NodeId, PlanStep, State, Timestamp};
 
 /// Plans for these unassigned tasks.
@@ -201,9 +202,11 @@ impl<'a> Candidates<'a> {
                 branches.push(index);
             }
 
-            // Tasks on unsuitable nodes count for their branch, too.
-            let service_tasks = demand.load_on(loads, node).of(task.service_id);
-            add_tasks(&mut branch_tasks, &branches, service_tasks);
+            // Tasks on unsuitable nodes count for their branch too, unless they are being replaced.
+            if node.status.state != NodeState::Down {
+                let service_tasks = demand.load_on(loads, node).of(task.service_id);
+                add_tasks(&mut branch_tasks, &branches, service_tasks);
+            }
 
             if unfit_reason(state, loads, &demand, node).is_none() {
                 groups

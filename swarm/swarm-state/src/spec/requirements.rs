@@ -98,6 +98,15 @@ impl TaskSpec {
         has_set_field(&self.reservations().extra)
     }
 
+    /// Whether the task has a volume or a writable bind mount, whose content another node may lack.
+    pub(crate) fn has_local_data(&self) -> bool {
+        self.container_spec
+            .iter()
+            .filter_map(|container| container.extra.get("Mounts")?.as_array())
+            .flatten()
+            .any(holds_data)
+    }
+
     fn has_limits(&self) -> bool {
         let Some(resources) = &self.resources else {
             return false;
@@ -121,6 +130,17 @@ impl TaskSpec {
 impl ContainerSpec {
     fn has_extra(&self, name: &str) -> bool {
         self.extra.get(name).is_some_and(is_set)
+    }
+}
+
+fn holds_data(mount: &Value) -> bool {
+    let text = |name: &str| mount.get(name).and_then(Value::as_str).unwrap_or_default();
+    match text("Type").to_ascii_lowercase().as_str() {
+        "volume" => true,
+        "bind" | "" => {
+            !mount.get("ReadOnly").is_some_and(is_set) && !text("Source").ends_with(".sock")
+        }
+        _ => false,
     }
 }
 

@@ -30,6 +30,7 @@ mod lb_policy;
 mod leader;
 mod liveness;
 mod model;
+mod outages;
 mod placement;
 mod quarantine;
 mod reconcile;

@@ -395,7 +395,7 @@ impl World {
         let mut tasks: Vec<&Task> = self
             .state
             .tasks_of(service)
-            .filter(|task| task.status.state == TaskState::Running && task.should_run())
+            .filter(|task| task.status.state == TaskState::Running && self.state.is_expected(task))
             .collect();
         tasks.sort_by_key(|task| (task.slot, task.node_id));
         tasks

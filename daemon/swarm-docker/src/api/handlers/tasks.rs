@@ -89,7 +89,7 @@ impl TaskFilter {
             && matches_node
             && filters.prefix("id", task.id.as_str())
             && filters.prefix("name", &task.container_name())
-            && filters.exact("desired-state", task.desired_state.as_str())
+            && filters.exact("desired-state", state.listed_desired_state(task).as_str())
             && filters.exact("runtime", "container")
             && self.matches_labels(state, task)
             && up_to_date.is_none_or(|up_to_date| state.is_up_to_date(task) == up_to_date)

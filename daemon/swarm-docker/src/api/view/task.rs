@@ -113,7 +113,7 @@ impl TaskView {
                     ports: task.status.port_status.clone(),
                 },
             },
-            desired_state: desired_state(task).as_str(),
+            desired_state: desired_state(state, task).as_str(),
             networks_attachments: attachment_views(
                 state,
                 task.networks.iter().chain(&task.former_networks),
@@ -181,12 +181,12 @@ fn attachment_views<'a>(
 }
 
 /// Returns the desired state as Docker reports it, which is `complete` rather than `running` for jobs.
-fn desired_state(task: &Task) -> TaskState {
+fn desired_state(state: &State, task: &Task) -> TaskState {
     let is_complete = task.status.state == TaskState::Complete;
-    if task.job_iteration.is_some() && (is_complete || task.should_run()) {
+    if task.job_iteration.is_some() && (is_complete || state.is_expected(task)) {
         TaskState::Complete
     } else {
-        task.desired_state
+        state.listed_desired_state(task)
     }
 }
 

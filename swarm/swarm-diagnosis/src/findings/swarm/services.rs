@@ -86,7 +86,7 @@ fn missing_replicas(state: &State, service: &Service, now: Timestamp) -> Option<
 
 /// Why the replica with these tasks is not being started, or `None` if it is running or starting normally.
 fn obstacle(state: &State, tasks: &[&Task], now: Timestamp) -> Option<Reason> {
-    if let Some(task) = tasks.iter().find(|task| task.should_run()) {
+    if let Some(task) = tasks.iter().find(|task| state.is_expected(task)) {
         let is_waiting = task.status.state != TaskState::Running
             && !task.status.err.is_empty()
             && now.since(task.meta.created_at) > MAX_WAIT;
@@ -117,7 +117,7 @@ fn restart_loop(
     now: Timestamp,
     is_relevant: fn(&Task) -> bool,
 ) -> Option<Reason> {
-    let present = tasks.iter().find(|task| task.should_run())?;
+    let present = tasks.iter().find(|task| state.is_expected(task))?;
 
     // Ignore tasks with an outdated spec, since the update may have fixed them.
     let mut ended = tasks.to_vec();

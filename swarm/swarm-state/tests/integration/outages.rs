@@ -1,0 +1,155 @@
+//! Which tasks survive the absence of their node.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use swarm_state::object::{TaskState, TaskStatus};
+use swarm_state::spec::{Availability, NodeState};
+use swarm_state::{Operation, ServiceId, TaskId, TaskStatusUpdate};
+
+use crate::support::{World, image, images};
+
+#[test]
+fn a_task_that_cannot_run_elsewhere_survives_a_long_absence() {
+    let two = json!({"Replicated": {"Replicas": 2}});
+    let host_port = json!({"PublishMode": "host", "PublishedPort": 80, "TargetPort": 80});
+    let whole_node = json!({"Reservations": {"NanoCPUs": 2_000_000_000}});
+    for spec in [
+        pinned(),
+        json!({"Mode": {"Global": {}}}),
+        json!({"Mode": {"GlobalJob": {}}}),
+        json!({"Mode": two, "TaskTemplate": {"Placement": {"MaxReplicas": 1}}}),
+        json!({"Mode": two, "TaskTemplate": {"Resources": whole_node}}),
+        json!({"Mode": two, "EndpointSpec": {"Ports": [host_port]}}),
+    ] {
+        let (mut world, service, task) = outage(spec.clone());
+        let before = ids(&world, service);
+        world.run_for(SECOND * 3600);
+
+        let state = &world.state;
+        let listed = state.listed_desired_state(state.task(task).unwrap());
+        assert_eq!(listed, TaskState::Shutdown, "{spec}");
+        let running = state.task_counts(state.service(service).unwrap()).running;
+        assert_eq!(usize::try_from(running), Ok(before.len() - 1), "{spec}");
+
+        come_back(&mut world);
+        assert_eq!(ids(&world, service), before, "{spec}");
+        assert_eq!(world.running(service).len(), before.len(), "{spec}");
+    }
+}
+
+#[test]
+fn a_replica_stays_only_if_its_node_returns_before_the_replacement_runs() {
+    for (progress, stays) in [
+        (TaskState::Starting, true),
+        (TaskState::Rejected, true),
+        (TaskState::Running, false),
+    ] {
+        let (mut world, service, task) = outage(json!({}));
+        world.plan();
+        let successor = world.state.tasks_on(world.nodes[1]).next().unwrap().id;
+        world.report(successor, progress);
+        world.plan();
+
+        come_back(&mut world);
+        let running = world.running(service);
+        assert_eq!((running.len(), running[0].id == task), (1, stays));
+    }
+}
+
+#[test]
+fn a_task_with_data_waits_as_long_as_in_docker() {
+    for (mount, waits) in [
+        (json!({"Type": "volume", "Source": "data"}), true),
+        (json!({"Type": "bind", "Source": "/srv"}), true),
+        (
+            json!({"Type": "bind", "Source": "/etc", "ReadOnly": true}),
+            false,
+        ),
+        (json!({"Type": "bind", "Source": "/run/docker.sock"}), false),
+        (json!({"Type": "tmpfs"}), false),
+    ] {
+        let spec = json!({"TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}});
+        let (mut world, service, task) = outage(spec);
+        world.run_for(SECOND * 19);
+        assert_eq!(ids(&world, service) == [task], waits, "{mount}");
+
+        world.run_for(SECOND);
+        assert_ne!(world.running(service)[0].id, task);
+    }
+}
+
+#[test]
+fn a_task_that_a_reboot_took_is_replaced_at_once_whatever_its_restart_policy() {
+    let mut spec = pinned();
+    spec["TaskTemplate"]["RestartPolicy"] = json!({"Condition": "none"});
+    let (mut world, service, task) = outage(spec);
+    world.run_for(SECOND * 60);
+    come_back(&mut world);
+
+    let status = TaskStatus {
+        state: TaskState::Failed,
+        err: "the node restarted".to_owned(),
+        ..TaskStatus::default()
+    };
+    world.ok(Operation::UpdateTaskStatuses {
+        node: world.nodes[0],
+        updates: vec![TaskStatusUpdate { task, status }],
+    });
+    world.settle();
+    assert_eq!(world.running(service).len(), 1);
+}
+
+#[test]
+fn an_update_a_drain_or_a_whole_day_ends_the_wait() {
+    let (mut waiting, service, task) = outage(pinned());
+    waiting.run_for(SECOND * 60);
+
+    let mut world = waiting.clone();
+    world.update_service(service, |spec| spec.task_template.placement = None);
+    world.settle();
+    assert_eq!(world.running(service)[0].node_id, Some(world.nodes[1]));
+
+    let mut world = waiting.clone();
+    world.update_service(service, |spec| image(spec, "v2"));
+    world.settle();
+    come_back(&mut world);
+    assert_eq!(images(&world, service), ["v2"]);
+
+    let mut world = waiting.clone();
+    world.set_availability(world.nodes[0], Availability::Drain);
+    world.settle();
+    assert!(!world.state.task(task).unwrap().should_run());
+
+    waiting.run_for(SECOND * 24 * 3600);
+    assert!(waiting.state.task(task).unwrap().has_ended());
+}
+
+/// Runs a service on two nodes, and declares the first one down. Returns that node's task.
+fn outage(mut spec: Value) -> (World, ServiceId, TaskId) {
+    spec["Name"] = "db".into();
+    spec["TaskTemplate"]["ContainerSpec"]["Image"] = "v1".into();
+
+    let mut world = World::new(2);
+    let service = world.create_service(spec);
+    world.run_for(SECOND * 100);
+
+    let task = world.state.tasks_on(world.nodes[0]).next().unwrap().id;
+    world.set_node(world.nodes[0], NodeState::Down);
+    (world, service, task)
+}
+
+fn come_back(world: &mut World) {
+    world.set_node(world.nodes[0], NodeState::Ready);
+    world.run_for(SECOND * 10);
+}
+
+fn pinned() -> Value {
+    json!({"TaskTemplate": {"Placement": {"Constraints": ["node.hostname==n1"]}}})
+}
+
+fn ids(world: &World, service: ServiceId) -> Vec<TaskId> {
+    world.state.tasks_of(service).map(|task| task.id).collect()
+}
+
+const SECOND: Duration = Duration::from_secs(1);
