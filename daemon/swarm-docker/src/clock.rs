@@ -1,8 +1,9 @@
 //! The wall clock, and parsing and formatting of timestamps.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use swarm_state::Timestamp;
+use swarm_state::spec::parse_duration;
 
 /// The current time.
 #[expect(clippy::disallowed_methods, reason = "a driver: it reads the clock")]
@@ -46,23 +47,6 @@ pub(crate) fn parse_time_or_age(text: &str) -> Option<Timestamp> {
     Some(Timestamp::from_nanos(now().as_nanos().saturating_sub(age)))
 }
 
-/// Parses a duration of whole hours, minutes and seconds.
-fn parse_duration(mut text: &str) -> Option<Duration> {
-    let mut seconds = 0_u64;
-    for (unit, factor) in [('h', 3600), ('m', 60), ('s', 1)] {
-        if let Some((number, rest)) = text.split_once(unit) {
-            let count: u64 = number.parse().ok()?;
-            seconds = seconds.checked_add(count.checked_mul(factor)?)?;
-            text = rest;
-        }
-    }
-
-    if !text.is_empty() || seconds == 0 {
-        return None;
-    }
-    Some(Duration::from_secs(seconds))
-}
-
 /// Formats a time as RFC 3339 with exactly nine decimal places, like Docker in logs.
 pub(crate) fn rfc3339_nano_fixed(nanos: u64) -> String {
     let nanos = i64::try_from(nanos).unwrap_or(i64::MAX);
@@ -77,6 +61,8 @@ const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

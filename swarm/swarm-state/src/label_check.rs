@@ -1,6 +1,6 @@
 //! Rejects requests with labels that would be ignored.
 
-use crate::spec::{LabelPlace, Labels, ServiceSpec};
+use crate::spec::{LabelPlace, Labels, ServiceSpec, shutdown_delay};
 use crate::{Operation, RequestError, RequestErrorKind, State};
 
 impl State {
@@ -19,6 +19,9 @@ impl State {
     )]
     pub fn check_labels(&self, operation: &Operation) -> Result<(), RequestError> {
         self.check_policy_support(operation)?;
+        if let Some(action) = newer_feature(operation) {
+            self.check_all_nodes_can(action)?;
+        }
 
         let (labels, before) = match operation {
             Operation::CreateService { spec, .. } => {
@@ -57,6 +60,15 @@ impl State {
         };
         check_new(LabelPlace::Other, labels, before)
     }
+}
+
+/// What an operation asks of nodes that older ones would ignore.
+fn newer_feature(operation: &Operation) -> Option<&'static str> {
+    let (Operation::CreateService { spec, .. } | Operation::UpdateService { spec, .. }) = operation
+    else {
+        return None;
+    };
+    (!shutdown_delay(&spec.labels).is_zero()).then_some("apply a shutdown delay")
 }
 
 fn check_service(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), RequestError> {

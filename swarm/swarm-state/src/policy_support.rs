@@ -54,6 +54,11 @@ impl State {
             return Ok(());
         }
 
+        self.check_all_nodes_can("enforce this access policy")
+    }
+
+    /// Checks that no node is too old to `action`.
+    pub(crate) fn check_all_nodes_can(&self, action: &str) -> Result<(), RequestError> {
         // A worker that has not described itself yet is checked when it does.
         let outdated = self.nodes.values().find(|node| {
             let is_described =
@@ -65,7 +70,7 @@ impl State {
         };
 
         let text = format!(
-            "node {} is too old to enforce this access policy; upgrade or remove it first",
+            "node {} is too old to {action}; upgrade or remove it first",
             node.display_name()
         );
         Err(RequestError::rpc(

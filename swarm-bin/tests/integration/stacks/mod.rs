@@ -5,6 +5,7 @@ mod demo;
 mod etcd;
 mod guestbook;
 mod networks_tutorial;
+mod shutdown_delay;
 
 use std::rc::Rc;
 use std::time::Duration;

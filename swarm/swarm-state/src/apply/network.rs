@@ -17,7 +17,7 @@ use super::names::check_dns_name;
 use super::{failed_precondition, invalid_argument, keys, not_found};
 use crate::object::{KeyBytes, Meta, Network};
 use crate::spec::VXLAN_ID_LIST;
-use crate::spec::{IpamConfig, NetworkSpec};
+use crate::spec::{IpamConfig, NetworkSpec, shutdown_delay};
 use crate::table::Key;
 use crate::{
     Change, NetworkId, NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State,
@@ -171,7 +171,7 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
-    /// The longest grace period among the stopping tasks that removing this network would disconnect.
+    /// The longest shutdown delay plus grace period among the stopping tasks that removing this network would disconnect.
     /// Returns `None` if there are none on running nodes, or if the removal would be rejected anyway.
     pub fn grace_period_in(&self, network: NetworkId) -> Option<Duration> {
         self.check_unused(self.networks.get(&network)?).ok()?;
@@ -183,7 +183,15 @@ impl State {
                 && node.is_some_and(|node| node.may_be_running())
                 && let Some(container) = &task.spec.container_spec
             {
-                longest = longest.max(Some(container.stop_grace_period().duration()));
+                let labels = match self.service(task.service_id) {
+                    Some(service) => Some(&service.spec.labels),
+                    None => self
+                        .removed_services
+                        .get(&task.service_id)
+                        .map(|kept| &kept.labels),
+                };
+                let delay = labels.map(shutdown_delay).unwrap_or_default();
+                longest = longest.max(Some(delay + container.stop_grace_period().duration()));
             }
         }
         longest

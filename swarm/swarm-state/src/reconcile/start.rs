@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::builder::PlanBuilder;
 use super::pull_first::predecessor;
 use super::service_tasks::ServiceWithTasks;
-use crate::object::{Task, TaskState};
-use crate::spec::NodeState;
+use crate::object::{Service, Task, TaskState};
+use crate::spec::{NodeState, shutdown_delay};
 use crate::{State, Timestamp};
 
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
@@ -19,7 +19,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
             // Two tasks of a slot should not overlap, but an old task that won't stop must not block
             // the slot forever.
             let waits_for_old_task = tasks.iter().any(|old| is_stopping(plan.state, old));
-            if !waits_for_old_task || plan.now >= start_deadline(task) {
+            if !waits_for_old_task || plan.now >= start_deadline(service_tasks.service, task) {
                 plan.set_desired(task, TaskState::Running);
             }
         }
@@ -28,7 +28,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
 
 pub(super) fn deadlines(service_tasks: &ServiceWithTasks<'_>, deadlines: &mut Vec<Timestamp>) {
     for task in service_tasks.tasks().filter(|task| is_waiting(task)) {
-        deadlines.extend([task.not_before, start_deadline(task)]);
+        deadlines.extend([task.not_before, start_deadline(service_tasks.service, task)]);
     }
 }
 
@@ -45,14 +45,17 @@ pub(super) fn is_stopping(state: &State, task: &Task) -> bool {
 }
 
 /// The time at which a task starts although the old task has not stopped.
-fn start_deadline(task: &Task) -> Timestamp {
+fn start_deadline(service: &Service, task: &Task) -> Timestamp {
     // The old task is only told to stop after the pull, which can take long, so count from then.
     let prepared_at = if task.status.state == TaskState::Ready {
         task.meta.updated_at
     } else {
         task.meta.created_at
     };
-    prepared_at.max(task.not_before).plus(STOP_TIMEOUT)
+    prepared_at
+        .max(task.not_before)
+        .plus(shutdown_delay(&service.spec.labels))
+        .plus(STOP_TIMEOUT)
 }
 
 /// How long a task waits for its slot's old task to stop. The same as in Docker.

@@ -21,6 +21,7 @@ mod publish_on;
 mod requirements;
 mod secret;
 mod service;
+mod shutdown_delay;
 mod swarm;
 mod task;
 mod template;
@@ -52,6 +53,8 @@ pub use service::{
     FailureAction, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode, ServiceSpec,
     UpdateConfig, UpdateOrder,
 };
+pub(crate) use shutdown_delay::shutdown_delay;
+pub use shutdown_delay::{SHUTDOWN_DELAY_LABEL, parse_duration};
 pub use swarm::{CaConfig, Dispatcher, EncryptionConfig, Orchestration, RaftSpec, SwarmSpec};
 pub use task::{
     NetworkTarget, Placement, Preference, ResourceLimits, Resources, RestartCondition,

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
+use super::shutdown_delay::{SHUTDOWN_DELAY_LABEL, parse_delay};
 use super::{
     AllowList, FixedAddresses, LbPolicy, PolicyDefault, PolicyMode, PublishOn, ServiceSpec,
 };
@@ -50,6 +51,9 @@ pub enum IgnoredLabelError {
     /// The label that closes a network has an unknown value.
     #[error("label policy-default must be closed or open")]
     UnknownDefault,
+    /// The shutdown delay is malformed or too long.
+    #[error("label shutdown-delay must be a duration of at most 1h, such as 20s or 1m30s")]
+    InvalidDelay,
 }
 
 impl LabelPlace {
@@ -86,6 +90,9 @@ impl LabelPlace {
         }
         if is_for_network && (value.is_empty() || value.parse::<PolicyDefault>().is_err()) {
             return Err(IgnoredLabelError::UnknownDefault);
+        }
+        if meant == SHUTDOWN_DELAY_LABEL && parse_delay(value).is_none() {
+            return Err(IgnoredLabelError::InvalidDelay);
         }
         Ok(())
     }
@@ -196,7 +203,8 @@ const POLICY_LABELS: [&str; 7] = [
     "audit-publish-from",
     PolicyMode::LABEL,
 ];
-const OTHER_LABELS: [&str; 7] = [
+const OTHER_LABELS: [&str; 8] = [
+    SHUTDOWN_DELAY_LABEL,
     PolicyDefault::LABEL,
     PublishOn::LABEL,
     LbPolicy::LABEL,

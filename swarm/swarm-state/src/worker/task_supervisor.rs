@@ -22,6 +22,7 @@ use super::endpoint_supervisor::{
 };
 use super::readiness::{Listeners, describe};
 use crate::object::{ContainerStatus, ExitCause, Task, TaskExit, TaskPort, TaskState, TaskStatus};
+use crate::spec::shutdown_delay;
 use crate::{AssignedTask, NetworkId};
 
 /// Brings one task to its desired state.
@@ -42,6 +43,10 @@ pub struct TaskSupervisor {
     last_report: Option<TaskStatus>,
     /// Why the task is stopped although it should run.
     unhealthy: Option<String>,
+    /// From the latest assignment, so that it also applies in the update that adds the label.
+    shutdown_delay: Duration,
+    /// When the shutdown delay began, for as long as it holds back the stop signal.
+    delayed_since: Option<Instant>,
     outputs: VecDeque<TaskOutput>,
 }
 
@@ -171,6 +176,8 @@ impl TaskSupervisor {
         let mut supervisor = Self {
             desired_state: desired_state(assigned.as_ref()),
             was_unassigned: assigned.is_none(),
+            shutdown_delay: delay_of(assigned.as_ref()),
+            delayed_since: None,
             assigned,
             stage: Stage::Preparing,
             endpoints,
@@ -214,6 +221,7 @@ impl TaskSupervisor {
     pub fn set_assigned(&mut self, now: Instant, assigned: Option<AssignedTask>) {
         self.desired_state = desired_state(assigned.as_ref());
         self.was_unassigned |= assigned.is_none();
+        self.shutdown_delay = delay_of(assigned.as_ref());
 
         // Once the task has to stop, keep its last version, which still lists the networks to drain it from.
         if self.desired_state <= TaskState::Running && self.stage <= Stage::Running {
@@ -290,6 +298,9 @@ impl TaskSupervisor {
     /// Ends a wait whose timeout has passed. Has no effect before [`Self::poll_timeout`].
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.stage < Stage::Stopping {
+            if self.delay_end().is_some_and(|end| end <= now) {
+                self.delayed_since = None;
+            }
             self.endpoints.handle_timeout(now);
             self.follow_endpoints();
         }
@@ -317,7 +328,11 @@ impl TaskSupervisor {
             Some(wait) if self.stage == Stage::AwaitingPorts => wait.deadline,
             Some(_) | None => None,
         };
-        let deadlines = [self.endpoints.poll_timeout(), port_deadline];
+        let deadlines = [
+            self.endpoints.poll_timeout(),
+            port_deadline,
+            self.delay_end(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -360,6 +375,11 @@ impl TaskSupervisor {
             (Stage::AwaitingPorts, false) => self.follow_ports(now),
             (Stage::AwaitingPorts, true) if !self.endpoints.is_discoverable() => self.stop(),
             (Stage::AwaitingPorts | Stage::AwaitingPeers | Stage::Running, true) => {
+                // Proxies only know tasks that were reported as running, and have no use for an unhealthy one.
+                let is_in_use = self.is_running() && self.unhealthy.is_none();
+                if is_in_use && !self.shutdown_delay.is_zero() {
+                    self.delayed_since = Some(now);
+                }
                 self.stage = Stage::Draining;
                 self.endpoints.drain(now);
             }
@@ -488,9 +508,16 @@ impl TaskSupervisor {
             });
         }
 
-        if self.stage == Stage::Draining && self.endpoints.is_drained() {
+        if self.stage == Stage::Draining
+            && self.endpoints.is_drained()
+            && self.delayed_since.is_none()
+        {
             self.stop();
         }
+    }
+
+    fn delay_end(&self) -> Option<Instant> {
+        Some(self.delayed_since? + self.shutdown_delay)
     }
 
     fn handle_exit(&mut self, exit: TaskExit) {
@@ -572,6 +599,12 @@ impl Stage {
 fn endpoints(assigned: Option<&AssignedTask>) -> Endpoints {
     assigned.map_or_else(Endpoints::default, |AssignedTask { task, .. }| {
         Endpoints::new(&task.networks, &task.endpoint_spec.ports)
+    })
+}
+
+fn delay_of(assigned: Option<&AssignedTask>) -> Duration {
+    assigned.map_or(Duration::ZERO, |assigned| {
+        shutdown_delay(&assigned.service_labels)
     })
 }
 

@@ -11,6 +11,7 @@ use swarm_io::Spawner;
 use swarm_state::{
     AssignedTask, Assignment, TaskId,
     object::TaskState,
+    spec::SHUTDOWN_DELAY_LABEL,
     worker::{AssignmentSource, EarlierTasks, LocalTasks},
 };
 use tokio::sync::watch;
@@ -96,6 +97,14 @@ fn desired<'a>(
         && shutdown.is_some_and(|shutdown| shutdown.must_stop(&assigned.task))
     {
         assigned.to_mut().task.desired_state = TaskState::Shutdown;
+    }
+
+    // The host will not wait for proxies, and the task needs the remaining time to save its data.
+    if shutdown.is_some() {
+        assigned
+            .to_mut()
+            .service_labels
+            .remove(SHUTDOWN_DELAY_LABEL);
     }
     Some(assigned)
 }

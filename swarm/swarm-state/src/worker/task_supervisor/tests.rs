@@ -258,6 +258,26 @@ fn a_pull_is_abandoned_when_its_task_is_removed() {
     assert_eq!(run.outputs(), ["Finish Shutdown"]);
 }
 
+#[test]
+fn a_shutdown_delay_holds_back_the_stop_signal_but_not_the_drain() {
+    for is_healthy in [true, false] {
+        let mut run = Run::new(TaskHistory::Adopted(ContainerStatus::default()), true);
+        let mut assigned = assigned_task();
+        assigned.service_labels = [("shutdown-delay".to_owned(), "1m30s".to_owned())].into();
+        if is_healthy {
+            assigned.task.desired_state = TaskState::Shutdown;
+        }
+        run.supervisor.set_assigned(run.now, Some(assigned));
+        if !is_healthy {
+            run.input(TaskInput::Unhealthy(String::new()));
+        }
+
+        run.reach(Condition::DataPlaneEnabled);
+        assert_eq!(run.time_until("Draining in front ingress"), Duration::ZERO);
+        assert_eq!(run.time_until(STOP) == Duration::from_secs(90), is_healthy);
+    }
+}
+
 const STOP: &str = r#"Stop { signal: "", grace: 10s }"#;
 
 /// A task in the network `front` that publishes its port 80.
