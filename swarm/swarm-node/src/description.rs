@@ -3,8 +3,8 @@
 use std::future::pending;
 
 use swarm_state::spec::{
-    ContainerEngine, EngineDescription, EnginePlugin, Labels, NodeDescription, Platform,
-    ResourceLimits,
+    ContainerEngine, EngineDescription, EnginePlugin, GenericResource, Labels, NodeDescription,
+    Platform, ResourceLimits,
 };
 
 use crate::config::NodeConfig;
@@ -30,7 +30,8 @@ impl NodeConfig {
                 nano_cpus,
                 memory_bytes: total_memory().unwrap_or(0),
                 ..ResourceLimits::default()
-            },
+            }
+            .with_generic_resources(&self.generic_resources()),
             engine: EngineDescription {
                 engine_version: self.version.clone(),
                 labels: self.engine_labels(),
@@ -60,6 +61,13 @@ impl NodeConfig {
             version: engine.version,
             failure: engine.failure.or(engine.incompatibility),
         })
+    }
+
+    fn generic_resources(&self) -> Vec<GenericResource> {
+        let engine = self.runtime.as_ref().and_then(|runtime| runtime.engine());
+        engine
+            .map(|engine| engine.generic_resources)
+            .unwrap_or_default()
     }
 
     fn engine_labels(&self) -> Labels {
@@ -103,6 +111,10 @@ impl NodeConfig {
 
     pub(crate) const fn container_engine(&self) -> Option<ContainerEngine> {
         None
+    }
+
+    const fn generic_resources(&self) -> Vec<GenericResource> {
+        Vec::new()
     }
 
     const fn engine_labels(&self) -> Labels {

@@ -3,8 +3,8 @@
 //! Import them from here, where they follow semver. The crate that defines them is internal.
 
 pub use swarm_state::spec::{
-    ConfigReference, ContainerSpec, DnsConfig, Extra, FileTarget, HealthCheck, KeywordError,
-    Labels, Nanos, NetworkTarget, Placement, Platform, PortConfig, Preference, Protocol,
-    PublishMode, RegistryAuth, ResourceLimits, Resources, RestartCondition, RestartPolicy,
-    SecretReference, Spread, TaskSpec,
+    ConfigReference, ContainerSpec, DnsConfig, Extra, FileTarget, GenericResource, HealthCheck,
+    KeywordError, Labels, Nanos, NetworkTarget, Placement, Platform, PortConfig, Preference,
+    Protocol, PublishMode, RegistryAuth, ResourceLimits, Resources, RestartCondition,
+    RestartPolicy, SecretReference, Spread, TaskSpec,
 };

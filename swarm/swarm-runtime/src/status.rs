@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use swarm_state::spec::GenericResource;
+
 /// The container engine of a runtime: see [`TaskRuntime::engine`](crate::TaskRuntime::engine).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct EngineStatus {
@@ -24,4 +26,6 @@ pub struct EngineStatus {
     pub is_in_swarm_mode: bool,
     /// The engine's labels, available to placement constraints as `engine.labels`.
     pub labels: BTreeMap<String, String>,
+    /// What services can reserve on this node besides CPUs and memory, such as GPUs.
+    pub generic_resources: Vec<GenericResource>,
 }

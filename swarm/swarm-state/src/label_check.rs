@@ -68,6 +68,9 @@ fn newer_feature(operation: &Operation) -> Option<&'static str> {
     else {
         return None;
     };
+    if spec.task_template.has_generic_resources() {
+        return Some("assign generic resources");
+    }
     (!shutdown_delay(&spec.labels).is_zero()).then_some("apply a shutdown delay")
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use crate::object::{
     AttachmentGrant, Cluster, Config, Network, Node, Readiness, Secret, Service, Task, TaskState,
 };
-use crate::spec::{NodeRole, NodeState, ServiceMode, ServiceSpec};
+use crate::spec::{NodeRole, NodeState, ServiceMode, ServiceSpec, TaskSpec};
 use crate::table::{Indexed, Key, Table};
 use crate::{
     ConfigId, Id, NetworkId, NodeId, ObjectKind, RequestError, RequestErrorKind, SecretId,
@@ -207,6 +207,18 @@ impl State {
     /// Whether any node has a container engine, even if it is down or its engine has failed.
     pub fn has_container_engine(&self) -> bool {
         self.nodes.find(&Key::Engine).next().is_some()
+    }
+
+    /// A kind of generic resource of which no node has enough for such a task.
+    pub fn missing_generic_resource(&self, spec: &TaskSpec) -> Option<String> {
+        let mut wanted = spec.reservations().generic_counts();
+        wanted.retain(|kind, count| {
+            self.nodes.values().all(|node| {
+                let offered = node.description.resources.generic_counts().remove(kind);
+                offered.unwrap_or(0) < *count
+            })
+        });
+        wanted.into_keys().next()
     }
 
     /// Whether any service uses this image in its current or previous specification.

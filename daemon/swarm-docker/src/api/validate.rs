@@ -22,6 +22,10 @@ pub(crate) fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
         }
     }
 
+    template
+        .reservations()
+        .check_generic_request()
+        .map_err(invalid)?;
     swarm_node::runtime::check_spec(template).map_err(invalid)?;
 
     let policy = template.restart_policy();

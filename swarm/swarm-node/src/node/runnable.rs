@@ -10,8 +10,11 @@ impl RawNode {
     /// might. Nodes without a container engine are assumed to have the same runtime as this manager.
     #[must_use]
     pub fn why_not_runnable(&self, spec: &TaskSpec) -> Option<String> {
-        if spec.has_generic_resources() {
-            return Some("no node has generic resources; remove them from the service".to_owned());
+        if let Ok(Some(kind)) = self.read(|state| state.missing_generic_resource(spec)) {
+            return Some(format!(
+                "no node has enough generic resources of the kind {kind:.80}; add them to the \
+                 setting node-generic-resources of a container engine, and restart it"
+            ));
         }
 
         let image = &spec.container_spec.as_ref()?.image;

@@ -8,6 +8,7 @@ use std::{
 
 use serde::Deserialize;
 use swarm_io::{engine::EngineError, files};
+use swarm_state::spec::GenericResource;
 
 use super::discovery::Engine;
 use crate::status::EngineStatus;
@@ -66,10 +67,14 @@ struct Info {
     swarm: Option<SwarmMode>,
     labels: Option<Vec<String>>,
     security_options: Option<Vec<String>>,
+    generic_resources: Option<Vec<serde_json::Value>>,
 }
 
 impl Info {
     fn apply(self, status: &mut EngineStatus) {
+        let resources = self.generic_resources.iter().flatten();
+        status.generic_resources = resources.filter_map(GenericResource::from_json).collect();
+
         let labels = self.labels.iter().flatten();
         status.labels = labels
             .filter_map(|label| label.split_once('='))

@@ -6,6 +6,7 @@ mod attachment;
 mod cluster;
 mod expected_ports;
 mod fixed_addresses;
+mod generic_resources;
 mod grow;
 mod keys;
 mod members;

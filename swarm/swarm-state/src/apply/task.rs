@@ -7,6 +7,7 @@ use super::address::{attachments, task_networks, task_owner};
 use super::{task_and_node_requests, task_requests};
 use crate::object::{ContainerStatus, Meta, Service, Task, TaskState, TaskStatus};
 use crate::spec::{NodeState, has_actions};
+use crate::state::STORE_FORMAT;
 use crate::table::Key;
 use crate::{
     Change, CreateTask, NodeId, ObjectKind, ReplyValue, State, TaskId, TaskStatusUpdate, Timestamp,
@@ -153,6 +154,10 @@ impl State {
             return false;
         }
 
+        let Some(generic_resources) = self.select_generic_resources(task, target) else {
+            return false;
+        };
+
         // The node needs an address of its own in each network of the task.
         let networks: Vec<_> = task
             .networks
@@ -168,6 +173,11 @@ impl State {
             }
         }
 
+        // An older manager would forget who holds what, so none may join from now on.
+        if !generic_resources.is_empty() {
+            self.format = self.format.max(STORE_FORMAT);
+        }
+
         let now = self.now;
         self.change_task(changes, id, |task| {
             debug_assert!(
@@ -175,6 +185,7 @@ impl State {
                 "a task is assigned only once"
             );
             task.node_id = Some(node);
+            task.generic_resources = generic_resources;
             task.status = status(now, TaskState::Assigned, "scheduler assigned task to node");
         });
 
@@ -454,6 +465,7 @@ impl State {
             expected_ports: BTreeSet::new(),
             may_be_standby: false,
             filled_hostname: None,
+            generic_resources: Vec::new(),
             running_since: None,
             ended_at: None,
             networks: Vec::new(),

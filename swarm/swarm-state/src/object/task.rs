@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::spec::{
-    EndpointSpec, Labels, NodeDescription, Placeholders, PortConfig, Protocol, ServiceMode,
-    TaskSpec, is_default, keywords,
+    EndpointSpec, GenericResource, Labels, NodeDescription, Placeholders, PortConfig, Protocol,
+    ServiceMode, TaskSpec, is_default, keywords,
 };
 use crate::{NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
@@ -56,6 +56,9 @@ pub struct Task {
     /// when they assign the task, so that DNS and the task agree even if labels change later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filled_hostname: Option<String>,
+    /// The generic resources that the task was given on its node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub generic_resources: Vec<GenericResource>,
     /// When the managers learned that the task was running.
     pub running_since: Option<Timestamp>,
     /// When the managers learned that the task had ended.

@@ -326,8 +326,8 @@ fn best_group<'g>(groups: &'g mut [NodeGroup], branch_tasks: &[u64]) -> Option<&
     best.map(|(_, group)| group)
 }
 
-/// Whether a pending task has no suitable node, and would have one without the host-mode ports or
-/// replicas of its own service.
+/// Whether a pending task has no suitable node, and would have one without the host-mode ports,
+/// generic resources or replicas of its own service.
 pub(super) fn is_blocked_by_service(state: &State, loads: &Loads, task: &Task) -> bool {
     let demand = Demand::new(state, task);
     let mut is_blocked = false;
@@ -335,6 +335,9 @@ pub(super) fn is_blocked_by_service(state: &State, loads: &Loads, task: &Task) -
         match unfit_reason(state, loads, &demand, node) {
             None => return false,
             Some(UnfitReason::HostPort | UnfitReason::MaxReplicas) => {
+                is_blocked |= loads.on(node.id).of(task.service_id) > 0;
+            }
+            Some(UnfitReason::Resources) if task.spec.has_generic_resources() => {
                 is_blocked |= loads.on(node.id).of(task.service_id) > 0;
             }
             Some(_) => {}
@@ -400,7 +403,14 @@ fn unfit_reason(
 fn has_resources(load: &Load, task: &Task, node: &Node) -> bool {
     let needed = task.spec.reservations();
     let total = &node.description.resources;
-    fits(needed.nano_cpus, load.nano_cpus, total.nano_cpus)
+    let has_generic = needed.generic_counts().iter().all(|(kind, count)| {
+        let offered = total.generic_counts().remove(kind).unwrap_or(0);
+        let reserved = load.generic.get(kind).copied().unwrap_or(0);
+        *count <= offered.saturating_sub(reserved)
+    });
+
+    has_generic
+        && fits(needed.nano_cpus, load.nano_cpus, total.nano_cpus)
         && fits(needed.memory_bytes, load.memory_bytes, total.memory_bytes)
 }
 

@@ -8,6 +8,7 @@ mod attachable;
 mod container;
 mod endpoint;
 mod fixed_addresses;
+mod generic_resources;
 mod health_check;
 mod keyword;
 mod lb_policy;
@@ -31,6 +32,7 @@ pub use access::{AccessLabelError, PolicyDefault, PolicyMode, parse_access, set_
 pub use container::{ConfigReference, ContainerSpec, DnsConfig, FileTarget, SecretReference};
 pub use endpoint::{EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode};
 pub use fixed_addresses::{FixedAddressError, FixedAddresses};
+pub use generic_resources::GenericResource;
 pub use health_check::HealthCheck;
 pub use keyword::KeywordError;
 pub(crate) use keyword::keywords;

@@ -93,9 +93,9 @@ impl TaskSpec {
         options
     }
 
-    /// Whether the task reserves generic resources, such as GPUs. No node has any.
+    /// Whether the task reserves generic resources, such as GPUs.
     pub fn has_generic_resources(&self) -> bool {
-        has_set_field(&self.reservations().extra)
+        !self.reservations().generic_counts().is_empty()
     }
 
     /// Whether the task has a volume or a writable bind mount, whose content another node may lack.

@@ -26,6 +26,8 @@ pub(crate) struct Load {
     services: BTreeMap<ServiceId, u64>,
     pub(crate) nano_cpus: i64,
     pub(crate) memory_bytes: i64,
+    /// The reserved units of each kind of generic resource.
+    pub(crate) generic: BTreeMap<String, u64>,
     pub(crate) host_ports: BTreeSet<(Protocol, u16)>,
     failures: Vec<Failure>,
 }
@@ -57,6 +59,10 @@ impl Load {
         let needed = task.spec.reservations();
         load.nano_cpus = load.nano_cpus.saturating_sub(needed.nano_cpus);
         load.memory_bytes = load.memory_bytes.saturating_sub(needed.memory_bytes);
+        for (kind, count) in needed.generic_counts() {
+            let reserved = load.generic.entry(kind).or_default();
+            *reserved = reserved.saturating_sub(count);
+        }
         for port in host_ports(task) {
             load.host_ports.remove(&port);
         }
@@ -73,6 +79,10 @@ impl Load {
         let needed = task.spec.reservations();
         self.nano_cpus = self.nano_cpus.saturating_add(needed.nano_cpus);
         self.memory_bytes = self.memory_bytes.saturating_add(needed.memory_bytes);
+        for (kind, count) in needed.generic_counts() {
+            let reserved = self.generic.entry(kind).or_default();
+            *reserved = reserved.saturating_add(count);
+        }
         self.host_ports.extend(host_ports(task));
     }
 }

@@ -22,6 +22,7 @@ mod engines;
 mod epochs;
 mod failed_updates;
 mod fixed_addresses;
+mod generic_resources;
 mod golden;
 mod handovers;
 mod jobs;

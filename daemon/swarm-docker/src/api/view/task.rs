@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 use serde::Serialize;
 use swarm_state::object::{AttachmentGrant, Network, NetworkAttachment, Service, Task, TaskState};
-use swarm_state::spec::{ContainerSpec, Labels, PortConfig, TaskSpec};
+use swarm_state::spec::{ContainerSpec, GenericResource, Labels, PortConfig, TaskSpec};
 use swarm_state::{State, Timestamp};
 
 use super::{MetaView, VersionView};
@@ -26,6 +26,8 @@ pub struct TaskView {
     pub desired_state: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub networks_attachments: Vec<AttachmentView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub generic_resources: Vec<GenericResource>,
     /// Present for tasks of jobs only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_iteration: Option<VersionView>,
@@ -118,6 +120,7 @@ impl TaskView {
                 state,
                 task.networks.iter().chain(&task.former_networks),
             ),
+            generic_resources: task.generic_resources.clone(),
             job_iteration: task.job_iteration.map(|index| VersionView { index }),
         }
     }
@@ -149,6 +152,7 @@ impl TaskView {
             },
             desired_state: TaskState::Running.as_str(),
             networks_attachments: attachment_views(state, member.networks()),
+            generic_resources: Vec::new(),
             job_iteration: None,
         }
     }

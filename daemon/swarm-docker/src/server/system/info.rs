@@ -175,14 +175,6 @@ fn unapplied_settings(engine: &Map<String, Value>) -> Vec<String> {
     };
 
     let mut warnings = Vec::new();
-    if is_set("GenericResources", "") {
-        warnings.push(
-            "WARNING: the engine's node-generic-resources are not offered to services; use a label \
-             and a constraint instead"
-                .to_owned(),
-        );
-    }
-
     if is_set("Plugins", "/Authorization") {
         warnings.push(
             "WARNING: the engine's authorization-plugins do not see the requests for services, \
@@ -333,7 +325,7 @@ mod tests {
         assert!(unapplied_settings(&fields(unset)).is_empty());
 
         let set = json!({"GenericResources": [{}], "Plugins": {"Authorization": ["opa"]}});
-        assert_eq!(unapplied_settings(&fields(set)).len(), 2);
+        assert_eq!(unapplied_settings(&fields(set)).len(), 1);
     }
 
     #[test]

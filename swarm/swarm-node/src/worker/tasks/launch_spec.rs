@@ -6,7 +6,7 @@ use overlay_dataplane::dns;
 use swarm_state::{
     AssignedTask, Assignment,
     object::Task,
-    spec::{Labels, NetworkTarget, PlaceholderError, Placeholders, TaskSpec},
+    spec::{GenericResource, Labels, NetworkTarget, PlaceholderError, Placeholders, TaskSpec},
 };
 
 use crate::{
@@ -29,6 +29,9 @@ pub(in crate::worker) fn launch_spec(
     if let Some(hostname) = &task.filled_hostname {
         spec.hostname.clone_from(hostname);
     }
+
+    spec.env
+        .extend(GenericResource::environment(&task.generic_resources));
 
     let expanded = TaskSpec {
         container_spec: Some(spec.clone()),

@@ -39,8 +39,8 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
     let Some(container) = &spec.container_spec else {
         return Err("the task has no container specification".to_owned());
     };
-    if spec.has_generic_resources() {
-        return Err("this node has no generic resources; remove them from the service".to_owned());
+    if spec.has_generic_resources() && assigned.task.generic_resources.is_empty() {
+        return Err("the managers assigned no generic resources; upgrade all of them".to_owned());
     }
 
     let config = tasks.network.config.node.clone();

@@ -438,6 +438,7 @@ fn assigned_task() -> AssignedTask {
         expected_ports: BTreeSet::new(),
         may_be_standby: false,
         filled_hostname: None,
+        generic_resources: Vec::new(),
         running_since: None,
         ended_at: None,
         has_fixed_address: false,
