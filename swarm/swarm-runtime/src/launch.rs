@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
-use swarm_state::spec::{HealthCheck, PortConfig, RegistryAuth, TaskSpec};
+use swarm_state::spec::{HealthCheck, NetworkSpec, PortConfig, RegistryAuth, TaskSpec};
 
 /// Everything needed to start a task.
 ///
@@ -39,6 +39,13 @@ pub struct LaunchSpec {
     pub hosts: Vec<String>,
     /// Whether the task uses the node's own network namespace.
     pub host_network: bool,
+    /// The task's networks other than overlays. If there are any, the runtime has to
+    /// [create its namespace](crate::TaskRuntime::create_namespace).
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub engine_networks: Vec<NetworkDefinition>,
+    /// The DNS servers of those networks, from [`TaskNamespace`](crate::TaskNamespace). A runtime only stores them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub namespace_dns_servers: Vec<IpAddr>,
     /// Contents of the task's `/etc/resolv.conf`.
     pub resolv_conf: String,
     /// The engine's DNS servers, to which the node forwards queries unless the service has its own.
@@ -60,6 +67,16 @@ pub struct LaunchSpec {
     /// The service's credentials for the registry of the image.
     #[serde(skip)]
     pub registry_auth: Option<RegistryAuth>,
+}
+
+/// A bridge, macvlan or ipvlan network of the swarm, of which each node's engine has an instance.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub struct NetworkDefinition {
+    /// The network's id in the swarm.
+    pub id: String,
+    /// Its name, driver and settings.
+    pub spec: NetworkSpec,
 }
 
 /// A secret or config as a read-only file of a task. `Debug` omits the content.

@@ -49,11 +49,11 @@ pub use catalog::{Catalog, Program};
 pub use cleanup::remove_task_files;
 pub use engine::{
     EngineChoice, EngineConfig, EngineRuntime, EtcDir, HeldNamespace, check_spec,
-    remove_default_route, requested_mount_source,
+    network_holder_name, remove_default_route, requested_mount_source,
 };
 pub use functions::FunctionRuntime;
 pub use helper_process::run_helper_process;
-pub use launch::{LaunchSpec, TaskFile};
+pub use launch::{LaunchSpec, NetworkDefinition, TaskFile};
 pub use logs::{LogEntry, LogOptions, LogReader, Stream};
 pub use name_defaults::NameDefaults;
 pub use overlay_linux::netns::NetNs;
@@ -61,7 +61,8 @@ pub use process::{ProcessRuntime, container_id as process_container_id};
 pub use status::EngineStatus;
 pub use swarm_state::object::ExitCause;
 pub use task_runtime::{
-    AdoptedTask, ExecOutput, PreparedTask, RunningTask, RuntimeError, TaskExit, TaskRuntime,
+    AdoptedTask, ExecOutput, PreparedTask, RunningTask, RuntimeError, TaskExit, TaskNamespace,
+    TaskRuntime,
 };
 
 #[cfg(doctest)]

@@ -4,7 +4,7 @@
 
 pub use swarm_state::spec::{
     ConfigReference, ContainerSpec, DnsConfig, Extra, FileTarget, GenericResource, HealthCheck,
-    KeywordError, Labels, Nanos, NetworkTarget, Placement, Platform, PortConfig, Preference,
-    Protocol, PublishMode, RegistryAuth, ResourceLimits, Resources, RestartCondition,
-    RestartPolicy, SecretReference, Spread, TaskSpec,
+    IpamConfig, IpamSpec, KeywordError, Labels, Nanos, NetworkSpec, NetworkTarget, Placement,
+    Platform, PortConfig, Preference, Protocol, PublishMode, RegistryAuth, ResourceLimits,
+    Resources, RestartCondition, RestartPolicy, SecretReference, Spread, TaskSpec,
 };

@@ -6,7 +6,7 @@ pub use swarm_state::object::TaskExit;
 use swarm_state::spec::HealthCheck;
 
 use crate::{
-    launch::LaunchSpec,
+    launch::{LaunchSpec, NetworkDefinition},
     logs::{LogOptions, LogReader},
     name_defaults::NameDefaults,
     status::EngineStatus,
@@ -22,6 +22,17 @@ pub struct PreparedTask {
     pub note: Option<String>,
     /// Whether the task will be a container, to which [`TaskRuntime::name_defaults`] apply.
     pub is_container: bool,
+}
+
+/// The result of [`TaskRuntime::create_namespace`].
+#[derive(Debug)]
+pub struct TaskNamespace {
+    /// The namespace, with the interfaces `eth0`, `eth1` and so on, one for each network.
+    pub netns: NetNs,
+    /// The addresses of those interfaces.
+    pub addresses: Vec<IpAddr>,
+    /// The DNS servers for names in those networks, as seen from the namespace.
+    pub dns_servers: Vec<IpAddr>,
 }
 
 /// The result of [`TaskRuntime::exec`].
@@ -120,6 +131,12 @@ pub enum RuntimeError {
 }
 
 impl RuntimeError {
+    fn only_overlays() -> Self {
+        let reason =
+            "this node has no container engine, so it supports only overlay networks".to_owned();
+        Self::Unsupported { reason }
+    }
+
     /// Returns an error if the task has mounts, limits or other options that require a container.
     #[must_use]
     pub fn for_engine_options(launch: &LaunchSpec) -> Option<Self> {
@@ -170,6 +187,31 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         _progress: &'a (dyn Fn(String) + Sync),
     ) -> BoxFuture<'a, Result<PreparedTask, RuntimeError>> {
         ready(Ok(PreparedTask::default())).boxed()
+    }
+
+    /// Creates the namespace of a task with [`LaunchSpec::engine_networks`], and connects it to them. The node
+    /// adds the overlay networks, and then calls either [`start`](Self::start) or [`remove`](Self::remove).
+    fn create_namespace<'a>(
+        &'a self,
+        _launch: &'a LaunchSpec,
+    ) -> BoxFuture<'a, Result<TaskNamespace, RuntimeError>> {
+        ready(Err(RuntimeError::only_overlays())).boxed()
+    }
+
+    /// Creates this node's instance of a network unless it exists, for containers that are not tasks.
+    fn create_network<'a>(
+        &'a self,
+        _network: &'a NetworkDefinition,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        ready(Err(RuntimeError::only_overlays())).boxed()
+    }
+
+    /// Removes the instances of all networks except those with these ids. The node tries again after an error.
+    fn retain_networks<'a>(
+        &'a self,
+        _ids: &'a [String],
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        ready(Ok(())).boxed()
     }
 
     /// Starts the task in the network namespace `netns`, and returns once it is running.

@@ -37,7 +37,7 @@ impl State {
                 self.check_takeover(spec)?;
                 return check_service(spec, self.service(*id).map(|service| &service.spec));
             }
-            Operation::CreateNetwork { spec, .. } if !spec.ingress => {
+            Operation::CreateNetwork { spec, .. } if !spec.ingress && !spec.is_of_engine() => {
                 return check_new(LabelPlace::Network, &spec.labels, None);
             }
             Operation::CreateNetwork { spec, .. } => (&spec.labels, None),
@@ -64,6 +64,10 @@ impl State {
 
 /// What an operation asks of nodes that older ones would ignore.
 fn newer_feature(operation: &Operation) -> Option<&'static str> {
+    if let Operation::CreateNetwork { spec, .. } = operation {
+        return spec.is_of_engine().then_some("use this network driver");
+    }
+
     let (Operation::CreateService { spec, .. } | Operation::UpdateService { spec, .. }) = operation
     else {
         return None;

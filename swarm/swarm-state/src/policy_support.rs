@@ -14,6 +14,18 @@ impl State {
     /// # Errors
     /// `FailedPrecondition` with the name of a network or service that needs a newer node.
     pub fn check_older_node(&self) -> Result<(), RequestError> {
+        // Such a node would start tasks without these networks.
+        if let Some(network) = self.engine_networks.first() {
+            let text = format!(
+                "the node is too old for the network {}; upgrade it",
+                network.spec.name
+            );
+            return Err(RequestError::rpc(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ));
+        }
+
         let networks = self
             .networks
             .find(&Key::Closed)

@@ -4,9 +4,10 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use crate::object::{
-    AttachmentGrant, Cluster, Config, Network, Node, Readiness, Secret, Service, Task, TaskState,
+    AttachmentGrant, Cluster, Config, EngineNetwork, Network, Node, Readiness, Secret, Service,
+    Task, TaskState,
 };
-use crate::spec::{NodeRole, NodeState, ServiceMode, ServiceSpec, TaskSpec};
+use crate::spec::{NetworkTarget, NodeRole, NodeState, ServiceMode, ServiceSpec, TaskSpec};
 use crate::table::{Indexed, Key, Table};
 use crate::{
     ConfigId, Id, NetworkId, NodeId, ObjectKind, RequestError, RequestErrorKind, SecretId,
@@ -192,6 +193,21 @@ impl State {
     /// Returns the network with this id.
     pub fn network(&self, id: NetworkId) -> Option<&Network> {
         self.networks.get(&id)
+    }
+
+    /// Returns the engine network with exactly this name or id.
+    pub fn engine_network(&self, term: &str) -> Option<&EngineNetwork> {
+        self.engine_networks
+            .iter()
+            .map(|network| &**network)
+            .find(|network| network.id.as_str() == term || network.spec.name == term)
+    }
+
+    /// The first of these networks that container engines provide.
+    pub fn engine_network_among(&self, targets: &[NetworkTarget]) -> Option<&EngineNetwork> {
+        targets
+            .iter()
+            .find_map(|network| self.engine_network(&network.target))
     }
 
     /// Returns the secret with this id.

@@ -187,7 +187,9 @@ impl ServiceSummary {
         // A service in DNS round-robin mode has networks without a VIP.
         let mut networks: BTreeMap<NetworkId, Vec<IpAddr>> = BTreeMap::new();
         for network in service.spec.task_networks() {
-            if let Ok(id) = network.target.parse() {
+            if let Ok(id) = network.target.parse()
+                && state.network(id).is_some()
+            {
                 networks.entry(id).or_default();
             }
         }

@@ -16,6 +16,7 @@ pub(crate) mod distribution;
 mod endpoints;
 pub(crate) mod events;
 mod forward;
+mod instances;
 pub(crate) mod kind;
 mod labels;
 mod lookup;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use swarm_state::spec::LabelPlace;
 use tokio::time::timeout;
 
-use super::{Engine, decoded, json_request, read_json, read_request};
+use super::{Engine, decoded, instances, json_request, read_json, read_request};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::Params;
@@ -54,6 +54,12 @@ pub(crate) async fn combine(
             attached::catch_up(&app).await;
             forward_without_pause_containers(&app, &engine, request).await
         }
+        (Method::GET, ["networks", term]) if instances::find(&app, &decoded(term)).is_some() => {
+            let mut network = read_json(next.run(request).await).await?;
+            instances::add_to_network(&app, &engine, &mut network).await;
+            attached::replace_pause_containers(&app, &mut network);
+            Ok(Json(network).into_response())
+        }
 
         // A container that has just exited may still be attached, which would make the removal fail.
         (Method::DELETE, ["networks", _]) => {
@@ -66,7 +72,8 @@ pub(crate) async fn combine(
             // Always send these to the engine. The lookup would not find them in Podman, where they are network modes
             // rather than networks.
             let is_mode = matches!(term.as_str(), "host" | "none");
-            if !is_mode && !is_of_engine(&app, term).await {
+            if !is_mode && !instances::provide(&app, term).await? && !is_of_engine(&app, term).await
+            {
                 return attached::change_network(&app, term, action, request).await;
             }
             let response =
@@ -114,6 +121,11 @@ async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, 
         is_local(network) && !(has_gateway && network.text("/Name") == GATEWAY_BRIDGE)
     });
 
+    // An instance is only listed if it has outlived the swarm's network.
+    all.retain(|network| {
+        !instances::is_instance(network) || instances::find(app, network.text("/Name")).is_none()
+    });
+
     // The engine knows more about `bridge`, `host` and `none` than we do.
     for network in own {
         let name = network.text("/Name");
@@ -145,6 +157,12 @@ async fn create(
         let text = format!("network with name {name} already exists");
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }
+    if engine.is_podman() && (body.is_set("/ConfigOnly") || body.is_set("/ConfigFrom/Network")) {
+        return Err(ApiError::unimplemented(
+            "Podman has no configuration-only networks; give the network itself its --subnet and --opt",
+        ));
+    }
+
     check_subnets(app, &body)?;
     super::labels::check(&body, LabelPlace::Other)?;
     engine.forward(request).await
@@ -184,7 +202,13 @@ async fn prune(app: &AppState, request: Request, next: Next) -> Result<Response,
         incomplete_prune(error, &deleted)
     })?;
 
-    let deleted = [own.items(DELETED), of_engine.items(DELETED)].concat();
+    // An unused instance comes back on demand, so its network has not been deleted.
+    let mut deleted = own.items(DELETED).to_vec();
+    for name in of_engine.items(DELETED) {
+        if !deleted.contains(name) && instances::find(app, name.text("")).is_none() {
+            deleted.push(name.clone());
+        }
+    }
     Ok(Json(json!({"NetworksDeleted": deleted})).into_response())
 }
 

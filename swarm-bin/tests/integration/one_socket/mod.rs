@@ -2,6 +2,7 @@
 
 mod engine_networks;
 mod forwarding;
+mod hardware;
 mod mounted_socket;
 mod open_connections;
 mod overlay_networks;

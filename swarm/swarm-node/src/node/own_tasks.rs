@@ -5,7 +5,7 @@ use std::time::Duration;
 use swarm_diagnosis::wording::wording;
 use swarm_state::{
     AssignedTask, RequestError, RequestErrorKind, State, TaskId,
-    object::{ContainerStatus, Task},
+    object::{ContainerStatus, EngineNetwork, Task},
     spec::{AccessPolicy, Labels},
 };
 
@@ -16,7 +16,7 @@ use crate::{
     errors::unavailable,
     rpc::{LogOptions, session::Request},
     runtime::{LogReader, process_container_id},
-    worker::tasks::launch_spec::container_labels,
+    worker::tasks::{engine_networks::definition, launch_spec::container_labels},
 };
 
 /// A task that this node has started.
@@ -34,6 +34,20 @@ pub struct OwnTask {
 }
 
 impl RawNode {
+    /// Creates this node's instance of a network unless it exists, so that any container can join it.
+    ///
+    /// # Errors
+    /// The container engine is missing, or cannot create the network.
+    pub async fn create_engine_network(&self, network: &EngineNetwork) -> Result<(), RequestError> {
+        let failed = |text: String| RequestError::new(RequestErrorKind::FailedPrecondition, text);
+        let Some(runtime) = &self.inner.config.runtime else {
+            return Err(failed("this node has no container engine".to_owned()));
+        };
+
+        let created = runtime.create_network(&definition(network)).await;
+        created.map_err(|error| failed(error.to_string()))
+    }
+
     /// Returns this node's running tasks. On a manager, finished tasks from the task history are included.
     #[must_use]
     pub fn own_tasks(&self) -> Vec<OwnTask> {

@@ -96,16 +96,7 @@ impl HeldNamespace {
         }
 
         if let Some(fields) = engine_network {
-            let instructions = Instructions {
-                keeps_netns: true,
-                ..Instructions::default()
-            };
-
-            // The entrypoint is the program, its subcommand, and the instructions as JSON.
-            if let Some(argument) = body.pointer_mut("/Entrypoint/2") {
-                *argument = json!(instructions).to_string().into();
-            }
-            merge(&mut body, fields);
+            keep_engine_namespace(&mut body, fields);
         }
 
         let created = pause::create(&self.shared, &engine.client, &self.key, &body).await;
@@ -231,33 +222,48 @@ impl HeldNamespace {
 /// The namespace cannot be opened or changed.
 pub async fn remove_default_route(path: &Path, gateway: IpAddr) -> io::Result<()> {
     let path = path.to_owned();
-    blocking(move || {
-        let netlink = Netlink::open_in(&NetNs::open(path)?)?;
-        let mut routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
-        routes.retain(|route| {
-            route.dest.prefix_len() == 0 && route.via == Some(gateway) && route.table == Route::MAIN
-        });
+    blocking(move || delete_default_route(&NetNs::open(path)?, gateway)).await
+}
 
-        for route in routes {
-            let report = netlink.apply(&[Op::new(Change::DeleteRoute { route })]);
-            if let Some((_, error)) = report.failed.into_iter().next() {
-                return Err(io::Error::other(error));
-            }
+pub(super) fn delete_default_route(netns: &NetNs, gateway: IpAddr) -> io::Result<()> {
+    let netlink = Netlink::open_in(netns)?;
+    let mut routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
+    routes.retain(|route| {
+        route.dest.prefix_len() == 0 && route.via == Some(gateway) && route.table == Route::MAIN
+    });
+
+    for route in routes {
+        let report = netlink.apply(&[Op::new(Change::DeleteRoute { route })]);
+        if let Some((_, error)) = report.failed.into_iter().next() {
+            return Err(io::Error::other(error));
         }
-        Ok(())
-    })
-    .await
+    }
+    Ok(())
 }
 
 /// Turns off the forwarding that a new namespace inherits from the host, which would make the
 /// container route between a bridge and an overlay network. The container's own `--sysctl` is
 /// applied later and still wins.
-fn disable_forwarding(netns: &NetNs) {
+pub(super) fn disable_forwarding(netns: &NetNs) {
     let _ = netns.run(|| {
         for setting in ["ipv4/ip_forward", "ipv6/conf/all/forwarding"] {
             let _ = fs::write(format!("/proc/sys/net/{setting}"), "0");
         }
     });
+}
+
+/// Changes the request for a pause container so that it stays in the networks that `fields` describe.
+pub(super) fn keep_engine_namespace(body: &mut Value, fields: &Value) {
+    let instructions = Instructions {
+        keeps_netns: true,
+        ..Instructions::default()
+    };
+
+    // The entrypoint is the program, its subcommand, and the instructions as JSON.
+    if let Some(argument) = body.pointer_mut("/Entrypoint/2") {
+        *argument = json!(instructions).to_string().into();
+    }
+    merge(body, fields);
 }
 
 fn merge(target: &mut Value, fields: &Value) {

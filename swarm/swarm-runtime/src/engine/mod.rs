@@ -26,6 +26,7 @@ mod images;
 mod memory_dir;
 mod monitor;
 mod name_probe;
+mod networks;
 mod options;
 mod own_mounts;
 mod pause;
@@ -40,6 +41,7 @@ mod start;
 mod supervisor;
 mod sweep;
 mod task;
+mod task_namespace;
 #[cfg(test)]
 mod tests;
 
@@ -48,5 +50,6 @@ pub use discovery::EngineChoice;
 pub use held_namespace::{HeldNamespace, remove_default_route};
 pub use options::check_spec;
 pub use own_mounts::{EtcDir, requested_mount_source};
+pub use pause::network_holder_name;
 pub use runtime::EngineRuntime;
 pub(crate) use sweep::remove_containers;

@@ -95,6 +95,17 @@ pub(super) fn name(task: &str) -> String {
     format!("swarm-pause.{task}")
 }
 
+/// The name of the container that is in a task's bridge, macvlan and ipvlan networks in its place.
+#[must_use]
+pub fn network_holder_name(task: &str) -> String {
+    name(&network_holder_key(task))
+}
+
+/// Stands in for a task id in that container's name and files.
+pub(super) fn network_holder_key(task: &str) -> String {
+    format!("net.{task}")
+}
+
 /// Whether a task's pause container is running. Returns `true` if that cannot be determined.
 pub(super) async fn runs(memory: &MemoryDir) -> bool {
     let memory = memory.clone();

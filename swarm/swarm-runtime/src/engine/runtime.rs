@@ -21,24 +21,25 @@ use super::{
     discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
     exec,
     images::{ImageRequest, Images},
-    monitor, name_probe,
+    monitor, name_probe, networks,
     options::{self, Options},
     own_mounts::EtcDir,
     recovery,
     shared::{Shared, lock, saved_socket},
     start, supervisor, sweep,
     task::Task,
+    task_namespace,
 };
 use crate::{
     etc,
-    launch::LaunchSpec,
+    launch::{LaunchSpec, NetworkDefinition},
     logs::{LogOptions, LogReader},
     name_defaults::NameDefaults,
     process::ProcessRuntime,
     status::EngineStatus,
     task_runtime::{
-        AdoptedTask, ExecOutput, PreparedTask, RunningTask, RuntimeError, TaskExit, TaskRuntime,
-        engine_error,
+        AdoptedTask, ExecOutput, PreparedTask, RunningTask, RuntimeError, TaskExit, TaskNamespace,
+        TaskRuntime, engine_error,
     },
 };
 
@@ -242,6 +243,42 @@ impl TaskRuntime for EngineRuntime {
             }
             .boxed(),
         }
+    }
+
+    fn create_namespace<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+    ) -> BoxFuture<'a, Result<TaskNamespace, RuntimeError>> {
+        async move {
+            self.recover().await?;
+            task_namespace::create(&self.shared, launch).await
+        }
+        .boxed()
+    }
+
+    fn create_network<'a>(
+        &'a self,
+        network: &'a NetworkDefinition,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        async move {
+            let engine = self.shared.require_engine().await?;
+            let _one_at_a_time = self.shared.networks.lock().await;
+            networks::create(&self.shared, &engine.client, network).await
+        }
+        .boxed()
+    }
+
+    fn retain_networks<'a>(&'a self, ids: &'a [String]) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        async move {
+            let Some(engine) = self.shared.engine() else {
+                return Ok(());
+            };
+
+            self.recover().await?;
+            let removed = networks::retain(&self.shared, &engine.client, ids).await;
+            removed.map_err(engine_error("remove a network"))
+        }
+        .boxed()
     }
 
     fn start<'a>(

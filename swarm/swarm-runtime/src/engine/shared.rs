@@ -1,7 +1,7 @@
 //! The state that the parts of the runtime share.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, OnceLock, atomic::AtomicU64},
@@ -47,6 +47,10 @@ pub(super) struct Shared {
     pub(super) names: tokio::sync::Mutex<Option<CachedNames>>,
     /// Incremented whenever the engine's settings may have changed.
     pub(super) settings_generation: AtomicU64,
+    /// Held while [networks](super::networks) are being created, joined or removed.
+    pub(super) networks: tokio::sync::Mutex<()>,
+    /// Tasks that have not started yet, but whose [namespace](super::task_namespace) a sweep must spare.
+    pub(super) starting: Mutex<BTreeSet<String>>,
     /// Every task that has been started and not yet removed.
     tasks: Mutex<BTreeMap<String, Arc<Task>>>,
     /// The value of [`NODE_LABEL`], once the data directory exists.
@@ -70,6 +74,8 @@ impl Shared {
             pause_image: tokio::sync::Mutex::default(),
             names: tokio::sync::Mutex::default(),
             settings_generation: AtomicU64::new(0),
+            networks: tokio::sync::Mutex::default(),
+            starting: Mutex::default(),
             tasks: Mutex::default(),
             node: OnceLock::new(),
         }
@@ -175,10 +181,14 @@ impl Shared {
 
     pub(super) fn insert(&self, task: &Arc<Task>) {
         lock(&self.tasks).insert(task.id.clone(), Arc::clone(task));
+        lock(&self.starting).remove(&task.id);
     }
 
     /// Deletes the files of a task. The next sweep removes its containers.
     pub(super) async fn remove(&self, id: &str) {
+        if lock(&self.starting).remove(id) {
+            self.request_sweep();
+        }
         let Some(task) = lock(&self.tasks).remove(id) else {
             return;
         };

@@ -15,7 +15,8 @@ use super::{
     config::EngineConfig,
     discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
     memory_dir::MemoryDir,
-    shared::{NODE_LABEL, ROLE_LABEL, Shared, TASK_LABEL, saved_socket},
+    pause::network_holder_name,
+    shared::{NODE_LABEL, ROLE_LABEL, Shared, TASK_LABEL, lock, saved_socket},
 };
 
 /// Sweeps whenever it is requested, and again after a failure. Never returns.
@@ -121,10 +122,21 @@ async fn clean_up(shared: &Shared, client: &Client, container: Listed) -> Result
         return Ok(());
     }
 
+    if lock(&shared.starting).contains(task) {
+        return Ok(());
+    }
+
+    // Podman would not remove a network that even a stopped container refers to.
+    let holder = format!("/{}", network_holder_name(task));
+    let holds_networks = container.names.contains(&holder);
+
     let path = format!("/containers/{}", container.id);
     let request = match shared.task(task) {
         // Omit `v` so that volumes are kept, including anonymous ones.
         None => client.delete(&path).query("force", 1),
+        Some(task) if task.exit().is_some() && holds_networks => {
+            client.delete(&path).query("force", 1)
+        }
         Some(task) if task.exit().is_some() && container.state == "running" => {
             client.post(&format!("{path}/kill"))
         }

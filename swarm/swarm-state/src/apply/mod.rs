@@ -4,6 +4,7 @@ mod acks;
 mod address;
 mod attachment;
 mod cluster;
+mod engine_networks;
 mod expected_ports;
 mod fixed_addresses;
 mod generic_resources;

@@ -14,7 +14,7 @@ use overlay_ipam::{
 
 use super::address::{free_hint, network_key};
 use super::names::check_dns_name;
-use super::{failed_precondition, invalid_argument, keys, not_found};
+use super::{failed_precondition, invalid_argument, keys};
 use crate::object::{KeyBytes, Meta, Network};
 use crate::spec::VXLAN_ID_LIST;
 use crate::spec::{IpamConfig, NetworkSpec, shutdown_delay};
@@ -33,6 +33,10 @@ impl State {
         random: Option<&KeyBytes>,
     ) -> Result<ReplyValue, RequestError> {
         self.check_network(id, spec)?;
+        if spec.is_of_engine() {
+            return self.create_engine_network(changes, id, spec);
+        }
+
         let (data_plane, cipher) = keys::data_plane_and_cipher(spec)?;
         let keys = cipher
             .map(|cipher| keys::new_keys(cipher, random, self.now))
@@ -118,10 +122,9 @@ impl State {
         changes: &mut Vec<Change>,
         id: NetworkId,
     ) -> Result<ReplyValue, RequestError> {
-        let network = self
-            .networks
-            .get(&id)
-            .ok_or_else(|| not_found(ObjectKind::Network, id))?;
+        let Some(network) = self.networks.get(&id) else {
+            return self.remove_engine_network(changes, id);
+        };
         self.check_unused(network)?;
         let name = network.spec.name.clone();
         let vnis = network.vnis.clone();
@@ -199,11 +202,16 @@ impl State {
 
     fn check_network(&self, id: NetworkId, spec: &NetworkSpec) -> Result<(), RequestError> {
         check_dns_name(&spec.name)?;
-        if self.networks.contains_key(&id) || self.networks.has_name(&spec.name) {
+        if self.networks.contains_key(&id)
+            || self.networks.has_name(&spec.name)
+            || self.engine_network(&spec.name).is_some()
+        {
             let text = format!("network with name {} already exists", spec.name);
             return Err(RequestError::new(RequestErrorKind::AlreadyExists, text));
         }
-        if !matches!(spec.driver.as_str(), "" | "overlay") {
+
+        let is_of_engine = spec.is_of_engine() && spec.scope == "swarm" && !spec.ingress;
+        if !matches!(spec.driver.as_str(), "" | "overlay") && !is_of_engine {
             return Err(invalid_argument(format!(
                 "network driver {} is not available in a swarm: use overlay",
                 spec.driver

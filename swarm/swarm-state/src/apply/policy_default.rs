@@ -57,6 +57,7 @@ impl State {
             network.meta.update(self.index, self.now);
         });
 
+        let ids: Vec<_> = members.iter().map(|(id, _)| *id).collect();
         let mut affected = Vec::new();
         for (id, before) in members {
             let after = self.policy_summary(id);
@@ -85,7 +86,7 @@ impl State {
         if warnings.is_empty() {
             return Ok(ReplyValue::Done);
         }
-        Ok(ReplyValue::Warning(warnings.join("; ")))
+        Ok(self.with_bypass_warnings(Some(warnings.join("; ")), &ids))
     }
 }
 

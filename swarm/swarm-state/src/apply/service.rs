@@ -57,9 +57,7 @@ impl State {
         self.allocate_and_store(service, spec)?;
 
         changes.push(Change::created(ObjectKind::Service, id, &spec.name));
-        Ok(self
-            .audit_warning(id)
-            .map_or(ReplyValue::Done, ReplyValue::Warning))
+        Ok(self.with_bypass_warnings(self.audit_warning(id), &[id]))
     }
 
     /// With `rollback`, the service returns to its previous specification, and `spec` is ignored.
@@ -101,7 +99,7 @@ impl State {
             .iter()
             .find_map(Change::policy_warning)
             .or_else(|| self.audit_warning(id));
-        Ok(warning.map_or(ReplyValue::Done, ReplyValue::Warning))
+        Ok(self.with_bypass_warnings(warning, &[id]))
     }
 
     pub(super) fn remove_service(
@@ -233,6 +231,7 @@ impl State {
         }
 
         service.spec = self.with_network_ids(spec)?;
+        self.check_engine_networks(&service.spec)?;
         self.check_names_are_free(&service)?;
         self.check_fixed_addresses(&service)?;
 
@@ -369,6 +368,10 @@ impl State {
     }
 
     fn target_network(&self, target: &NetworkTarget) -> Result<NetworkId, RequestError> {
+        if let Some(network) = self.engine_network(&target.target) {
+            return Ok(network.id);
+        }
+
         let by_id = target
             .target
             .parse()

@@ -76,6 +76,7 @@ pub(super) fn settings(state: &State, node: NodeId) -> Option<Assignment> {
         epoch: cluster.epoch,
         replaced_managers: cluster.replaced_managers.clone(),
         allows_reservations: false,
+        engine_networks: state.engine_networks.clone(),
     })
 }
 

@@ -11,8 +11,8 @@ use overlay_ipam::Subnet;
 use serde::{Deserialize, Serialize};
 
 use crate::object::{
-    AttachmentGrant, Config, DataPlaneMode, Epoch, GossipKey, Keyring, NetworkAttachment, Secret,
-    Task, VirtualIp,
+    AttachmentGrant, Config, DataPlaneMode, EngineNetwork, Epoch, GossipKey, Keyring,
+    NetworkAttachment, Secret, Task, VirtualIp,
 };
 use crate::spec::{
     AccessPolicy, Availability, EndpointMode, Labels, LbPolicy, NodeRole, PolicyDefault,
@@ -84,6 +84,9 @@ pub struct Assignment {
     /// See [`State::allows_reservations`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub allows_reservations: bool,
+    /// See [`State::engine_networks`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub engine_networks: Vec<Arc<EngineNetwork>>,
 }
 
 impl Assignment {
@@ -217,6 +220,7 @@ impl Assignment {
             epoch,
             replaced_managers,
             allows_reservations,
+            engine_networks,
         } = self;
 
         *node == other.node
@@ -244,6 +248,7 @@ impl Assignment {
             && *epoch == other.epoch
             && *replaced_managers == other.replaced_managers
             && *allows_reservations == other.allows_reservations
+            && *engine_networks == other.engine_networks
     }
 }
 

@@ -16,7 +16,7 @@ pub use attachment_report::{AttachmentReport, PortRange, Readiness};
 pub use cluster::{Cluster, GossipKey, JoinTokens, StoredCa};
 pub use encryption::{Cipher, KeyBytes, KeyRotation, KeyRotationStep, Keyring, NetworkKeys};
 pub use epoch::Epoch;
-pub use network::{DataPlaneMode, Network};
+pub use network::{DataPlaneMode, EngineNetwork, Network};
 pub use node::{HostNetworks, ManagerStatus, Node, NodeStatus};
 pub use secret::{Config, Secret};
 pub(crate) use service::UNPUBLISHED_PORT_TIMEOUT;

@@ -33,6 +33,18 @@ pub struct Network {
     pub keys: Option<NetworkKeys>,
 }
 
+/// A bridge, macvlan or ipvlan network of swarm scope. The swarm only stores its definition: each node's
+/// container engine creates an instance of its own, and allocates the addresses in it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct EngineNetwork {
+    /// The network's id.
+    pub id: NetworkId,
+    /// Version and timestamps.
+    pub meta: Meta,
+    /// The network's specification.
+    pub spec: NetworkSpec,
+}
+
 keywords! {
     /// The data plane that forwards a network's frames on every node: `--opt plane=…`.
     DataPlaneMode {

@@ -12,7 +12,7 @@ pub struct NetworkSpec {
     /// Unique among networks.
     #[serde(deserialize_with = "nullable")]
     pub name: String,
-    /// `overlay` for networks of the swarm.
+    /// `overlay`, or a driver [of the engine](Self::is_of_engine).
     #[serde(deserialize_with = "nullable")]
     pub driver: String,
     /// `swarm` or empty.
@@ -48,6 +48,17 @@ pub struct NetworkSpec {
 }
 
 impl NetworkSpec {
+    /// Whether the network has one of the drivers that container engines provide.
+    pub fn is_of_engine(&self) -> bool {
+        matches!(self.driver.as_str(), "bridge" | "macvlan" | "ipvlan")
+    }
+
+    /// The configuration-only network that holds each node's subnets and driver options.
+    pub fn config_from(&self) -> Option<&str> {
+        let name = self.extra.get("ConfigFrom")?.get("Network")?.as_str()?;
+        (!name.is_empty()).then_some(name)
+    }
+
     /// The requested subnets.
     pub fn subnets(&self) -> &[IpamConfig] {
         self.ipam

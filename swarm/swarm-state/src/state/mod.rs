@@ -7,6 +7,7 @@ mod plan_cache;
 mod removed_service;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use overlay_ipam::{IdPool, Ipam};
 use serde::{Deserialize, Serialize};
@@ -17,8 +18,8 @@ use self::former_attachments::FormerAttachments;
 use self::plan_cache::PlanCache;
 pub(crate) use self::removed_service::RemovedService;
 use crate::object::{
-    AttachmentGrant, Cluster, Config, HostNetworks, KeyRotation, Network, Node, Secret, Service,
-    Task,
+    AttachmentGrant, Cluster, Config, EngineNetwork, HostNetworks, KeyRotation, Network, Node,
+    Secret, Service, Task,
 };
 use crate::recent_changes::RecentChanges;
 use crate::spec::Protocol;
@@ -56,6 +57,9 @@ pub struct State {
     pub(crate) gossip_rotation: KeyRotation,
     pub(crate) nodes: Table<NodeId, Node>,
     pub(crate) networks: Table<NetworkId, Network>,
+    /// In the order of their creation. They are few, and every assignment has all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) engine_networks: Vec<Arc<EngineNetwork>>,
     pub(crate) services: Table<ServiceId, Service>,
     /// Removed services whose tasks are still stopping.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -110,6 +114,7 @@ impl State {
             gossip_rotation: KeyRotation::default(),
             nodes: Table::new(),
             networks: Table::new(),
+            engine_networks: Vec::new(),
             services: Table::new(),
             removed_services: BTreeMap::new(),
             tasks: Table::new(),
@@ -139,6 +144,7 @@ impl State {
             cluster: self.cluster.clone(),
             nodes: self.nodes.without_index(),
             networks: self.networks.without_index(),
+            engine_networks: self.engine_networks.clone(),
             services: self.services.without_index(),
             removed_services: self.removed_services.clone(),
             tasks: self.tasks.without_index(),
@@ -216,7 +222,12 @@ impl State {
         &self.nodes
     }
 
-    /// All networks.
+    /// The networks that the nodes' container engines provide.
+    pub fn engine_networks(&self) -> &[Arc<EngineNetwork>] {
+        &self.engine_networks
+    }
+
+    /// All overlay networks.
     pub fn networks(&self) -> &Table<NetworkId, Network> {
         &self.networks
     }

@@ -8,7 +8,7 @@ use overlay_core::MacAddr;
 use overlay_ipam::Subnet;
 use serde::Serialize;
 use swarm_node::unstable::GatewayEndpoint;
-use swarm_state::object::{AttachmentGrant, Network, NetworkAttachment, Task};
+use swarm_state::object::{AttachmentGrant, EngineNetwork, Network, NetworkAttachment, Task};
 use swarm_state::spec::{IpamConfig, Labels};
 use swarm_state::{AssignedNetwork, Assignment, NetworkId, NodeId, State, Timestamp};
 
@@ -67,16 +67,17 @@ pub struct SubnetView {
     pub subnet: IpNet,
     #[serde(rename = "IPRange", skip_serializing_if = "Option::is_none")]
     pub ip_range: Option<IpNet>,
-    pub gateway: IpAddr,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<IpAddr>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub auxiliary_addresses: BTreeMap<String, IpAddr>,
 }
 
-/// The configuration-only network that a network is based on. Always empty, because we don't support those.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+/// The configuration-only network that a network is based on.
+#[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ConfigFromView {
-    pub network: &'static str,
+    pub network: String,
 }
 
 /// An endpoint on this node.
@@ -157,6 +158,34 @@ impl NetworkView {
             peers: Vec::new(),
             services: None,
             status: None,
+        }
+    }
+
+    /// A network of the swarm that the nodes' engines provide.
+    pub fn of_engine(network: &EngineNetwork) -> Self {
+        let EngineNetwork { id, meta, spec } = network;
+        let config = spec
+            .subnets()
+            .iter()
+            .filter_map(|request| Some(as_requested(request, request.subnet.parse().ok()?)))
+            .collect();
+
+        Self {
+            scope: "swarm",
+            enable_ipv4: spec.enable_ipv4.unwrap_or(true),
+            enable_ipv6: spec.enable_ipv6.unwrap_or(false),
+            ipam: IpamView {
+                config,
+                ..IpamView::default_driver()
+            },
+            internal: spec.internal,
+            attachable: spec.attachable,
+            config_from: ConfigFromView {
+                network: spec.config_from().unwrap_or_default().to_owned(),
+            },
+            options: spec.options.clone(),
+            labels: spec.labels.clone(),
+            ..Self::local(&spec.name, &spec.driver, id.to_string(), meta.created_at)
         }
     }
 
@@ -337,6 +366,12 @@ fn requested(request: &IpamConfig, subnet: &Subnet) -> SubnetView {
     let net = request.subnet.parse::<IpNet>().ok();
     let fixed_net = net.filter(|net| !net.network().is_unspecified());
 
+    let mut view = as_requested(request, fixed_net.unwrap_or(subnet.net));
+    view.gateway.get_or_insert(subnet.gateway);
+    view
+}
+
+fn as_requested(request: &IpamConfig, subnet: IpNet) -> SubnetView {
     let auxiliary_addresses = request
         .auxiliary_addresses
         .iter()
@@ -344,9 +379,9 @@ fn requested(request: &IpamConfig, subnet: &Subnet) -> SubnetView {
         .collect();
 
     SubnetView {
-        subnet: fixed_net.unwrap_or(subnet.net),
+        subnet,
         ip_range: request.ip_range.parse().ok(),
-        gateway: request.gateway.parse().unwrap_or(subnet.gateway),
+        gateway: request.gateway.parse().ok(),
         auxiliary_addresses,
     }
 }
@@ -355,7 +390,7 @@ fn allocated(subnet: &Subnet) -> SubnetView {
     SubnetView {
         subnet: subnet.net,
         ip_range: subnet.range,
-        gateway: subnet.gateway,
+        gateway: Some(subnet.gateway),
         auxiliary_addresses: BTreeMap::new(),
     }
 }

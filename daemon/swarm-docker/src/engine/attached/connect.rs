@@ -13,6 +13,7 @@ use crate::api::app::records::{Endpoint, EngineEndpoint, Locked, Record};
 use crate::api::error::{ApiError, truncated};
 use crate::api::handlers::networks::lookup::{find_own, is_predefined};
 use crate::api::json::Fields as _;
+use crate::engine::instances;
 use crate::engine::lookup;
 use crate::engine::lookup::is_of_engine;
 use crate::engine::{Engine, json_request, read_request};
@@ -179,7 +180,11 @@ pub(super) async fn overlay_network(
     // Modes such as `container:ID` have a colon.
     let is_mode = matches!(term, "" | "default") || is_predefined(term) || term.contains(':');
     let is_in_swarm = app.node.status().state == swarm_node::State::Active;
-    if is_mode || !is_in_swarm || is_of_engine(app, term).await {
+    if is_mode
+        || !is_in_swarm
+        || instances::provide(app, term).await?
+        || is_of_engine(app, term).await
+    {
         return Ok(None);
     }
 

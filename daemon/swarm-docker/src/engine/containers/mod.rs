@@ -94,6 +94,7 @@ async fn forward(
         ("GET", "json", _) => {
             let mut container = read_json(engine.forward(request).await?).await?;
             Additions::new(app).add_to_details(&mut container);
+            super::instances::add_to_container(app, engine, &mut container).await?;
             Ok(Json(container).into_response())
         }
         ("GET", "stats", _) if is_joined || record.is_some() => Ok(stats::with_interfaces(

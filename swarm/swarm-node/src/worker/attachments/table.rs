@@ -268,6 +268,7 @@ impl Entry {
             device: self.device.to_local(),
             host_ports: options.host_ports,
             default_dns_servers: Vec::new(),
+            engine_interfaces: None,
             attachment: Some(AttachmentSettings {
                 interface: self.slot.interface.clone(),
                 dns_addr: self.slot.dns_addr,

@@ -9,14 +9,12 @@ use ipnet::IpNet;
 use overlay_dataplane::{
     AccessPolicy, HostAccess, LinkName, NetNs, PortKey, PublishOn, PublishedPort, State, Workload,
 };
-#[cfg(feature = "tasks")]
-use swarm_state::spec::PortConfig;
 use swarm_state::{AssignedTask, Assignment, TaskId, object::AttachmentGrant, spec};
 
 use super::describe::{interface, protocol, publish_on};
 use crate::model::HostPort;
 #[cfg(feature = "tasks")]
-use crate::model::Protocol;
+use crate::{model::Protocol, runtime::LaunchSpec};
 
 /// What only this node knows about a workload.
 #[derive(Clone, Debug)]
@@ -27,6 +25,19 @@ pub(in crate::worker) struct LocalWorkload {
     pub(in crate::worker) attachment: Option<AttachmentSettings>,
     /// The engine's DNS servers, for a task whose service specifies none.
     pub(in crate::worker) default_dns_servers: Vec<IpAddr>,
+    pub(in crate::worker) engine_interfaces: Option<EngineInterfaces>,
+}
+
+/// The interfaces that a task has in bridge, macvlan and ipvlan networks.
+#[derive(Clone, Debug)]
+#[cfg_attr(
+    not(feature = "tasks"),
+    allow(dead_code, reason = "only tasks have them")
+)]
+pub(in crate::worker) struct EngineInterfaces {
+    count: usize,
+    are_internal: bool,
+    dns_servers: Vec<IpAddr>,
 }
 
 #[derive(Clone, Debug)]
@@ -56,23 +67,27 @@ pub(in crate::worker) struct AttachmentSettings {
 
 impl LocalWorkload {
     #[cfg(feature = "tasks")]
-    pub(in crate::worker) fn task(
-        netns: Arc<NetNs>,
-        ports: &[PortConfig],
-        default_dns_servers: &[IpAddr],
-    ) -> Self {
-        let host_ports = ports.iter().map(|port| HostPort {
+    pub(in crate::worker) fn task(netns: Arc<NetNs>, launch: &LaunchSpec) -> Self {
+        let host_ports = launch.host_ports.iter().map(|port| HostPort {
             protocol: Protocol::from_spec(port.protocol()),
             host_port: port.published_port,
             target_port: port.target_port,
             host_addr: None,
         });
 
+        let networks = &launch.engine_networks;
+        let engine_interfaces = (!networks.is_empty()).then(|| EngineInterfaces {
+            count: networks.len(),
+            are_internal: networks.iter().all(|network| network.spec.internal),
+            dns_servers: launch.namespace_dns_servers.clone(),
+        });
+
         Self {
             host_ports: host_ports.collect(),
             device: LocalDevice::Namespace(netns),
             attachment: None,
-            default_dns_servers: default_dns_servers.to_vec(),
+            default_dns_servers: launch.default_dns_servers.clone(),
+            engine_interfaces,
         }
     }
 
@@ -111,6 +126,10 @@ impl LocalWorkload {
             (None, assignment) => Some(access_of_task(id, assignment, state)),
         };
 
+        if let Some(interfaces) = &self.engine_interfaces {
+            interfaces.apply(&mut workload, assignment);
+        }
+
         // The managers apply a network's default to services, but never see the policy of an attachment.
         if let Some(assignment) = assignment
             && let Some(attachment) = assignment.attachment(id)
@@ -122,6 +141,37 @@ impl LocalWorkload {
             policy.allow_from.get_or_insert_default();
         }
         workload
+    }
+}
+
+impl EngineInterfaces {
+    fn apply(&self, workload: &mut Workload, assignment: Option<&Assignment>) {
+        workload.namespace_dns_servers.clone_from(&self.dns_servers);
+        workload.gateway_interface_name = LinkName::new(GATEWAY_INTERFACE).ok();
+
+        // The engine has taken the first names.
+        let ingress = assignment
+            .and_then(|assignment| assignment.networks.iter().find(|network| network.ingress))
+            .map(|network| network.id.as_str());
+        let overlays = workload
+            .interfaces
+            .iter()
+            .filter(|interface| Some(interface.network.as_str()) != ingress);
+        for (interface, number) in overlays.zip(self.count..) {
+            let name = format!("eth{number}")
+                .parse()
+                .expect("this is a short name");
+            workload
+                .interface_names
+                .insert(interface.network.clone(), name);
+        }
+
+        // To the data plane this is a task without networks, which it would let out through the gateway.
+        if self.are_internal && workload.interface_names.is_empty() {
+            let policy = workload.access.get_or_insert_default();
+            policy.allow_to.get_or_insert_default();
+            policy.is_audit = false;
+        }
     }
 }
 

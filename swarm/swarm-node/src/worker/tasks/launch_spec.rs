@@ -64,6 +64,8 @@ pub(in crate::worker) fn launch_spec(
         spec: expanded,
         health_check: None,
         host_ports: Vec::new(),
+        engine_networks: Vec::new(),
+        namespace_dns_servers: Vec::new(),
         default_dns_servers: Vec::new(),
         files: Vec::new(),
         registry_auth: assigned.registry_auth.clone(),
@@ -118,12 +120,16 @@ pub(in crate::worker) fn add_own_name(
 
     if launch.host_network {
         addresses = vec![network.config.addresses.data_path.local];
-    } else if addresses.is_empty() {
+    } else if addresses.is_empty() && launch.engine_networks.is_empty() {
         let data_plane = &network.data_plane;
         let gateway_addr = data_plane.read(|state| state.gateway_addr(assigned.task.id.as_str()));
         addresses.extend(gateway_addr.map(IpAddr::from));
     }
 
+    add_own_addresses(launch, &addresses);
+}
+
+pub(super) fn add_own_addresses(launch: &mut LaunchSpec, addresses: &[IpAddr]) {
     // As in Docker, `db.example.com` is also known as `db`.
     let hostname = &launch.hostname;
     let names = match hostname.split_once('.') {

@@ -4,6 +4,7 @@
 
 mod deleted_tasks;
 mod driver;
+pub(crate) mod engine_networks;
 mod errors;
 mod evacuation;
 mod files;
@@ -95,6 +96,8 @@ impl Adopted {
                     .launch
                     .host_ports
                     .clone_from(&assigned.task.status.port_status);
+                found.launch.engine_networks =
+                    engine_networks::of_task(saved.as_deref(), &assigned.task);
             }
             tasks.insert(task, found);
         }
@@ -110,11 +113,7 @@ impl Adopted {
     /// otherwise remove their interfaces.
     pub(super) async fn connect(&self, network: &Arc<NodeNetwork>) -> Result<(), ConnectError> {
         for (&task, found) in &self.tasks {
-            let workload = LocalWorkload::task(
-                Arc::clone(&found.netns),
-                &found.launch.host_ports,
-                &found.launch.default_dns_servers,
-            );
+            let workload = LocalWorkload::task(Arc::clone(&found.netns), &found.launch);
             if !found.launch.host_network {
                 network.adopt(task, workload).await?;
             }
@@ -156,6 +155,9 @@ impl Adopted {
         let task_cleanup = deleted_tasks::run(Arc::clone(&tasks.runtime), leader.clone());
         group.spawn_loop("task cleanup", task_cleanup);
 
+        let network_cleanup = engine_networks::remove_stale(Arc::clone(&tasks));
+        group.spawn_loop("network cleanup", network_cleanup);
+
         let watcher = watch_runtime(Arc::clone(&tasks.runtime), alarm.clone());
         group.spawn("runtime watcher", watcher);
 
@@ -187,6 +189,7 @@ impl Tasks {
         for task in self.runtime.ended().await {
             self.runtime.remove(&task).await;
         }
+        engine_networks::remove_all(&*self.runtime).await;
         remove_task_dir(&self.network.config.node).await;
     }
 
@@ -229,6 +232,7 @@ pub(super) async fn remove_leftovers(config: &NodeConfig) {
     for task in runtime.ended().await {
         runtime.remove(&task).await;
     }
+    engine_networks::remove_all(&**runtime).await;
     remove_task_dir(config).await;
 }
 

@@ -14,10 +14,10 @@ use swarm_state::{
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    Tasks,
+    Tasks, engine_networks,
     files::task_files,
     host_ports::select_host_ports,
-    launch_spec::{add_own_name, launch_spec},
+    launch_spec::{add_own_addresses, add_own_name, launch_spec},
     name_resolution,
 };
 use crate::{
@@ -48,6 +48,8 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
     let mut launch = blocking(move || launch_spec(&config, &task))
         .await
         .map_err(|error| error.to_string())?;
+    launch.engine_networks =
+        engine_networks::of_task(tasks.cluster.assignment().as_deref(), &assigned.task);
 
     // Reject what the runtime cannot do before spending time on pulling the image.
     tasks
@@ -119,21 +121,41 @@ pub(super) async fn start(
     assigned: &AssignedTask,
     launch: &mut LaunchSpec,
 ) -> Result<RunningTask, String> {
+    let started = connect_and_start(tasks, assigned, launch).await;
+    if started.is_err() && !launch.engine_networks.is_empty() {
+        tasks.runtime.remove(&launch.task).await;
+    }
+    started
+}
+
+async fn create_namespace(tasks: &Tasks, launch: &mut LaunchSpec) -> Result<NetNs, String> {
+    if !launch.engine_networks.is_empty() {
+        let created = tasks.runtime.create_namespace(launch).await;
+        let namespace = created.map_err(|error| error.to_string())?;
+        add_own_addresses(launch, &namespace.addresses);
+        launch.namespace_dns_servers = namespace.dns_servers;
+        return Ok(namespace.netns);
+    }
+
     let netns = if launch.host_network {
         NetNs::current()
     } else {
         blocking(NetNs::create).await
     };
-    let netns = Arc::new(netns.map_err(|error| format!("network namespace: {error}"))?);
+    netns.map_err(|error| format!("network namespace: {error}"))
+}
+
+async fn connect_and_start(
+    tasks: &Tasks,
+    assigned: &AssignedTask,
+    launch: &mut LaunchSpec,
+) -> Result<RunningTask, String> {
+    let netns = Arc::new(create_namespace(tasks, launch).await?);
 
     // Connect the namespace before the program starts, so that its first packet already has a network.
     if !launch.host_network {
         launch.host_ports = select_host_ports(&tasks.network, &assigned.task.endpoint_spec.ports)?;
-        let workload = LocalWorkload::task(
-            Arc::clone(&netns),
-            &launch.host_ports,
-            &launch.default_dns_servers,
-        );
+        let workload = LocalWorkload::task(Arc::clone(&netns), launch);
         connect(&tasks.network, assigned.task.id, workload)
             .await
             .map_err(|error| wording().message(&error))?;

@@ -1,9 +1,11 @@
 //! The networks of the swarm and of this node, by name or ID.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use swarm_state::NetworkId;
+use swarm_state::object::EngineNetwork;
 use swarm_state::spec::{Labels, NetworkTarget};
 
 use crate::api::app::AppState;
@@ -25,6 +27,9 @@ pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
                 .collect()
         });
 
+    for network in engine_networks(app) {
+        networks.push(NetworkView::of_engine(&network));
+    }
     for (name, driver) in PREDEFINED {
         networks.push(local_network(app, name, driver));
     }
@@ -32,6 +37,15 @@ pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
         networks.push(gateway_bridge(app, subnet));
     }
     networks
+}
+
+/// The swarm's bridge, macvlan and ipvlan networks, which workers know too.
+pub(crate) fn engine_networks(app: &AppState) -> Vec<Arc<EngineNetwork>> {
+    let node = app.node.raw();
+    node.read(|state| state.engine_networks().to_vec())
+        .ok()
+        .or_else(|| Some(node.assignment()?.engine_networks.clone()))
+        .unwrap_or_default()
 }
 
 /// Finds a network that is not the engine's.
@@ -138,7 +152,7 @@ fn gateway_bridge(app: &AppState, subnet: Ipv4Net) -> NetworkView {
     bridge.ipam.config.push(SubnetView {
         subnet: subnet.trunc().into(),
         ip_range: None,
-        gateway: subnet.addr().into(),
+        gateway: Some(subnet.addr().into()),
         auxiliary_addresses: BTreeMap::new(),
     });
     bridge.options = gateway_options();

@@ -166,7 +166,7 @@ pub(crate) async fn rotate_keys(
     };
 
     let network = lookup::find(lookup::all(&app), &term, "")?;
-    let Ok(id) = network.id.parse::<NetworkId>() else {
+    let Some(id) = overlay_id(&network) else {
         let text = format!(
             "network {} is not encrypted: it is not an overlay network",
             network.name
@@ -187,7 +187,7 @@ pub(crate) async fn grow(
     Spec(subnet): Spec<IpamConfig>,
 ) -> Result<Json<UpdateResponse>, ApiError> {
     let network = lookup::find(lookup::all(&app), &term, "")?;
-    let Ok(id) = network.id.parse::<NetworkId>() else {
+    let Some(id) = overlay_id(&network) else {
         let text = format!(
             "network {} cannot grow: it is not an overlay network",
             network.name
@@ -222,7 +222,7 @@ pub(crate) async fn set_default(
         ));
     };
     let network = lookup::find(lookup::all(&app), &term, "")?;
-    let Ok(id) = network.id.parse::<NetworkId>() else {
+    let Some(id) = overlay_id(&network) else {
         let text = format!(
             "network {} has no access policies: it is not an overlay network",
             network.name
@@ -282,6 +282,14 @@ pub(crate) async fn disconnect(
     Err(no_container(&body))
 }
 
+fn overlay_id(network: &NetworkView) -> Option<NetworkId> {
+    network
+        .id
+        .parse()
+        .ok()
+        .filter(|_| network.driver == "overlay")
+}
+
 /// Adds the network's containers, peers and address usage; with `verbose` also its services.
 fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool) -> NetworkView {
     let details = app.node.raw().read(|state| {
@@ -331,14 +339,15 @@ pub(crate) fn check_not_predefined(name: &str) -> Result<(), ApiError> {
 fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiError> {
     let name = &spec.name;
     check_not_predefined(name)?;
-    if spec.driver != "overlay" {
-        let driver = if spec.driver.is_empty() {
-            "bridge"
-        } else {
-            &spec.driver
-        };
+    if spec.driver.is_empty() {
+        "bridge".clone_into(&mut spec.driver);
+    }
+
+    let is_of_engine = spec.is_of_engine() && spec.scope == "swarm";
+    if spec.driver != "overlay" && !is_of_engine {
         return Err(ApiError::unimplemented(format!(
-            "the network driver {driver} is not supported; use --driver overlay"
+            "the network driver {} is not supported; use --driver overlay",
+            spec.driver
         )));
     }
 
@@ -366,8 +375,10 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
         )));
     }
 
-    check_options(&spec)?;
-    check_mtu(&spec).map_err(ApiError::bad_request)?;
+    if !is_of_engine {
+        check_options(&spec)?;
+        check_mtu(&spec).map_err(ApiError::bad_request)?;
+    }
 
     remove_request_fields(&mut spec)?;
     Ok(spec)
@@ -393,14 +404,17 @@ fn remove_request_fields(spec: &mut NetworkSpec) -> Result<(), ApiError> {
         .extra
         .remove("ConfigOnly")
         .is_some_and(|value| value == true);
-    let config_from = spec.extra.remove("ConfigFrom");
-    let source = config_from
-        .as_ref()
-        .and_then(|from| from.get("Network")?.as_str());
+    if config_only {
+        return Err(ApiError::bad_request(
+            "a configuration-only network belongs to the engine of one node; leave out --driver and --scope",
+        ));
+    }
 
-    if config_only || source.is_some_and(|source| !source.is_empty()) {
+    if spec.config_from().is_none() {
+        spec.extra.remove("ConfigFrom");
+    } else if !spec.is_of_engine() {
         return Err(ApiError::unimplemented(
-            "configuration-only networks are not supported; leave out --config-only and --config-from",
+            "an overlay network has the same configuration on all nodes; leave out --config-from",
         ));
     }
     Ok(())

@@ -1,0 +1,95 @@
+//! The engine's instances of the swarm's bridge, macvlan and ipvlan networks. Each has the name of the swarm's
+//! network, and clients see the two as one.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use swarm_node::runtime::network_holder_name;
+use swarm_state::object::EngineNetwork;
+use tokio::time::timeout;
+
+use super::kind::task_of;
+use super::lookup::QUERY_TIMEOUT;
+use super::{Engine, encoded};
+use crate::api::app::AppState;
+use crate::api::error::ApiError;
+use crate::api::handlers::networks::lookup::engine_networks;
+use crate::api::json::Fields as _;
+
+/// Finds such a network by its name or ID in the swarm.
+pub(super) fn find(app: &AppState, term: &str) -> Option<Arc<EngineNetwork>> {
+    engine_networks(app)
+        .into_iter()
+        .find(|network| network.spec.name == term || network.id.as_str() == term)
+}
+
+/// If `term` is such a network, creates its instance for a standalone container and returns true.
+pub(super) async fn provide(app: &AppState, term: &str) -> Result<bool, ApiError> {
+    let Some(network) = find(app, term) else {
+        return Ok(false);
+    };
+
+    let name = &network.spec.name;
+    if !network.spec.attachable {
+        return Err(ApiError::forbidden(format!(
+            "network {name} not manually attachable; create it with --attachable"
+        )));
+    }
+    if name != term {
+        return Err(ApiError::bad_request(format!(
+            "the container engine knows this network only by its name; use {name}"
+        )));
+    }
+
+    app.node.raw().create_engine_network(&network).await?;
+    Ok(true)
+}
+
+/// Whether a network of the engine is the instance of one in the swarm.
+pub(super) fn is_instance(network: &Value) -> bool {
+    network.is_set("/Labels/com.docker.swarm.overlay.network")
+}
+
+/// Adds this node's settings and containers to the swarm's view of a network.
+pub(super) async fn add_to_network(app: &AppState, engine: &Engine, network: &mut Value) {
+    let path = format!("/networks/{}", encoded(network.text("/Name")));
+    let instance = match timeout(QUERY_TIMEOUT, engine.get(&path)).await {
+        Ok(Ok(instance)) if is_instance(&instance) => instance,
+        Ok(_) | Err(_) => return,
+    };
+    network.set(&["IPAM"], instance.at("/IPAM").clone());
+    network.set(&["Options"], instance.at("/Options").clone());
+
+    let tasks = app.node.raw().own_tasks();
+    for (mut id, endpoint) in instance.entries("/Containers") {
+        let mut shown = endpoint.clone();
+        if let Some(own) = tasks
+            .iter()
+            .find(|own| network_holder_name(own.task.id.as_str()) == endpoint.text("/Name"))
+        {
+            id = &own.container.id;
+            shown.set(&["Name"], own.task.container_name());
+        }
+        network.set(&["Containers", id], shown);
+    }
+}
+
+/// Adds a task's addresses in such networks to the details of its container.
+pub(super) async fn add_to_container(
+    app: &AppState,
+    engine: &Engine,
+    container: &mut Value,
+) -> Result<(), ApiError> {
+    let Some(task) = task_of(container).filter(|_| !engine_networks(app).is_empty()) else {
+        return Ok(());
+    };
+
+    let holder = engine.inspect(&network_holder_name(task.as_str())).await?;
+    for (name, endpoint) in holder
+        .unwrap_or_default()
+        .entries("/NetworkSettings/Networks")
+    {
+        container.set(&["NetworkSettings", "Networks", name], endpoint.clone());
+    }
+    Ok(())
+}

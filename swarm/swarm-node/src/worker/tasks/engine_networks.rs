@@ -1,0 +1,76 @@
+//! Tells the runtime about the swarm's bridge, macvlan and ipvlan networks.
+
+use std::{sync::Arc, time::Duration};
+
+use swarm_state::{
+    Assignment,
+    object::{EngineNetwork, Task},
+};
+use tokio::time::{sleep, timeout};
+
+use super::Tasks;
+use crate::runtime::{NetworkDefinition, TaskRuntime};
+
+pub(crate) fn definition(network: &EngineNetwork) -> NetworkDefinition {
+    NetworkDefinition {
+        id: network.id.to_string(),
+        spec: network.spec.clone(),
+    }
+}
+
+pub(super) fn of_task(assignment: Option<&Assignment>, task: &Task) -> Vec<NetworkDefinition> {
+    let targets = &task.spec.networks;
+    assignment
+        .iter()
+        .flat_map(|assignment| &assignment.engine_networks)
+        .filter(|network| {
+            targets
+                .iter()
+                .any(|target| target.target == network.id.as_str())
+        })
+        .map(|network| definition(network))
+        .collect()
+}
+
+/// Removes this node's instances of the networks that the swarm no longer has, until the worker stops.
+pub(super) async fn remove_stale(tasks: Arc<Tasks>) {
+    let mut assignments = tasks.cluster.assignment.subscribe();
+    let mut retained = None;
+
+    assignments.mark_changed();
+    while assignments.changed().await.is_ok() {
+        let Some(assignment) = assignments.borrow_and_update().clone() else {
+            continue;
+        };
+        let ids: Vec<String> = assignment
+            .engine_networks
+            .iter()
+            .map(|network| network.id.to_string())
+            .collect();
+        if retained.as_ref() == Some(&ids) {
+            continue;
+        }
+
+        // This fails for as long as a container is in such a network.
+        retained = tasks
+            .runtime
+            .retain_networks(&ids)
+            .await
+            .is_ok()
+            .then_some(ids);
+        if retained.is_none() {
+            sleep(RETRY_INTERVAL).await;
+            assignments.mark_changed();
+        }
+    }
+}
+
+/// Removes all instances, when the node leaves the swarm.
+pub(super) async fn remove_all(runtime: &dyn TaskRuntime) {
+    if let Ok(Err(error)) = timeout(REMOVE_TIMEOUT, runtime.retain_networks(&[])).await {
+        tracing::warn!(%error, "networks of the swarm may remain in the container engine");
+    }
+}
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
