@@ -84,6 +84,11 @@ fn check_service(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(),
         &spec.labels,
         before.map(|before| &before.labels),
     )?;
+    if !spec.has_valid_data_hosts() {
+        let text =
+            "label migrated.nodes must list replicas and their hosts, such as 1=node01,2=node02";
+        return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text));
+    }
     spec.check_audit()
         .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))?;
     check_new(

@@ -312,6 +312,10 @@ impl State {
             }
         }
 
+        if service.spec.mode.is_job() {
+            counts.completed += service.spec.finished_before_migration().len() as u64;
+        }
+
         // Replicated services specify their desired count; only global ones derive it from their tasks.
         match &service.spec.mode {
             ServiceMode::Replicated(mode) => counts.desired = mode.replicas.unwrap_or(1),

@@ -170,6 +170,13 @@ impl Remedies for Docker {
         format!("Compare \"docker service inspect {name}\" with the labels of the nodes")
     }
 
+    fn return_to_volume(&self, name: &str, host: &str) -> String {
+        format!(
+            "Move it back with \"docker service update --constraint-add node.hostname=={host} {name}\", \
+             or copy the data. To accept the new volume, run \"docker service update --force {name}\""
+        )
+    }
+
     fn resume_update(&self, name: &str) -> String {
         format!(
             "Correct the service and update it again, or run \"docker service rollback {name}\""

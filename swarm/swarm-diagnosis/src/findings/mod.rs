@@ -57,6 +57,8 @@ pub enum Cause {
     MissingReplicas,
     /// The update or rollback of a service has stopped after a failure.
     PausedUpdate,
+    /// A replica has moved to another node, and left the content of a local volume behind.
+    EmptyVolume,
     /// A network has no free address.
     FullNetwork,
     /// A subnet of the swarm overlaps with a network of a host.

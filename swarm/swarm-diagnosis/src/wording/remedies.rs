@@ -178,6 +178,13 @@ pub trait Remedies {
         format!("Compare the constraints of {name} with the labels of the nodes")
     }
 
+    /// A replica has left the content of a volume behind on `host`.
+    fn return_to_volume(&self, name: &str, host: &str) -> String {
+        format!(
+            "Constrain {name} to {host}, or copy the data. To accept the new volume, restart the service"
+        )
+    }
+
     /// The update of a service has paused.
     fn resume_update(&self, name: &str) -> String {
         format!("Correct {name} and update it again, or roll it back")

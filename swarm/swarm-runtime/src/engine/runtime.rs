@@ -182,9 +182,11 @@ impl EngineRuntime {
         if let Some(reason) = engine.status.incompatibility {
             return Err(RuntimeError::Unsupported { reason });
         }
-        for mount in &Options::parse(&launch.spec)?.container.mounts {
+        let requested = Options::parse(&launch.spec)?.container.mounts;
+        for mount in &requested {
             mounts::check_support(&engine, mount)?;
         }
+        let note = mounts::note_new_volumes(&engine, &requested).await;
 
         let images = options::images(launch);
         let mut prepared = PreparedTask::default();
@@ -210,6 +212,7 @@ impl EngineRuntime {
             }
         }
 
+        prepared.note = note;
         prepared.is_container = true;
         lock(&self.prepared).insert(launch.task.clone(), images);
         Ok(prepared)

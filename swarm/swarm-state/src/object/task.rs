@@ -81,6 +81,16 @@ impl Task {
     pub(crate) const ENGINE_FAILED: &str =
         "the container engine has stopped, or has lost the container";
 
+    /// Begins the status message of a running task whose node lacked some of its volumes. Their names
+    /// follow, separated by spaces.
+    pub const NEW_VOLUMES: &str = "started with new volumes: ";
+
+    /// The named volumes that were created for this task. Known only while it is running.
+    pub fn new_volumes(&self) -> impl Iterator<Item = &str> {
+        let names = self.status.message.strip_prefix(Self::NEW_VOLUMES);
+        names.unwrap_or_default().split_whitespace()
+    }
+
     /// Whether the task failed because of its host or container engine, through no fault of its own.
     pub fn was_failed_by_node(&self) -> bool {
         let error = &self.status.err;

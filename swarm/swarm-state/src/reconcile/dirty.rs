@@ -64,7 +64,7 @@ fn same_port(a: &PortConfig, b: &PortConfig) -> bool {
 
 /// Reduces a specification to a canonical form, with defaults filled in and without the placement or
 /// empty values.
-fn normalized(spec: &TaskSpec) -> Value {
+pub(super) fn normalized(spec: &TaskSpec) -> Value {
     let mut spec = TaskSpec {
         placement: None,
         ..spec.clone()

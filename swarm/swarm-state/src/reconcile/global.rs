@@ -13,8 +13,12 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     }
 
     let constraints = service.spec.task_template.constraints();
+    let finished = service.spec.finished_before_migration();
     for node in plan.state.nodes().values() {
         if !node.is_schedulable() || !meets_constraints(node, constraints) {
+            continue;
+        }
+        if finished.contains(node.description.hostname.as_str()) {
             continue;
         }
 

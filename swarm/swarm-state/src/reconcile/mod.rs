@@ -15,6 +15,7 @@ mod global;
 mod outage;
 mod pull_first;
 mod reap;
+mod redeploy;
 mod relocate;
 mod replicated;
 mod restart;
@@ -27,6 +28,7 @@ mod update;
 
 pub use crate::constraint::{Constraint, ConstraintError, parse_constraint};
 pub(crate) use dirty::is_dirty;
+pub use redeploy::keep_migrated;
 pub use start_again::start_again;
 
 use crate::object::Service;

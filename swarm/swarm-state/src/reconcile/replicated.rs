@@ -1,6 +1,6 @@
 //! Replicated services and jobs: one task in each slot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::builder::PlanBuilder;
 use super::restart::{has_given_up, is_filled};
@@ -19,17 +19,20 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
 
 fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, replicas: u64) {
     let service = service_tasks.service;
-    let mut filled_slots = Vec::new();
+    let mut filled_slots = finished_slots(service);
     for (task_slot, tasks) in &service_tasks.task_slots {
         if let TaskSlot::Replica(slot) = task_slot
             && is_filled(service, tasks, plan.now)
         {
-            filled_slots.push(*slot);
+            filled_slots.insert(*slot);
         }
     }
+    let mut filled_slots = Vec::from_iter(filled_slots);
+    let mut with_data = service.spec.data_hosts();
 
     // Fixed addresses are tied to slot numbers, so such a service must use exactly the slots 1 to n.
     if !service.spec.fixed_addresses().task_ranges.is_empty() {
+        with_data.clear();
         for slot in filled_slots.extract_if(.., |slot| *slot > replicas) {
             remove_slot(plan, service_tasks, slot);
         }
@@ -38,8 +41,13 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
     let count = u64::try_from(filled_slots.len()).unwrap_or(u64::MAX);
     if count <= replicas {
         let missing = usize::try_from(replicas - count).unwrap_or(usize::MAX);
-        // A binary search works because `filled_slots` comes from a `BTreeMap`, and so is sorted.
-        let empty_slots = (1..=replicas).filter(|slot| filled_slots.binary_search(slot).is_err());
+
+        // Slots with data come first even if their numbers have gaps, because volumes can be named after them.
+        let others = (1..=replicas).filter(|slot| !with_data.contains_key(slot));
+        let slots = with_data.range(1..).map(|(slot, _)| *slot).chain(others);
+
+        // A binary search works because `filled_slots` comes from a `BTreeSet`, and so is sorted.
+        let empty_slots = slots.filter(|slot| filled_slots.binary_search(slot).is_err());
         for slot in empty_slots.take(missing.min(MAX_SLOTS_PER_PLAN)) {
             plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);
         }
@@ -49,6 +57,14 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
     for slot in surplus_slots(plan.state, service_tasks, &filled_slots, replicas) {
         remove_slot(plan, service_tasks, slot);
     }
+}
+
+fn finished_slots(service: &Service) -> BTreeSet<u64> {
+    let finished = service.spec.finished_before_migration();
+    finished
+        .iter()
+        .filter_map(|slot| slot.parse().ok())
+        .collect()
 }
 
 fn remove_slot(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, slot: u64) {
@@ -128,9 +144,10 @@ fn run_job(
         .unwrap_or(usize::MAX)
         .saturating_sub(running);
 
+    let finished = finished_slots(service);
     let open_slots = (0..total_completions).filter(|slot| {
         let tasks = service_tasks.tasks_in(TaskSlot::Replica(*slot));
-        needs_run(service, tasks, now)
+        !finished.contains(slot) && needs_run(service, tasks, now)
     });
     for slot in open_slots.take(available.min(MAX_SLOTS_PER_PLAN)) {
         plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);

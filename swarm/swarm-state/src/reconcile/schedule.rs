@@ -137,6 +137,8 @@ struct Demand<'a> {
     predecessor: Option<&'a Task>,
     /// Always false in a swarm without any engine, because a custom runtime may have images of its own.
     needs_engine: bool,
+    /// The name of the only host that has the data of a migrated replica.
+    data_host: Option<&'a str>,
 }
 
 /// Nodes that agree in all labels of the placement preferences.
@@ -163,7 +165,15 @@ impl<'a> Demand<'a> {
             task,
             predecessor: predecessor(state, task),
             needs_engine: state.has_container_engine() && task.spec.needs_engine(),
+            data_host: state
+                .service(task.service_id)
+                .and_then(|service| service.spec.data_hosts().remove(&task.slot)),
         }
+    }
+
+    fn has_data_on(&self, node: &Node) -> bool {
+        self.data_host
+            .is_none_or(|host| host.eq_ignore_ascii_case(&node.description.hostname))
     }
 
     fn load_on<'l>(&self, loads: &'l Loads, node: &Node) -> Cow<'l, Load> {
@@ -235,6 +245,7 @@ impl<'a> Candidates<'a> {
         first.service_id == demand.task.service_id
             && first.spec_version == demand.task.spec_version
             && first.node_id == demand.task.node_id
+            && self.demand.data_host == demand.data_host
             && self.demand.predecessor.or(demand.predecessor).is_none()
     }
 
@@ -381,7 +392,7 @@ fn unfit_reason(
         Some(UnfitReason::Unschedulable)
     } else if !has_resources(&load, task, node) {
         Some(UnfitReason::Resources)
-    } else if !meets_constraints(node, task.spec.constraints()) {
+    } else if !meets_constraints(node, task.spec.constraints()) || !demand.has_data_on(node) {
         Some(UnfitReason::Constraints)
     } else if placement.is_some_and(|placement| !placement.permits(platform)) {
         Some(UnfitReason::Platform)
@@ -423,7 +434,7 @@ fn fits(needed: i64, reserved: i64, total: i64) -> bool {
 fn explanation(state: &State, loads: &Loads, demand: &Demand<'_>) -> String {
     let task = demand.task;
     let mut unfit_nodes: BTreeMap<UnfitReason, usize> = BTreeMap::new();
-    for node in permitted_nodes(state, task) {
+    for node in permitted_nodes(state, task).filter(|node| demand.has_data_on(node)) {
         if let Some(reason) = unfit_reason(state, loads, demand, node) {
             *unfit_nodes.entry(reason).or_default() += 1;
         }
@@ -451,6 +462,16 @@ fn explanation(state: &State, loads: &Loads, demand: &Demand<'_>) -> String {
             UnfitReason::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             UnfitReason::Addresses => format!("no address left for {nodes}"),
         });
+    }
+
+    if let Some(host) = demand.data_host {
+        let absence = if texts.is_empty() {
+            ", which has not joined"
+        } else {
+            ""
+        };
+        texts.insert(0, format!("its data is on {host}{absence}"));
+        texts.push("see the service's label migrated.nodes".to_owned());
     }
 
     if texts.is_empty() {

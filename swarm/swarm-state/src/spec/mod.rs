@@ -13,6 +13,7 @@ mod health_check;
 mod keyword;
 mod lb_policy;
 mod lenient;
+pub(crate) mod migrated;
 mod network;
 mod node;
 mod own_labels;

@@ -30,6 +30,7 @@ mod keys;
 mod lb_policy;
 mod leader;
 mod liveness;
+mod migrated;
 mod model;
 mod outages;
 mod placement;

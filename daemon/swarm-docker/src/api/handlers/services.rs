@@ -111,7 +111,8 @@ pub(crate) async fn update(
     }
     let stored_auth = stored_registry_auth(&service, params.text("registryAuthFrom"))?;
     spec.registry_auth = registry_auth(&headers)?.or(stored_auth);
-    let spec = Box::new(normalise(&app, spec)?);
+    let mut spec = Box::new(normalise(&app, spec)?);
+    swarm_state::reconcile::keep_migrated(&service.spec, &mut spec);
 
     // A rollback ignores the specification in the request.
     let rejection = if rollback {

@@ -2,6 +2,8 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use axum::response::{IntoResponse as _, Response};
+use serde_json::{Value, json};
 use swarm_state::object::{AttachmentGrant, Task, TaskState};
 use swarm_state::{NodeId, ServiceId, State as SwarmState};
 
@@ -16,9 +18,14 @@ use crate::api::view::TaskView;
 pub(crate) async fn list(
     State(app): State<AppState>,
     params: Params,
-) -> Result<Json<Vec<TaskView>>, ApiError> {
+) -> Result<Response, ApiError> {
     let filter = TaskFilter::new(&app, &params)?;
-    let tasks = app.read(|state| {
+    if filter.filters.values("runtime").eq(["attachment"]) {
+        params.filters(&["runtime"])?;
+        return Ok(Json(app.read(attachment_tasks)?).into_response());
+    }
+
+    let tasks: Vec<TaskView> = app.read(|state| {
         let matching = state
             .tasks()
             .values()
@@ -26,7 +33,34 @@ pub(crate) async fn list(
         let tasks = matching.map(|task| TaskView::new(state, task));
         tasks.chain(filter.members(state)).collect()
     })?;
-    Ok(Json(tasks))
+    Ok(Json(tasks).into_response())
+}
+
+/// As in Docker, this is how a manager's clients find the standalone containers of other nodes.
+fn attachment_tasks(state: &SwarmState) -> Vec<Value> {
+    let mut tasks = Vec::new();
+    for network in state.networks().values() {
+        for attachment in state
+            .attachments_in(network.id)
+            .filter(|attachment| attachment.is_active())
+        {
+            tasks.push(json!({
+                "ID": attachment.id,
+                "NodeID": attachment.node_id,
+                "Spec": {
+                    "Runtime": "attachment",
+                    "NetworkAttachmentSpec": {"ContainerID": attachment.owner},
+                },
+                "DesiredState": "running",
+                "Status": {"State": "running"},
+                "NetworksAttachments": [{
+                    "Network": {"ID": network.id, "Spec": {"Name": network.spec.name}},
+                    "Addresses": attachment.interface.addresses,
+                }],
+            }));
+        }
+    }
+    tasks
 }
 
 /// `docker inspect` of a task.

@@ -108,7 +108,11 @@ impl TaskView {
             status: TaskStatusView {
                 timestamp: task.status.timestamp,
                 state: state.known_state(task).as_str(),
-                message: task.status.message.clone(),
+                // Clients expect Docker's message, and a new volume is usually no news.
+                message: match task.new_volumes().next() {
+                    Some(_) => "started".to_owned(),
+                    None => task.status.message.clone(),
+                },
                 err: task.status.err.clone(),
                 container_status: container_status(task),
                 port_status: PortStatusView {

@@ -1,7 +1,7 @@
 //! `docker network connect` and `disconnect`.
 
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 use swarm_node::Network;
@@ -216,6 +216,19 @@ async fn connect(
     };
     let joined = engine_networks::joined(&record, details);
     policy::check(details.at("/Config"), joined.map(|(name, _)| name))?;
+
+    // A container that was stopped when Docker left its own swarm still refers to that swarm's
+    // network, and Docker would refuse to start it.
+    if !is_running(details)
+        && details
+            .at("/NetworkSettings/Networks")
+            .get(&network)
+            .is_some()
+    {
+        let body = serde_json::json!({"Container": id, "Force": true});
+        let path = format!("/networks/{network}/disconnect");
+        engine.call(Method::POST, &path, Some(&body)).await?;
+    }
 
     app.containers.check_loaded(&record.key)?;
     let mut locked = app.containers.lock_or_add(record).await;

@@ -6,6 +6,7 @@ mod nodes;
 mod policies;
 mod services;
 mod versions;
+mod volumes;
 
 use std::collections::BTreeSet;
 
@@ -28,6 +29,7 @@ pub fn examine(
 ) -> Vec<Finding> {
     let mut findings = nodes::examine(state, running);
     findings.extend(services::examine(state, state.time_at(clock)));
+    findings.extend(volumes::examine(state));
     findings.extend(full_networks(state, clock));
     findings.extend(route_conflicts(state));
     findings.extend(policies::unknown_clients(state));

@@ -201,6 +201,7 @@ fn describe_end(state: &State, task: &Task, what: &str) -> Reason {
 fn no_matching_node(state: &State, service: &Service, now: Timestamp) -> Option<Finding> {
     if !matches!(service.spec.mode, ServiceMode::Global(_))
         || state.tasks_of(service.id).next().is_some()
+        || !service.spec.finished_before_migration().is_empty()
         || now.since(service.meta.updated_at) <= MAX_WAIT
     {
         return None;

@@ -139,6 +139,12 @@ impl Driver {
         let state = assigned.as_ref().map(|assigned| assigned.task.status.state);
         let was_healthy = state.is_none_or(|state| state >= TaskState::Running);
 
+        // Only the daemon that started the task could see which volumes were new.
+        let volume_note = assigned
+            .as_ref()
+            .filter(|assigned| assigned.task.new_volumes().next().is_some())
+            .map(|assigned| assigned.task.status.message.clone());
+
         let history = match &adopted {
             Some(adopted) if adopted.launch.health_check.is_some() && !was_healthy => {
                 TaskHistory::AdoptedUnchecked(container_status(&adopted.running))
@@ -170,7 +176,8 @@ impl Driver {
         if let Some(adopted) = adopted {
             driver.note = adopted
                 .launch_error
-                .map(|error| format!("adopted without its health check: {error}"));
+                .map(|error| format!("adopted without its health check: {error}"))
+                .or(volume_note);
             driver.watch_program(&adopted.launch, &adopted.running, was_healthy);
         }
         driver

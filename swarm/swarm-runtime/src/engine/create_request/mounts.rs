@@ -9,6 +9,7 @@ use std::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 use swarm_io::{blocking, engine::ApiVersion};
+use swarm_state::object::Task;
 
 use crate::engine::{
     create_request::CreateRequest,
@@ -241,6 +242,24 @@ impl HostMounts {
         self.binds
             .push(format!("{source}:{target}:{access},z{exec}"));
     }
+}
+
+/// Lists the volumes that the engine lacks, so that the managers can tell when a task has left its data behind.
+pub(in crate::engine) async fn note_new_volumes(
+    engine: &Engine,
+    mounts: &[Mount],
+) -> Option<String> {
+    let mut names = Vec::new();
+    for mount in mounts {
+        if matches!(mount.kind(), Some(MountKind::Volume)) && !mount.source.is_empty() {
+            // An error is reported when the task starts, which repeats this request.
+            let path = format!("/volumes/{}", mount.source);
+            if let Ok(None) = engine.client.get(&path).find::<Volume>().await {
+                names.push(mount.source.as_str());
+            }
+        }
+    }
+    (!names.is_empty()).then(|| format!("{}{}", Task::NEW_VOLUMES, names.join(" ")))
 }
 
 /// Creates a volume, or checks that an existing one matches. Docker would silently reuse a volume
