@@ -17,6 +17,7 @@ use crate::daemon::DaemonArgs;
 use crate::enter::EnterArgs;
 use crate::error::CommandError;
 use crate::interrupt::until_interrupted;
+use crate::migrate::MigrateCommand;
 use crate::raft_log::RaftLogArgs;
 
 /// Parses the command line and runs the command. The process must still be single-threaded.
@@ -98,6 +99,8 @@ enum Command {
     Ipam(cli::IpamCommand),
     Backup(cli::BackupArgs),
     Restore(cli::RestoreArgs),
+    #[command(subcommand)]
+    Migrate(MigrateCommand),
     RaftLog(RaftLogArgs),
     Events(cli::EventsArgs),
     Info(cli::InfoArgs),
@@ -148,6 +151,7 @@ impl Cli {
             Command::Doctor(args) => return Ok(args.run(host.daemon()?)),
             Command::Trace(args) => return run_trace(host, args),
             Command::Enter(args) => return Ok(args.run(host.daemon()?)?),
+            Command::Migrate(command) => command.run(host)?,
             Command::RaftLog(args) => args.run()?,
             Command::DemoSupervisor(args) => return Ok(args.run()),
             Command::DemoGuard(args) => args.run()?,

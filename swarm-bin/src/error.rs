@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use swarm_client::api::ApiError;
 use swarm_client::cli::ClientError;
 use swarm_client::connection_args::ConnectionArgsError;
+use swarm_client::migrate::MigrateError;
 use swarm_client::out;
 use swarm_client::system_error::SystemError;
 use swarm_demo::DemoError;
@@ -30,6 +31,8 @@ pub(crate) enum CommandError {
     System(#[from] SystemError),
     #[error("swarm-bin enter: {0}")]
     Enter(#[from] EnterError),
+    #[error("swarm-bin migrate: {0}")]
+    Migrate(#[from] MigrateError),
     #[error("swarm-bin raft-log: {0}")]
     RaftLog(#[from] ReadLogError),
     #[error("swarm-bin plugins: {0}")]

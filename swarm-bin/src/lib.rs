@@ -11,6 +11,7 @@
 //! | `enter` | runs a program of the host in the network of a task |
 //! | `ipam` | checks that no address is used twice, explains one address |
 //! | `backup`, `restore` | saves and restores the state of the swarm |
+//! | `migrate` | moves a swarm from Docker to this daemon, or back |
 //! | `raft-log` | prints the Raft log of a stopped manager |
 //! | `demo` | runs a whole swarm in namespaces on this computer |
 //! | `doctor` | checks the swarm, or what this computer supports |
@@ -26,6 +27,7 @@ mod error;
 mod interrupt;
 mod listeners;
 mod logging;
+mod migrate;
 mod raft_log;
 mod systemd;
 mod web;

@@ -12,6 +12,7 @@ pub mod clock;
 pub mod connection_args;
 pub mod daemon_address;
 pub mod escape;
+pub mod migrate;
 pub mod out;
 pub mod prompt;
 pub mod system_error;

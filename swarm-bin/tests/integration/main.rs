@@ -34,6 +34,7 @@ mod hostile_text;
 mod key_prompts;
 mod machine;
 mod metrics;
+mod migration;
 mod one_socket;
 mod overload;
 mod package;

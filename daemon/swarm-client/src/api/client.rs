@@ -91,7 +91,7 @@ impl Client {
     ///
     /// The request failed.
     pub async fn stream(&self, path: &str) -> Result<Incoming, ApiError> {
-        self.request_stream(Method::GET, path).await
+        self.request_stream(Method::GET, path, None).await
     }
 
     /// Like [`stream`](Self::stream), for a POST without a body.
@@ -100,12 +100,27 @@ impl Client {
     ///
     /// The request failed.
     pub async fn post_stream(&self, path: &str) -> Result<Incoming, ApiError> {
-        self.request_stream(Method::POST, path).await
+        self.request_stream(Method::POST, path, None).await
     }
 
-    async fn request_stream(&self, method: Method, path: &str) -> Result<Incoming, ApiError> {
+    /// Like [`post`](Self::post), for a response that is not JSON.
+    pub(crate) async fn post_for_bytes(&self, path: &str, body: &Value) -> Result<Bytes, ApiError> {
+        let body = Some(body.to_string().into());
+        let stream = self.request_stream(Method::POST, path, body).await?;
+        match stream.collect().await {
+            Ok(collected) => Ok(collected.to_bytes()),
+            Err(source) => Err(self.broken(&Method::POST, path, source)),
+        }
+    }
+
+    async fn request_stream(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Bytes>,
+    ) -> Result<Incoming, ApiError> {
         let mut sender = self.connect(&method, path).await?;
-        let response = self.send(&mut sender, &method, path, None).await?;
+        let response = self.send(&mut sender, &method, path, body).await?;
         if response.status().is_success() {
             return Ok(response.into_body());
         }

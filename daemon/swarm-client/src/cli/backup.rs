@@ -69,7 +69,7 @@ impl BackupArgs {
 
 /// Writes or replaces a file that only its owner can read. Follows symbolic links, and writes into
 /// pipes and devices.
-fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     // The rename below would replace a device or a symbolic link itself, so write directly into the former and resolve
     // the latter.
     let path = &match fs::metadata(path) {

@@ -1,0 +1,190 @@
+//! `migrate export`: reads a swarm, rehearses its import, and writes the file if nothing would be lost.
+
+mod containers;
+mod helper;
+mod helper_image;
+mod rehearsal;
+mod replicas;
+mod review;
+mod secrets;
+mod steps;
+
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use super::error::MigrateError;
+use super::json::{at, pick};
+use super::report::{Report, Status};
+use super::snapshot::{Kind, Service, Snapshot};
+use super::swarm::Swarm;
+use super::{file, portable};
+use crate::api::{items, text};
+use crate::daemon_address::DaemonAddress;
+use crate::out;
+
+pub use helper::HelperArgs;
+
+/// Saves a running swarm with its secrets to a file, and checks that it can be imported
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The swarm keeps running. A Docker swarm is checked for a move to swarm-bin, and ours for a move to Docker.
+If something would be lost, no file is written until you have corrected or skipped it.
+
+Examples:
+  swarm-bin -H unix:///var/run/docker.sock migrate export swarm.export --encrypt
+  swarm-bin -H unix:///var/run/docker.sock migrate export swarm.export --node ssh://root@node02/var/run/docker.sock
+  swarm-bin migrate export back.export --skip service/hello")]
+pub struct ExportArgs {
+    /// The file, which only replaces an earlier export of the same swarm
+    file: PathBuf,
+    /// Does without an object, named as in the report, such as service/web
+    #[arg(long, value_name = "OBJECT")]
+    skip: Vec<String>,
+    /// Also connects to this node, for its standalone containers and anonymous volumes
+    #[arg(long, value_name = "HOST")]
+    node: Vec<DaemonAddress>,
+    /// Encrypts the file with a passphrase, which is read from standard input
+    #[arg(long)]
+    encrypt: bool,
+    /// Encrypts the file with the passphrase in this file
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    /// Prints the report as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl ExportArgs {
+    /// Runs the command and prints its report. `scratch` is a disposable daemon that is in no swarm.
+    ///
+    /// Call [`clean_up`](Self::clean_up) if this future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// The swarm cannot be read, something would be lost, or the file cannot be written.
+    pub async fn run(
+        &self,
+        host: &DaemonAddress,
+        scratch: &DaemonAddress,
+    ) -> Result<(), MigrateError> {
+        let swarm = Swarm::connect(host, &self.node).await?;
+        if !swarm.is_manager {
+            return Err(MigrateError::NotManager {
+                host: host.to_string(),
+            });
+        }
+        let settings = swarm.client.get("/swarm").await?;
+        file::check_replaceable(&self.file, text(&settings, "/ID"))?;
+
+        let mut passphrase = None;
+        if self.encrypt || self.passphrase_file.is_some() {
+            passphrase = Some(file::new_passphrase(self.passphrase_file.as_deref()).await?);
+        }
+
+        let mut report = Report::default();
+        let snapshot = self.read(&swarm, &settings, &mut report).await?;
+
+        out::stderr_line("rehearsing the import");
+        review::review(&snapshot, &mut report);
+        if swarm.is_docker {
+            rehearsal::for_us(scratch, &snapshot, &mut report).await?;
+        } else {
+            rehearsal::for_docker(&snapshot, &mut report);
+        }
+        for object in &self.skip {
+            report.skip(object)?;
+        }
+        if let Some(options) = report.skip_options(Status::Missing) {
+            report.print(self.json);
+            return Err(MigrateError::WouldLose { options });
+        }
+
+        file::write(&self.file, &snapshot, passphrase.as_deref())?;
+        out::stderr_line(format_args!("saved the swarm in {}", self.file.display()));
+        report.steps = steps::remaining(&swarm, &snapshot, &self.file);
+        report.print(self.json);
+        Ok(())
+    }
+
+    /// Removes the helpers of an interrupted export.
+    ///
+    /// # Errors
+    ///
+    /// The swarm is unreachable.
+    pub async fn clean_up(&self, host: &DaemonAddress) -> Result<(), MigrateError> {
+        helper::clean_up(&Swarm::connect(host, &self.node).await?).await
+    }
+
+    async fn read(
+        &self,
+        swarm: &Swarm,
+        settings: &Value,
+        report: &mut Report,
+    ) -> Result<Snapshot, MigrateError> {
+        // An export that was killed has left its helpers behind.
+        out::stderr_line("reading the swarm");
+        helper::clean_up(swarm).await?;
+
+        let configs = swarm.list("/configs", &[]).await?;
+        let mut snapshot = Snapshot {
+            swarm: pick(
+                settings,
+                &[
+                    "ID",
+                    "Spec",
+                    "DefaultAddrPool",
+                    "SubnetSize",
+                    "DataPathPort",
+                ],
+            ),
+            nodes: swarm.nodes().await?,
+            networks: swarm
+                .networks()
+                .await?
+                .iter()
+                .map(portable::network)
+                .collect(),
+            configs: configs
+                .iter()
+                .map(|config| at(config, "/Spec").clone())
+                .collect(),
+            skipped: self.skip.iter().cloned().collect(),
+            ..Snapshot::default()
+        };
+        snapshot.secrets = secrets::read(swarm, &snapshot, report).await?;
+
+        // Placement changes most often, so it is read after the slow part.
+        for object in swarm.list("/services", &[]).await? {
+            let mut service = Service {
+                spec: portable::spec(swarm, Kind::Service, &object).await?,
+                ports: items(&object, "/Endpoint/Ports").to_vec(),
+                replicas: Vec::new(),
+            };
+            let tasks = swarm
+                .list("/tasks", &[("service", text(&object, "/ID"))])
+                .await?;
+            service.replicas = replicas::of(
+                &service,
+                at(&object, "/JobStatus/JobIteration"),
+                &tasks,
+                &snapshot,
+            );
+
+            if !matches!(
+                text(&object, "/UpdateStatus/State"),
+                "" | "completed" | "rollback_completed"
+            ) {
+                let detail = "its update has not completed, and all replicas will get the newest specification";
+                report.add(Status::Differs, &service.object(), detail);
+            }
+            if !snapshot.skipped.contains(&service.object()) {
+                containers::check_anonymous_volumes(swarm, &service, report).await?;
+            }
+            snapshot.services.push(service);
+        }
+
+        snapshot.containers = containers::standalone(swarm, &snapshot, report).await?;
+        Ok(snapshot)
+    }
+}

@@ -1,0 +1,160 @@
+//! Finds the ways in which a valid service could still lose its data, in either direction.
+
+use crate::api::{number, text};
+use crate::migrate::portable::{IMAGE, REPLICAS};
+use crate::migrate::report::{Report, Status};
+use crate::migrate::snapshot::{Service, Snapshot};
+
+pub(super) fn review(snapshot: &Snapshot, report: &mut Report) {
+    for node in snapshot.current_nodes() {
+        let object = format!("node/{}", node.host);
+
+        // A node that is down at the same address is the same host, from before it rejoined.
+        let has_namesake = snapshot.nodes.iter().any(|other| {
+            other.id != node.id
+                && other.host.eq_ignore_ascii_case(&node.host)
+                && (other.is_ready || other.addr != node.addr)
+        });
+        if has_namesake {
+            let detail = "several nodes have this host name, so their data cannot be told apart; rename or remove one";
+            report.add(Status::Lost, &object, detail);
+        } else {
+            report.add(Status::Present, &object, "");
+        }
+    }
+
+    for service in &snapshot.services {
+        if !snapshot.skipped.contains(&service.object()) {
+            review_mounts(service, report);
+            review_replicas(service, snapshot, report);
+        }
+    }
+
+    // Images with a plain name are public, or were built on the host.
+    let private: Vec<&str> = snapshot
+        .services
+        .iter()
+        .filter(|service| text(&service.spec, IMAGE).contains('/'))
+        .map(Service::name)
+        .collect();
+    let candidates = if private.is_empty() {
+        "a service".to_owned()
+    } else {
+        private.join(" or ")
+    };
+    let detail = format!(
+        "the API never returns them; if {candidates} needs any, deploy it again with --with-registry-auth"
+    );
+    report.add(Status::Unread, "registry credentials", detail);
+}
+
+fn review_mounts(service: &Service, report: &mut Report) {
+    for mount in service.mounts() {
+        // The slot of a global task is the ID of its node.
+        let source = [
+            text(mount, "/Source"),
+            text(mount, "/VolumeOptions/DriverConfig/Options/device"),
+        ]
+        .concat();
+        let has_id = [".Node.ID", ".Service.ID", ".Task.ID", ".Task.Name"]
+            .iter()
+            .any(|field| source.contains(field));
+        if has_id || (service.is_global() && source.contains(".Task.Slot")) {
+            let object = format!("volume/{}:{}", service.name(), text(mount, "/Target"));
+            let detail = "is named after an ID that will change; copy its content to one that is \
+                named after {{.Node.Hostname}} or {{.Service.Name}}, and then mount that";
+            report.add(Status::Lost, &object, detail);
+        }
+    }
+}
+
+fn review_replicas(service: &Service, snapshot: &Snapshot, report: &mut Report) {
+    let object = &service.object();
+    if service.runs_once()
+        && service
+            .replicas
+            .iter()
+            .any(|replica| !replica.is_finished && (service.is_job() || !replica.is_running))
+    {
+        report.add(
+            Status::Differs,
+            object,
+            "its tasks that have not completed will start again",
+        );
+    }
+
+    let wanted = number(&service.spec, REPLICAS).max(1);
+    if service.has_local_data()
+        && !service.is_global()
+        && (service.pinned().count() as u64) < wanted
+    {
+        let detail = "where its data is, because it is scaled to zero or a replica has never run; \
+            give it a constraint before it starts";
+        report.add(Status::Unread, object, detail);
+    }
+
+    for node in snapshot.current_nodes() {
+        let is_active = node.is_ready && text(&node.spec, "/Availability") == "active";
+        if !is_active && service.pinned().any(|replica| replica.host == node.host) {
+            let detail = format!(
+                "will wait until {}, which has its data, is up and active",
+                node.host
+            );
+            report.add(Status::Differs, object, detail);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::migrate::snapshot::Node;
+
+    #[test]
+    fn volumes_named_after_ids_and_hosts_with_one_name_are_losses() {
+        for (source, mode, former_addr, expected) in [
+            ("v{{.Task.Slot}}", "Replicated", "a", None),
+            (
+                "v{{.Task.Slot}}",
+                "Global",
+                "a",
+                Some("--skip volume/db:/data"),
+            ),
+            (
+                "v{{ .Node.ID }}",
+                "Replicated",
+                "a",
+                Some("--skip volume/db:/data"),
+            ),
+            ("v", "Replicated", "b", Some("--skip node/host")),
+        ] {
+            let spec = json!({
+                "Name": "db",
+                "Mode": {mode: {}},
+                "TaskTemplate": {"ContainerSpec": {"Mounts": [{"Source": source, "Target": "/data"}]}},
+            });
+            let nodes = [("a", true), (former_addr, false)].map(|(addr, is_ready)| Node {
+                id: is_ready.to_string(),
+                host: "host".to_owned(),
+                addr: addr.to_owned(),
+                is_ready,
+                spec: Value::Null,
+            });
+            let snapshot = Snapshot {
+                nodes: nodes.into(),
+                services: vec![Service {
+                    spec,
+                    ports: Vec::new(),
+                    replicas: Vec::new(),
+                }],
+                ..Snapshot::default()
+            };
+
+            let mut report = Report::default();
+            review(&snapshot, &mut report);
+            assert_eq!(report.skip_options(Status::Lost).as_deref(), expected);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Starts each replica on its own host in Docker, whose constraints only apply to whole services.
+//!
+//! A node label restricts the service to the hosts that have its data. It is then scaled up one
+//! replica at a time, while all of those hosts but the right one are paused.
+
+use serde_json::Value;
+
+use crate::api::{ApiError, encode, number, text};
+use crate::migrate::json::{at, object_mut, set};
+use crate::migrate::portable::REPLICAS;
+use crate::migrate::snapshot::{Node, Service};
+use crate::migrate::swarm::{ATTEMPTS, Swarm, pause};
+
+/// Whether the service has data on more than one host.
+pub(super) fn is_needed(service: &Service) -> bool {
+    service
+        .pinned()
+        .zip(service.pinned().skip(1))
+        .any(|(a, b)| a.host != b.host)
+}
+
+pub(super) fn data_label(service: &Service) -> String {
+    format!("migrated.data.{}", service.name())
+}
+
+pub(super) fn initial_spec(spec: &Value) -> Value {
+    let mut spec = spec.clone();
+    if let Some(replicas) = spec.pointer_mut(REPLICAS) {
+        *replicas = 0.into();
+    }
+    object_mut(&mut spec, "/Labels").insert(UNFINISHED_LABEL.to_owned(), "true".into());
+    spec
+}
+
+pub(super) fn is_unfinished(current: &Value) -> bool {
+    at(current, "/Spec/Labels").get(UNFINISHED_LABEL).is_some()
+}
+
+/// Why the replicas cannot be placed yet.
+pub(super) async fn obstacle(swarm: &Swarm, service: &Service) -> Result<Option<String>, ApiError> {
+    let nodes = data_nodes(swarm, service).await?;
+    let stranded = service
+        .pinned()
+        .find(|replica| nodes.iter().all(|node| node.host != replica.host));
+    Ok(stranded.map(|replica| {
+        format!(
+            "its data is on {}, which is not an active node",
+            replica.host
+        )
+    }))
+}
+
+/// Continues from the replicas that already have a node.
+pub(super) async fn place(swarm: &Swarm, service: &Service, spec: &Value) -> Result<(), ApiError> {
+    let path = format!("/services/{}", encode(service.name()));
+    let nodes = data_nodes(swarm, service).await?;
+    let scale = async |count: u64| swarm.update(&path, |spec| set(spec, REPLICAS, count)).await;
+
+    let replicas = service
+        .replicas
+        .iter()
+        .filter(|replica| !replica.is_finished);
+    for (slot, replica) in (1..=number(spec, REPLICAS)).zip(replicas) {
+        if has_node(swarm, service, slot).await? {
+            continue;
+        }
+        admit_only(swarm, service, &nodes, &replica.host).await?;
+        scale(slot).await?;
+
+        let mut polls = 0..ATTEMPTS;
+        while !has_node(swarm, service, slot).await? {
+            // Withdraw the replica, or it would start on the wrong host when that is resumed.
+            if polls.next().is_none() {
+                scale(slot - 1).await?;
+                return admit_only(swarm, service, &nodes, "").await;
+            }
+            pause().await;
+        }
+    }
+
+    admit_only(swarm, service, &nodes, "").await?;
+    let finish = |current: &mut Value| {
+        set(current, "/Mode", at(spec, "/Mode").clone());
+        object_mut(current, "/Labels").remove(UNFINISHED_LABEL);
+    };
+    swarm.update(&path, finish).await
+}
+
+async fn data_nodes(swarm: &Swarm, service: &Service) -> Result<Vec<Node>, ApiError> {
+    let mut nodes = swarm.nodes().await?;
+    nodes.retain(|node| {
+        let is_active = text(&node.spec, "/Availability") == "active"
+            || at(&node.spec, "/Labels").get(PAUSED_LABEL).is_some();
+        node.is_ready && is_active && service.pinned().any(|replica| replica.host == node.host)
+    });
+    Ok(nodes)
+}
+
+/// Labels the nodes, and pauses all but `host`. An empty name resumes them all.
+async fn admit_only(
+    swarm: &Swarm,
+    service: &Service,
+    nodes: &[Node],
+    host: &str,
+) -> Result<(), ApiError> {
+    for node in nodes {
+        let change = |spec: &mut Value| {
+            let labels = object_mut(spec, "/Labels");
+            labels.insert(data_label(service), "true".into());
+            if host.is_empty() || node.host == host {
+                labels.remove(PAUSED_LABEL);
+                set(spec, "/Availability", "active");
+            } else {
+                labels.insert(PAUSED_LABEL.to_owned(), "true".into());
+                set(spec, "/Availability", "pause");
+            }
+        };
+        swarm.update(&format!("/nodes/{}", node.id), change).await?;
+    }
+    Ok(())
+}
+
+async fn has_node(swarm: &Swarm, service: &Service, slot: u64) -> Result<bool, ApiError> {
+    let tasks = swarm.list("/tasks", &[("service", service.name())]).await?;
+    Ok(tasks
+        .iter()
+        .any(|task| number(task, "/Slot") == slot && !text(task, "/NodeID").is_empty()))
+}
+
+/// These labels let a later import tell its predecessor's work from the user's.
+pub(super) const PAUSED_LABEL: &str = "migrated.paused";
+const UNFINISHED_LABEL: &str = "migrated.unfinished";

@@ -1,0 +1,122 @@
+//! Waits until the replicas that ran in the old swarm run again, on the right hosts.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::api::{ApiError, number, text};
+use crate::migrate::report::{Report, Status};
+use crate::migrate::snapshot::{Node, Replica, Service, Snapshot};
+use crate::migrate::swarm::{Swarm, pause};
+use crate::{clock, out};
+
+/// Returns the services that still fall short when there is no point in waiting any longer.
+pub(super) async fn wait(
+    swarm: &Swarm,
+    snapshot: &Snapshot,
+    timeout: Duration,
+) -> Result<Report, ApiError> {
+    let deadline = clock::now() + timeout;
+    let mut announced = Vec::new();
+    loop {
+        let nodes = swarm.nodes().await?;
+        let services = swarm.list("/services", &[]).await?;
+        let tasks = swarm.list("/tasks", &[]).await?;
+
+        let mut report = Report::default();
+        let mut starting = Vec::new();
+        for service in &snapshot.services {
+            let current = services
+                .iter()
+                .find(|current| text(current, "/Spec/Name") == service.name());
+            let Some(current) = current.filter(|_| !snapshot.skipped.contains(&service.object()))
+            else {
+                continue;
+            };
+            let tasks: Vec<&Value> = tasks
+                .iter()
+                .filter(|task| text(task, "/ServiceID") == text(current, "/ID"))
+                .collect();
+
+            let absent = absent_replicas(service, &tasks, &nodes, swarm.is_docker);
+            if !absent.is_empty() {
+                report.add(
+                    Status::Waiting,
+                    &service.object(),
+                    describe(&absent, &tasks),
+                );
+            }
+            if absent
+                .iter()
+                .any(|replica| can_start_on(&nodes, &replica.host))
+            {
+                starting.push(service.name());
+            }
+        }
+
+        if starting.is_empty() || clock::now() >= deadline {
+            return Ok(report);
+        }
+        if starting != announced {
+            out::stderr_line(format_args!("waiting for {}", starting.join(", ")));
+            announced = starting;
+        }
+        pause().await;
+    }
+}
+
+fn absent_replicas<'a>(
+    service: &'a Service,
+    tasks: &[&Value],
+    nodes: &[Node],
+    is_docker: bool,
+) -> Vec<&'a Replica> {
+    let mut unclaimed = tasks.to_vec();
+    unclaimed.retain(|task| {
+        let state = text(task, "/Status/State");
+        state == "running" || (state == "complete" && service.runs_once())
+    });
+
+    // Docker cannot reproduce gaps between slot numbers.
+    let needs_host = service.is_global() || service.has_local_data();
+    let needs_slot = needs_host && !is_docker;
+
+    // Where any task will do, blame a shortfall on the hosts that are not there.
+    let mut expected: Vec<&Replica> = service
+        .replicas
+        .iter()
+        .filter(|replica| replica.is_running)
+        .collect();
+    expected.sort_by_key(|replica| !can_start_on(nodes, &replica.host));
+    expected.retain(|replica| {
+        let position = unclaimed.iter().position(|task| {
+            let is_on_host = nodes
+                .iter()
+                .any(|node| node.host == replica.host && node.id == text(task, "/NodeID"));
+            (!needs_host || is_on_host) && (!needs_slot || number(task, "/Slot") == replica.slot)
+        });
+        position
+            .map(|position| unclaimed.swap_remove(position))
+            .is_none()
+    });
+    expected
+}
+
+fn can_start_on(nodes: &[Node], host: &str) -> bool {
+    nodes.iter().any(|node| {
+        node.host == host && node.is_ready && text(&node.spec, "/Availability") == "active"
+    })
+}
+
+fn describe(absent: &[&Replica], tasks: &[&Value]) -> String {
+    let hosts: Vec<&str> = absent.iter().map(|replica| replica.host.as_str()).collect();
+    let reason = tasks
+        .iter()
+        .map(|task| text(task, "/Status/Err"))
+        .find(|error| !error.is_empty())
+        .unwrap_or("see `docker service ps`");
+    format!(
+        "what ran on {} is not running yet: {reason}",
+        hosts.join(", ")
+    )
+}

@@ -1,0 +1,20 @@
+//! `migrate export` and `migrate import`, which work with Docker's managers and with ours.
+//!
+//! ```text
+//!   old swarm ─▶ export ─▶ Snapshot ─▶ file ─▶ import ─▶ new swarm
+//!                             └─────────────▶ import ─▶ scratch daemon (the rehearsal)
+//! ```
+
+mod error;
+mod export;
+mod file;
+mod import;
+mod json;
+mod portable;
+mod report;
+mod snapshot;
+mod swarm;
+
+pub use error::MigrateError;
+pub use export::{ExportArgs, HelperArgs};
+pub use import::ImportArgs;
