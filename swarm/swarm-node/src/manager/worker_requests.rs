@@ -32,7 +32,7 @@ pub(super) async fn answer(
         }),
         Request::FindService(name) => manager.read(|state| {
             let service = state.attachable_service(&name)?;
-            Ok(Response::Service(Service::new(state, service)))
+            Ok(Response::Service(Box::new(Service::new(state, service))))
         }),
         Request::Catalog { known } => {
             let catalog = manager.read(|state| {

@@ -83,7 +83,7 @@ impl RawNode {
     /// The service does not accept attachments, or no leader has answered within 10 s.
     async fn find_service(&self, name: &str) -> Result<Option<Service>, RequestError> {
         match self.find(Request::FindService(name.to_owned())).await? {
-            Some(Response::Service(service)) => Ok(Some(service)),
+            Some(Response::Service(service)) => Ok(Some(*service)),
             Some(_) | None => Ok(None),
         }
     }

@@ -196,7 +196,7 @@ pub(crate) enum Request {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Response {
     Network(Network),
-    Service(Service),
+    Service(Box<Service>),
     Catalog(Option<AttachableObjects>),
     /// The leader's wall-clock time and its name.
     Time {
