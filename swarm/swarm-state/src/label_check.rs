@@ -1,5 +1,6 @@
 //! Rejects requests with labels that would be ignored.
 
+use crate::spec::migrated::MIGRATED;
 use crate::spec::{LabelPlace, Labels, ServiceSpec, shutdown_delay};
 use crate::{Operation, RequestError, RequestErrorKind, State};
 
@@ -72,6 +73,9 @@ fn newer_feature(operation: &Operation) -> Option<&'static str> {
     else {
         return None;
     };
+    if spec.labels.contains_key(MIGRATED) {
+        return Some("keep a migrated service with its data");
+    }
     if spec.task_template.has_generic_resources() {
         return Some("assign generic resources");
     }

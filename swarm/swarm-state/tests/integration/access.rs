@@ -594,6 +594,24 @@ fn newer_policies_and_older_nodes_exclude_each_other() {
     }
 }
 
+#[test]
+fn labels_that_older_nodes_would_ignore_wait_for_the_upgrade() {
+    for labels in [
+        json!({"migrated": "true", "migrated.nodes": "1=node01"}),
+        json!({"shutdown-delay": "20s"}),
+    ] {
+        let mut world = World::new(2);
+        let create = Operation::CreateService {
+            id: ServiceId::from_random(world.bits()),
+            spec: serde_json::from_value(service("db", &labels, &[])).unwrap(),
+        };
+        assert!(world.state.check_labels(&create).is_err());
+
+        upgrade(&mut world);
+        world.state.check_labels(&create).unwrap();
+    }
+}
+
 fn upgrade(world: &mut World) {
     for id in world.nodes.clone() {
         let node = world.state.node(id).unwrap().clone();
