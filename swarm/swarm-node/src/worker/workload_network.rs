@@ -23,8 +23,15 @@ impl Worker {
             Some(netns) => (Some(netns.as_fd().as_raw_fd()), netns.inode()),
             None if is_on_host => (None, NetNs::current().ok()?.inode()),
             None => {
-                let text =
-                    format!("{name} has no network namespace because it is a virtual machine");
+                let is_task = self.assigned_tasks().iter().any(|assigned| {
+                    assigned.task.id == id && assigned.task.spec.container_spec.is_some()
+                });
+                let reason = if is_task {
+                    "starting or stopping; try again"
+                } else {
+                    "a virtual machine"
+                };
+                let text = format!("{name} has no network namespace because it is {reason}");
                 let kind = RequestErrorKind::InvalidArgument;
                 return Some(Err(RequestError::new(kind, text)));
             }
