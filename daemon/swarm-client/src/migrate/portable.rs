@@ -16,14 +16,21 @@ pub(super) async fn spec(swarm: &Swarm, kind: Kind, object: &Value) -> Result<Va
 }
 
 pub(super) fn network(network: &Value) -> Value {
-    let mut keys = vec!["Name", "Driver", "Scope", "Attachable", "Labels"];
+    let mut keys = vec![
+        "Name",
+        "Driver",
+        "Scope",
+        "Attachable",
+        "Internal",
+        "Labels",
+    ];
 
     // A configuration-only network stays in each engine, and supplies the rest.
     if !text(network, "/ConfigFrom/Network").is_empty() {
         keys.push("ConfigFrom");
         return pick(network, &keys);
     }
-    keys.extend(["EnableIPv6", "IPAM", "Internal", "Ingress", "Options"]);
+    keys.extend(["EnableIPv6", "IPAM", "Ingress", "Options"]);
     let mut spec = pick(network, &keys);
 
     // Some versions of Docker report `EnableIPv4: false` for all swarm networks, so go by the subnets.
