@@ -137,6 +137,18 @@ fn review_for_docker(service: &Service, report: &mut Report) {
         report.add(Status::Lost, object, detail);
     }
 
+    // Docker gets fewer replicas instead of finished ones, so the others move down into their slots.
+    let is_renumbered = service
+        .replicas
+        .iter()
+        .skip_while(|replica| !replica.is_finished)
+        .any(|replica| !replica.is_finished);
+    let template = at(&service.spec, "/TaskTemplate").to_string();
+    if !service.is_global() && is_renumbered && template.contains(".Task.Slot") {
+        let detail = "Docker would give its unfinished replicas the slots and volumes of finished ones; wait until all have finished";
+        report.add(Status::Lost, object, detail);
+    }
+
     if uses_routing_mesh(service) {
         report.add(
             Status::Differs,
