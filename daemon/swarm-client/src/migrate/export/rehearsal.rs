@@ -90,6 +90,13 @@ pub(super) fn for_docker(snapshot: &Snapshot, report: &mut Report) {
     );
 
     for network in &snapshot.networks {
+        let has_settings = !items(network, "/IPAM/Config").is_empty()
+            || entries(network, "/Options").next().is_some();
+        if text(network, "/Driver") != "overlay" && has_settings {
+            let detail = "Docker ignores the subnets and options of such a network; skip it, and create it there with --config-from";
+            report.add(Status::Lost, &Kind::Network.object(network), detail);
+        }
+
         for (pointer, detail) in [
             (
                 "/Options/encrypted",
@@ -97,6 +104,10 @@ pub(super) fn for_docker(snapshot: &Snapshot, report: &mut Report) {
             ),
             ("/Options/plane", "Docker has no option plane"),
             ("/Options/layout", "Docker has no option layout"),
+            (
+                "/ConfigFrom",
+                "Docker needs its configuration-only network on the manager too",
+            ),
             ("/EnableIPv6", "Docker does not balance IPv6 traffic"),
         ] {
             if network.pointer(pointer).is_some_and(|value| value != false) {
