@@ -50,6 +50,10 @@ pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<
         leave += &format!("\n{host}# docker -H unix://{old} swarm leave --force");
     }
 
+    if !swarm.is_docker {
+        leave += &remove_engine_networks(snapshot);
+    }
+
     let mut steps = vec![
         format!(
             "Keep a copy of {file} in a safe place. Export again if the swarm changes or a task moves."
@@ -82,6 +86,26 @@ pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<
         "Point your clients at unix://{new}, and delete the file only if everything works."
     ));
     steps
+}
+
+/// A standalone container keeps our instance of a macvlan, ipvlan or bridge network in its engine, where
+/// it would block Docker's network of the same name.
+fn remove_engine_networks(snapshot: &Snapshot) -> String {
+    let mut commands = String::new();
+    let mut removals = BTreeSet::new();
+    for network in &snapshot.networks {
+        let name = text(network, "/Name");
+        for container in &snapshot.containers {
+            if text(network, "/Driver") != "overlay" && container.networks.contains_key(name) {
+                let host = &container.host;
+                let prefix = format!("\n{host}# docker -H unix://{DOCKER_SOCKET} network");
+                commands += &format!("{prefix} disconnect {name} {}", container.name);
+                removals.insert(format!("{prefix} rm {name}"));
+            }
+        }
+    }
+    commands.extend(removals);
+    commands
 }
 
 fn init_or_join(node: &Node, first: &Node, snapshot: &Snapshot) -> String {
