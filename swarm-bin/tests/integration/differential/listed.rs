@@ -1,4 +1,4 @@
-//! The differences that `from-docker.md` lists.
+//! The differences that `differences.md` lists.
 //!
 //! The last column of its tables has their keys in backticks, where `*` stands for any text. An
 //! option such as `--network host` limits the keys after it to the services that have this option, and
@@ -99,5 +99,5 @@ fn matches(pattern: &str, key: &str) -> bool {
 
 const PAGE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../docs/handbook/from-docker.md"
+    "/../docs/handbook/differences.md"
 );

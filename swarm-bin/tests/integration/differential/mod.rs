@@ -1,5 +1,5 @@
 //! Runs the same services and standalone containers in dockerd's own swarm mode and in ours, and compares what programs can
-//! observe. The differences must be exactly those that `docs/handbook/from-docker.md` lists.
+//! observe. The differences must be exactly those that `docs/handbook/differences.md` lists.
 //!
 //! ```text
 //!   service create --help ─┐                 ┌─▶ Docker's swarm ─▶ observations ─┐
@@ -253,7 +253,7 @@ impl Comparison {
         let obsolete = self.listed.obsolete();
         assert!(
             unlisted.is_empty() && obsolete.is_empty(),
-            "docs/handbook/from-docker.md is out of date.\n\n\
+            "docs/handbook/differences.md is out of date.\n\n\
              Fix these differences, or add their keys to a row with the reason:\n{unlisted}\n\
              Remove these keys, which no longer differ:\n{obsolete}"
         );
