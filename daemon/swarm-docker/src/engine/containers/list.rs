@@ -1,6 +1,7 @@
 //! Lists of containers.
 
 use std::cmp::Reverse;
+use std::ops::RangeInclusive;
 
 use axum::Json;
 use axum::extract::{Request, State};
@@ -11,7 +12,7 @@ use super::additions::Additions;
 use super::process;
 use super::usage::add_summaries;
 use crate::api::app::AppState;
-use crate::api::error::ApiError;
+use crate::api::error::{ApiError, truncated};
 use crate::api::extract::Params;
 use crate::api::filters::Filters;
 use crate::api::json::Fields as _;
@@ -28,6 +29,7 @@ pub(crate) async fn list(
     let filters = params.filters(&[OWN_FILTERS, COMMON_FILTERS, ENGINE_FILTERS].concat())?;
     filters.check_values("health", &["starting", "healthy", "unhealthy", "none"])?;
     let is_task = filters.boolean("is-task")?;
+    let ports = PortFilter::parse_all(&filters)?;
     let limit = params.text("limit").parse().ok().filter(|limit| *limit > 0);
 
     // As in Docker, `--last` and a status filter imply `--all`.
@@ -56,6 +58,8 @@ pub(crate) async fn list(
     }
 
     all.retain(|container| matches_own(&filters, is_task, container));
+    // As in Docker, it is enough for either `expose` or `publish` to match.
+    all.retain(|container| ports.is_empty() || ports.iter().any(|port| port.matches(container)));
     all.sort_by_key(|container| Reverse(container.at("/Created").as_i64()));
     all.truncate(limit.unwrap_or(usize::MAX));
     Ok(Json(all))
@@ -131,16 +135,78 @@ fn matches_own(filters: &Filters, is_task: Option<bool>, container: &Value) -> b
         })
 }
 
+/// A value of the filter `expose` or `publish`.
+struct PortFilter {
+    /// Where an entry of `Ports` has the number to compare.
+    place: &'static str,
+    numbers: RangeInclusive<u64>,
+    protocol: String,
+}
+
+impl PortFilter {
+    fn parse_all(filters: &Filters) -> Result<Vec<Self>, ApiError> {
+        let mut all = Vec::new();
+        for (key, place) in [("expose", "/PrivatePort"), ("publish", "/PublicPort")] {
+            for text in filters.values(key) {
+                let Some(filter) = Self::parse(place, text) else {
+                    return Err(ApiError::bad_request(format!(
+                        "invalid filter '{key}={}': use a port or a range, such as 80 or 8000-8080/udp",
+                        truncated(text)
+                    )));
+                };
+                all.push(filter);
+            }
+        }
+        Ok(all)
+    }
+
+    fn parse(place: &'static str, text: &str) -> Option<Self> {
+        let (range, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let first: u16 = first.parse().ok()?;
+        let last: u16 = last.parse().ok()?;
+
+        (first <= last).then(|| Self {
+            place,
+            numbers: u64::from(first)..=u64::from(last),
+            protocol: protocol.to_owned(),
+        })
+    }
+
+    fn matches(&self, container: &Value) -> bool {
+        container.items("/Ports").iter().any(|port| {
+            let number = port.at(self.place).as_u64();
+            port.text("/Type").eq_ignore_ascii_case(&self.protocol)
+                && number.is_some_and(|number| self.numbers.contains(&number))
+        })
+    }
+}
+
 /// Filters that we apply ourselves, because the engine lacks the data.
-const OWN_FILTERS: &[&str] = &["health", "is-task", "network"];
+const OWN_FILTERS: &[&str] = &["expose", "health", "is-task", "network", "publish"];
 /// Filters that the engine applies to its containers and that we apply to process tasks.
 const COMMON_FILTERS: &[&str] = &["ancestor", "exited", "id", "label", "name", "status"];
 /// Filters that only the engine understands, and that never match a process task.
-const ENGINE_FILTERS: &[&str] = &[
-    "before",
-    "expose",
-    "isolation",
-    "publish",
-    "since",
-    "volume",
-];
+const ENGINE_FILTERS: &[&str] = &["before", "isolation", "since", "volume"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_filter_has_a_range_and_a_protocol() {
+        let container = json!({"Ports": [{"PrivatePort": 80, "PublicPort": 8080, "Type": "tcp"}]});
+        for (text, expected) in [
+            ("80", Some(true)),
+            ("70-80/tcp", Some(true)),
+            ("80/udp", Some(false)),
+            ("8080", Some(false)),
+            ("8080:80", None),
+            ("80-70", None),
+        ] {
+            let filter = PortFilter::parse("/PrivatePort", text);
+            let found = filter.map(|filter| filter.matches(&container));
+            assert_eq!(found, expected, "{text}");
+        }
+    }
+}
