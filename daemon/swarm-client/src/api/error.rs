@@ -1,6 +1,7 @@
 //! Errors from requests to a daemon.
 
-use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::{fs, io};
 
 use serde_json::Value;
 
@@ -42,13 +43,17 @@ pub enum ApiError {
 
 /// What to do if the daemon cannot be reached.
 fn remedy(host: &DaemonAddress, source: &io::Error) -> String {
+    // A process's directory belongs to its effective user.
+    let is_root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
+    let sudo = if is_root { "" } else { "sudo " };
+
     match (host, source.kind()) {
         (DaemonAddress::Unix(path), io::ErrorKind::PermissionDenied) => format!(
             "only the owner and the group of {} may use the daemon: run `sudo swarm-bin -H {host} …` (sudo drops DOCKER_HOST)",
             path.display()
         ),
         (DaemonAddress::Unix(_), _) => format!(
-            "start one with `sudo swarm-bin daemon --host {host}`, or select another with -H or DOCKER_HOST; \
+            "start one with `{sudo}swarm-bin daemon --host {host}`, or select another with -H or DOCKER_HOST; \
              `swarm-bin demo --keep` starts a whole swarm without root"
         ),
         (DaemonAddress::Tcp(_) | DaemonAddress::Tls(..), _) => format!(
