@@ -93,6 +93,9 @@ impl ImportArgs {
             } else {
                 "This host"
             };
+            if report.skip_options(Status::Differs).is_some() {
+                out::line("\nReview the differences listed above, which an import cannot remove.");
+            }
             out::line(format_args!("\n{subject} matches the file."));
         }
         Ok(())
