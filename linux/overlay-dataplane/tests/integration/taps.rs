@@ -289,9 +289,7 @@ fn a_deleted_tap_device_is_a_failure_of_its_workload_until_it_exists_again() {
     });
 
     shell(host, "ip tuntap add tap11 mode tap");
-    expect("repaired", || {
-        cluster.sync(0).check().ok().map(|()| "repaired".to_owned())
-    });
+    expect("[]", || Some(format!("{:?}", cluster.sync(0).failures)));
     let guest = cluster.add_guest(0, 11, 1, Some("web"));
     serve(guest.netns(), "web");
     expect_tcp_and_udp("web 192.0.2.99", &cluster.client, cluster.addr(0), 8080);
