@@ -378,23 +378,35 @@ impl Driver<'_> {
 
         let now = Instant::now();
         let next_pass = now + self.updates.delay(now.into_std());
+        let pause = || async move {
+            // Timers have a resolution of a millisecond, which a single change should not wait for.
+            if next_pass > Instant::now() {
+                sleep_until(next_pass).await;
+            }
+        };
 
         loop {
             let due = async {
-                // Timers have a resolution of a millisecond, which a single change should not wait for.
-                if next_pass > Instant::now() {
-                    sleep_until(next_pass).await;
-                }
-
                 // Give updates priority. A pass that reads the kernel would mistake a pending
                 // update for drift, and go on to compare every rule and scan conntrack.
                 let prefers_updates = self.updates_in_a_row < MAX_UPDATES_IN_A_ROW;
+
+                // Once it is their turn, repairs skip the pause between updates. Each `sync` starts
+                // that pause again, so frequent calls would put them off forever.
+                if prefers_updates {
+                    pause().await;
+                }
+                let update = async {
+                    pause().await;
+                    self.shared.changed.notified().await;
+                };
+
                 tokio::select! {
                     biased;
                     () = self.shared.changed.notified(), if prefers_updates => Cause::Update,
                     () = sleep_until(self.next_check), if may_check => Cause::Timer,
                     () = self.kernel.changed(), if may_repair => Cause::Notification,
-                    () = self.shared.changed.notified() => Cause::Update,
+                    () = update => Cause::Update,
                 }
             };
 
