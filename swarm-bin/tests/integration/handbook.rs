@@ -98,7 +98,8 @@ pub fn run_page(cluster: &Cluster, name: &str) {
 
 fn run(cluster: &Cluster, command: &DocumentedCommand<'_>) {
     // A diagnosis has to be right the first time, so it is never repeated.
-    if let Some(arguments) = command.line.strip_prefix("swarm-bin trace ") {
+    let before_pipe = command.line.split(" | ").next().unwrap();
+    if let Some(arguments) = before_pipe.strip_prefix("swarm-bin trace ") {
         wait_until("all services have converged", QUERY_TIMEOUT, || {
             have_services_converged(cluster)
         });

@@ -91,7 +91,7 @@ fn images_and_volumes(node: &Machine) {
     node.sh(
         "mkdir context; mv big context; printf 'FROM busybox\\nCOPY big /\\n' > context/Dockerfile",
     );
-    node.sh("DOCKER_BUILDKIT=0 docker build -t built context");
+    node.sh("DOCKER_BUILDKIT=0 docker build -t built context && rm context/big");
     node.sh("docker run --name ended -v data:/data built cp /big /data");
     assert_eq!(node.sh("docker volume ls -q"), "data");
 
