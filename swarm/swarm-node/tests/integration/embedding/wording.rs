@@ -136,16 +136,20 @@ const COMMANDS: [&str; 6] = [
 ];
 
 /// The options of `firewall-cmd`, `iptables`, `nsenter`, `prlimit` and `systemctl` that remedies use.
-const HOST_OPTIONS: [&str; 9] = [
+const HOST_OPTIONS: &[&str] = &[
     "add-port",
     "add-rich-rule",
-    "permanent",
-    "reload",
     "dport",
+    "get-active-zones",
+    "list-all-policies",
     "net",
     "nofile",
-    "pid",
     "now",
+    "permanent",
+    "pid",
+    "policy",
+    "reload",
+    "zone",
 ];
 
 /// Texts about services with tasks, which only Docker's API can create. Most are stored in the replicated
