@@ -125,9 +125,6 @@ fn the_matrix_fails_without_any_one_chain() {
     for node in [0, 1] {
         shell(lab.node(node), "ip link delete swarm-fast-path || true");
     }
-
-    // Some probes were bound to that link.
-    let probes = senders::probes(&lab, Thoroughness::Short);
     let observe = || cells(&probes, &listeners.exchange(&lab, &probes, |_| true));
     let intact = observe();
 
