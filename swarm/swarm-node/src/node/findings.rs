@@ -26,6 +26,7 @@ impl RawNode {
         findings.extend(lock(&self.inner.disk_finding).clone());
         let engine = self.inner.config.container_engine();
         findings.extend(engine.as_ref().and_then(host::examine_engine));
+        #[cfg(feature = "unstable")]
         if let Some(engine) = self.engine().filter(|engine| engine.is_in_swarm_mode) {
             findings.push(host::engine_swarm_mode(&engine.socket));
         }
