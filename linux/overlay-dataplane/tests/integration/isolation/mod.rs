@@ -156,7 +156,14 @@ fn the_matrix_fails_without_any_one_chain() {
     }
 
     assert_eq!(not_missed, Vec::<&String>::new());
-    assert_eq!(observe(), intact, "the differences had another cause");
+
+    // Packets can be lost while the neighbours that a disabled chain cut off are resolved again.
+    let restored = (0..20).map(|_| observe()).find(|cells| *cells == intact);
+    assert_eq!(
+        restored.unwrap_or_else(observe),
+        intact,
+        "the differences had another cause"
+    );
 }
 
 /// The cells of the matrix, by source and destination.
