@@ -274,6 +274,10 @@ fn a_shutdown_delay_holds_back_the_stop_signal_but_not_the_drain() {
 
         run.reach(Condition::DataPlaneEnabled);
         assert_eq!(run.time_until("Draining in front ingress"), Duration::ZERO);
+
+        run.reach(Condition::PeersConfirmed);
+        run.reach(Condition::NotReadyInTables);
+        run.reach(Condition::DataPlaneSynced);
         assert_eq!(run.time_until(STOP) == Duration::from_secs(90), is_healthy);
     }
 }
