@@ -57,6 +57,35 @@ pub(super) fn survive_changes_of_networks(site: &Rc<Site>, node: &Machine) {
             expect_new_connection(node, &outbound);
         }
     }
+
+    survive_the_last_overlay(node, &outside);
+}
+
+/// `proxy` is in the overlay networks `app` and `first`.
+fn survive_the_last_overlay(node: &Machine, outside: &Machine) {
+    let published = "busybox nc 192.168.99.1 7001";
+    let outbound = "docker exec -i proxy nc 192.168.99.2 7000";
+    let connections = [
+        Connection::open(outside, "last-published".to_owned(), published),
+        Connection::open(node, "last-outbound".to_owned(), outbound),
+    ];
+
+    node.sh("docker network connect a proxy; docker network disconnect app proxy");
+    for change in ["disconnect first", "connect app", "disconnect app"] {
+        node.sh(&format!("docker network {change} proxy"));
+        for connection in &connections {
+            connection.expect_echo(change);
+        }
+        expect_new_connection(outside, published);
+    }
+
+    node.sh("docker restart -t 0 proxy");
+    expect_new_connection(outside, published);
+
+    // A container that is in no network at all has no way in or out.
+    node.sh("docker network disconnect a proxy");
+    let devices = node.sh("docker exec proxy cat /proc/net/dev");
+    assert!(!devices.contains("gw0"), "{devices}");
 }
 
 /// A client of an echo server, which reads from a FIFO.

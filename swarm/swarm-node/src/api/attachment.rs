@@ -140,6 +140,32 @@ impl Node {
     }
 }
 
+#[cfg(feature = "unstable")]
+impl RawNode {
+    /// Gives a namespace its gateway interface, DNS and host ports without putting it in a network. Call it
+    /// before detaching the last network to [keep those connections](AttachOptions::keeps_connections).
+    ///
+    /// This needs no leader, and [`Node::attachments`] does not list it.
+    ///
+    /// # Errors
+    /// As for [`Node::attach`].
+    pub async fn attach_gateway(&self, options: AttachOptions) -> Result<AttachmentStatus, Error> {
+        let owner = options.owner_or_name().to_owned();
+        change(self, &owner, move |table| {
+            attachments::attach_gateway(table, options.clone())
+        })
+        .await
+    }
+
+    /// Undoes [`attach_gateway`](Self::attach_gateway), if it was called for this owner.
+    ///
+    /// # Errors
+    /// `Closed` if the node has been shut down.
+    pub async fn detach_gateway(&self, owner: &str) -> Result<(), Error> {
+        detach(self, owner, "").await
+    }
+}
+
 impl Attachment {
     fn new(node: &RawNode, status: AttachmentStatus) -> Self {
         Self {

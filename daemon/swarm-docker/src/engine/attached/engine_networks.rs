@@ -250,6 +250,20 @@ pub(super) async fn default_host_addr(
     Ok(None)
 }
 
+/// Whether the pause container is in a network in which the engine would publish ports.
+pub(super) async fn has_external_bridge(
+    engine: &Engine,
+    record: &Record,
+) -> Result<bool, ApiError> {
+    for name in record.engine_endpoints.keys() {
+        let network = engine.get(&format!("/networks/{}", encoded(name))).await?;
+        if network.text("/Driver") == "bridge" && !network.is_set("/Internal") {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Removes the default route that older Docker versions add for an internal network. It goes nowhere, and
 /// would prevent the container from using our gateway.
 pub(super) async fn remove_dead_ends(

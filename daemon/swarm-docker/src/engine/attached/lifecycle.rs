@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use axum::http::{Method, StatusCode};
 use serde_json::Value;
-use swarm_node::{AttachOptions, Attachment};
+use swarm_node::{AttachOptions, Attachment, AttachmentStatus};
 
 use super::{engine_networks, files, pause, policy, ports};
 use crate::api::app::AppState;
@@ -140,9 +140,7 @@ async fn connect(
         }
     }
 
-    // Clear away what is outdated before attaching, so that it does not get in the way.
     let namespace = find_namespace(app, record, details).await?;
-    detach_disconnected(app, record).await?;
     engine_networks::remove_dead_ends(engine, record, details, &namespace).await?;
 
     let mut engine_dns = engine_networks::dns_servers(engine, record, details);
@@ -164,19 +162,13 @@ async fn connect(
         .await
         .map_err(|error| ApiError::new(StatusCode::BAD_GATEWAY, error.to_string()))?;
 
-    // Attaching is idempotent, so this covers existing networks as well as new ones.
-    let mut attached = Vec::new();
-    for endpoint in &record.endpoints {
-        let mut options = options(record, endpoint, namespace.clone(), details);
-        options.access = policy::parse(details.at("/Config"))?;
-        options.keeps_connections = true;
-        options.namespace_dns_servers.clone_from(&engine_dns);
-        options.runtime_holds_ports = engine.is_podman() && !record.has_pause();
-        if options.dns_servers.is_empty() {
-            options.dns_servers.clone_from(&defaults.servers);
-        }
-        attached.push(app.node.attach(options).await?.status().clone());
+    let mut shared = shared_options(record, namespace, details)?;
+    shared.namespace_dns_servers.clone_from(&engine_dns);
+    shared.runtime_holds_ports = engine.is_podman() && !record.has_pause();
+    if shared.dns_servers.is_empty() {
+        shared.dns_servers.clone_from(&defaults.servers);
     }
+    let attached = attach_all(app, engine, record, &shared, details).await?;
 
     record.is_up = true;
     record.exposed_ports = ports::exposed(record.setting(""), details);
@@ -197,6 +189,48 @@ async fn connect(
         locked.save().await?;
     }
     Ok(())
+}
+
+/// Attaches the recorded networks and detaches the others. The gateway interface lasts as long as one
+/// attachment does, so the order keeps the connections that use it.
+async fn attach_all(
+    app: &AppState,
+    engine: &Engine,
+    record: &Record,
+    shared: &AttachOptions,
+    details: &Value,
+) -> Result<Vec<AttachmentStatus>, ApiError> {
+    if needs_gateway_alone(app, engine, record).await? {
+        let gateway = app.node.raw().attach_gateway(shared.clone()).await;
+        detach_disconnected(app, record).await?;
+        return Ok(vec![gateway?]);
+    }
+
+    // Attaching is idempotent, so this covers existing networks as well as new ones.
+    detach_disconnected(app, record).await?;
+    let mut attached = Vec::new();
+    for endpoint in &record.endpoints {
+        let options = endpoint_options(shared.clone(), record, endpoint, details);
+        attached.push(app.node.attach(options).await?.status().clone());
+    }
+
+    app.node.raw().detach_gateway(&record.container).await?;
+    Ok(attached)
+}
+
+/// Whether a container has left its last overlay network for a bridge. The engine cannot take over its
+/// ports, because they are fixed when a container is created, and the pause container has none.
+async fn needs_gateway_alone(
+    app: &AppState,
+    engine: &Engine,
+    record: &Record,
+) -> Result<bool, ApiError> {
+    // A container without ports can do without the gateway, and so can also start outside a swarm.
+    let is_in_swarm = app.node.status().state == swarm_node::State::Active;
+    if !record.endpoints.is_empty() || (record.ports.is_empty() && !is_in_swarm) {
+        return Ok(false);
+    }
+    engine_networks::has_external_bridge(engine, record).await
 }
 
 /// Returns the path of the container's network namespace, going through its pause container if it has one.
@@ -250,15 +284,33 @@ pub(super) async fn make_way_for_engine(
     Ok(())
 }
 
-fn options(
+/// The options that are the same in all of a container's networks.
+fn shared_options(
     record: &Record,
-    endpoint: &Endpoint,
     namespace: PathBuf,
     details: &Value,
-) -> AttachOptions {
-    let name = name_of(details);
-    let mut options = AttachOptions::namespace(name, namespace, &endpoint.network);
+) -> Result<AttachOptions, ApiError> {
+    let mut options = AttachOptions::namespace(name_of(details), namespace, "");
     options.owner = Some(record.container.clone());
+    options.access = policy::parse(details.at("/Config"))?;
+
+    let settings = record.settings.as_ref().unwrap_or(details);
+    let servers = settings.texts("/HostConfig/Dns");
+    options.dns_servers = servers.filter_map(|addr| addr.parse().ok()).collect();
+
+    // All attachments share the ports, so that any of them can be detached.
+    options.host_ports.clone_from(&record.ports);
+    options.keeps_connections = true;
+    Ok(options)
+}
+
+fn endpoint_options(
+    mut options: AttachOptions,
+    record: &Record,
+    endpoint: &Endpoint,
+    details: &Value,
+) -> AttachOptions {
+    options.network = endpoint.network.as_ref().to_owned();
     options.addresses.clone_from(&endpoint.addresses);
     options.mac = endpoint.mac;
 
@@ -276,12 +328,6 @@ fn options(
             .filter(|name| !name.is_empty())
             .map(str::to_owned),
     );
-
-    let servers = settings.texts("/HostConfig/Dns");
-    options.dns_servers = servers.filter_map(|addr| addr.parse().ok()).collect();
-
-    // All attachments share the ports, so that any of them can be detached.
-    options.host_ports.clone_from(&record.ports);
     options
 }
 
@@ -371,7 +417,7 @@ pub(super) async fn detach_all(app: &AppState, record: &Record) -> Result<(), Ap
     for attachment in attachments(app, record) {
         attachment.detach().await?;
     }
-    Ok(())
+    Ok(app.node.raw().detach_gateway(&record.container).await?)
 }
 
 const RESTART_POLICY: &str = "/HostConfig/RestartPolicy/Name";

@@ -106,12 +106,12 @@ fn is_same_attachment(present: &AttachOptions, wanted: &AttachOptions) -> bool {
     *present == wanted
 }
 
-async fn open(options: &AttachOptions) -> Result<OpenDevice, RequestError> {
+pub(super) async fn open(options: &AttachOptions) -> Result<OpenDevice, RequestError> {
     let options = options.clone();
     Ok(blocking(move || OpenDevice::open(&options)).await?)
 }
 
-async fn add(
+pub(super) async fn add(
     attachments: &Arc<Attachments>,
     source: Source,
     options: &AttachOptions,
@@ -154,7 +154,7 @@ fn is_assigned(attachments: &Attachments, id: TaskId) -> bool {
 }
 
 /// Changes the options that only concern this node, and leaves the interface in place.
-async fn update(
+pub(super) async fn update(
     attachments: &Attachments,
     entry: &Entry,
     options: AttachOptions,
@@ -177,7 +177,7 @@ async fn update(
 }
 
 /// Handles a repeated call, which needs no leader.
-async fn repeat(
+pub(super) async fn repeat(
     attachments: &Attachments,
     entry: &Entry,
 ) -> Result<AttachmentStatus, RequestError> {

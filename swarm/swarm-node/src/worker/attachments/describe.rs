@@ -9,7 +9,7 @@ use super::{
 
 /// The connected attachments.
 pub(crate) fn statuses(attachments: &Attachments) -> Vec<AttachmentStatus> {
-    let entries = attachments.all();
+    let entries = attachments.in_networks();
     let statuses = entries.iter().filter_map(|entry| {
         let mut status = entry.status()?;
         status.is_held_back = status.is_ready && entry.state.borrow().is_held_back;

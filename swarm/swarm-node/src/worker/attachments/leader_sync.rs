@@ -93,7 +93,11 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
 
 fn plan(attachments: &Attachments, assignment: &Assignment) -> Vec<GrantChange> {
     let entries = attachments.entries.borrow();
-    let workloads: Vec<AttachRequest> = entries.values().map(|entry| entry.request()).collect();
+    let workloads: Vec<AttachRequest> = entries
+        .values()
+        .filter(|entry| entry.options.has_network())
+        .map(|entry| entry.request())
+        .collect();
     let mut grants = attachments.grants();
     grants.plan(clock::now(), assignment, &workloads)
 }

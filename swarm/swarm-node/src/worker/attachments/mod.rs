@@ -21,6 +21,8 @@ mod describe;
 mod detach;
 mod device;
 pub(crate) mod exposed;
+#[cfg(feature = "unstable")]
+mod gateway_only;
 mod leader_sync;
 mod options;
 mod order;
@@ -38,6 +40,8 @@ use std::sync::Arc;
 use swarm_io::TaskGroup;
 use swarm_state::Assignment;
 
+#[cfg(feature = "unstable")]
+pub(crate) use self::gateway_only::attach_gateway;
 #[cfg(feature = "tasks")]
 pub(crate) use self::readiness::drain_all;
 pub(crate) use self::{
@@ -95,7 +99,9 @@ pub(super) async fn spawn(
     // Fill the table before starting `leader_sync`, which gives up any attachment that is missing from it.
     for entry in adopted {
         attachments.insert(Arc::clone(&entry));
-        supervisor::spawn(attachments, entry, true);
+        if entry.options.has_network() {
+            supervisor::spawn(attachments, entry, true);
+        }
     }
 
     group.spawn(

@@ -274,6 +274,11 @@ impl AttachOptions {
         self.owner_or_name() == AttachRequest::HOST_OWNER
     }
 
+    /// False for an attachment that only has the gateway interface.
+    pub(crate) const fn has_network(&self) -> bool {
+        !self.network.is_empty()
+    }
+
     pub(crate) fn owner_or_name(&self) -> &str {
         self.owner.as_ref().unwrap_or(&self.name)
     }

@@ -76,7 +76,7 @@ pub(crate) async fn wait_until_drained(
 /// Takes all attachments out of the load balancers, and waits until the other hosts have confirmed that.
 #[cfg(feature = "tasks")]
 pub(crate) async fn drain_all(attachments: &Attachments) {
-    let entries = attachments.all();
+    let entries = attachments.in_networks();
     // Mark them all before waiting for any, so that they drain concurrently.
     for entry in &entries {
         entry.state.send_modify(|state| state.is_evacuated = true);

@@ -91,7 +91,7 @@ fn select_id(
 
     if source == Source::Leader {
         // A replacement takes the addresses of the attachment that it replaces, so it needs no previous grant.
-        if replaces.is_some() {
+        if replaces.is_some() || !options.has_network() {
             return Ok(request.id);
         }
 
@@ -193,6 +193,7 @@ fn select_slot(
     }
 
     let interface = match (device.netns(), &options.interface) {
+        (Some(_), _) if !options.has_network() => Some(link_name(GATEWAY_INTERFACE)?),
         (Some(_), name) => Some(select_interface(name.as_deref(), &links)?),
         (None, None) => None,
         (None, Some(_)) => {

@@ -130,6 +130,13 @@ impl Attachments {
         self.entries.borrow().values().cloned().collect()
     }
 
+    /// The entries that the rest of the cluster knows about.
+    pub(super) fn in_networks(&self) -> Vec<Arc<Entry>> {
+        let mut entries = self.all();
+        entries.retain(|entry| entry.options.has_network());
+        entries
+    }
+
     /// The connected attachment of an owner in the network with this name or id.
     pub(super) fn find(&self, owner: &str, network: &str) -> Option<Arc<Entry>> {
         let entries = self.entries.borrow();
@@ -271,6 +278,7 @@ impl Entry {
             engine_interfaces: None,
             attachment: Some(AttachmentSettings {
                 interface: self.slot.interface.clone(),
+                has_network: self.options.has_network(),
                 dns_addr: self.slot.dns_addr,
                 runtime_holds_ports: self.options.runtime_holds_ports,
                 uses_gateway_addr: self.options.keeps_connections,

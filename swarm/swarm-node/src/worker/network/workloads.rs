@@ -51,6 +51,7 @@ pub(in crate::worker) enum LocalDevice {
 pub(in crate::worker) struct AttachmentSettings {
     /// `None` for a TAP device.
     pub(in crate::worker) interface: Option<LinkName>,
+    pub(in crate::worker) has_network: bool,
     pub(in crate::worker) dns_addr: Ipv4Addr,
     pub(in crate::worker) runtime_holds_ports: bool,
     pub(in crate::worker) uses_gateway_addr: bool,
@@ -109,8 +110,11 @@ impl LocalWorkload {
 
         if let Some(settings) = &self.attachment {
             settings.apply(&mut workload);
-            if let Some(attachment) = assignment.and_then(|assignment| assignment.attachment(id)) {
-                add_attachment(&mut workload, attachment, settings);
+            let grant = assignment.and_then(|assignment| assignment.attachment(id));
+            if let Some(grant) = grant {
+                add_attachment(&mut workload, grant, settings);
+            }
+            if grant.is_some() || !settings.has_network {
                 add_host_ports(&mut workload, &self.host_ports, None);
             }
         } else if let Some(task) = assignment.and_then(|assignment| assignment.task(id)) {
