@@ -84,7 +84,8 @@ fn the_store_is_measured_with_embedded_nodes() {
     }
 }
 
-#[test(slow, root)]
+// Beside the other benchmarks, its unoptimised daemons get too little CPU time to send their heartbeats.
+#[test(slow, root, alone)]
 fn a_growing_swarm_is_measured() {
     let report = report("nodes --nodes 14 --idle 1 --flows 0");
 
