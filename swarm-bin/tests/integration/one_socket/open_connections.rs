@@ -10,25 +10,25 @@ pub(super) fn survive_changes_of_networks(site: &Rc<Site>, node: &Machine) {
     outside.start("echo", ECHO);
     node.sh(&format!(
         "docker network create -d overlay --attachable first
-         for name in a b c; do docker network create $name; done
+         for name in lan-a lan-b lan-c; do docker network create $name; done
          docker run -d --name peer --network app busybox {ECHO}
          docker run -d --name proxy --network first -p 7001:7000 busybox {ECHO}
-         docker run -d --name plain --network a -p 7002:7000 busybox {ECHO}"
+         docker run -d --name plain --network lan-a -p 7002:7000 busybox {ECHO}"
     ));
 
-    // Docker takes the default route from the network whose name sorts first, so `b` replaces `c`.
+    // Docker takes the default route from the network whose name sorts first, so `lan-b` replaces `lan-c`.
     let of_proxy = [
-        "connect c",
-        "connect b",
+        "connect lan-c",
+        "connect lan-b",
         "disconnect first",
-        "disconnect b",
-        "disconnect c",
+        "disconnect lan-b",
+        "disconnect lan-c",
         "connect first",
     ];
     let of_plain = [
-        "connect b",
+        "connect lan-b",
         "connect first",
-        "disconnect b",
+        "disconnect lan-b",
         "disconnect first",
     ];
 
@@ -70,7 +70,7 @@ fn survive_the_last_overlay(node: &Machine, outside: &Machine) {
         Connection::open(node, "last-outbound".to_owned(), outbound),
     ];
 
-    node.sh("docker network connect a proxy; docker network disconnect app proxy");
+    node.sh("docker network connect lan-a proxy; docker network disconnect app proxy");
     for change in ["disconnect first", "connect app", "disconnect app"] {
         node.sh(&format!("docker network {change} proxy"));
         for connection in &connections {
@@ -83,7 +83,7 @@ fn survive_the_last_overlay(node: &Machine, outside: &Machine) {
     expect_new_connection(outside, published);
 
     // A container that is in no network at all has no way in or out.
-    node.sh("docker network disconnect a proxy");
+    node.sh("docker network disconnect lan-a proxy");
     let devices = node.sh("docker exec proxy cat /proc/net/dev");
     assert!(!devices.contains("gw0"), "{devices}");
 }
