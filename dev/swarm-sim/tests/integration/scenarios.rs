@@ -120,15 +120,17 @@ fn a_service_recovers_from_failing_tasks_and_a_lossy_network() -> Result<(), Fai
         });
         world.start();
         let network = world.create_network("net");
-        world.create_service("web", 4, &[network]);
+
+        // With fewer replicas, some seeds let all of them survive.
+        world.create_service("web", 8, &[network]);
         world.run_for(secs(40))?;
         let tasks = world.state().unwrap().tasks().len();
         assert!(
-            tasks > 4,
+            tasks > 8,
             "nothing was replaced, although half of the tasks fail"
         );
         world.set_link(Link::calm());
-        world.run_until(secs(60), |world| world.running("web") == 4)?;
+        world.run_until(secs(60), |world| world.running("web") == 8)?;
     }
     Ok(())
 }
