@@ -60,11 +60,6 @@ impl LinkIndexes {
         self.0.get(link).copied()
     }
 
-    /// The highest index, which the kernel has given to the newest link.
-    pub(crate) fn newest(&self) -> Option<u32> {
-        self.0.values().copied().max()
-    }
-
     /// Whether a link has been deleted and created again since `earlier`. Older kernels delete the
     /// chains of a link together with it.
     pub(crate) fn has_replaced_links(&self, earlier: &Self) -> bool {

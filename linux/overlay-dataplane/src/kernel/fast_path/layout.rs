@@ -32,7 +32,6 @@ pub(super) struct Layout {
     pub(super) destinations: BTreeMap<Key, Destination>,
     /// The networks whose remote endpoints are needed.
     pub(super) networks: BTreeSet<Vni>,
-    pub(super) newest_link: Option<u32>,
 }
 
 struct Builder<'a> {
@@ -54,7 +53,6 @@ impl Layout {
             builder.add_interfaces(workload);
         }
         builder.add_mesh();
-        builder.layout.newest_link = builder.indexes.newest();
         builder.layout
     }
 }

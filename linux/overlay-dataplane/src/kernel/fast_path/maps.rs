@@ -25,8 +25,9 @@ pub(super) struct Maps {
     pub(super) ipsec: Result<(), Obstacle>,
     /// After a failed change, the maps are unknown until they are [repaired](Self::repair).
     pub(super) last_change: Result<(), Obstacle>,
-    /// The highest index of the links that may already carry traffic.
-    pub(super) newest_link: Option<u32>,
+    /// The highest index of the links that existed before this data plane, and may already carry traffic.
+    pub(super) last_inherited_link: Option<u32>,
+    used_links: BTreeSet<u32>,
     host: Result<(), Obstacle>,
     layout: Layout,
     remotes: Remotes,
@@ -40,7 +41,8 @@ impl Default for Maps {
             excluded_links: BTreeSet::new(),
             ipsec: Err(Obstacle::Starting),
             last_change: Ok(()),
-            newest_link: None,
+            last_inherited_link: None,
+            used_links: BTreeSet::new(),
             host: Err(Obstacle::Starting),
             layout: Layout::default(),
             remotes: Remotes::default(),
@@ -93,13 +95,16 @@ impl Maps {
         Ok(())
     }
 
-    /// The links with programs that have been created since the last call.
-    pub(super) fn take_new_links(&mut self) -> Vec<u32> {
-        let known = self.newest_link;
-        self.newest_link = known.max(self.layout.newest_link);
+    /// The links that have come to need a program since the last call, and cannot have carried traffic yet.
+    /// They need not be new: a network's VXLAN device may be older than its first workload.
+    pub(super) fn take_unused_links(&mut self) -> Vec<u32> {
+        let links = self.layout.attachments.iter().map(|(link, _)| *link);
+        let former = std::mem::replace(&mut self.used_links, links.collect());
 
-        let links = self.layout.attachments.iter().rev().map(|(link, _)| *link);
-        links.take_while(|link| Some(*link) > known).collect()
+        let added = self.used_links.difference(&former).copied();
+        added
+            .filter(|link| Some(*link) > self.last_inherited_link)
+            .collect()
     }
 
     pub(super) fn needs(&self) -> Needs {

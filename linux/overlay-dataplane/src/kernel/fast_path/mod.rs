@@ -60,7 +60,7 @@ impl Accelerator {
             }
 
             if let Ok(links) = if_nameindex() {
-                self.lock().newest_link = links.iter().map(|link| link.index()).max();
+                self.lock().last_inherited_link = links.iter().map(|link| link.index()).max();
             }
 
             let programs = load(config.fast_path);
@@ -91,11 +91,11 @@ impl Accelerator {
 
         // This briefly drops a link's packets, so it cannot wait until the workload has started. If it
         // fails, the programs are attached in another way.
-        let new_links = self.lock().take_new_links();
-        if !new_links.is_empty()
+        let unused_links = self.lock().take_unused_links();
+        if !unused_links.is_empty()
             && let Ok(mut control) = TrafficControl::read()
         {
-            for link in new_links {
+            for link in unused_links {
                 let _ = control.prepare(link);
             }
         }

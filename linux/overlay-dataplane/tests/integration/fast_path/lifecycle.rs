@@ -24,6 +24,12 @@ fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
     let mut pair = Pair::on(cluster);
     pair.expect_fast();
 
+    // For the same reason, our own links get theirs before they carry traffic, and keep it.
+    assert!(
+        pair.shell(0, "tc qdisc show dev ov001001")
+            .contains("clsact")
+    );
+
     let socket = udp_socket(&pair.client, ip("10.0.1.11"), 80);
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (running, stopped) = mpsc::channel::<()>();
