@@ -1,5 +1,6 @@
 //! `swarm-bench policy-change`: the time until a changed access policy is in force on all nodes.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -125,7 +126,12 @@ async fn wait_for_port(client: &Host, port: SocketAddr, is_open: bool) -> Result
             .netns()
             .run(|| Socket::new(Domain::IPV4, Type::STREAM, None));
         let socket = socket.flatten().context("open a socket")?;
-        if socket.connect_timeout(&port.into(), START_TIMEOUT).is_ok() == is_open {
+
+        // While the nodes disagree, the task's node drops the SYN, and TCP would wait a second to repeat it.
+        let outcome = socket
+            .connect_timeout(&port.into(), SYN_TIMEOUT)
+            .map_err(|error| error.kind());
+        if outcome != Err(ErrorKind::TimedOut) && outcome.is_ok() == is_open {
             return Ok(());
         }
         sleep(Duration::from_millis(2)).await;
@@ -138,5 +144,6 @@ async fn wait_for_port(client: &Host, port: SocketAddr, is_open: bool) -> Result
 }
 
 const PORT: u16 = 8080;
+const SYN_TIMEOUT: Duration = Duration::from_millis(20);
 /// Changes that follow each other closely would be applied together.
 const PAUSE: Duration = Duration::from_secs(1);
