@@ -424,7 +424,9 @@ impl TaskSupervisor {
             return;
         };
         let verdict = self.listeners.judge(assigned, wait.since, now);
-        let is_first = !assigned.rollout.others_serve && !assigned.task.networks.is_empty();
+        let is_first = !assigned.rollout.others_serve
+            && !assigned.task.networks.is_empty()
+            && assigned.task.slot <= CONFIRMED_SLOTS;
         let awaits_peers = is_first || assigned.rollout.replaces_others;
         wait.deadline = verdict.next_change;
 
@@ -649,6 +651,9 @@ fn error_status(state: TaskState, message: &str, err: String) -> TaskStatus {
 
 /// Used if the service does not specify it, as in Docker.
 const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
+/// How many replicas of a new service wait for all nodes. A VIP needs only one backend, and if every task
+/// asked every node, starting a large service would take quadratic work.
+const CONFIRMED_SLOTS: u64 = 3;
 
 #[cfg(test)]
 mod tests;

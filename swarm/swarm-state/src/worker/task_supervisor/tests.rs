@@ -39,6 +39,20 @@ fn published_ports_open_when_the_program_listens_and_the_rules_are_in_place() {
 }
 
 #[test]
+fn only_the_first_replicas_of_a_new_service_ask_all_nodes() {
+    for (slot, last_output) in [(3, "Await(PeersServe)"), (4, "Running")] {
+        let mut assigned = assigned_task();
+        assigned.task.slot = slot;
+
+        let mut run = Run::started(assigned);
+        run.listen(&[80]);
+        run.reach(Condition::TablesChanged);
+        run.reach(Condition::DataPlaneSynced);
+        assert_eq!(run.outputs().last().unwrap(), last_output);
+    }
+}
+
+#[test]
 fn a_successor_gets_no_connections_until_it_listens_and_runs_when_all_nodes_use_it() {
     let mut run = Run::successor(&[80, 9000], true);
     run.listen(&[80]);
