@@ -121,7 +121,10 @@ fn a_neighbour_cannot_pose_as_an_outside_server() {
             let outside = lan_addr(99, is_ipv6);
             let on_bridge = swarm.cluster.sync(0).gateway_addresses["w0"][usize::from(is_ipv6)];
             let route = format!("ip route add {on_bridge} via {}", victim.addr(is_ipv6));
-            shell(attacker, &format!("{route}; ip addr add {outside} dev lo"));
+            shell(
+                attacker,
+                &format!("{route}; ip addr add {outside} dev lo nodad"),
+            );
             let forger = attacker.run(|| UdpSocket::bind((outside, 53)));
             let forger = forger.unwrap().unwrap();
 
