@@ -41,6 +41,8 @@ pub struct WorkerSession {
     next_route: Option<Route>,
     /// The manager that fell silent during the last session.
     lost_manager: Option<SocketAddr>,
+    /// The route of a session that was given up only because gossip declared its manager dead.
+    abandoned_route: Option<Route>,
     attempts: usize,
     next_attempt: Instant,
     connection: Option<Connection>,
@@ -154,6 +156,7 @@ impl WorkerSession {
             attempts_since_search: 0,
             next_route: None,
             lost_manager: None,
+            abandoned_route: None,
             attempts: 0,
             next_attempt: now,
             connection: None,
@@ -185,6 +188,9 @@ impl WorkerSession {
         if present.is_some_and(|ip| ip != manager.ip()) {
             self.disconnect(now, None);
         } else if self.is_dead(manager) {
+            if connection.established.is_some() {
+                self.abandoned_route = Some(connection.route);
+            }
             self.lose_manager(now, manager);
         }
     }
@@ -236,6 +242,7 @@ impl WorkerSession {
             WorkerInput::Received => {
                 self.last_contact = now;
                 self.lost_manager = None;
+                self.abandoned_route = None;
                 self.attempts_since_search = 0;
                 connection.route.named_by = None;
                 if let Some(established) = &mut connection.established {
@@ -427,6 +434,14 @@ impl WorkerSession {
     fn select_route(&mut self, now: Instant) -> Option<Route> {
         if let Some(route) = self.next_route.take() {
             return Some(route);
+        }
+
+        // Gossip can be wrong for a moment, above all on a node that reaches few others. Once the manager
+        // has refuted its death, return to it: it may be the only one in reach.
+        if let Some(route) = self.abandoned_route
+            && !self.is_dead(route.manager)
+        {
+            return self.abandoned_route.take();
         }
 
         let manager = self.search(now).or_else(|| self.next_manager())?;

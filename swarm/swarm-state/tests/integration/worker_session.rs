@@ -100,6 +100,32 @@ fn a_manager_that_has_failed_or_moved_is_left_at_once() {
 }
 
 #[test]
+fn a_manager_that_refutes_its_death_is_tried_again_before_the_others() {
+    let mut test = SessionTest::new(4);
+    let node = test.assignment.managers[0].0;
+    assert_eq!(test.dial(), Some(addr(0)));
+    test.handle(WorkerInput::Connected);
+    test.handle(WorkerInput::Received);
+
+    for is_up in [false, true] {
+        let member = GossipMember {
+            node,
+            addr: addr(0).ip(),
+            is_up,
+            is_suspected: false,
+            has_left: false,
+        };
+        test.session.set_members(test.now, [member]);
+    }
+
+    for manager in [0, 1, 2] {
+        test.now += Duration::from_millis(200);
+        assert_eq!(test.dial(), Some(addr(manager)));
+        test.handle(WorkerInput::Closed);
+    }
+}
+
+#[test]
 fn the_leader_is_found_after_two_managers_have_swapped_their_addresses() {
     let mut test = SessionTest::new(2);
     let swapped = [(0, 1), (1, 0)].map(|(manager, host): (usize, usize)| GossipMember {
