@@ -14,8 +14,11 @@ impl State {
     /// Returns the names in a service's `allow-from` that do not match any service.
     pub fn unknown_clients(&self, service: &Service) -> Vec<String> {
         let mut unknown: Vec<String> = listed_clients(&service.spec.access())
-            .map(|name| self.client_name(service, name))
-            .filter(|name| !self.has_client(name))
+            .filter_map(|name| {
+                let full = self.client_name(service, name);
+                let is_known = self.has_client(&full) && !self.is_in_other_stack(service, name);
+                (!is_known).then_some(full)
+            })
             .collect();
         unknown.sort();
         unknown.dedup();
@@ -41,6 +44,7 @@ impl State {
         clients
             .entries()
             .iter()
+            .filter(|entry| !self.is_in_other_stack(server, &entry.peer))
             .map(|entry| Permission {
                 peer: self.client_name(server, &entry.peer),
                 ports: entry.ports,
@@ -176,6 +180,17 @@ impl State {
         } else {
             PolicyClient::Host.matches(name) || self.services.has_name(name)
         }
+    }
+
+    /// Whether an entry means a service of the server's own stack, but another stack has taken its full name.
+    fn is_in_other_stack(&self, server: &Service, name: &str) -> bool {
+        let full = self.client_name(server, name);
+        let means_own_stack = full != name && !name.starts_with('/');
+        means_own_stack
+            && self
+                .services
+                .find(&Key::Name(full))
+                .any(|client| !shares_stack(&client.spec, server))
     }
 
     /// The services that list `client` without the prefix of their common stack.

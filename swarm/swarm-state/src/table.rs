@@ -28,7 +28,8 @@ pub(crate) enum Key {
     /// Services with the label `task-addresses`.
     FixedTaskAddresses,
     /// Services in a stack whose `allow-from` would mean a service with this name. A leading `/` marks
-    /// the name as it is listed, without the prefix of the stack.
+    /// the name as it is listed, without the prefix of the stack. A leading `./` marks an entry
+    /// that names its own stack explicitly.
     Client(String),
     /// Services and attachments in this network that have an `allow-from` list.
     ProtectedIn(NetworkId),
@@ -417,8 +418,11 @@ impl Indexed for Service {
         for clients in policy.allow_from.iter().chain(&policy.audit_allow_from) {
             for client in clients.entries() {
                 keys.extend(self.spec.name_in_stack(&client.peer).map(Key::Client));
-                if self.spec.stack().is_some() {
-                    keys.push(Key::Client(format!("/{}", client.peer)));
+                if let Some(stack) = self.spec.stack() {
+                    keys.push(Key::Client(match client.peer.strip_prefix("./") {
+                        Some(own) => format!("./{stack}_{own}"),
+                        None => format!("/{}", client.peer),
+                    }));
                 }
             }
         }

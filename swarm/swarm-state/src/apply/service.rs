@@ -304,7 +304,8 @@ impl State {
     /// Marks the services as changed whose `allow-from` could refer to `name`. Whether a stack has that
     /// service determines what the entry resolves to, so their assignments have to be rebuilt.
     fn touch_policies_naming(&mut self, name: &str) {
-        let servers = self.services.find(&Key::Client(name.to_owned()));
+        let keys = [name.to_owned(), format!("./{name}")].map(Key::Client);
+        let servers = keys.iter().flat_map(|key| self.services.find(key));
         for id in servers.map(|server| server.id).collect::<Vec<_>>() {
             self.services.get_mut(&id); // marks the service as changed
         }

@@ -277,6 +277,31 @@ fn a_stack_hides_a_plain_name_but_not_the_name_of_another_stacks_service() {
 }
 
 #[test]
+fn a_name_in_the_own_stack_never_admits_another_stacks_service() {
+    let in_stack = |stack| json!({"com.docker.stack.namespace": stack});
+    for entry in ["edge_proxy", "./edge_proxy"] {
+        let mut world = World::new(1);
+        upgrade(&mut world);
+        let mut labels = in_stack("shop");
+        labels["allow-from"] = json!(entry);
+        let db = world.create_service(service("shop_db", &labels, &[]));
+
+        for (stack, expected) in [("shop", "shop_edge_proxy"), ("shop_edge", "none")].repeat(2) {
+            let id = world.create_service(service("shop_edge_proxy", &in_stack(stack), &[]));
+            world.settle();
+
+            let assignment = assignment(&world.state, world.nodes[0]).unwrap();
+            let policy = &assignment.task(world.running(db)[0].id).unwrap().access;
+            let clients = policy.allow_from.as_ref().unwrap();
+            assert_eq!(clients.to_string(), expected, "{entry} with {stack}");
+
+            world.ok(Operation::RemoveService { id });
+            world.settle();
+        }
+    }
+}
+
+#[test]
 fn the_removal_of_a_network_waits_only_for_tasks_that_are_stopping() {
     let mut world = World::new(1);
     let network = world.create_network(json!({"Name": "net"}));
