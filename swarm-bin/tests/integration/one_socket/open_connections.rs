@@ -79,6 +79,13 @@ fn survive_the_last_overlay(node: &Machine, outside: &Machine) {
         expect_new_connection(outside, published);
     }
 
+    node.stop("daemon", "TERM");
+    node.start_daemon();
+    node.eventually("docker node ls");
+    for connection in &connections {
+        connection.expect_echo("a restart of the daemon");
+    }
+
     node.sh("docker restart -t 0 proxy");
     expect_new_connection(outside, published);
 
