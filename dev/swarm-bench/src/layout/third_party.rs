@@ -268,10 +268,11 @@ fn write(file: &Path, text: &str) -> Result<(), BenchError> {
 /// Returns the command that installs the missing ones of these programs; `None` if all are
 /// installed.
 pub(super) fn install_command(programs: &[Program]) -> Option<String> {
-    let packages: Vec<_> = programs
+    let mut packages: Vec<_> = programs
         .iter()
         .filter(|program| program.find().is_err())
         .map(|program| program.package)
         .collect();
+    packages.dedup();
     (!packages.is_empty()).then(|| format!("apt install {}", packages.join(" ")))
 }
