@@ -177,7 +177,7 @@ pub fn kernel_remedy(failures: &[DataPlaneFailure]) -> &'static str {
     } else if is_denied {
         "the kernel does not allow unprivileged users to do this: run swarm-bin with sudo"
     } else {
-        "load the kernel's modules with `sudo modprobe -a bridge macvlan veth vxlan nf_tables nf_nat nft_socket nft_fwd_netdev nft_dup_netdev nft_fib_inet`, or use a kernel that has them"
+        "load the kernel's modules as root with `modprobe -a bridge macvlan veth vxlan nf_tables nf_nat nft_socket nft_fwd_netdev nft_dup_netdev nft_fib_inet`, or use a kernel that has them"
     }
 }
 

@@ -5,8 +5,9 @@ mod runtime;
 mod socket;
 
 use std::collections::BTreeSet;
-use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use serde_json::json;
 use swarm_client::api::ApiError;
@@ -103,11 +104,7 @@ pub enum InstallError {
     ForeignEngine(Box<ApiError>),
     #[error("{0}")]
     Connection(#[from] ConnectionArgsError),
-    #[error(
-        "{}: {source}{}",
-        path.display(),
-        if source.kind() == io::ErrorKind::PermissionDenied { "; run the command with sudo" } else { "" }
-    )]
+    #[error("{}: {source}{}", path.display(), file_remedy(source))]
     File { path: PathBuf, source: io::Error },
     #[error(
         "{} belongs to another program or network and was not changed; use another name for the network",
@@ -272,6 +269,16 @@ impl Report {
         for hint in &self.hints {
             out::line(hint);
         }
+    }
+}
+
+fn file_remedy(error: &io::Error) -> &'static str {
+    // A process's directory belongs to its effective user.
+    let is_root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
+    if error.kind() == io::ErrorKind::PermissionDenied && !is_root {
+        "; run the command with sudo"
+    } else {
+        ""
     }
 }
 
