@@ -1,5 +1,6 @@
 use std::collections::BTreeSet;
-use std::fmt;
+use std::time::Duration;
+use std::{fmt, thread};
 
 use super::desired::Desired;
 use super::error::LinkError;
@@ -70,11 +71,10 @@ impl Netlink {
         let _ = self.finish_deletions(ownership.group());
 
         // The kernel creates an address's local routes only along with the address, so delete it and
-        // let the plan add it again. Look twice, because a dump can miss a route while others change.
+        // let the plan add it again.
         let (mut observed, suspects) = self.observe_with_unrouted(ownership, desired)?;
         if !suspects.is_empty() {
-            let (_, mut deletions) = self.observe_with_unrouted(ownership, desired)?;
-            deletions.retain(|deletion| suspects.contains(deletion));
+            let deletions = self.confirm_unrouted(ownership, desired, suspects)?;
             self.apply(&deletions).log_changes();
             observed = self.observe(ownership, desired)?;
         }
@@ -82,6 +82,27 @@ impl Netlink {
         let report = self.apply(&plan(ownership, &observed, desired));
         report.log_changes();
         Ok(report)
+    }
+
+    /// Keeps the deletions of addresses whose routes stay missing. A dump can miss a route while others
+    /// change, and a new IPv6 address gets its route from a kernel work queue, which lags on a busy host.
+    fn confirm_unrouted(
+        &self,
+        ownership: &Ownership,
+        desired: &Desired,
+        mut suspects: Vec<Op>,
+    ) -> Result<Vec<Op>, LinkError> {
+        let is_ipv6 = |op: &Op| matches!(op.change, Change::DeleteAddress { address, .. } if address.addr().is_ipv6());
+
+        for pause in UNROUTED_PAUSES_MS {
+            thread::sleep(Duration::from_millis(pause));
+            let (_, unrouted) = self.observe_with_unrouted(ownership, desired)?;
+            suspects.retain(|suspect| unrouted.contains(suspect));
+            if !suspects.iter().any(is_ipv6) {
+                break;
+            }
+        }
+        Ok(suspects)
     }
 
     /// Applies the difference between `from`, which must have been applied successfully, and `to`.
@@ -183,3 +204,6 @@ fn created_links(op: &Op) -> Vec<LinkKey> {
     }
     created
 }
+
+/// The pauses before each further look at an address without its routes.
+const UNROUTED_PAUSES_MS: [u64; 5] = [0, 10, 40, 200, 750];
