@@ -89,9 +89,12 @@ fn check_matrix(setup: Setup) {
     // missing get further chances. What must not arrive counts from the first round on.
     let mut arrived = listeners.exchange(&lab, &probes, |_| true);
     for _ in 0..20 {
+        let observed = cells(&probes, &arrived);
         let is_missing = |index: usize| {
+            // Some cells have no particular probe that must arrive, but need at least one.
             let probe: &Probe = &probes[index];
-            probe.expectation == Expectation::Arrives
+            let is_cell_empty = observed[&(probe.source, probe.column)] == "no";
+            (probe.expectation == Expectation::Arrives || is_cell_empty)
                 && expected(probe) == "yes"
                 && !arrived.contains_key(&index)
         };
