@@ -79,12 +79,12 @@ fn survive_the_last_overlay(node: &Machine, outside: &Machine) {
         expect_new_connection(outside, published);
     }
 
+    // The outbound client ends here, because `docker exec` passes through the daemon.
     node.stop("daemon", "TERM");
     node.start_daemon();
     node.eventually("docker node ls");
-    for connection in &connections {
-        connection.expect_echo("a restart of the daemon");
-    }
+    connections[0].expect_echo("a restart of the daemon");
+    expect_new_connection(node, outbound);
 
     node.sh("docker restart -t 0 proxy");
     expect_new_connection(outside, published);
