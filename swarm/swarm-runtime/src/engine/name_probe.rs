@@ -153,6 +153,10 @@ fn gateway_addresses(hosts: &str) -> Vec<IpAddr> {
     for line in hosts.lines() {
         let mut words = line.split_ascii_whitespace();
         let address = words.next().and_then(|word| word.parse::<IpAddr>().ok());
+
+        // Docker 28 writes `host-gateway-ip` as an IPv4-mapped address, which IPv4 clients may not find.
+        let address = address.map(|address| address.to_canonical());
+
         // The probe runs in the host's network, where newer versions of Podman map the name to
         // loopback.
         if words.any(|name| name == GATEWAY_NAME) {
