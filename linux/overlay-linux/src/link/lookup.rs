@@ -2,6 +2,7 @@
 //! routing rule, so callers do not have to interpret the configuration themselves.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage;
@@ -98,7 +99,7 @@ impl Netlink {
     ///
     /// [`LinkError`] if the kernel rejects the request.
     pub fn route_to(&self, ip: IpAddr) -> Result<Option<ResolvedRoute>, LinkError> {
-        match self.look_up(&RouteQuery::to(ip))? {
+        match self.look_up(&RouteQuery::to(ip), RouteFlags::empty())? {
             Ok(message) => self.resolve_route(&message),
             Err(_) => Ok(None),
         }
@@ -110,7 +111,7 @@ impl Netlink {
     ///
     /// [`LinkError`] if the incoming interface does not exist, or the kernel rejects the request.
     pub fn route_of(&self, query: &RouteQuery) -> Result<RouteDecision, LinkError> {
-        Ok(match self.look_up(query)? {
+        Ok(match self.look_up(query, RouteFlags::empty())? {
             Ok(message) if message.header.kind == RouteType::Local => RouteDecision::Local,
             Ok(message) => self
                 .resolve_route(&message)?
@@ -123,8 +124,8 @@ impl Netlink {
         })
     }
 
-    /// The index of the interface through which a packet would leave, and its gateway. This is cheaper
-    /// than [`route_of`](Self::route_of), which lists all links.
+    /// The index of the interface through which a packet would leave, and its gateway. `None` if its route
+    /// has no next hop or several. This is cheaper than [`route_of`](Self::route_of), which lists all links.
     ///
     /// # Errors
     ///
@@ -133,8 +134,20 @@ impl Netlink {
         &self,
         query: &RouteQuery,
     ) -> Result<Option<(u32, Option<IpAddr>)>, LinkError> {
-        let raw = self.look_up(query)?.ok().as_ref().and_then(decode::route);
+        // The FIB entry of a multipath route has a list of next hops instead of an interface.
+        let entry = self.look_up(query, RouteFlags::FibMatch)?.ok();
+        let raw = entry.as_ref().and_then(decode::route);
         Ok(raw.and_then(|raw| Some((raw.index?, raw.route.via))))
+    }
+
+    /// The source ports by which policy rules select packets, for both IP versions. A rule with a port mask
+    /// is listed with its value only.
+    ///
+    /// # Errors
+    ///
+    /// Netlink fails.
+    pub fn source_ports_in_rules(&self) -> Result<Vec<RangeInclusive<u16>>, LinkError> {
+        Ok(self.rules()?.source_ports)
     }
 
     /// Recent kernels report `rp_filter` with the same error as a blackhole route. The filter is to
@@ -171,15 +184,20 @@ impl Netlink {
     }
 
     /// The inner error is the one with which the kernel would discard the packet.
-    fn look_up(&self, query: &RouteQuery) -> Result<Result<RouteMessage, Errno>, LinkError> {
+    fn look_up(
+        &self,
+        query: &RouteQuery,
+        flags: RouteFlags,
+    ) -> Result<Result<RouteMessage, Errno>, LinkError> {
         let ip = query.destination;
         let mut request = RouteMessage::default();
         request.header.address_family = address_family(IpVersion::of(ip));
         request.header.destination_prefix_length = IpNet::from(ip).prefix_len();
+        request.header.flags = flags;
 
         // Without this flag, IPv4 attributes every route to the main table.
         if ip.is_ipv4() {
-            request.header.flags = RouteFlags::LookupTable;
+            request.header.flags |= RouteFlags::LookupTable;
         }
 
         let attributes = &mut request.attributes;

@@ -53,6 +53,7 @@ impl Netlink {
         let PolicyRules {
             ours: mut rules,
             others,
+            ..
         } = self.rules()?;
         rules.extend(others.into_iter().filter(|rule| rule.table == Route::LOCAL));
         rules.retain(|rule| ownership.owns_rule(rule.pref));

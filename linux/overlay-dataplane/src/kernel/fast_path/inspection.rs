@@ -7,6 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, SocketAddr},
+    ops::Range,
 };
 
 use overlay_linux::{
@@ -114,6 +115,7 @@ impl Inspector {
         let tunnels = Tunnels {
             topology,
             uplink,
+            source_ports: representative_ports(&netlink)?,
             netlink,
             firewall: Firewall::read()?,
         };
@@ -151,6 +153,7 @@ impl Inspector {
 struct Tunnels<'a> {
     topology: &'a Topology,
     uplink: &'a Interface,
+    source_ports: BTreeSet<u16>,
     netlink: Netlink,
     firewall: Firewall,
 }
@@ -177,7 +180,7 @@ impl Tunnels<'_> {
     fn has_single_route(&self, vtep: IpAddr) -> bool {
         let destination = SocketAddr::new(vtep, self.topology.vxlan_port);
         let mut gateways = BTreeSet::new();
-        for port in Vxlan::SOURCE_PORTS.step_by(PORT_STEP) {
+        for &port in &self.source_ports {
             let source = SocketAddr::new(self.topology.underlay.addr, port);
             let query = RouteQuery::flow(Protocol::Udp.number(), source, destination);
             match self.netlink.next_hop_of(&query) {
@@ -230,5 +233,16 @@ fn is_usable_uplink(interface: &Interface, topology: &Topology) -> bool {
         && interface.master.is_none()
 }
 
-/// Tries 16 of the 256 source ports, including the first and the last.
-const PORT_STEP: usize = 17;
+/// A source port from each group that the policy rules can tell apart. On most hosts, that is a single port.
+fn representative_ports(netlink: &Netlink) -> io::Result<BTreeSet<u16>> {
+    let Range { start, end } = Vxlan::SOURCE_PORTS;
+    let mut ports = BTreeSet::from([start]);
+
+    // A value outside our range is folded into it, because with a mask it can still match by its low bits.
+    for selected in netlink.source_ports_in_rules().map_err(io::Error::other)? {
+        for boundary in [*selected.start(), selected.end().wrapping_add(1)] {
+            ports.insert(start + boundary.wrapping_sub(start) % (end - start));
+        }
+    }
+    Ok(ports)
+}

@@ -75,7 +75,7 @@ fn each_obstacle_is_named_and_traffic_takes_the_ordinary_path() {
         "echo 1 > /proc/sys/net/ipv4/ip_forward",
     );
 
-    let obstacles: [(&str, &str, &str); 9] = [
+    let obstacles: [(&str, &str, &str); 11] = [
         (
             &IPSEC_OUT.replace(".11", ".77"),
             NO_IPSEC,
@@ -104,6 +104,16 @@ fn each_obstacle_is_named_and_traffic_takes_the_ordinary_path() {
         (
             "ip route add default via 192.0.2.99 table 7; ip rule add sport 49152-49200 table 7",
             "ip rule del table 7",
+            "single next hop",
+        ),
+        (
+            "ip rule add pref 7 sport 49153 blackhole",
+            "ip rule del pref 7",
+            "single next hop",
+        ),
+        (
+            "ip route add 192.0.2.11 nexthop dev eth1 weight 200 nexthop via 192.0.2.11",
+            "ip route del 192.0.2.11",
             "single next hop",
         ),
         (

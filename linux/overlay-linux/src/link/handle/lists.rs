@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
+use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
@@ -111,6 +112,8 @@ pub(in crate::link) struct PolicyRules {
     /// The rules tagged with [`Ownership::PROTOCOL`].
     pub(in crate::link) ours: Vec<Rule>,
     pub(in crate::link) others: Vec<Rule>,
+    /// The `sport` selectors of all rules, whatever their action.
+    pub(in crate::link) source_ports: Vec<RangeInclusive<u16>>,
 }
 
 impl Netlink {
@@ -171,6 +174,12 @@ impl Netlink {
                 let Message::NewRule(message) = message else {
                     continue;
                 };
+
+                for attribute in &message.attributes {
+                    if let RuleAttribute::SourcePortRange(ports) = attribute {
+                        rules.source_ports.push(ports.start..=ports.end);
+                    }
+                }
 
                 let protocol = RuleAttribute::Protocol(Ownership::PROTOCOL.into());
                 if message.attributes.contains(&protocol) {
