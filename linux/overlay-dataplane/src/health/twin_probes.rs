@@ -169,8 +169,8 @@ impl TwinProbes {
 
 const MIN_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Keeps the acks of many new peers from arriving at once.
-const SPACING: Duration = Duration::from_millis(10);
+/// A large service makes all nodes each other's peers at once, just when they are busy starting its tasks.
+const SPACING: Duration = Duration::from_millis(100);
 const MISSES: u32 = 4;
 const BAR_TIME: Duration = Duration::from_secs(3600);
 
@@ -204,6 +204,20 @@ mod tests {
 
         probes.handle_timeout(start + BAR_TIME, |_, _| true);
         assert_eq!(run(&mut probes, |twins| vec![twins.fast]), [Ok(())]);
+    }
+
+    #[test]
+    fn many_new_peers_are_probed_at_ten_per_second() {
+        let start = tokio::time::Instant::now().into_std();
+        let vteps = (1..100).map(|host| IpAddr::from([192, 0, 2, host]));
+        let mut probes = TwinProbes::new(1);
+        probes.configure(start, &vteps.collect());
+
+        let mut probed = BTreeSet::new();
+        probes.handle_timeout(start + Duration::from_millis(999), |vtep, _| {
+            probed.insert(vtep)
+        });
+        assert_eq!(probed.len(), 10);
     }
 
     fn started() -> TwinProbes {
