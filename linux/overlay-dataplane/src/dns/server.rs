@@ -88,8 +88,10 @@ pub(super) fn start(
     resolver: Arc<Resolver>,
     upstreams: watch::Receiver<Arc<Upstreams>>,
 ) -> impl Future<Output = ()> + use<> {
-    // Claim the sockets outside the future, because unclaimed ones may be closed before it is polled.
+    // This happens outside the future. Before that is polled, unclaimed sockets may be closed, and a pass
+    // may finish and let the workload send its first query.
     let mut sockets = ServerSockets::claim(keeper, id);
+    let first_attempt = sockets.try_listen(&netns);
     let unanswered = pending.take_inherited(id);
 
     let server = Arc::new(Server {
@@ -103,7 +105,10 @@ pub(super) fn start(
     });
 
     async move {
-        let Listeners { udp, tcp, kept } = sockets.listen(&netns).await;
+        let Listeners { udp, tcp, kept } = match first_attempt {
+            Ok(listeners) => listeners,
+            Err(_) => sockets.listen(&netns).await,
+        };
         tokio::join!(
             serve_udp(Arc::clone(&server), Arc::new(udp), unanswered),
             serve_tcp(server, tcp, sockets)
@@ -357,5 +362,50 @@ impl Server {
             },
         );
         answer.unwrap_or_else(|| query.empty_reply(ResponseCode::ServFail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        Config,
+        dns::{DnsClient, SERVER_ADDR, SERVER_PORT},
+    };
+
+    #[test(namespaces)]
+    fn the_port_is_open_before_the_server_first_runs() {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()
+            .unwrap();
+        let _context = runtime.enter();
+        let keeper = SocketKeeper::default();
+        let netns = Arc::new(NetNs::create().unwrap());
+
+        let id = ServerId {
+            namespace: netns.inode(),
+            addr: SERVER_ADDR,
+        };
+        let client = DnsClient {
+            netns: Arc::clone(&netns),
+            upstream_servers: None,
+            namespace_servers: Vec::new(),
+            own_addresses: Vec::new(),
+        };
+        let config = Config::new("host", [192, 0, 2, 1].into(), "/unused");
+        let upstreams = client.upstreams(&config, &watch::Sender::default());
+        let _never_polled = start(
+            id,
+            Arc::clone(&netns),
+            &keeper,
+            PendingQueries::claim(&keeper),
+            &Arc::default(),
+            Arc::new(|_| unreachable!("no query is read")),
+            watch::channel(upstreams.into()).1,
+        );
+
+        let bound = netns.run(|| std::net::UdpSocket::bind((SERVER_ADDR, SERVER_PORT)));
+        assert_eq!(bound.unwrap().unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
 }

@@ -81,7 +81,7 @@ impl ServerSockets {
         self.keep(CONNECTION, stream)
     }
 
-    fn try_listen(&mut self, netns: &NetNs) -> io::Result<Listeners> {
+    pub(super) fn try_listen(&mut self, netns: &NetNs) -> io::Result<Listeners> {
         // The inherited sockets are reused only as a pair. If one is missing, both are bound again.
         let inherited = (self.inherited_udp.take(), self.inherited_listener.take());
         let (udp, tcp, kept) = if let (Some((udp, kept_udp)), Some((tcp, kept_tcp))) = inherited {
