@@ -139,13 +139,19 @@ impl Cluster {
     pub(crate) fn assert_fast_path_was_used(&self) {
         let is_expected = self.wait_for_fast_path();
         let status = self.planes[0].fast_path();
-        for packets in [
+        for packets in self.fast_path_packets() {
+            assert_eq!(packets > 0, is_expected, "{status:?}");
+        }
+    }
+
+    /// What the fast path of host 0 has carried in each direction.
+    pub(crate) fn fast_path_packets(&self) -> [u64; 3] {
+        let status = self.planes[0].fast_path();
+        [
             status.sent_packets,
             status.received_packets,
             status.local_packets,
-        ] {
-            assert_eq!(packets > 0, is_expected, "{status:?}");
-        }
+        ]
     }
 
     pub(crate) fn state_dir(&self, host: usize) -> PathBuf {

@@ -29,7 +29,9 @@ fn a_file_that_will_not_load_is_reported_and_both_remedies_work() {
     );
     let own_rules = shell(host, "nft list table inet swarm-mine");
 
-    shell(host, &format!("nft list ruleset > {FILE}"));
+    // The remedy for a half-written file would name only some of the tables.
+    let save_all = format!("nft list ruleset > {FILE}.new; mv {FILE}.new {FILE}");
+    shell(host, &save_all);
     assert_eq!(rules_after_boot(), "");
     wait_until("the file is reported", TIMEOUT, || !findings().is_empty());
 

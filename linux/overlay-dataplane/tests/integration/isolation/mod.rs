@@ -80,7 +80,7 @@ fn the_matrix_holds_with_an_encrypted_ingress_network() {
 
 fn check_matrix(setup: Setup) {
     let lab = Lab::new(setup);
-    lab.cluster.wait_for_fast_path();
+    let has_fast_path = lab.cluster.wait_for_fast_path();
     let before = lab.routes_and_addresses();
     let listeners = Listeners::start(&lab);
     let probes = senders::probes(&lab, Thoroughness::Full);
@@ -103,6 +103,16 @@ fn check_matrix(setup: Setup) {
         }
         let more = listeners.exchange(&lab, &probes, is_missing);
         arrived.extend(more);
+    }
+
+    // The newest links get their programs in the background, possibly after the first round.
+    for _ in 0..20 {
+        if !has_fast_path || !lab.cluster.fast_path_packets().contains(&0) {
+            break;
+        }
+        for (index, is_forged) in listeners.exchange(&lab, &probes, |_| true) {
+            *arrived.entry(index).or_default() |= is_forged;
+        }
     }
 
     let surprises = surprises(&probes, &arrived);
@@ -129,7 +139,10 @@ fn the_matrix_fails_without_any_one_chain() {
         shell(lab.node(node), "ip link delete swarm-fast-path || true");
     }
     let observe = || cells(&probes, &listeners.exchange(&lab, &probes, |_| true));
-    let intact = observe();
+
+    // A round can end while the guest's thread is stalled, so the baseline has to be seen twice.
+    let intact = (0..10).map(|_| observe()).find(|cells| *cells == observe());
+    let intact = intact.expect("two rounds in a row agree");
 
     let chains = lab.filter_chains();
     assert!(chains.len() > 25, "{chains:?}");

@@ -152,7 +152,7 @@ fn an_audit_shows_the_broadcasts_that_a_virtual_machine_receives() {
             Sink::send(&swarm.members[3].netns, ip("10.0.1.255"));
         },
     );
-    assert!(sink.count() > 0);
+    assert!(sink.count_expecting(1) > 0);
 }
 
 /// Repeats `send` until the first host has counted the expected rows, and checks that there are no others.

@@ -17,6 +17,7 @@ use std::{
 use overlay_dataplane::{
     AccessPolicy, AccessRule, Interface, NetNs, Peer, Protocol, PublishedPort, Workload,
 };
+use test_harness::wait_until;
 
 use self::swarm::{Swarm, is_answered, lan_addr, published, serve_all, vip};
 use crate::{
@@ -75,7 +76,8 @@ fn a_workload_with_net_admin_gets_around_no_policy() {
 
         // The same datagrams do arrive from a workload that may send them.
         targets.iter().for_each(|to| Sink::send(&friend.netns, *to));
-        assert_eq!((inside.count(), outside.count()), (4, 2), "{kind:?}");
+        let counts = (inside.count_expecting(4), outside.count_expecting(2));
+        assert_eq!(counts, (4, 2), "{kind:?}");
     }
 }
 
@@ -101,7 +103,7 @@ fn a_neighbour_that_routes_is_no_way_around_allow_to() {
                 assert!(reaches(sender, ip("10.0.1.11"), 80));
                 Sink::send(sender, ip("192.0.2.99"));
             }
-            assert_eq!(outside.count(), arriving, "{kind:?}");
+            assert_eq!(outside.count_expecting(arriving), arriving, "{kind:?}");
         }
     }
 }
@@ -137,8 +139,10 @@ fn a_neighbour_cannot_pose_as_an_outside_server() {
 
                 let port = flow.local_addr().unwrap().port();
                 forger.send_to(b"forged", (on_bridge, port)).unwrap();
-                flow.set_read_timeout(Some(Duration::from_millis(1500)))
-                    .unwrap();
+                if !policy.is_audit {
+                    flow.set_read_timeout(Some(Duration::from_millis(1500)))
+                        .unwrap();
+                }
                 let has_arrived = flow.recv(&mut [0; 8]).is_ok();
                 assert_eq!(has_arrived, policy.is_audit, "{kind:?} {outside}");
             }
@@ -312,7 +316,7 @@ fn a_virtual_machine_is_protected_and_limited_like_any_workload() {
     // Broadcasts arrive from a client that may use their port.
     swarm.set_policy(3, &allow_from("a:9999/udp"));
     Sink::send(friend, ip("10.0.1.255"));
-    assert_eq!(sink.count(), 1);
+    assert_eq!(sink.count_expecting(1), 1);
 }
 
 #[test(namespaces)]
@@ -518,6 +522,16 @@ impl Sink {
 
     fn count(&self) -> usize {
         std::iter::from_fn(|| self.0.recv(&mut [0; 8]).ok()).count()
+    }
+
+    /// Also counts them all, but waits longer for those that must arrive.
+    fn count_expecting(&self, expected: usize) -> usize {
+        let mut count = 0;
+        wait_until("the datagrams arrive", Duration::from_secs(5), || {
+            count += self.count();
+            count >= expected
+        });
+        count
     }
 }
 
