@@ -54,7 +54,7 @@ pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiErr
 /// Whether `term` refers to an engine network. Swarm networks take precedence.
 pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> bool {
     let own = find_own(app, term);
-    if own.is_some_and(|network| {
+    if own.as_ref().is_some_and(|network| {
         !is_predefined(&network.name) && (network.name == term || network.id == term)
     }) {
         return false;
@@ -63,8 +63,12 @@ pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> bool {
         return false;
     };
 
+    // Give up on a slow engine only if the swarm has a match, or we would report its network as missing.
     let path = format!("/networks/{}", encoded(term));
-    let found = timeout(QUERY_TIMEOUT, engine.get(&path)).await;
+    let found = match own {
+        Some(_) => timeout(QUERY_TIMEOUT, engine.get(&path)).await,
+        None => Ok(engine.get(&path).await),
+    };
     matches!(found, Ok(Ok(network)) if is_local(&network))
 }
 

@@ -42,6 +42,13 @@ fn an_engine_that_hangs_or_is_down_does_not_affect_the_swarm() {
     node.write("/root/stack.yml", "services:\n  web:\n    image: hello\n");
     node.start("events", "docker events --format '{{.Type}} {{.Action}}'");
 
+    // A short stall only delays a request for one of the engine's networks.
+    node.sh(
+        "docker network create lan; engine=$(cat /run/engine.started)
+         kill -STOP $engine; (sleep 4; kill -CONT $engine) &
+         docker network rm lan",
+    );
+
     node.sh("kill -STOP $(cat /run/engine.started)");
     node.sh("timeout 30 docker stack deploy -d -c stack.yml shop");
     node.sh("timeout 30 docker network ls | grep shop_default");
