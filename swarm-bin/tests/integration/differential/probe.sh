@@ -18,7 +18,8 @@ files() {
     echo "domainname $(cat /proc/sys/kernel/domainname)"
     echo "etc.hostname $(cat /etc/hostname)"
     echo "first-process $(tr '\0' ' ' < /proc/1/cmdline)"
-    awk '!/^#/ { for (i = 2; i <= NF; i++) print "etc.hosts." $i, $1 }' /etc/hosts
+    # Docker 28 spells fe00::0 as fe00::, which is the same address.
+    awk '!/^#/ { sub(/::0$/, "::", $1); for (i = 2; i <= NF; i++) print "etc.hosts." $i, $1 }' /etc/hosts
     # Scripts read their own address from the last line. With several networks, Docker's order varies.
     echo "etc.last-host $(awk 'END { print $2 }' /etc/hosts)"
     awk '!/^#/ && NF { $1 = "etc.resolv." $1; print }' /etc/resolv.conf

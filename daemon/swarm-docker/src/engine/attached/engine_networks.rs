@@ -205,10 +205,11 @@ pub(super) async fn refresh(
     Ok(())
 }
 
-/// Docker's `EndpointSettings`, without the names of the pause container.
+/// Docker's `EndpointSettings`, without the names of the pause container and of its interface.
 pub(super) fn settings(endpoint: &EngineEndpoint, record: &Record, container_name: &str) -> Value {
     let mut settings = endpoint.state.clone();
     settings.set(&["Aliases"], endpoint.request.at("/Aliases").clone());
+    settings.set(&["DriverOpts"], endpoint.request.at("/DriverOpts").clone());
 
     let short_id = format!("{:.12}", record.container);
     let mut dns_names = vec![container_name];
