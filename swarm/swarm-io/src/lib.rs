@@ -8,7 +8,7 @@
 //! | `sleep` in an endless loop | [`tick`], [`Pacer`] | an idle node should wake up rarely, and a busy one should batch its changes |
 //! | `TcpStream::connect` | [`addresses`] | peers must see the address that a node advertises, whichever the routing table prefers |
 //!
-//! The feature `engine` adds the module of that name, a client for the host's Docker or Podman.
+//! The feature `engine` adds the module of that name, a client for the host's Docker or Podman, and `socket_paths`.
 #![forbid(unsafe_code)]
 
 pub mod addresses;
@@ -19,6 +19,8 @@ pub mod engine;
 pub mod files;
 mod own_thread;
 mod pace;
+#[cfg(feature = "engine")]
+pub mod socket_paths;
 mod task_group;
 
 pub use alarm::{Alarm, TaskFailure};

@@ -26,6 +26,8 @@ fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
 
     host.sh("sed -i s/ssd/hdd/ /etc/docker/daemon.json; kill -HUP $(cat /run/docker.pid)");
     host.eventually("docker node inspect -f {{.Description.Engine.Labels}} self | grep disk:hdd");
+
+    check_mounts(&host);
 }
 
 #[test(slow, root)]
@@ -33,6 +35,7 @@ fn podman_settings_apply_and_tasks_look_like_those_of_docker() {
     let host = Host::boot("podman4");
     host.sh(r#"sed -i '/^.containers.$/a dns_servers = ["192.168.99.1"]\ndns_searches = ["corp.test"]\ndns_options = ["attempts:3"]' /etc/containers/containers.conf"#);
     check_task(&host, "");
+    check_mounts(&host);
 }
 
 /// Returns the container that runs in the end.
@@ -110,6 +113,38 @@ fn check_container(host: &Host, id: &str) {
         host.sh(&format!("docker inspect -f '{mounts}' {id}")),
         "/data"
     );
+}
+
+/// What only the node can tell about a task's mounts: which are Docker's socket, and which the image adds.
+fn check_mounts(host: &Host) {
+    let socket = host.engine_socket();
+    host.sh(&format!(
+        "ln -s {socket} /run/link
+         engine create --name base busybox true
+         engine commit -c 'VOLUME /state' -c 'VOLUME /cache' base localhost/busybox"
+    ));
+    host.create(
+        "db",
+        &format!(
+            "--mount type=bind,source=/run/link,target=/link \
+             --mount type=bind,source=//run/missing/.././docker.sock,target=/odd \
+             --mount type=tmpfs,target=/cache localhost/{IDLE}"
+        ),
+    );
+    let task = host.container("db");
+
+    let pid = host.sh(&format!("engine inspect -f '{{{{.State.Pid}}}}' {task}"));
+    for target in ["link", "odd"] {
+        host.eventually(&format!(
+            "docker -H unix:///proc/{pid}/root/{target} service inspect db"
+        ));
+    }
+
+    // The assignment shows what the managers know, which Docker's clients do not see.
+    host.eventually(r#"grep -q 'new volumes: /state"' /var/lib/swarm-bin/assignment.json"#);
+    let message =
+        host.sh("docker inspect --type task -f {{.Status.Message}} $(docker service ps -q db)");
+    assert_eq!(message, "started");
 }
 
 /// Answers every query with the address 10.1.2.3.

@@ -12,8 +12,8 @@ pub struct EngineConfig {
     pub data_dir: PathBuf,
     /// Which engine to use. Defaults to the first one found.
     pub engine: EngineChoice,
-    /// The socket to substitute when a task bind mounts `/var/run/docker.sock`. By default, tasks
-    /// get whatever is at that path.
+    /// The socket to substitute when a task bind mounts `/var/run/docker.sock` or another path to the
+    /// engine's socket. By default, tasks get whatever is at that path.
     pub api_socket: Option<PathBuf>,
     /// Whether to run the built-in stand-in for `huyinghuan/helloworld` even if the engine could
     /// pull the real image. Defaults to `false`.

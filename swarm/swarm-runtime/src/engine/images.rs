@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use swarm_io::{
     engine::{Client, EngineError},
     files::{self, LoadError},
@@ -54,11 +54,22 @@ pub(super) struct Image {
 #[serde(rename_all = "PascalCase")]
 struct ImageConfig {
     healthcheck: Option<HealthCheck>,
+    volumes: Option<BTreeMap<String, IgnoredAny>>,
 }
 
 impl Image {
     pub(super) fn health_check(self) -> Option<HealthCheck> {
         self.config?.healthcheck
+    }
+
+    /// The absolute paths that the image declares with `VOLUME`.
+    pub(super) fn volumes(&self) -> Vec<String> {
+        self.config
+            .iter()
+            .flat_map(|config| &config.volumes)
+            .flat_map(BTreeMap::keys)
+            .map(|path| format!("/{}", path.trim_start_matches('/')))
+            .collect()
     }
 
     fn has_tag(&self) -> bool {

@@ -186,7 +186,9 @@ impl EngineRuntime {
         for mount in &requested {
             mounts::check_support(&engine, mount)?;
         }
-        let note = mounts::note_new_volumes(&engine, &requested).await;
+
+        // Ask before the pull, during which another task may create the same volumes.
+        let mut new_volumes = mounts::missing_volumes(&engine, &requested).await;
 
         let images = options::images(launch);
         let mut prepared = PreparedTask::default();
@@ -208,11 +210,12 @@ impl EngineRuntime {
             };
             let found = self.images.get(&request).await?;
             if is_own {
+                new_volumes.extend(mounts::image_volumes(&found, &requested));
                 prepared.health_check = found.health_check();
             }
         }
 
-        prepared.note = note;
+        prepared.note = mounts::note_new_volumes(&new_volumes);
         prepared.is_container = true;
         lock(&self.prepared).insert(launch.task.clone(), images);
         Ok(prepared)

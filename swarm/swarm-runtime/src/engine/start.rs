@@ -3,13 +3,17 @@
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use overlay_linux::netns::NetNs;
-use swarm_io::{Spawner, blocking, engine::LONG_TIMEOUT};
+use swarm_io::{
+    Spawner, blocking,
+    engine::LONG_TIMEOUT,
+    socket_paths::{is_default_socket, is_engine_socket},
+};
 use tokio::sync::oneshot;
 
 use super::{
     create_request::{CreateRequest, fixed_hostname},
     discovery::Engine,
-    options::Options,
+    options::{Options, mounts::MountKind},
     own_mounts::EtcDir,
     pause::{self, Pause},
     settings::save_labels,
@@ -244,10 +248,11 @@ impl Starter {
             ..
         } = self;
 
-        let api_socket = if self.options.binds_api_socket() {
-            shared.config.api_socket.as_deref()
-        } else {
+        let api_sources = self.api_sources().await;
+        let api_socket = if api_sources.is_empty() {
             None
+        } else {
+            shared.config.api_socket.as_deref()
         };
         let request = CreateRequest {
             shared,
@@ -255,6 +260,7 @@ impl Starter {
             launch,
             options: &self.options,
             task: &self.task,
+            api_sources: &api_sources,
         };
         let mut body = request.build().await?;
 
@@ -293,6 +299,30 @@ impl Starter {
             None => pause::start(shared, engine, &launch, &self.netns, api_socket).await?,
         };
         Ok((pause, id))
+    }
+
+    /// The bind mount sources that mean Docker's socket, where tasks expect to find the swarm's API.
+    async fn api_sources(&self) -> Vec<String> {
+        let mounts = &self.options.container.mounts;
+        let mut sources: Vec<String> = mounts
+            .iter()
+            .filter(|mount| mount.kind() == Some(MountKind::Bind))
+            .map(|mount| mount.source.clone())
+            .collect();
+        if sources.is_empty() || self.shared.config.api_socket.is_none() {
+            return Vec::new();
+        }
+
+        // The usual path has to work on every node, even one where something else listens there.
+        let engine = self.engine.client.socket.clone();
+        let is_podman = self.engine.is_podman();
+        blocking(move || {
+            sources.retain(|source| {
+                is_default_socket(source) || is_engine_socket(source, &engine, is_podman)
+            });
+            sources
+        })
+        .await
     }
 }
 

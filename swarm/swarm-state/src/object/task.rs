@@ -82,13 +82,19 @@ impl Task {
         "the container engine has stopped, or has lost the container";
 
     /// Begins the status message of a running task whose node lacked some of its volumes. Their names
-    /// follow, separated by spaces.
+    /// follow, separated by spaces. This is not a field, because older managers stop at one they do not know.
     pub const NEW_VOLUMES: &str = "started with new volumes: ";
 
-    /// The named volumes that were created for this task. Known only while it is running.
+    /// The volumes that were created for this task: named ones by name, and those that only its image
+    /// declares by path. Known only while it is running.
     pub fn new_volumes(&self) -> impl Iterator<Item = &str> {
         let names = self.status.message.strip_prefix(Self::NEW_VOLUMES);
         names.unwrap_or_default().split_whitespace()
+    }
+
+    /// Whether the task may have data that another node lacks.
+    pub(crate) fn has_local_data(&self) -> bool {
+        self.spec.has_local_data() || self.new_volumes().next().is_some()
     }
 
     /// Whether the task failed because of its host or container engine, through no fault of its own.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use swarm_state::object::{TaskState, TaskStatus};
+use swarm_state::object::{Task, TaskState, TaskStatus};
 use swarm_state::spec::{Availability, NodeState};
 use swarm_state::{Operation, ServiceId, TaskId, TaskStatusUpdate};
 
@@ -77,6 +77,26 @@ fn a_task_with_data_waits_as_long_as_in_docker() {
         world.run_for(SECOND);
         assert_ne!(world.running(service)[0].id, task);
     }
+}
+
+#[test]
+fn a_volume_that_only_the_image_declares_counts_as_data() {
+    let (mut world, service, task) = outage(json!({}));
+    let status = TaskStatus {
+        state: TaskState::Running,
+        message: format!("{}/data", Task::NEW_VOLUMES),
+        ..TaskStatus::default()
+    };
+    world.ok(Operation::UpdateTaskStatuses {
+        node: world.nodes[0],
+        updates: vec![TaskStatusUpdate { task, status }],
+    });
+
+    world.run_for(SECOND * 19);
+    assert_eq!(ids(&world, service), [task]);
+
+    world.run_for(SECOND);
+    assert_ne!(world.running(service)[0].id, task);
 }
 
 #[test]

@@ -1,13 +1,14 @@
 //! Substitutes our socket in a create request, and hides that in the engine's responses.
 
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
-use std::path::{Component, Path, PathBuf};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 use swarm_io::blocking;
+use swarm_io::socket_paths::{cleaned, is_engine_socket, socket_id};
 
 use crate::api::app::AppState;
 use crate::api::app::sockets::{ContainerSockets, Original};
@@ -170,25 +171,14 @@ impl Host {
 
     /// Compares inodes, so that no symlink or spelling makes a difference.
     fn original(&self, source: &str) -> Option<Original> {
-        let path = cleaned(source);
-        let Some(socket) = socket_id(&path) else {
-            // A host with Podman has no such socket, but programs ask for it all the same.
-            let is_default = DEFAULT_SOCKETS.map(Path::new).contains(&path.as_path());
-            return is_default.then_some(Original::Engine);
-        };
-
-        if self
-            .sockets
-            .of_daemon
-            .iter()
-            .any(|own| socket_id(own) == Some(socket))
+        let of_daemon = &self.sockets.of_daemon;
+        if let Some(socket) = socket_id(&cleaned(source))
+            && of_daemon.iter().any(|own| socket_id(own) == Some(socket))
         {
             return Some(Original::Daemon);
         }
 
-        // Whoever asks for Podman's socket by name may need its own API, which we do not forward.
-        let wants_podman = self.is_podman && path.ends_with("podman.sock");
-        (socket_id(&self.engine) == Some(socket) && !wants_podman).then_some(Original::Engine)
+        is_engine_socket(source, &self.engine, self.is_podman).then_some(Original::Engine)
     }
 
     /// Where Docker's socket appears in a container that mounts a directory above it.
@@ -255,28 +245,5 @@ fn set_source(entry: &mut Value, source: &str) {
     }
 }
 
-/// Resolves `.` and `..` without following symlinks, as the engine does.
-fn cleaned(path: &str) -> PathBuf {
-    let mut cleaned = PathBuf::new();
-    for component in Path::new(path).components() {
-        if component == Component::ParentDir {
-            cleaned.pop();
-        } else {
-            cleaned.push(component);
-        }
-    }
-    cleaned
-}
-
-/// The device and inode of a socket.
-fn socket_id(path: &Path) -> Option<(u64, u64)> {
-    let metadata = fs::metadata(path).ok()?;
-    metadata
-        .file_type()
-        .is_socket()
-        .then(|| (metadata.dev(), metadata.ino()))
-}
-
 const BINDS: &str = "/HostConfig/Binds";
 const MOUNTS: &str = "/HostConfig/Mounts";
-const DEFAULT_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];

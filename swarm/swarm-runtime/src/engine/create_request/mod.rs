@@ -25,6 +25,8 @@ pub(super) struct CreateRequest<'a> {
     pub(super) launch: &'a LaunchSpec,
     pub(super) options: &'a Options,
     pub(super) task: &'a Task,
+    /// The sources of the bind mounts that get the swarm's API instead.
+    pub(super) api_sources: &'a [String],
 }
 
 /// The body of `POST /containers/create`.

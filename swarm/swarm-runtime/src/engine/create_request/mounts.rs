@@ -8,12 +8,13 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use swarm_io::{blocking, engine::ApiVersion};
+use swarm_io::{blocking, engine::ApiVersion, socket_paths::cleaned};
 use swarm_state::object::Task;
 
 use crate::engine::{
     create_request::CreateRequest,
     discovery::Engine,
+    images::Image,
     memory_dir::MemoryDir,
     options::mounts::{Mount, MountKind, TmpfsOptions, VolumeOptions},
     options::{Driver, require},
@@ -106,7 +107,7 @@ impl HostMounts {
             Some(MountKind::Bind) => {
                 // The daemon recreates its socket on restart, which would break a bind mount of it.
                 // The task gets the pause container's proxy socket instead.
-                if mount.is_api_socket() && request.shared.config.api_socket.is_some() {
+                if request.api_sources.contains(&mount.source) {
                     let source = request.task.memory.path().join(API_SOCKET);
                     self.add_own_file(engine, &source, mount.target.as_ref(), mount.read_only);
                 } else {
@@ -244,21 +245,31 @@ impl HostMounts {
     }
 }
 
-/// Lists the volumes that the engine lacks, so that the managers can tell when a task has left its data behind.
-pub(in crate::engine) async fn note_new_volumes(
-    engine: &Engine,
-    mounts: &[Mount],
-) -> Option<String> {
+/// The names of the volumes that the engine lacks.
+pub(in crate::engine) async fn missing_volumes(engine: &Engine, mounts: &[Mount]) -> Vec<String> {
     let mut names = Vec::new();
     for mount in mounts {
         if matches!(mount.kind(), Some(MountKind::Volume)) && !mount.source.is_empty() {
             // An error is reported when the task starts, which repeats this request.
             let path = format!("/volumes/{}", mount.source);
             if let Ok(None) = engine.client.get(&path).find::<Volume>().await {
-                names.push(mount.source.as_str());
+                names.push(mount.source.clone());
             }
         }
     }
+    names
+}
+
+/// The paths of the anonymous volumes that the image adds, where the service mounts nothing else.
+pub(in crate::engine) fn image_volumes(image: &Image, mounts: &[Mount]) -> Vec<String> {
+    let targets: Vec<PathBuf> = mounts.iter().map(|mount| cleaned(&mount.target)).collect();
+    let mut paths = image.volumes();
+    paths.retain(|path| !targets.contains(&cleaned(path)));
+    paths
+}
+
+/// Lists a task's new volumes, so that the managers can tell when it has left its data behind, or would.
+pub(in crate::engine) fn note_new_volumes(names: &[String]) -> Option<String> {
     (!names.is_empty()).then(|| format!("{}{}", Task::NEW_VOLUMES, names.join(" ")))
 }
 

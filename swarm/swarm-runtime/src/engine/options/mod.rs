@@ -133,10 +133,6 @@ impl Options {
         Ok(options)
     }
 
-    pub(super) fn binds_api_socket(&self) -> bool {
-        self.container.mounts.iter().any(Mount::is_api_socket)
-    }
-
     fn check_runtime(&self) -> Result<(), RuntimeError> {
         let is_container = matches!(self.runtime.as_str(), "" | "container")
             && self.plugin_spec.is_none()

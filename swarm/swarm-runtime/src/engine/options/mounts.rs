@@ -74,12 +74,6 @@ impl Mount {
         }
     }
 
-    /// Whether this bind mounts the Docker socket, where tasks expect to find the swarm's API.
-    pub(in crate::engine) fn is_api_socket(&self) -> bool {
-        let source = Path::new(&self.source);
-        self.kind() == Some(MountKind::Bind) && API_SOCKETS.map(Path::new).contains(&source)
-    }
-
     pub(in crate::engine) fn check(&self) -> Result<(), RuntimeError> {
         let Some(kind) = self.kind() else {
             return Err(unsupported(format!(
@@ -132,5 +126,3 @@ impl Mount {
 fn is_absolute(path: &str) -> bool {
     path.starts_with('/') || path.starts_with("{{")
 }
-
-const API_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
