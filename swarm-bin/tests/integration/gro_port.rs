@@ -43,6 +43,7 @@ fn datagrams_are_merged_at_a_shared_and_at_a_separate_address() {
 
     // This is the handbook's rule for keeping data off the gossip port, which is not a fault.
     shell(&cluster, 0, OPT_OUT);
+    assert!(download(1)); // lets the receiver count the datagrams that were still queued
     let before = merged(&cluster, 1);
     assert!(download(1));
     assert_eq!(merged(&cluster, 1), before);

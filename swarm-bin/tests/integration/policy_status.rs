@@ -3,7 +3,7 @@
 use std::{process::Command, time::Duration};
 
 use serde_json::{Value, json};
-use test_harness::wait_until;
+use test_harness::{wait_for, wait_until};
 
 use crate::common::{Cluster, CommandOutput, User, is_running, kill_process, terminate_process};
 
@@ -41,6 +41,9 @@ fn a_change_is_pending_until_a_failing_or_stopped_node_has_applied_it() {
     assert_eq!(db["pending_nodes"], json!(["node01"]));
     assert_eq!(status["nodes"][1]["state"], "unreachable");
 
+    wait_until("the daemon ends", TIMEOUT, || {
+        !is_running(cluster.nodes[1].daemon_pid)
+    });
     let daemon = cluster.start_daemon(1);
     wait_until("the change is applied", TIMEOUT, || is_applied(&cluster));
     daemon.kill();
@@ -107,8 +110,13 @@ fn limit_open_files(pid: u32, limit: u32) {
     CommandOutput::run(Command::new("prlimit").args(args)).expect_success();
 }
 
+/// Returns the first status in which the manager's own node is up to date.
 fn ask(cluster: &Cluster, line: &str) -> Value {
-    serde_json::from_str(&cluster.swarm_bin(0, line).expect_success()).unwrap()
+    wait_for("the manager has applied the change", TIMEOUT, || {
+        let output = cluster.swarm_bin(0, line).expect_success();
+        let status: Value = serde_json::from_str(&output).unwrap();
+        (status["nodes"][0]["state"] == "applied").then_some(status)
+    })
 }
 
 fn is_applied(cluster: &Cluster) -> bool {

@@ -4,7 +4,7 @@ inside() { name=$1; shift; docker exec "$(docker ps -q -f "name=^$name")" "$@"; 
 
 for shard in $(docker ps --format '{{.Names}}' -f name=^shop_shard | sort); do
     echo "${shard%.*}"
-    docker exec "$shard" cat /data/id
+    docker exec "$shard" grep . /data/id
 done
 sort out/runs
 

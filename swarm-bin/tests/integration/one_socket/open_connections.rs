@@ -15,6 +15,8 @@ pub(super) fn survive_changes_of_networks(site: &Rc<Site>, node: &Machine) {
          docker run -d --name proxy --network first -p 7001:7000 busybox {ECHO}
          docker run -d --name plain --network lan-a -p 7002:7000 busybox {ECHO}"
     ));
+    expect_new_connection(node, "busybox nc 192.168.99.2 7000");
+    expect_new_connection(node, "docker exec -i peer nc 127.0.0.1 7000");
 
     // Docker takes the default route from the network whose name sorts first, so `lan-b` replaces `lan-c`.
     let of_proxy = [
@@ -103,8 +105,9 @@ struct Connection<'a> {
 
 impl<'a> Connection<'a> {
     fn open(machine: &'a Machine, name: String, client: &str) -> Self {
+        // A FIFO that nobody has open loses its content, so it must be opened in the foreground.
         machine.sh(&format!(
-            "mkfifo {name}; {client} <> {name} > {name}.received 2>&1 &"
+            "mkfifo {name}; exec 3<> {name}; {client} <&3 > {name}.received 2>&1 &"
         ));
         let connection = Self { machine, name };
         connection.expect_echo("hello");

@@ -50,6 +50,7 @@ fn a_daemon_that_cannot_see_the_processes_of_the_engine_connects_new_containers(
     node.sh(&format!(
         "docker run -d --name web --network app busybox {SERVER}"
     ));
+    node.eventually("docker exec web wget -qO- 127.0.0.1");
     let request = "docker run --rm --network app busybox wget -qO- web";
     node.sh(request);
 
@@ -88,6 +89,7 @@ fn reboot(engine: &str) {
     node.start_daemon();
 
     node.expect_output("docker ps --format '{{.Names}}'", "always");
+    node.eventually("docker exec always wget -qO- 127.0.0.1");
     node.sh("docker run --rm --network app busybox wget -qO- always | grep 'always answers'");
     node.sh("docker rm -f always stopped once");
     expect_nothing_left(&node);
@@ -107,6 +109,7 @@ fn on_a_worker(engine: &str) {
         "docker service create -d --name hello --network app --constraint node.role==manager hello",
     );
     manager.expect_output("docker service ls --format '{{.Replicas}}'", "1/1");
+    manager.eventually("swarm-bin enter hello.1 -- curl -fsS -m 5 127.0.0.1:8080");
 
     // The first action of the program needs DNS and a VIP of another node.
     worker.sh("docker run --rm --network app busybox wget -qO- hello:8080");

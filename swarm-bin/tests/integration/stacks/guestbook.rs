@@ -33,6 +33,7 @@ fn the_example_runs(engine: &str) {
 
     deploy(manager, "1");
     client.eventually("curl -fsS -m 10 http://192.168.99.2:8000");
+    client.eventually("curl -fsS -m 10 http://192.168.99.3:8000");
     client.sh("curl -fsS -m 10 -d first http://192.168.99.3:8000");
     expect_entries(&client, "first");
 

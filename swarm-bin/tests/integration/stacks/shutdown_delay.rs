@@ -20,6 +20,7 @@ fn traefik_loses_no_request_in_an_update_with_a_shutdown_delay() {
     let client = format!("for _ in $(seq 1000); do {REQUEST}; sleep 0.3; done");
     node.write("/root/client.sh", &client);
     node.start("client", "sh client.sh");
+    node.eventually("grep -q ^old /var/log/client.log");
     let old = node.sh("docker service ps -q site_app");
     node.sh("docker service update -d --no-resolve-image --env-add NAME=new site_app");
 

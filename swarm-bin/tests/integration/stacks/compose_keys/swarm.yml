@@ -20,7 +20,7 @@ services:
   dns:
     <<: *task
     dns: [192.168.99.1]
-    # node: timeout 20 tcpdump -Z root -n -i any -c 1 dst 192.168.99.1 and udp port 53 & for try in 1 2 3; do sleep 1; docker exec $container timeout 1 nslookup example.org || true; done; wait $!
+    # node: timeout 60 tcpdump -Z root -n -i any -c 1 dst 192.168.99.1 and udp port 53 & while test -e /proc/$!; do sleep 1; docker exec $container timeout 1 nslookup example.org || true; done; wait $!
 
   subnet:
     <<: *task
