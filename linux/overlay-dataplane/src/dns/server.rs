@@ -366,6 +366,7 @@ impl Server {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "the test tries the real port")]
 mod tests {
     use super::*;
     use crate::{
