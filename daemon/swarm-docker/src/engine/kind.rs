@@ -2,7 +2,7 @@
 //! event's actor.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use swarm_state::TaskId;
@@ -61,25 +61,32 @@ pub(super) fn is_running(details: &Value) -> bool {
 /// The directory in `/proc` of a running container's first process.
 ///
 /// The engine's PIDs may be from a different PID namespace, as in the demo, so we confirm that the process is
-/// the container by looking for its ID in its mounts or its control group.
+/// the container by looking for its ID in its mounts, its control group or its parent's arguments.
 pub(super) fn process_dir(details: &Value) -> Option<PathBuf> {
     let pid = details.at("/State/Pid").as_u64().filter(|pid| *pid > 0)?;
     let dir = PathBuf::from(format!("/proc/{pid}"));
 
-    // A container that joins another one's network has that one's files in `/etc`.
     let id = details.text("/Id");
-    let layer = details.text("/GraphDriver/Data/UpperDir");
-    let is_container = ["mountinfo", "cgroup"].iter().any(|name| {
-        let content = fs::read(dir.join(name)).unwrap_or_default();
-        let content = String::from_utf8_lossy(&content);
-        content.contains(id) || content.lines().any(|line| is_root_mount(line, layer))
-    });
-    is_container.then_some(dir)
+    let has_id = ["mountinfo", "cgroup"]
+        .iter()
+        .any(|name| read_lossy(dir.join(name)).contains(id));
+
+    // A container that joins another one's network has that one's files in `/etc`, and may lack a control group.
+    (has_id || is_child_of_shim(&dir, id)).then_some(dir)
 }
 
-/// Whether a line of `mountinfo` describes a root directory with this writable layer.
-fn is_root_mount(line: &str, layer: &str) -> bool {
-    !layer.is_empty() && line.split(' ').nth(4) == Some("/") && line.contains(layer)
+/// Whether the parent of a process is containerd's shim for the container `id`.
+fn is_child_of_shim(process: &Path, id: &str) -> bool {
+    let status = read_lossy(process.join("status"));
+    let Some(parent) = status.lines().find_map(|line| line.strip_prefix("PPid:\t")) else {
+        return false;
+    };
+    read_lossy(format!("/proc/{parent}/cmdline")).contains(&format!("\0-id\0{id}\0"))
+}
+
+/// Reads a file in `/proc`. The text is empty if its process has exited.
+fn read_lossy(path: impl AsRef<Path>) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 pub(super) fn labels_of(container: &Value) -> &Value {

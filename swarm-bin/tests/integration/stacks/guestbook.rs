@@ -73,7 +73,7 @@ fn a_failed_pull_keeps_the_old_tasks(manager: &Machine) {
     manager.sh(&format!(
         "{AS_USER} docker service update -d --with-registry-auth --image {REGISTRY}/guestbook:missing guestbook_app"
     ));
-    manager.eventually("docker service ps --no-trunc guestbook_app | grep 'manifest unknown'");
+    manager.eventually("docker service ps --no-trunc guestbook_app | grep -E 'manifest unknown|missing: not found'");
     let state = "docker service inspect -f '{{.UpdateStatus.State}}' guestbook_app";
     manager.expect_output(state, "rollback_completed");
 
