@@ -46,7 +46,7 @@ fn an_engine_that_hangs_or_is_down_does_not_affect_the_swarm() {
     node.sh(
         "docker network create lan; engine=$(cat /run/engine.started)
          kill -STOP $engine; (sleep 4; kill -CONT $engine) &
-         docker network rm lan",
+         docker network inspect lan",
     );
 
     node.sh("kill -STOP $(cat /run/engine.started)");
