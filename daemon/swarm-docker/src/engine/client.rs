@@ -87,8 +87,10 @@ impl Engine {
 
     /// Kills and removes a container with its anonymous volumes, if it exists.
     pub(crate) async fn remove_container(&self, container: &str) -> Result<(), ApiError> {
-        let path = format!("/containers/{}?force=1&v=1", encoded(container));
-        unless_not_found(self.call(Method::DELETE, &path, None).await).map(drop)
+        let path = format!("/containers/{}?v=1", encoded(container));
+        let request = self.client.request(Method::DELETE, &path);
+        self.while_responsive(request.timeout(Duration::MAX).remove_container())
+            .await
     }
 
     /// Fetches JSON, turning an error status into an `Err`.

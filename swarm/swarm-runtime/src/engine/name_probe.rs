@@ -110,7 +110,7 @@ async fn run(shared: &Shared, engine: &Engine, key: &str, body: &Value) -> Resul
 
     // An interrupted probe may have left a container with this name.
     let previous = client.delete(&format!("/containers/{}", pause::name(key)));
-    let _ = previous.query("force", 1).send().await;
+    let _ = previous.remove_container().await;
 
     let id = pause::create(shared, client, key, body).await?;
     for action in ["start", "wait"] {
@@ -120,7 +120,7 @@ async fn run(shared: &Shared, engine: &Engine, key: &str, body: &Value) -> Resul
 
     // If this fails, the next sweep removes it.
     let finished = client.delete(&format!("/containers/{id}"));
-    let _ = finished.query("force", 1).send().await;
+    let _ = finished.remove_container().await;
     Ok(())
 }
 

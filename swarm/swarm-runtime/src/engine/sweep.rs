@@ -131,21 +131,19 @@ async fn clean_up(shared: &Shared, client: &Client, container: Listed) -> Result
     let holds_networks = container.names.contains(&holder);
 
     let path = format!("/containers/{}", container.id);
-    let request = match shared.task(task) {
+    match shared.task(task) {
         // Omit `v` so that volumes are kept, including anonymous ones.
-        None => client.delete(&path).query("force", 1),
+        None => client.delete(&path).remove_container().await,
         Some(task) if task.exit().is_some() && holds_networks => {
-            client.delete(&path).query("force", 1)
+            client.delete(&path).remove_container().await
         }
         Some(task) if task.exit().is_some() && container.state == "running" => {
-            client.post(&format!("{path}/kill"))
+            match client.post(&format!("{path}/kill")).send().await {
+                Err(error) if !error.is_not_found() => Err(error),
+                Ok(_) | Err(_) => Ok(()),
+            }
         }
-        Some(_) => return Ok(()),
-    };
-
-    match request.send().await {
-        Err(error) if !error.is_not_found() => Err(error),
-        Ok(_) | Err(_) => Ok(()),
+        Some(_) => Ok(()),
     }
 }
 
