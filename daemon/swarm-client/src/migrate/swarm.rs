@@ -166,5 +166,7 @@ fn parse_node(node: &Value) -> Node {
 }
 
 pub(super) const ATTEMPTS: u32 = 10;
+/// The number of pauses in 10 s, which is enough for a busy manager to allocate or schedule.
+pub(super) const MANAGER_POLLS: u32 = 40;
 /// The number of pauses in two minutes.
 pub(super) const MAX_POLLS: u32 = 480;

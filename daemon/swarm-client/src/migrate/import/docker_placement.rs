@@ -9,7 +9,7 @@ use crate::api::{ApiError, encode, number, text};
 use crate::migrate::json::{at, object_mut, set};
 use crate::migrate::portable::REPLICAS;
 use crate::migrate::snapshot::{Node, Service};
-use crate::migrate::swarm::{ATTEMPTS, Swarm, pause};
+use crate::migrate::swarm::{MANAGER_POLLS, MAX_POLLS, Swarm, pause};
 
 /// Whether the service has data on more than one host.
 pub(super) fn is_needed(service: &Service) -> bool {
@@ -67,7 +67,7 @@ pub(super) async fn place(swarm: &Swarm, service: &Service, spec: &Value) -> Res
         admit_only(swarm, service, &nodes, &replica.host).await?;
         scale(slot).await?;
 
-        let mut polls = 0..ATTEMPTS;
+        let mut polls = 0..MANAGER_POLLS;
         while !has_node(swarm, service, slot).await? {
             // Withdraw the replica, or it would start on the wrong host when that is resumed.
             if polls.next().is_none() {
@@ -75,6 +75,9 @@ pub(super) async fn place(swarm: &Swarm, service: &Service, spec: &Value) -> Res
                 return admit_only(swarm, service, &nodes, "").await;
             }
             pause().await;
+        }
+        if replica.is_running {
+            wait_until_accepted(swarm, service, slot).await?;
         }
     }
 
@@ -125,6 +128,25 @@ async fn has_node(swarm: &Swarm, service: &Service, slot: u64) -> Result<bool, A
     Ok(tasks
         .iter()
         .any(|task| number(task, "/Slot") == slot && !text(task, "/NodeID").is_empty()))
+}
+
+/// A host rejects tasks while it still tears down an earlier network in their subnet. The other hosts have to
+/// stay paused until then, or they could get the replacement.
+async fn wait_until_accepted(swarm: &Swarm, service: &Service, slot: u64) -> Result<(), ApiError> {
+    let is_accepted = |task: &Value| {
+        let state = text(task, "/Status/State");
+        number(task, "/Slot") == slot
+            && matches!(state, "starting" | "running" | "complete" | "failed")
+    };
+
+    for _ in 0..MAX_POLLS {
+        let tasks = swarm.list("/tasks", &[("service", service.name())]).await?;
+        if tasks.iter().any(is_accepted) {
+            break;
+        }
+        pause().await;
+    }
+    Ok(())
 }
 
 /// These labels let a later import tell its predecessor's work from the user's.

@@ -9,7 +9,7 @@ use crate::migrate::error::MigrateError;
 use crate::migrate::json::{at, difference, entries, items_mut, set};
 use crate::migrate::portable::{self, FILE_REFERENCES};
 use crate::migrate::snapshot::{Kind, Service};
-use crate::migrate::swarm::{ATTEMPTS, MAX_POLLS, Swarm, found, pause};
+use crate::migrate::swarm::{MANAGER_POLLS, MAX_POLLS, Swarm, found, pause};
 
 pub(super) async fn import_networks(pass: &mut Pass<'_>) -> Result<(), MigrateError> {
     let Pass {
@@ -214,7 +214,7 @@ async fn create(swarm: &Swarm, kind: Kind, spec: &Value) -> Result<(), MigrateEr
 
     // Docker allocates a network in the background, and reports no driver until then.
     if kind == Kind::Network {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MANAGER_POLLS {
             match find(swarm, kind, text(&spec, "/Name")).await? {
                 Some(network) if !text(&network, "/Driver").is_empty() => break,
                 Some(_) | None => pause().await,
