@@ -88,5 +88,5 @@ pub fn scaled(timeout: Duration) -> Duration {
 
 const DEFAULT_FACTOR: u32 = 4;
 const MIN_PAUSE: Duration = Duration::from_millis(5);
-const MAX_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_millis(200);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
