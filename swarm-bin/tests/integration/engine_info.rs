@@ -19,8 +19,8 @@ fn info_describes_the_engine_and_counts_the_containers_of_docker_ps() {
     node.eventually("test $(docker ps -q | wc -l) = 2");
 
     let counts = "docker info -f '{{.Containers}} {{.ContainersRunning}} {{.ContainersStopped}}'";
-    assert_eq!(node.sh(counts), "3 2 1");
-    assert_eq!(node.sh("docker info -f {{.Driver}}"), engine_driver);
+    node.expect_output(counts, "3 2 1");
+    node.expect_output("docker info -f {{.Driver}}", &engine_driver);
     node.sh("swarm-bin doctor --computer | grep 'container engine of the daemon  *ok'");
 
     // Names are escaped in the paths of both connections.

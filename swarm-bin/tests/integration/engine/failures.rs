@@ -83,6 +83,17 @@ fn concurrent_removals_all_wait_until_the_container_is_gone(layer: &str) {
     runtime.block_on(async { tokio::join!(remove(), remove(), remove()) });
 }
 
+#[test(slow, root)]
+fn the_containers_are_gone_when_leaving_returns() {
+    let host = Host::with_swarm("docker");
+    host.create("idle", IDLE);
+    host.expect_task("idle", "^Running");
+
+    host.sh("docker swarm leave --force");
+    host.stop("daemon", "KILL");
+    assert_eq!(host.sh("engine ps -aq"), "");
+}
+
 fn a_crash_during_starts_and_leaving_leave_nothing(layer: &str) {
     let host = Host::with_swarm(layer);
     host.sh("echo swordfish | docker secret create password -");

@@ -19,10 +19,7 @@ fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
         "curl -fsS --unix-socket /run/swarm-bin.sock 'http://swarm/containers/{task}/stats?stream=0' \
          | grep '\"eth1\":.\"rx_bytes'"
     ));
-    assert_eq!(
-        host.sh("docker info -f {{.DockerRootDir}}"),
-        "/var/lib/docker"
-    );
+    host.expect_output("docker info -f {{.DockerRootDir}}", "/var/lib/docker");
 
     host.sh("sed -i s/ssd/hdd/ /etc/docker/daemon.json; kill -HUP $(cat /run/docker.pid)");
     host.eventually("docker node inspect -f {{.Description.Engine.Labels}} self | grep disk:hdd");

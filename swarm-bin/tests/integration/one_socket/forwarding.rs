@@ -132,9 +132,9 @@ fn networks_and_events(node: &Machine) {
         "docker events --format '{{.Type}} {{.Action}} {{.Actor.Attributes.name}}'",
     );
     node.sh("docker network create local; docker network create -d overlay wide");
-    assert_eq!(
-        node.sh("docker network ls --format '{{.Name}}' | sort | xargs"),
-        "app bridge docker_gwbridge host ingress local none wide"
+    node.expect_output(
+        "docker network ls --format '{{.Name}}' | sort | xargs",
+        "app bridge docker_gwbridge host ingress local none wide",
     );
     assert_eq!(
         node.sh("docker network inspect local wide --format '{{.Driver}}' | xargs"),

@@ -217,6 +217,8 @@ struct Component {
 
 /// Kept short, because a hung engine delays the daemon's startup by this long.
 pub(super) const FIRST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Generous enough that an engine that is merely busy does not time out.
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 const OLDEST_VERSION: ApiVersion = ApiVersion(40);
 const NEWEST_VERSION: ApiVersion = ApiVersion(52);

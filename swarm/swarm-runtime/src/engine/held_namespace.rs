@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 
 use super::{
     config::EngineConfig,
-    discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
+    discovery::{Engine, EngineChoice, PING_TIMEOUT},
     memory_dir::MemoryDir,
     pause,
     pause_process::{Instructions, NETNS_SOCKET},
@@ -279,6 +279,6 @@ fn merge(target: &mut Value, fields: &Value) {
 
 async fn connect(socket: &Path) -> Result<Engine, RuntimeError> {
     let choice = EngineChoice::Socket(socket.to_owned());
-    let engine = choice.connect(FIRST_TIMEOUT).await.filter(Engine::works);
+    let engine = choice.connect(PING_TIMEOUT).await.filter(Engine::works);
     engine.ok_or_else(|| engine_error("use the container engine")("it does not answer"))
 }

@@ -16,7 +16,7 @@ use swarm_io::{
 use tokio::{sync::Notify, time::sleep};
 
 use super::{
-    discovery::{Engine, EngineChoice, explain},
+    discovery::{Engine, EngineChoice, PING_TIMEOUT, explain},
     settings,
     shared::{NODE_LABEL, Shared},
 };
@@ -213,8 +213,6 @@ struct Actor {
 }
 
 const PING_INTERVAL: Duration = Duration::from_secs(2);
-/// Generous enough that an engine that is merely busy does not time out.
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to look for an engine on a host where none has been seen.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);

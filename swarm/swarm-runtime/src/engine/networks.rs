@@ -61,7 +61,7 @@ pub(super) async fn create(
     created.map(drop).map_err(engine_error(CREATE))
 }
 
-/// Removes the instances of all networks except `ids`.
+/// Removes the containers of removed tasks, and then the instances of all networks except `ids`.
 pub(super) async fn retain(
     shared: &Shared,
     client: &Client,
@@ -74,12 +74,11 @@ pub(super) async fn retain(
             .instance_of(shared)
             .is_some_and(|id| !ids.contains(id))
     });
-    if stale.is_empty() {
-        return Ok(());
-    }
 
-    // Tasks that have just ended may still be connected.
-    let mut result = sweep::sweep(shared, client).await;
+    // Tasks that have just ended may still be connected. If one remains, the engine will say so.
+    let _ = sweep::sweep(shared, client).await;
+
+    let mut result = Ok(());
     for network in &stale {
         result = result.and(remove(client, network).await);
     }

@@ -157,7 +157,7 @@ async fn hand_over(listener: &UnixListener, netns: &NetNs) -> io::Result<bool> {
 /// Resolves with the reason if the pause container exits or takes too long.
 async fn failure(client: &Client, id: &str) -> String {
     // The handover usually finishes during this delay, which saves the request.
-    tokio::time::sleep(ANSWER_TIMEOUT).await;
+    tokio::time::sleep(USUAL_HANDOVER_TIME).await;
 
     match client.post(&format!("/containers/{id}/wait")).send().await {
         Ok(answer) => format!("it exited: {}", String::from_utf8_lossy(&answer).trim()),
@@ -350,4 +350,6 @@ const API_DIR: &str = "/.api";
 /// Where the dynamic linker and C library may be.
 const LIBRARY_DIRS: [&str; 5] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64", "/nix/store"];
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A pause process that has exited is noticed at once, so this only limits the wait for a slow one.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const USUAL_HANDOVER_TIME: Duration = Duration::from_secs(1);

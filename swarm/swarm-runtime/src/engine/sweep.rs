@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     config::EngineConfig,
-    discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
+    discovery::{Engine, EngineChoice, PING_TIMEOUT},
     memory_dir::MemoryDir,
     pause::network_holder_name,
     shared::{NODE_LABEL, ROLE_LABEL, Shared, TASK_LABEL, lock, saved_socket},
@@ -57,7 +57,7 @@ pub(crate) fn remove_containers(data_dir: &Path) {
 
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build().ok()?;
-        let engine = runtime.block_on(EngineChoice::Socket(socket).connect(FIRST_TIMEOUT));
+        let engine = runtime.block_on(EngineChoice::Socket(socket).connect(PING_TIMEOUT));
         let client = engine.filter(Engine::works)?.client;
         runtime.block_on(sweep(&shared, &client)).ok()?;
 

@@ -67,10 +67,13 @@ pub(super) async fn remove_stale(tasks: Arc<Tasks>) {
 
 /// Removes all instances, when the node leaves the swarm.
 pub(super) async fn remove_all(runtime: &dyn TaskRuntime) {
-    if let Ok(Err(error)) = timeout(REMOVE_TIMEOUT, runtime.retain_networks(&[])).await {
-        tracing::warn!(%error, "networks of the swarm may remain in the container engine");
-    }
+    let error = match timeout(REMOVE_TIMEOUT, runtime.retain_networks(&[])).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("the engine has not finished within {REMOVE_TIMEOUT:?}"),
+    };
+    tracing::warn!(%error, "networks of the swarm may remain in the container engine");
 }
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);
