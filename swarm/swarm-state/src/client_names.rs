@@ -186,11 +186,21 @@ impl State {
     fn is_in_other_stack(&self, server: &Service, name: &str) -> bool {
         let full = self.client_name(server, name);
         let means_own_stack = full != name && !name.starts_with('/');
-        means_own_stack
-            && self
-                .services
-                .find(&Key::Name(full))
-                .any(|client| !shares_stack(&client.spec, server))
+        if !means_own_stack {
+            return false;
+        }
+
+        // The tasks of a removed service go by its name until they have exited.
+        let stopping = self
+            .removed_services
+            .values()
+            .filter(|removed| removed.name == full)
+            .filter_map(|removed| removed.labels.get(ServiceSpec::STACK_LABEL));
+        self.services
+            .find(&Key::Name(full.clone()))
+            .filter_map(|client| client.spec.stack())
+            .chain(stopping)
+            .any(|stack| Some(stack) != server.spec.stack())
     }
 
     /// The services that list `client` without the prefix of their common stack.

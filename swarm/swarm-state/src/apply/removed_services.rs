@@ -19,6 +19,7 @@ impl State {
         }
 
         let removed = RemovedService {
+            name: service.spec.name.clone(),
             labels: service.spec.labels.clone(),
             access: self.access_of(service),
             mode: service.endpoint.spec.mode(),
@@ -29,11 +30,14 @@ impl State {
         self.forget_service_if_stopped(service.id);
     }
 
-    /// Releases the VIPs of a removed service once all of its tasks have ended.
+    /// Releases the VIPs and the name of a removed service once all of its tasks have ended.
     pub(super) fn forget_service_if_stopped(&mut self, id: ServiceId) {
-        if self.removed_services.contains_key(&id) && self.tasks_of(id).all(Task::has_ended) {
-            self.removed_services.remove(&id);
+        if self.removed_services.contains_key(&id)
+            && self.tasks_of(id).all(Task::has_ended)
+            && let Some(removed) = self.removed_services.remove(&id)
+        {
             self.release_all(vip_owner(id));
+            self.touch_policies_naming(&removed.name);
         }
     }
 

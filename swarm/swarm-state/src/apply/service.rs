@@ -303,7 +303,7 @@ impl State {
 
     /// Marks the services as changed whose `allow-from` could refer to `name`. Whether a stack has that
     /// service determines what the entry resolves to, so their assignments have to be rebuilt.
-    fn touch_policies_naming(&mut self, name: &str) {
+    pub(super) fn touch_policies_naming(&mut self, name: &str) {
         let keys = [name.to_owned(), format!("./{name}")].map(Key::Client);
         let servers = keys.iter().flat_map(|key| self.services.find(key));
         for id in servers.map(|server| server.id).collect::<Vec<_>>() {

@@ -8,6 +8,7 @@ use crate::spec::{AccessPolicy, EndpointMode, Labels, NetworkTarget};
 /// The parts of a service that its stopping tasks and their clients still depend on.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RemovedService {
+    pub(crate) name: String,
     pub(crate) labels: Labels,
     /// The policy as it was resolved at the time of the removal.
     pub(crate) access: AccessPolicy,

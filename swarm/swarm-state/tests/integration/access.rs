@@ -286,16 +286,19 @@ fn a_name_in_the_own_stack_never_admits_another_stacks_service() {
         labels["allow-from"] = json!(entry);
         let db = world.create_service(service("shop_db", &labels, &[]));
 
+        let clients = |world: &World| {
+            let assignment = assignment(&world.state, world.nodes[0]).unwrap();
+            let policy = &assignment.task(world.running(db)[0].id).unwrap().access;
+            policy.allow_from.as_ref().unwrap().to_string()
+        };
+
         for (stack, expected) in [("shop", "shop_edge_proxy"), ("shop_edge", "none")].repeat(2) {
             let id = world.create_service(service("shop_edge_proxy", &in_stack(stack), &[]));
             world.settle();
-
-            let assignment = assignment(&world.state, world.nodes[0]).unwrap();
-            let policy = &assignment.task(world.running(db)[0].id).unwrap().access;
-            let clients = policy.allow_from.as_ref().unwrap();
-            assert_eq!(clients.to_string(), expected, "{entry} with {stack}");
+            assert_eq!(clients(&world), expected, "{entry} with {stack}");
 
             world.ok(Operation::RemoveService { id });
+            assert_eq!(clients(&world), expected, "{entry} while {stack} stops");
             world.settle();
         }
     }
