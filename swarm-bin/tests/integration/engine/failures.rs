@@ -83,17 +83,6 @@ fn concurrent_removals_all_wait_until_the_container_is_gone(layer: &str) {
     runtime.block_on(async { tokio::join!(remove(), remove(), remove()) });
 }
 
-#[test(slow, root)]
-fn the_containers_are_gone_when_leaving_returns() {
-    let host = Host::with_swarm("docker");
-    host.create("idle", IDLE);
-    host.expect_task("idle", "^Running");
-
-    host.sh("docker swarm leave --force");
-    host.stop("daemon", "KILL");
-    assert_eq!(host.sh("engine ps -aq"), "");
-}
-
 fn a_crash_during_starts_and_leaving_leave_nothing(layer: &str) {
     let host = Host::with_swarm(layer);
     host.sh("echo swordfish | docker secret create password -");
@@ -108,7 +97,9 @@ fn a_crash_during_starts_and_leaving_leave_nothing(layer: &str) {
     host.eventually("docker service ls | grep 6/6");
     host.eventually("test $(engine ps -q | wc -l) = 12");
 
+    // The containers are gone by the time that leaving returns.
     host.sh("docker swarm leave --force");
+    assert_eq!(host.sh("engine ps -aq"), "");
     host.stop("daemon", "TERM");
     host.expect_nothing_left();
 }
