@@ -51,11 +51,11 @@ fn the_guide_moves_a_swarm_with_its_data_and_back() {
 
     manager.sh("swarm-bin service update -d --label-add allow-from=shop_web shop_db");
     hosts.follow(export_back);
-    kill_imports(
-        manager,
-        "swarm-bin -H unix:///run/docker.sock migrate import back.export",
-    );
+    kill_imports(manager, IMPORT_BACK);
     hosts.follow(import_back);
+    assert_eq!(hosts.observe(), before);
+
+    a_resumed_import_withdraws_a_replica_without_a_host(manager);
     assert_eq!(hosts.observe(), before);
 }
 
@@ -212,6 +212,27 @@ fn an_empty_volume_is_a_finding(manager: &Machine) {
     manager.sh("docker service rm notes");
 }
 
+/// Recreates what an import into Docker leaves if it is killed before its replica is scheduled.
+fn a_resumed_import_withdraws_a_replica_without_a_host(manager: &Machine) {
+    manager.eventually(
+        "docker service update -d --no-resolve-image --replicas 0 --label-add migrated.unfinished=true shop_shard
+         docker node update --availability pause --label-add migrated.paused=true node01
+         docker node update --availability pause --label-add migrated.paused=true node02",
+    );
+    manager.eventually_within(TIMEOUT, "! docker service ps -q shop_shard | grep .");
+    manager.eventually("docker service scale -d shop_shard=1");
+    let pending = manager.eventually("docker service ps -q shop_shard | grep .");
+
+    type_in(
+        manager,
+        &format!("{IMPORT_BACK} --node ssh://node02/run/docker.sock"),
+        0,
+    );
+    manager.sh(&format!(
+        "! docker service ps -q shop_shard | grep {pending}"
+    ));
+}
+
 /// Kills several imports, each at a random moment after it has begun to change something.
 fn kill_imports(machine: &Machine, import: &str) {
     for _ in 0..6 {
@@ -240,6 +261,7 @@ fn type_in(machine: &Machine, line: &str, expected_status: u8) -> String {
 
 const GUIDE: &str = include_str!("../../../../docs/handbook/from-docker.md");
 const IMPORT: &str = "swarm-bin migrate import swarm.export";
+const IMPORT_BACK: &str = "swarm-bin -H unix:///run/docker.sock migrate import back.export";
 const PASSPHRASE: &str = "correct horse";
 const TASKS: &str = "docker stack ps -q shop | sort";
 const INVENTORY: &str = "(docker stack ps -q shop; docker service ls -q; docker secret ls -q; docker images -aq; docker ps -aq) | sort";

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::api::{ApiError, encode, number, text};
 use crate::migrate::json::{at, object_mut, set};
 use crate::migrate::portable::REPLICAS;
-use crate::migrate::snapshot::{Node, Service};
+use crate::migrate::snapshot::{Node, Replica, Service, Snapshot};
 use crate::migrate::swarm::{MANAGER_POLLS, MAX_POLLS, Swarm, pause};
 
 /// Whether the service has data on more than one host.
@@ -52,32 +52,16 @@ pub(super) async fn obstacle(swarm: &Swarm, service: &Service) -> Result<Option<
 
 /// Continues from the replicas that already have a node.
 pub(super) async fn place(swarm: &Swarm, service: &Service, spec: &Value) -> Result<(), ApiError> {
-    let path = format!("/services/{}", encode(service.name()));
     let nodes = data_nodes(swarm, service).await?;
-    let scale = async |count: u64| swarm.update(&path, |spec| set(spec, REPLICAS, count)).await;
 
-    let replicas = service
-        .replicas
-        .iter()
-        .filter(|replica| !replica.is_finished);
-    for (slot, replica) in (1..=number(spec, REPLICAS)).zip(replicas) {
+    for (slot, replica) in slots(service, spec) {
         if has_node(swarm, service, slot).await? {
             continue;
         }
         admit_only(swarm, service, &nodes, &replica.host).await?;
-        scale(slot).await?;
-
-        let mut polls = 0..MANAGER_POLLS;
-        while !has_node(swarm, service, slot).await? {
-            // Withdraw the replica, or it would start on the wrong host when that is resumed.
-            if polls.next().is_none() {
-                scale(slot - 1).await?;
-                return admit_only(swarm, service, &nodes, "").await;
-            }
-            pause().await;
-        }
-        if replica.is_running {
-            wait_until_accepted(swarm, service, slot).await?;
+        scale(swarm, service, slot).await?;
+        if !settle(swarm, service, slot, replica).await? {
+            return admit_only(swarm, service, &nodes, "").await;
         }
     }
 
@@ -86,7 +70,65 @@ pub(super) async fn place(swarm: &Swarm, service: &Service, spec: &Value) -> Res
         set(current, "/Mode", at(spec, "/Mode").clone());
         object_mut(current, "/Labels").remove(UNFINISHED_LABEL);
     };
-    swarm.update(&path, finish).await
+    swarm.update(&path(service), finish).await
+}
+
+/// Settles the replica that an interrupted import added last. No host may be resumed before that.
+pub(super) async fn recover(swarm: &Swarm, snapshot: &Snapshot) -> Result<(), ApiError> {
+    let filters = [("label", UNFINISHED_LABEL)];
+    for current in swarm.list("/services", &filters).await? {
+        let spec = at(&current, "/Spec");
+        let mut services = snapshot.services.iter();
+        if let Some(service) = services.find(|service| service.name() == text(spec, "/Name"))
+            && let Some((slot, replica)) = slots(service, spec).last()
+        {
+            settle(swarm, service, slot, replica).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The slots that `spec` asks for, each with the replica that it continues.
+fn slots<'a>(service: &'a Service, spec: &Value) -> impl Iterator<Item = (u64, &'a Replica)> {
+    let replicas = service.replicas.iter();
+    (1..=number(spec, REPLICAS)).zip(replicas.filter(|replica| !replica.is_finished))
+}
+
+/// Waits until the newest replica is on its host, and returns whether it got there.
+async fn settle(
+    swarm: &Swarm,
+    service: &Service,
+    slot: u64,
+    replica: &Replica,
+) -> Result<bool, ApiError> {
+    for _ in 0..MANAGER_POLLS {
+        if has_node(swarm, service, slot).await? {
+            if replica.is_running {
+                wait_until_accepted(swarm, service, slot).await?;
+            }
+            return Ok(true);
+        }
+        pause().await;
+    }
+
+    // Withdraw the replica, or it would start on the wrong host when that is resumed.
+    scale(swarm, service, slot - 1).await?;
+    for _ in 0..MANAGER_POLLS {
+        if tasks_in(swarm, service, slot).await?.is_empty() {
+            break;
+        }
+        pause().await;
+    }
+    Ok(false)
+}
+
+async fn scale(swarm: &Swarm, service: &Service, count: u64) -> Result<(), ApiError> {
+    let change = |spec: &mut Value| set(spec, REPLICAS, count);
+    swarm.update(&path(service), change).await
+}
+
+fn path(service: &Service) -> String {
+    format!("/services/{}", encode(service.name()))
 }
 
 async fn data_nodes(swarm: &Swarm, service: &Service) -> Result<Vec<Node>, ApiError> {
@@ -124,10 +166,8 @@ async fn admit_only(
 }
 
 async fn has_node(swarm: &Swarm, service: &Service, slot: u64) -> Result<bool, ApiError> {
-    let tasks = swarm.list("/tasks", &[("service", service.name())]).await?;
-    Ok(tasks
-        .iter()
-        .any(|task| number(task, "/Slot") == slot && !text(task, "/NodeID").is_empty()))
+    let tasks = tasks_in(swarm, service, slot).await?;
+    Ok(tasks.iter().any(|task| !text(task, "/NodeID").is_empty()))
 }
 
 /// A host rejects tasks while it still tears down an earlier network in their subnet. The other hosts have to
@@ -135,18 +175,23 @@ async fn has_node(swarm: &Swarm, service: &Service, slot: u64) -> Result<bool, A
 async fn wait_until_accepted(swarm: &Swarm, service: &Service, slot: u64) -> Result<(), ApiError> {
     let is_accepted = |task: &Value| {
         let state = text(task, "/Status/State");
-        number(task, "/Slot") == slot
-            && matches!(state, "starting" | "running" | "complete" | "failed")
+        matches!(state, "starting" | "running" | "complete" | "failed")
     };
 
     for _ in 0..MAX_POLLS {
-        let tasks = swarm.list("/tasks", &[("service", service.name())]).await?;
+        let tasks = tasks_in(swarm, service, slot).await?;
         if tasks.iter().any(is_accepted) {
             break;
         }
         pause().await;
     }
     Ok(())
+}
+
+async fn tasks_in(swarm: &Swarm, service: &Service, slot: u64) -> Result<Vec<Value>, ApiError> {
+    let mut tasks = swarm.list("/tasks", &[("service", service.name())]).await?;
+    tasks.retain(|task| number(task, "/Slot") == slot);
+    Ok(tasks)
 }
 
 /// These labels let a later import tell its predecessor's work from the user's.

@@ -119,6 +119,9 @@ async fn run_pass(swarm: &Swarm, snapshot: &Snapshot, mode: Mode) -> Result<Repo
         return Ok(pass.report);
     }
 
+    if mode == Mode::Apply && swarm.is_docker {
+        docker_placement::recover(swarm, snapshot).await?;
+    }
     cluster::import_settings(&mut pass).await?;
     objects::import_networks(&mut pass).await?;
     objects::import_files(&mut pass).await?;
