@@ -158,6 +158,8 @@ async fn read_events(shared: &Shared, client: &Client) -> Result<(), EngineError
     reload_settings(shared).await?;
     while let Some(event) = events.message::<Event>().await? {
         if event.action == "reload" {
+            // Docker gives concurrent `/info` requests a single answer, so the first one may predate the reload.
+            reload_settings(shared).await?;
             reload_settings(shared).await?;
         }
         handle_event(shared, &event);
