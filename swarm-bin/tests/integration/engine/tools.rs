@@ -21,8 +21,12 @@ fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
     ));
     host.expect_output("docker info -f {{.DockerRootDir}}", "/var/lib/docker");
 
+    // A current Docker shares one answer among concurrent requests, even across a reload.
+    host.write("/run/poll.sh", POLL_INFO);
+    host.start("poll", "sh /run/poll.sh");
     host.sh("sed -i s/ssd/hdd/ /etc/docker/daemon.json; kill -HUP $(cat /run/docker.pid)");
     host.eventually("docker node inspect -f {{.Description.Engine.Labels}} self | grep disk:hdd");
+    host.stop("poll", "TERM");
 
     check_mounts(&host);
 }
@@ -143,6 +147,10 @@ fn check_mounts(host: &Host) {
         host.sh("docker inspect --type task -f {{.Status.Message}} $(docker service ps -q db)");
     assert_eq!(message, "started");
 }
+
+/// Keeps a request for `/info` in flight for each API version of the current engine.
+const POLL_INFO: &str = "exec curl -s -Z --parallel-immediate --parallel-max 8 --unix-socket /run/docker.sock \
+    'http://engine[1-9999999]/v1.[44-45]/info' > /dev/null";
 
 /// Answers every query with the address 10.1.2.3.
 const DNS_SERVER: &str = "
