@@ -26,6 +26,8 @@ use crate::wire::EthernetHeader;
 mod coalesce;
 mod detect;
 mod header;
+#[cfg(feature = "std")]
+mod position;
 mod segment;
 
 pub use coalesce::{BufferRange, Coalescer, PushOutcome, SuperFrame, VerifiedChecksum};

@@ -47,8 +47,16 @@ impl<'a> Forwarder<'a, '_> {
         offload: Offload,
         frame: &'a mut [u8],
     ) -> Result<Verdict<'a>, DropReason> {
-        // A port may send only from a MAC address that is configured for it.
         let ethernet = parse(frame)?;
+
+        // The checks below, and those of the receiver, are void if the headers can still change.
+        if let Some(checksum) = offload.checksum
+            && !checksum.spares_headers_of(frame)
+        {
+            return Err(DropReason::Malformed);
+        }
+
+        // A port may send only from a MAC address that is configured for it.
         if self.tables.configured(ethernet.header.source) != Some(&Location::Port(sender.port)) {
             return Err(DropReason::SpoofedMac);
         }

@@ -10,7 +10,7 @@ pub enum DropReason {
     UnknownNetwork,
     /// The VTEP that sent the datagram does not take part in the network.
     UnknownVtep,
-    /// A header is invalid or truncated.
+    /// A header is invalid or truncated, or a partial checksum would overwrite it.
     Malformed,
     /// The frame has a VLAN tag ([RFC 7348 §6.1]).
     ///

@@ -1,5 +1,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use overlay_core::offload::{Offload, PartialChecksum};
 use overlay_core::wire::{ArpOperation, EtherType, protocol};
 use overlay_core::{DropReason, Network, Verdict, Vtep};
 
@@ -21,6 +22,24 @@ fn a_port_uses_only_its_allowed_source_addresses() {
     }
     assert!(!passes(&mut vtep, &packet_from(C6.into(), &udp)));
     assert_eq!(vtep.stats().dropped(DropReason::SpoofedIp), 4);
+}
+
+#[test]
+fn a_partial_checksum_cannot_overwrite_a_header() {
+    let mut vtep = vtep_with_source_guard();
+    for (source, udp_checksum) in [(A.into(), 40), (A6.into(), 60)] {
+        for start in 0..=udp_checksum {
+            let offload = Offload {
+                checksum: Some(PartialChecksum { start, offset: 0 }),
+                ..Offload::NONE
+            };
+            let mut frame = packet_from(source, &udp(b"hi"));
+
+            let verdict = vtep.handle_frame(at(0), port(1), offload, &mut frame);
+            let expected = (start < udp_checksum).then_some(DropReason::Malformed);
+            assert_eq!(dropped(verdict), expected, "{source}, {start}");
+        }
+    }
 }
 
 #[test]
