@@ -46,6 +46,10 @@
 //! This is the only library in the project that contains `unsafe` code.
 
 pub mod address_conflict;
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+
 pub mod capture;
 pub mod conntrack;
 pub mod enter;
@@ -71,3 +75,8 @@ pub mod userspace;
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+#[cfg(test)]
+fn main() -> std::process::ExitCode {
+    test_harness::main()
+}

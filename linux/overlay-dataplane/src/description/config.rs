@@ -69,7 +69,7 @@ pub struct Config {
     /// A second UDP port, which makes encrypted networks faster. Defaults to `None`.
     #[cfg_attr(feature = "serde", serde(default))]
     pub gro_port: Option<GroPort>,
-    /// Whether to use eBPF where that is safe, which is the default.
+    /// Whether to use eBPF where that is safe. Defaults to [`FastPath::Off`].
     /// [`DataPlane::fast_path`](crate::DataPlane::fast_path) returns the outcome.
     #[cfg_attr(feature = "serde", serde(default))]
     pub fast_path: FastPath,
@@ -90,7 +90,7 @@ impl Config {
             socket_hold_time: None,
             trusts_clock: true,
             gro_port: None,
-            fast_path: FastPath::Auto,
+            fast_path: FastPath::default(),
         }
     }
 }

@@ -4,7 +4,8 @@ use std::{fmt, str::FromStr};
 
 /// Whether eBPF programs carry known unicast traffic past the host's network stack.
 ///
-/// The fast path only saves CPU time: workloads can reach exactly the same things without it.
+/// The fast path only saves CPU time: workloads can reach exactly the same things without it. It is off by
+/// default, because it has not been seen to work on physical network cards yet.
 ///
 /// ```
 /// use overlay_dataplane::FastPath;
@@ -16,9 +17,9 @@ use std::{fmt, str::FromStr};
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum FastPath {
     /// Use it wherever it is available and bypasses nothing that the administrator has set up.
-    #[default]
     Auto,
     /// Load no eBPF programs, and remove those of an earlier run.
+    #[default]
     Off,
 }
 

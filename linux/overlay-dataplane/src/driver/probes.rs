@@ -105,7 +105,10 @@ impl Driver {
         let mut twins = TwinProbing::new(&shared.fast_path);
 
         loop {
-            while let Some(output) = discovery.poll_output() {
+            while let Some(mut output) = discovery.poll_output() {
+                if let Output::Transmit { message, .. } = &mut output {
+                    twins.add_warning(message);
+                }
                 self.handle_output(output, &mut sampler, &socket.sender, topology.vxlan_port)
                     .await;
             }
@@ -138,7 +141,7 @@ impl Driver {
                     // Three protocols share this socket, and each ignores the datagrams of the others.
                     match Message::parse(payload, from.ip()) {
                         Some(message) => {
-                            twins.handle_message(from.ip(), message);
+                            twins.handle_message(&topology, from.ip(), message);
                             discovery.handle_input(now(), from.ip(), message);
                         }
                         None => {

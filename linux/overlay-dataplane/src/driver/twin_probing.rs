@@ -3,25 +3,33 @@
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
-    time::Instant,
+    sync::Arc,
+    time::{Duration, Instant},
 };
 
-use tokio::sync::watch;
+use tokio::{sync::watch, task::JoinSet};
 
 use super::sampling::HostEnvironment;
 use crate::{
+    FastPathObstacle as Obstacle,
     health::{
-        path_mtu::{Discovery, Message},
+        checksum_errors::{ChecksumErrors, Reading},
+        path_mtu::{Discovery, Kind, Message},
         samples::{Loss, PeerStatus},
         twin_probes::TwinProbes,
     },
     kernel::fast_path::Accelerator,
+    model::topology::Topology,
 };
 
 pub(super) struct TwinProbing<'a> {
     accelerator: &'a Accelerator,
     candidates: watch::Receiver<BTreeSet<IpAddr>>,
     probes: TwinProbes,
+    errors: ChecksumErrors,
+    /// At most one reading of the checksum errors, which runs in the background.
+    reading: JoinSet<Reading>,
+    next_reading: Instant,
 }
 
 impl<'a> TwinProbing<'a> {
@@ -32,6 +40,9 @@ impl<'a> TwinProbing<'a> {
             accelerator,
             candidates,
             probes: TwinProbes::new(rand::random()),
+            errors: ChecksumErrors::default(),
+            reading: JoinSet::new(),
+            next_reading: now(),
         }
     }
 
@@ -40,6 +51,10 @@ impl<'a> TwinProbing<'a> {
         let deadline = self.probes.poll_timeout();
         tokio::select! {
             Ok(()) = self.candidates.changed() => self.probes.configure(now(), &self.candidates.borrow()),
+            Some(reading) = self.reading.join_next() => match reading {
+                Ok(reading) => self.errors.record(now(), reading),
+                Err(error) => tracing::warn!(%error, "cannot read the checksum errors"),
+            },
             () = tokio::time::sleep_until(deadline.unwrap_or_else(now).into()), if deadline.is_some() => {}
         }
 
@@ -55,10 +70,32 @@ impl<'a> TwinProbing<'a> {
         self.apply_verdicts();
     }
 
-    pub(super) fn handle_message(&mut self, from: IpAddr, message: Message) {
-        if let Some(nonce) = message.acknowledged_nonce() {
-            self.probes.handle_ack(now(), from, nonce);
-            self.apply_verdicts();
+    pub(super) fn handle_message(
+        &mut self,
+        topology: &Arc<Topology>,
+        from: IpAddr,
+        message: Message,
+    ) {
+        if message.size != SIZE {
+            return;
+        }
+
+        // Twins show that one of the two hosts has the fast path on. Other swarms are spared this work.
+        self.start_reading(topology);
+
+        let verdict = match message.kind {
+            Kind::Probe => return,
+            Kind::Ack if !self.errors.are_recent(now()) => Ok(()),
+            Kind::Ack | Kind::Warning => Err(Obstacle::BadChecksums),
+        };
+        self.probes.handle_ack(now(), from, message.nonce, verdict);
+        self.apply_verdicts();
+    }
+
+    /// Turns the ack of a peer's twin into a warning while this host sees checksum errors.
+    pub(super) fn add_warning(&self, message: &mut Message) {
+        if message.kind == Kind::Ack && message.size == SIZE && self.errors.are_recent(now()) {
+            message.kind = Kind::Warning;
         }
     }
 
@@ -66,6 +103,19 @@ impl<'a> TwinProbing<'a> {
         if matches!(status.loss, Some(Loss::Traffic { .. })) {
             self.probes.handle_lost_traffic(now(), peer);
         }
+    }
+
+    fn start_reading(&mut self, topology: &Arc<Topology>) {
+        if !self.reading.is_empty() || now() < self.next_reading {
+            return;
+        }
+
+        let namespaces = u32::try_from(topology.namespaces.len()).unwrap_or(u32::MAX);
+        self.next_reading = now() + MIN_READING_PAUSE.max(PAUSE_PER_NAMESPACE * namespaces);
+
+        let topology = Arc::clone(topology);
+        self.reading
+            .spawn_blocking(move || Reading::take(&topology));
     }
 
     fn apply_verdicts(&mut self) {
@@ -79,5 +129,8 @@ fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// In bytes, with the IP header.
+/// In bytes, with the IP header. No search for the path MTU tries so small a size.
 const SIZE: u16 = 128;
+const MIN_READING_PAUSE: Duration = Duration::from_secs(2);
+/// Keeps the readings below about 1 % of a CPU.
+const PAUSE_PER_NAMESPACE: Duration = Duration::from_millis(50);

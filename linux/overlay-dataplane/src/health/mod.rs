@@ -4,6 +4,7 @@
 //! [`DataPlane::findings`](crate::DataPlane::findings) returns what the checks have found. The items
 //! here are for control planes that refine those findings or add their own.
 
+pub(crate) mod checksum_errors;
 pub(crate) mod cluster_view;
 pub(crate) mod echo;
 mod evidence;

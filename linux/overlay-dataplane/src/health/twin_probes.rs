@@ -5,7 +5,8 @@
 //! is, the peer's daemon may just be restarting, so nothing changes.
 //!
 //! Probes are too small for a network card's segmentation offload. Its faults show as
-//! [lost traffic](super::samples) instead, which keeps a peer on the ordinary path for a while.
+//! [lost traffic](super::samples) or [checksum errors](super::checksum_errors) instead, which keep a peer on
+//! the ordinary path for a while.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -76,7 +77,14 @@ impl TwinProbes {
         }
     }
 
-    pub(crate) fn handle_ack(&mut self, now: Instant, from: IpAddr, nonce: u64) {
+    /// `verdict` applies if this acknowledges the fast twin.
+    pub(crate) fn handle_ack(
+        &mut self,
+        now: Instant,
+        from: IpAddr,
+        nonce: u64,
+        verdict: Result<(), Obstacle>,
+    ) {
         let interval = self.interval();
         let Some(Peer {
             next_attempt,
@@ -92,7 +100,7 @@ impl TwinProbes {
         if nonce == check.twins.fast {
             *running = None;
             *next_attempt = now + interval;
-            self.verdicts.push_back((from, Ok(())));
+            self.verdicts.push_back((from, verdict));
         } else if nonce == check.twins.ordinary {
             check.ordinary_acks = check.ordinary_acks.saturating_add(1);
             *next_attempt = (*next_attempt).min(now + RETRY_INTERVAL);
@@ -172,7 +180,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A large service makes all nodes each other's peers at once, just when they are busy starting its tasks.
 const SPACING: Duration = Duration::from_millis(100);
 const MISSES: u32 = 4;
-const BAR_TIME: Duration = Duration::from_secs(3600);
+pub(super) const BAR_TIME: Duration = Duration::from_secs(3600);
 
 #[cfg(test)]
 mod tests {
@@ -237,7 +245,7 @@ mod tests {
                 true
             });
             for nonce in nonces {
-                probes.handle_ack(now, PEER, nonce);
+                probes.handle_ack(now, PEER, nonce, Ok(()));
             }
             verdicts.extend(probes.poll_output().map(|(_, verdict)| verdict));
         }

@@ -1,42 +1,38 @@
-//! The rules that take encrypted datagrams from the [`GroPort`](crate::GroPort), and leave all others
+//! The rules that admit encrypted datagrams at the [`GroPort`](crate::GroPort), and leave all others
 //! to the socket that is bound there.
 //!
 //! Rules see only the first datagram of a merged batch, so the user-space data plane checks again
 //! that everything from this port is encrypted.
 
-use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, Statement, Verdict};
+use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Statement, Table, Verdict};
 
 use crate::model::{ip_fields::IpFields, topology::Topology};
 
-/// Adds the table if the port is in use.
-pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
+/// Drops encrypted datagrams unless a peer has sent them. The rest is [steered](super::steering) later.
+pub(super) fn add_admission(table: &mut Table, topology: &Topology) {
     let Some(datagrams) = encrypted_datagrams(topology) else {
         return;
     };
     let underlay = &topology.underlay;
     let ip = IpFields::of(underlay.addr);
 
-    let mut steer = Chain::regular();
+    let mut senders = Chain::regular();
     for device in &underlay.tunnel_devices {
         let from_peer = Rule::new()
             .when(Field::IifName, device.as_str())
             .when_in_set(ip.source, PEERS)
             .then(Statement::NoTrack)
-            .then(Statement::TransparentProxy(topology.user_plane_addr()))
             .verdict(Verdict::Accept);
-        steer.rules.push(from_peer);
+        senders.rules.push(from_peer);
     }
-
-    // Even if the data plane's socket is gone, data must not fill the buffer of the port's other user.
     let rest = Rule::new().then(Statement::Counter).verdict(Verdict::Drop);
 
     let arrival = Chain::base(BaseChain::filter(Hook::Prerouting, BEFORE_CONNTRACK))
-        .rule(datagrams.when(ip.destination, underlay.addr).goto(STEER));
-    ruleset
-        .table(ip.table(TABLE))
+        .rule(datagrams.when(ip.destination, underlay.addr).goto(SENDERS));
+    table
         .set(PEERS, ip.set_of(topology.gro_peers()))
-        .chain(STEER, steer.rule(rest))
-        .chain("arrival", arrival);
+        .chain(SENDERS, senders.rule(rest))
+        .chain("gro-port", arrival);
 }
 
 /// Matches encrypted datagrams to the GRO port of any host. `None` if the port is not in use.
@@ -47,9 +43,8 @@ pub(crate) fn encrypted_datagrams(topology: &Topology) -> Option<Rule> {
     Some(rule)
 }
 
-const TABLE: &str = "swarm-gro";
 const PEERS: &str = "peers";
-const STEER: &str = "steer";
+const SENDERS: &str = "gro-senders";
 
 const ENCRYPTED_FLAGS: u8 = 0x48;
 /// Just after the boundary.

@@ -7,12 +7,12 @@ use overlay_linux::nft::{Nft, NftError, Ruleset, TableKey};
 use crate::{
     DataPlaneFailure, FailedObject, PortKey, Report,
     kernel::{
-        boundary::{self, RemoteAddresses, SourceGuards},
-        firewalld, gro_port_rules,
+        boundary::{self, Finisher, RemoteAddresses, SourceGuards},
+        firewalld,
         link_indexes::LinkIndexes,
-        masquerade, namespace, probe_rules,
+        masquerade, namespace,
         routing_mesh::{self, Destinations},
-        switch, tunnel_traffic, user_plane_rules,
+        steering, switch, tunnel_traffic,
     },
     model::{
         tables::Ports,
@@ -80,9 +80,21 @@ impl HostRules {
     /// links that they refer to must already exist.
     pub(crate) fn sync(&mut self, state: &DesiredState, report: &mut Report) -> bool {
         let indexes = LinkIndexes::read(&state.topology);
+        let finisher = match Finisher::prepare(&indexes) {
+            Ok(finisher) => Some(finisher),
+            Err(error) => {
+                let part = "cannot finish the checksums of workloads, so their frames are dropped";
+                report
+                    .failures
+                    .push(DataPlaneFailure::of_host(error).in_part(part));
+                None
+            }
+        };
+
+        let guards = SourceGuards::new(&state.topology, &indexes, finisher);
         let desired = Rules {
-            tables: tables(&state.topology, &indexes),
-            guards: SourceGuards::new(&state.topology, &indexes),
+            tables: tables(&state.topology, &indexes, &guards),
+            guards,
             indexes,
             remote_addresses: RemoteAddresses::new(&state.topology, &state.tables),
             ports: state.tables.ports.clone(),
@@ -227,16 +239,15 @@ impl HostRules {
     }
 }
 
-fn tables(topology: &Topology, indexes: &LinkIndexes) -> Ruleset {
+fn tables(topology: &Topology, indexes: &LinkIndexes, guards: &SourceGuards) -> Ruleset {
     let mut ruleset = Ruleset::default();
     boundary::add_tables(&mut ruleset, topology, indexes);
+    guards.add_dispatch(&mut ruleset, indexes);
     switch::add_chains(&mut ruleset, topology, indexes);
     masquerade::add_tables(&mut ruleset, topology);
     routing_mesh::add_tables(&mut ruleset, topology, indexes);
-    probe_rules::add_table(&mut ruleset, topology);
     tunnel_traffic::add_tables(&mut ruleset, topology);
-    user_plane_rules::add_table(&mut ruleset, topology);
-    gro_port_rules::add_table(&mut ruleset, topology);
+    steering::add_table(&mut ruleset, topology);
     ruleset
 }
 

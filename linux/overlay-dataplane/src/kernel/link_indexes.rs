@@ -8,7 +8,8 @@ use crate::{
     LinkName,
     model::{
         link_names::{
-            INGRESS_DEVICE, INGRESS_PORT, gateway_link_name, name, overlay_link_name, vxlan_name,
+            CHECKSUM_LANE, GSO_LANE, INGRESS_DEVICE, INGRESS_PORT, gateway_link_name, name,
+            overlay_link_name, vxlan_name,
         },
         topology::Topology,
     },
@@ -23,6 +24,9 @@ impl LinkIndexes {
     /// Looks up the indexes in the calling thread's namespace.
     pub(crate) fn read(topology: &Topology) -> Self {
         let mut names = Vec::new();
+        for lane in [CHECKSUM_LANE, GSO_LANE] {
+            names.extend([lane.entry, lane.exit].map(name));
+        }
         if let Some(ingress) = &topology.ingress {
             names.push(name(INGRESS_DEVICE));
             if ingress.network.is_in_user_space() {

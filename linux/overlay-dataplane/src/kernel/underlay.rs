@@ -20,6 +20,7 @@ use crate::{
         host::{external_interfaces, is_external, is_own_link, networks_of_others},
         netlink,
         routing_mesh::uplinks,
+        steering,
     },
     model::{
         link_names,
@@ -89,6 +90,7 @@ impl Underlay {
             other_addresses,
             networks: [in_use.attached, in_use.routed].concat(),
             tunnel_devices,
+            bridge_netfilter: steering::bridge_netfilter().filter(|_| !bridges.is_empty()),
             bridges,
             forwarding: IpForwarding::read(&interfaces),
             uplinks,
@@ -154,8 +156,12 @@ fn leads_to_address(
     addr: IpAddr,
     uplinks: &BTreeMap<String, Uplink>,
 ) -> bool {
-    // Linux answers ARP for an address on every interface that is in the same LAN.
-    let is_in_same_lan = interface.addresses.iter().any(|net| net.contains(&addr));
+    // Linux answers ARP for an address on every interface that is in the same LAN. A card and its macvlans
+    // are, even those without an address.
+    let [card, owners_card] =
+        [interface, owner].map(|link| link.lower.as_ref().unwrap_or(&link.name));
+    let is_in_same_lan =
+        card == owners_card || interface.addresses.iter().any(|net| net.contains(&addr));
     let are_both_uplinks = [interface, owner]
         .iter()
         .all(|link| uplinks.contains_key(link.name.as_str()));

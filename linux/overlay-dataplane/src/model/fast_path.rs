@@ -55,6 +55,8 @@ pub enum FastPathObstacle {
     LostProbes,
     #[error("the tunnel has recently lost traffic")]
     LostTraffic,
+    #[error("one of the two hosts has recently received packets with wrong checksums")]
+    BadChecksums,
 }
 
 impl FastPathStatus {
@@ -110,6 +112,7 @@ impl FastPathObstacle {
             Self::TooManyPeers => "too_many_peers",
             Self::LostProbes => "lost_probes",
             Self::LostTraffic => "lost_traffic",
+            Self::BadChecksums => "bad_checksums",
         }
     }
 

@@ -14,10 +14,27 @@ pub const GATEWAY_BRIDGE: &str = "swarm-gateway";
 /// An unused link without which the fast path stops. A version that has no fast path deletes it like any
 /// other stale link, so outdated maps do not survive a downgrade.
 pub(crate) const FAST_PATH_ANCHOR: &str = "swarm-fast-path";
+/// The lane of the [finisher](crate::kernel::boundary::Finisher) that finishes checksums.
+pub(crate) const CHECKSUM_LANE: Lane = Lane {
+    entry: "swarm-csum-in",
+    exit: "swarm-csum",
+};
+/// Its lane for packets that are yet to be segmented.
+pub(crate) const GSO_LANE: Lane = Lane {
+    entry: "swarm-gso-in",
+    exit: "swarm-gso",
+};
 /// Matches all names of [`gateway_link_name`] in nf_tables rules.
 pub(crate) const GATEWAY_LINKS: &str = "vg.*";
 /// The link to a virtual machine, in the namespace of its router.
 pub(crate) const GUEST_LINK: &str = "guest";
+
+/// A veth pair with both ends in the host's namespace, which carries frames in one direction.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lane {
+    pub(crate) entry: &'static str,
+    pub(crate) exit: &'static str,
+}
 
 pub(crate) fn vxlan_name(vni: Vni) -> LinkName {
     name(&format!("ov{:06x}", vni.get()))

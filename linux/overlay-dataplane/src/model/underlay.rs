@@ -46,6 +46,8 @@ pub(crate) struct Underlay {
     pub(crate) gro_port: Option<GroPort>,
     pub(crate) ipv6: HostIpv6,
     pub(crate) has_firewalld: bool,
+    /// Identifies the loaded `br_netfilter`, if the host has both that module and a bridge that is not ours.
+    pub(crate) bridge_netfilter: Option<u64>,
 }
 
 /// What a foreign bridge connects to.

@@ -21,6 +21,14 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(count: u8) -> Self {
+        Self::with_prepared_hosts(count, |_, _| {})
+    }
+
+    /// `prepare` can change each host before its data plane starts.
+    pub(crate) fn with_prepared_hosts(
+        count: u8,
+        prepare: impl Fn(&Lab, &overlay_lab::Host),
+    ) -> Self {
         let mut lab = Lab::new().unwrap();
         let client = lab.add_host("client", &addresses(99)).unwrap();
         let mut cluster = Self {
@@ -34,9 +42,15 @@ impl Cluster {
         for number in 0..count {
             let host = cluster
                 .lab
-                .add_host(&number.to_string(), &addresses(10 + number));
-            cluster.hosts.push(host.unwrap());
-            cluster.planes.push(cluster.start_plane(number.into()));
+                .add_host(&number.to_string(), &addresses(10 + number))
+                .unwrap();
+            cluster.hosts.push(host);
+        }
+
+        // Adding a host would undo the changes to the others' links.
+        for number in 0..cluster.hosts.len() {
+            prepare(&cluster.lab, &cluster.hosts[number]);
+            cluster.planes.push(cluster.start_plane(number));
         }
 
         cluster.update_all(|state| {
@@ -202,6 +216,17 @@ impl Cluster {
         number: u8,
         networks: &[u8],
     ) -> Arc<NetNs> {
+        self.add_dual_stack_member(host, number, networks, None)
+    }
+
+    /// The same as a member of a service.
+    pub(crate) fn add_dual_stack_member(
+        &self,
+        host: usize,
+        number: u8,
+        networks: &[u8],
+        service: Option<&str>,
+    ) -> Arc<NetNs> {
         let id = format!("w{number}");
         let netns = Arc::new(NetNs::create().unwrap());
 
@@ -214,13 +239,15 @@ impl Cluster {
             interfaces.push(interface);
         }
 
-        let workload = Workload::new(Arc::clone(&netns), interfaces.clone());
+        let mut workload = Workload::new(Arc::clone(&netns), interfaces.clone());
+        workload.service = service.map(Into::into);
         self.planes[host]
             .update(|state| state.set_workload(id.as_str(), workload))
             .unwrap();
         self.update_all(|state| {
             for interface in &interfaces {
-                let endpoint = Endpoint::new(host.to_string(), interface.clone());
+                let mut endpoint = Endpoint::new(host.to_string(), interface.clone());
+                endpoint.service = service.map(Into::into);
                 state.set_endpoint(id.as_str(), endpoint).unwrap();
             }
         });

@@ -145,12 +145,10 @@ struct Pair {
 
 impl Pair {
     fn new(cluster: Cluster) -> Self {
-        // A veth pair passes batches in one piece, and uses GRO only if its other end has no TSO.
         let hosts = cluster.hosts.iter().map(overlay_lab::Host::netns);
         for netns in hosts {
-            shell(netns, "ethtool -K eth1 tx-udp-segmentation off gro on");
+            shell(netns, "ethtool -K eth1 gro on");
         }
-        shell(cluster.lab.switch(), DISABLE_TSO);
 
         cluster.add_network(1, |network| Kind::Encrypted.configure(network));
         let client = cluster.add_workload(0, 11, &[1], None);
@@ -237,7 +235,3 @@ const SERVER: &str = "10.0.1.12";
 const ANSWER: &str = "web 10.0.1.11";
 const BLOCK_LEN: usize = 1_000_000;
 const TIMEOUT: Duration = Duration::from_secs(45);
-const DISABLE_TSO: &str = "
-    for port in $(ip -brief link show type veth | cut -d@ -f1); do
-        ethtool -K $port tso off
-    done";

@@ -45,6 +45,7 @@ mod shared_ports;
 mod subnets;
 mod taps;
 mod tunnel_traffic;
+mod uplinks;
 mod workloads;
 
 use std::{

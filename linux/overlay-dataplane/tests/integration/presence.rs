@@ -37,7 +37,7 @@ fn a_host_without_its_data_plane_answers_for_its_own_id_until_a_reboot() {
     }
 }
 
-fn probe(netns: &NetNs, source: IpAddr, host: &str, vtep: IpAddr, seconds: u64) -> bool {
+pub(crate) fn probe(netns: &NetNs, source: IpAddr, host: &str, vtep: IpAddr, seconds: u64) -> bool {
     let answered = netns.run(|| {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_all().build().unwrap().block_on(async {

@@ -1,8 +1,8 @@
 //! Servers and clients in network namespaces.
 
 use std::{
-    io::{self, BufRead, BufReader, Write},
-    net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    io::{self, BufRead, BufReader, Read, Write},
+    net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket},
     process::Command,
     sync::Arc,
     thread,
@@ -107,6 +107,39 @@ pub(crate) fn expect(expected: &str, mut ask: impl FnMut() -> Option<String>) {
     panic!("expected {expected:?}, got {last:?}");
 }
 
+/// Serves TCP port 81, and returns whatever a client has sent once it has finished.
+pub(crate) fn serve_echo(netns: &NetNs) {
+    let listener = netns.run(|| TcpListener::bind("[::]:81")).unwrap().unwrap();
+    thread::spawn(move || {
+        while let Ok((mut stream, _)) = listener.accept() {
+            let mut block = Vec::new();
+            stream.read_to_end(&mut block).unwrap();
+            stream.write_all(&block).unwrap();
+        }
+    });
+}
+
+/// TCP would get a block across even if every large packet were lost, so this also counts retransmissions.
+#[track_caller]
+pub(crate) fn echo_block(client: &NetNs, addr: &str, port: u16) {
+    let retransmissions = || -> u64 {
+        let count = shell(client, "awk '/^Tcp: [0-9]/ { print $13 }' /proc/net/snmp");
+        count.trim().parse().unwrap()
+    };
+    let before = retransmissions();
+
+    let block = Vec::from_iter((0..BLOCK_LEN / 8).flat_map(u64::to_be_bytes));
+    let mut stream = connect(client, ip(addr), port).unwrap();
+    stream.set_write_timeout(Some(answer_timeout())).unwrap();
+    stream.write_all(&block).unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+
+    let mut echo = Vec::new();
+    stream.read_to_end(&mut echo).unwrap();
+    assert!(echo == block, "{addr}");
+    assert!(retransmissions() - before < BLOCK_LEN / 1400 / 2, "{addr}");
+}
+
 /// Creates a namespace that is connected to `netns` by a veth pair, whose ends are called `device`.
 pub(crate) fn add_neighbour(netns: &NetNs, device: &str) -> Arc<NetNs> {
     let neighbour = Arc::new(NetNs::create().unwrap());
@@ -137,6 +170,7 @@ pub(crate) fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
+pub(crate) const BLOCK_LEN: u64 = 400_000;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 const MIN_ATTEMPTS: u32 = 20;
 /// Covers two periodic checks of a data plane. It is not scaled, because after 15 s the kernel may

@@ -23,6 +23,10 @@ fn established_connections_pass_only_these_base_chains() {
         [
             "forward: forward",
             "ingress: from-ov001001",
+            "ingress: from-swarm-csum",
+            "ingress: from-swarm-csum-in",
+            "ingress: from-swarm-gso",
+            "ingress: from-swarm-gso-in",
             "ingress: from-swarm-ingress",
             "ingress: from-ve",
             "ingress: from-vg",
@@ -31,7 +35,7 @@ fn established_connections_pass_only_these_base_chains() {
             "output: sockets",
             "postrouting: departure",
             "prerouting: arrival",
-            "prerouting: probes",
+            "prerouting: steer",
         ]
     );
     assert_eq!(base_chains(&client), ["forward: refuse-forwarded"]);

@@ -78,7 +78,7 @@ fn a_finding_says_what_the_lost_samples_have_in_common() {
     }
 }
 
-#[test(slow, namespaces, programs("nft", "ethtool"))]
+#[test(slow, namespaces, programs("nft"))]
 fn real_traffic_that_is_lost_is_reported_although_the_samples_arrive() {
     let firewall = "nft 'table inet own { chain in { type filter hook input priority 0; udp length 1058 drop; }; }'";
     let mut faulty = Vec::new();
@@ -87,7 +87,6 @@ fn real_traffic_that_is_lost_is_reported_although_the_samples_arrive() {
     // Only the workloads' datagrams have this length. The first fault is what a network card with
     // broken tunnel offloads does.
     let corrupt = Sender::new(Cluster::new(2), Kind::Kernel);
-    shell(&corrupt.cluster, 0, "ethtool -K eth1 tx off");
     tamper(
         &corrupt.cluster,
         1,
@@ -134,14 +133,13 @@ fn real_traffic_that_is_lost_is_reported_although_the_samples_arrive() {
     }
 }
 
-#[test(slow, namespaces, programs("nft", "ip", "ethtool"))]
+#[test(slow, namespaces, programs("nft", "ip"))]
 fn a_cause_is_stated_only_if_a_kernel_confirms_it() {
     // Each fault has a cluster of its own, so that they are all detected at the same time.
     let [dropped, corrupt, unrouted, diverted, filtered] = [2; 5].map(Cluster::new);
     let vpn = "ip link add vpn up type veth peer name far; ip link set far up";
 
     tamper(&dropped, 1, "@th,312,8 6 drop");
-    shell(&corrupt, 0, "ethtool -K eth1 tx off");
     tamper(&corrupt, 1, "udp checksum set 0x1234");
     shell(
         &unrouted,

@@ -17,6 +17,9 @@ pub struct Settings {
     pub mesh: Option<(Vni, MacAddr)>,
     /// The /96 that holds the IPv6 mesh addresses.
     pub mesh_prefix: Ipv6Addr,
+    /// The index of the link that delivers the workloads' frames with finished checksums. From others, only
+    /// GSO packets are taken.
+    pub finished_link: Option<u32>,
 }
 
 /// The addresses by which a [`Source`] or a [`Destination`] is found.
@@ -103,6 +106,7 @@ impl Settings {
         bytes.extend(prefix);
         bytes.extend(self.mesh.map_or(MacAddr::ZERO, |(_, mac)| mac).octets());
         bytes.extend(u16::from(skips_veth).to_ne_bytes());
+        bytes.extend(self.finished_link.unwrap_or(0).to_ne_bytes());
         bytes
     }
 }
@@ -175,6 +179,7 @@ impl Destination {
         bytes.extend(receiver.link.to_ne_bytes());
         bytes.extend(mac.octets());
         bytes.extend(receiver.mtu.to_ne_bytes());
+        bytes.extend(encode_address(&NO_ADDRESS));
         bytes
     }
 }
@@ -183,7 +188,9 @@ impl Peer {
     /// The slots that peers can have.
     pub const SLOTS: std::ops::Range<u32> = 1..2048;
 
-    /// The programs write the rest of the entry.
+    /// The length of the leases, which follow the encoded fields and are written by the programs.
+    pub(super) const LEASES_LEN: usize = 72;
+
     pub(super) fn encode(&self) -> Vec<u8> {
         [self.slot, self.is_enabled.into()]
             .map(u32::to_ne_bytes)
@@ -260,3 +267,52 @@ const ROUTER: u32 = 2;
 const MESH_WORKLOAD: u32 = 3;
 const MESH_ROUTER: u32 = 4;
 const MESH_HOST: u32 = 5;
+
+#[cfg(test)]
+#[cfg(feature = "fast-path")]
+mod tests {
+    use super::*;
+    use crate::fast_path::object::parse_bytecode;
+
+    #[test]
+    fn every_entry_has_the_size_that_the_bytecode_declares() {
+        let settings = Settings {
+            vtep: NO_ADDRESS,
+            port: 0,
+            mesh: None,
+            mesh_prefix: Ipv6Addr::UNSPECIFIED,
+            finished_link: None,
+        };
+        let source = Source {
+            vni: Vni::new(1).unwrap(),
+            mtu: 0,
+            mesh: None,
+        };
+        let local = Destination::Workload(Receiver {
+            link: 0,
+            mtu: 0,
+            is_router: false,
+        });
+        let remote = Destination::Remote(NO_ADDRESS);
+        let peer = Peer {
+            slot: 0,
+            is_enabled: false,
+        };
+        let key_len = Key::of_tunnel(0).encode().len();
+        let address_len = encode_address(&NO_ADDRESS).len();
+
+        let object = parse_bytecode().unwrap();
+        for (name, key_len, value_len) in [
+            ("settings", 4, settings.encode(false).len()),
+            ("sources", key_len, source.encode().len()),
+            ("destinations", key_len, local.encode().len()),
+            ("destinations", key_len, remote.encode().len()),
+            ("peers", address_len, peer.encode().len() + Peer::LEASES_LEN),
+            ("traffic", 4, Traffic::default().encode().len()),
+        ] {
+            let map = object.maps.get(name).unwrap();
+            assert_eq!(map.key_size() as usize, key_len, "{name}");
+            assert_eq!(map.value_size() as usize, value_len, "{name}");
+        }
+    }
+}

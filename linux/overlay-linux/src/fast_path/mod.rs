@@ -4,7 +4,7 @@
 //! not recognise to those.
 //!
 //! ```text
-//!   veth ─ FromWorkload, MeshReply ─┬────────── encapsulated ──────────┬─ ToUplink ─▶ uplink
+//!   workloads ────── FromWorkload ──┬────────── encapsulated ──────────┬─ ToUplink ─▶ uplink
 //!   mesh device ───── MeshRequest ──┴─ VXLAN device, routes, firewall ─┘
 //!
 //!   uplink ─ FromUplink ─┬─────────────── decapsulated ─────────────┬─▶ workload

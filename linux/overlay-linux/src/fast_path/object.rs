@@ -7,12 +7,11 @@ use super::sys::{Loaded, Map};
 /// A program that is attached to links.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Program {
-    /// Sends a workload's frames, from the host's end of its overlay interface.
+    /// Sends the frames of workloads, including their replies to the routing mesh. It belongs on links that
+    /// deliver them with final headers, and with the index of the workload's link as their mark.
     FromWorkload,
     /// Sends requests of the routing mesh, from the VXLAN device of the ingress network.
     MeshRequest,
-    /// Sends replies of the routing mesh, from the host's end of a gateway interface.
-    MeshReply,
     /// Grants the leases for sending, on the uplink.
     ToUplink,
     /// Receives tunnel packets on the uplink.
@@ -32,7 +31,6 @@ impl Program {
         match self {
             Self::FromWorkload => "from_workload",
             Self::MeshRequest => "mesh_request",
-            Self::MeshReply => "mesh_reply",
             Self::ToUplink => "to_uplink",
             Self::FromUplink => "from_uplink",
             Self::FromTunnel => "from_tunnel",
@@ -49,15 +47,10 @@ impl Object {
     pub(super) fn load() -> io::Result<Self> {
         use std::{collections::HashSet, os::fd::AsRawFd};
 
-        /// The ELF parser reads its headers in place.
-        #[repr(align(8))]
-        struct Aligned<T: ?Sized>(T);
-        static BYTECODE: &Aligned<[u8]> = &Aligned(*include_bytes!("bpf/programs.o"));
-
         if cfg!(target_endian = "big") {
             return Err(io::Error::other("they need a little-endian CPU"));
         }
-        let mut elf = aya_obj::Object::parse(&BYTECODE.0).map_err(io::Error::other)?;
+        let mut elf = parse_bytecode()?;
 
         let declarations = BTreeMap::from_iter(std::mem::take(&mut elf.maps));
         let mut maps = BTreeMap::new();
@@ -81,7 +74,7 @@ impl Object {
         let mut programs = BTreeMap::new();
         for function in elf.functions.into_values() {
             let name = function.name;
-            let program = Loaded::new(PROGRAM_NAME, &function.instructions, &elf.license)
+            let program = Loaded::new(&kernel_name(&name), &function.instructions, &elf.license)
                 .map_err(|error| io::Error::other(format!("the kernel rejects {name}: {error}")))?;
             programs.insert(name, program);
         }
@@ -94,6 +87,45 @@ impl Object {
     }
 }
 
-/// What the kernel calls all our programs. It must never change, because they outlive the process and
-/// other versions have to recognise them.
-pub(super) const PROGRAM_NAME: &str = "swarm_fast_path";
+#[cfg(feature = "fast-path")]
+pub(super) fn parse_bytecode() -> io::Result<aya_obj::Object> {
+    /// The ELF parser reads its headers in place.
+    #[repr(align(8))]
+    struct Aligned<T: ?Sized>(T);
+    static BYTECODE: &Aligned<[u8]> = &Aligned(*include_bytes!("bpf/programs.o"));
+
+    aya_obj::Object::parse(&BYTECODE.0).map_err(io::Error::other)
+}
+
+/// What `bpftool` and `perf` call a program. The kernel allows 15 characters.
+#[cfg(feature = "fast-path")]
+fn kernel_name(symbol: &str) -> String {
+    let suffix = match symbol {
+        "from_workload" => "send",
+        "mesh_request" => "mesh",
+        "to_uplink" => "egress",
+        "from_uplink" => "recv",
+        "from_tunnel" => "tunnel",
+        short => short,
+    };
+    format!("{NAME_PREFIX}{suffix}")
+}
+
+/// This must never change, because programs outlive the process and other versions have to recognise them.
+pub(super) const NAME_PREFIX: &str = "swarm_fp_";
+
+#[cfg(test)]
+#[cfg(feature = "fast-path")]
+mod tests {
+    use super::*;
+
+    #[test(root)]
+    fn a_rejected_program_comes_with_the_reason_of_the_verifier() {
+        // Without relocation, the programs pass numbers where the helpers expect maps.
+        let elf = parse_bytecode().unwrap();
+        let function = elf.functions.values().next().unwrap();
+
+        let error = Loaded::new("broken", &function.instructions, &elf.license).unwrap_err();
+        assert!(error.to_string().contains("call bpf_map_"), "{error}");
+    }
+}

@@ -33,6 +33,8 @@ pub struct Table<K, V> {
     map: Map,
     encode_key: fn(&K) -> Vec<u8>,
     encode_value: fn(&V) -> Vec<u8>,
+    /// The bytes at the end of each value that belong to the programs, and start out as zeros.
+    scratch_len: usize,
 }
 
 impl Programs {
@@ -49,7 +51,10 @@ impl Programs {
         Ok(Self {
             sources: Table::new(take("sources"), Key::encode, Source::encode),
             destinations: Table::new(take("destinations"), Key::encode, Destination::encode),
-            peers: Table::new(take(PEERS), encode_address, Peer::encode),
+            peers: Table {
+                scratch_len: Peer::LEASES_LEN,
+                ..Table::new(take(PEERS), encode_address, Peer::encode)
+            },
             settings: take(SETTINGS),
             traffic: take(TRAFFIC),
             anchor: take("anchor"),
@@ -143,6 +148,7 @@ impl<K, V> Table<K, V> {
             map,
             encode_key,
             encode_value,
+            scratch_len: 0,
         }
     }
 
@@ -188,7 +194,8 @@ impl<K, V> Table<K, V> {
     }
 
     fn insert(&self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        match self.map.insert(key, value) {
+        let value = [value, &vec![0; self.scratch_len]].concat();
+        match self.map.insert(key, &value) {
             Err(error) if error.raw_os_error() == Some(Errno::E2BIG as i32) => Ok(()),
             result => result,
         }

@@ -19,8 +19,9 @@ pub(super) struct Map {
     pub(super) fd: OwnedFd,
     pub(super) name: String,
     key_len: usize,
-    /// For a per-CPU map, this covers the values of all CPUs.
     value_len: usize,
+    /// The length that the kernel copies, which for a per-CPU map covers the values of all CPUs.
+    buffer_len: usize,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -87,7 +88,7 @@ impl Map {
         // SAFETY: The struct holds only integers, and none is a pointer.
         unsafe { read_info(&fd, &mut info) }?;
 
-        let value_len = match info.kind {
+        let buffer_len = match info.kind {
             HASH | ARRAY | DEVMAP => info.value_len as usize,
             PERCPU_ARRAY => (info.value_len as usize).next_multiple_of(8) * possible_cpus()?,
             _ => return Err(io::ErrorKind::Unsupported.into()),
@@ -96,17 +97,27 @@ impl Map {
             fd,
             name: text(&info.name).unwrap_or_default(),
             key_len: info.key_len as usize,
-            value_len,
+            value_len: info.value_len as usize,
+            buffer_len,
         })
     }
 
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.access(MAP_LOOKUP_ELEM, Some(key), &[], self.value_len)
+        self.access(MAP_LOOKUP_ELEM, Some(key), &[], self.buffer_len)
     }
 
-    /// Sets a value, which is padded with zeros.
+    /// Sets a value. In a per-CPU map it goes to the first CPU, and the others get zeros.
     pub(super) fn insert(&self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.access(MAP_UPDATE_ELEM, Some(key), value, self.value_len)?;
+        if value.len() != self.value_len {
+            return Err(io::Error::other(format!(
+                "the values of the map {} have {} bytes, not {}",
+                self.name,
+                self.value_len,
+                value.len()
+            )));
+        }
+
+        self.access(MAP_UPDATE_ELEM, Some(key), value, self.buffer_len)?;
         Ok(())
     }
 
@@ -145,7 +156,7 @@ impl Map {
             key: u64,
             value: u64,
         }
-        if key.is_some_and(|key| key.len() != self.key_len) || input.len() > len {
+        if key.is_some_and(|key| key.len() != self.key_len) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
 
@@ -172,12 +183,37 @@ impl Map {
 }
 
 impl Loaded {
-    /// Loads a tc classifier.
+    /// Loads a tc classifier. If the verifier rejects it, the error has the end of its log.
     #[cfg(feature = "fast-path")]
     pub(super) fn new(
         name: &str,
         instructions: &[aya_obj::generated::bpf_insn],
         license: &std::ffi::CStr,
+    ) -> io::Result<Self> {
+        let error = match Self::load(name, instructions, license, None) {
+            Ok(program) => return Ok(program),
+            Err(error) => error,
+        };
+
+        // Logging slows the verifier down, so it is only worth a second attempt.
+        let mut log = vec![0; LOG_LEN];
+        Self::load(name, instructions, license, Some(&mut log)).map_err(|_| {
+            let log = text(&log).unwrap_or_default();
+            let mut lines = Vec::from_iter(log.lines().rev().take(LOG_LINES));
+            if lines.is_empty() {
+                return error;
+            }
+            lines.reverse();
+            io::Error::other(format!("{error}; the verifier says: {}", lines.join(" | ")))
+        })
+    }
+
+    #[cfg(feature = "fast-path")]
+    fn load(
+        name: &str,
+        instructions: &[aya_obj::generated::bpf_insn],
+        license: &std::ffi::CStr,
+        log: Option<&mut [u8]>,
     ) -> io::Result<Self> {
         #[repr(C)]
         struct Load {
@@ -185,7 +221,10 @@ impl Loaded {
             len: u32,
             instructions: u64,
             license: u64,
-            unused: [u64; 3],
+            log_level: u32,
+            log_len: u32,
+            log: u64,
+            unused: u64,
             name: [u8; NAME_LEN],
         }
         let mut attributes = Load {
@@ -193,13 +232,16 @@ impl Loaded {
             len: len_of(instructions.len())?,
             instructions: instructions.as_ptr() as u64,
             license: license.as_ptr() as u64,
-            unused: [0; 3],
+            log_level: log.is_some().into(),
+            log_len: len_of(log.as_ref().map_or(0, |log| log.len()))?,
+            log: log.map_or(0, |log| log.as_mut_ptr() as u64),
+            unused: 0,
             name: padded(name),
         };
 
         // The verifier gives up whenever a signal is pending.
         for _ in 0..LOAD_ATTEMPTS {
-            // SAFETY: Both pointers are valid for reading, and the command returns a descriptor.
+            // SAFETY: The pointers are valid for their stated lengths, and the command returns a descriptor.
             match unsafe { open(PROG_LOAD, &mut attributes) } {
                 Err(Errno::EAGAIN) => {}
                 result => return Self::from_fd(result?),
@@ -412,3 +454,6 @@ const MAX_IDS: u32 = 64;
 /// The size of our largest map.
 const MAX_KEYS: usize = 65_536;
 const LOAD_ATTEMPTS: u32 = 5;
+/// Before Linux 6.4, a log that does not fit loses its end, which has the reason.
+const LOG_LEN: usize = 8 << 20;
+const LOG_LINES: usize = 6;

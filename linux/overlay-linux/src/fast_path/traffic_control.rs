@@ -20,7 +20,7 @@ use nix::libc::{self, TCA_KIND, TCA_OPTIONS};
 
 use super::{
     entries::Traffic,
-    object::{PROGRAM_NAME, Program},
+    object::{NAME_PREFIX, Program},
     programs::{self, Programs},
     sys::{Loaded, Tcx},
 };
@@ -140,14 +140,16 @@ impl TrafficControl {
         self.attach_filter(loaded, link, is_egress)
     }
 
-    /// Removes the programs of all instances from a link, and the qdisc if [`attach`](Self::attach) has added
-    /// it and nobody else uses it.
+    /// Removes the programs of all instances from a link, and the qdisc if it is ours and nobody else uses it.
+    ///
+    /// [`attach`](Self::attach) records that it has added a qdisc, but an empty one cannot be labelled. So the
+    /// caller says whether it has [prepared](Self::prepare) the link.
     ///
     /// # Errors
     ///
     /// The kernel rejects a change.
-    pub fn detach(&mut self, link: u32) -> io::Result<()> {
-        let mut owns_qdisc = false;
+    pub fn detach(&mut self, link: u32, was_prepared: bool) -> io::Result<()> {
+        let mut owns_qdisc = was_prepared && self.has_hook(link, true);
         let mut is_shared = false;
         for is_egress in [false, true] {
             detach_tcx(Tcx { link, is_egress })?;
@@ -227,7 +229,7 @@ impl TrafficControl {
         let name = if needs_qdisc || filters.owns_qdisc {
             OWNER_NAME
         } else {
-            PROGRAM_NAME
+            FILTER_NAME
         };
         let mut options = Attributes::default();
         options
@@ -355,7 +357,7 @@ fn detach_tcx(tcx: Tcx) -> io::Result<()> {
 fn own_program(id: u32) -> Option<Loaded> {
     Loaded::by_id(id)
         .ok()
-        .filter(|program| program.name == PROGRAM_NAME)
+        .filter(|program| program.name.starts_with(NAME_PREFIX))
 }
 
 fn of_kind(kind: &str) -> Attributes {
@@ -367,6 +369,7 @@ fn of_kind(kind: &str) -> Attributes {
 // Other versions recognise our filters by these. A filter that is added without a priority goes before ours.
 const PRIORITY: u32 = 65_534;
 const HANDLE: u32 = 0x5357;
+const FILTER_NAME: &str = "swarm_fast_path";
 const OWNER_NAME: &str = "swarm_fast_path+clsact";
 
 const CLSACT: &str = "clsact";

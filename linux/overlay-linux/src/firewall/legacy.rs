@@ -239,7 +239,7 @@ impl Layout {
         Some(entries)
     }
 
-    /// Returns `None` if evaluation continues with the next rule.
+    /// Returns `None` if the rule does not affect the packet.
     fn verdict(&self, entry: &Entry<'_>, starts: &BTreeMap<usize, String>) -> Option<Verdict> {
         if !entry.target.name.is_empty() {
             return matches::verdict(&entry.target.name);

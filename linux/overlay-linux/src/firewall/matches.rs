@@ -25,13 +25,15 @@ pub(crate) fn conditions(name: &str, revision: u32, data: &[u8]) -> Vec<Conditio
     known.unwrap_or_else(|| vec![Condition::Unknown])
 }
 
-/// The verdict of a target; `None` if evaluation continues with the next rule, as after `LOG`.
+/// The verdict of a target; `None` if it does not affect the packet.
 pub(crate) fn verdict(target: &str) -> Option<Verdict> {
     match target {
         "REJECT" => Some(Verdict::Drop),
         // These hand the packet to something that may accept it, so it is not certain to be dropped.
         "NFQUEUE" | "SYNPROXY" | "TPROXY" => Some(Verdict::Accept),
-        _ => None,
+        // `ERROR` only marks the start of a chain.
+        "AUDIT" | "ERROR" | "LOG" | "NFLOG" | "TRACE" => None,
+        _ => Some(Verdict::Mangle),
     }
 }
 

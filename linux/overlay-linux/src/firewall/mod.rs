@@ -146,7 +146,7 @@ impl Firewall {
             .find_map(|table| table.find_drop(hook, packet))
     }
 
-    /// The first rule that may accept or drop only some of a VXLAN tunnel's packets, for example by
+    /// The first rule that may accept, drop, mark or change only some of a VXLAN tunnel's packets, for example by
     /// their length, content, source port or rate. `packet` must have both addresses.
     #[must_use]
     pub fn find_selective_rule(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {

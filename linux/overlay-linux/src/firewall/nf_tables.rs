@@ -151,6 +151,14 @@ impl Decoder<'_> {
                 continue;
             }
 
+            // It may act on the content of the packet without comparing it, as `mark set … map` does.
+            for loaded in self.registers.values() {
+                self.conditions.push(Condition::DependsOn(loaded.field));
+            }
+            if mangles(&name, data) {
+                self.add_rule(None, Verdict::Mangle);
+            }
+
             // An unknown instruction may have written any register, and a verdict map may accept the packet.
             self.registers.clear();
             self.conditions.push(unknown_condition(&name, data));
@@ -346,6 +354,16 @@ impl Loaded {
     }
 }
 
+fn mangles(instruction: &str, data: &[u8]) -> bool {
+    match instruction {
+        // These either load a field into a register, or set it.
+        "meta" => find(data, NFTA_META_DREG).is_none(),
+        "payload" => find(data, NFTA_PAYLOAD_DREG).is_none(),
+        "dup" | "tproxy" => true,
+        _ => false,
+    }
+}
+
 fn unknown_condition(instruction: &str, data: &[u8]) -> Condition {
     let key = find_u32(data, NFTA_META_KEY);
     match instruction {
@@ -391,7 +409,7 @@ fn active_table(family: u8, table: &[u8]) -> Option<TableKey> {
 }
 
 fn filter_chain(chain: &[u8]) -> Option<BaseChain> {
-    if find_str(chain, NFTA_CHAIN_TYPE)? != "filter" {
+    if find_str(chain, NFTA_CHAIN_TYPE)? == "nat" {
         return None;
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct BaseChain {
     pub(crate) drops_by_default: bool,
 }
 
-/// A rule with a verdict. Rules without one, such as counters, are not represented.
+/// A rule that affects packets. Those that only count or log are not represented.
 #[derive(Debug)]
 pub(crate) struct Rule {
     /// The position in its chain, counted from 1.
@@ -46,6 +46,8 @@ pub(crate) enum Condition {
         is_negated: bool,
     },
     Unknown,
+    /// Unknown, except that it reads this field.
+    DependsOn(Field),
     /// Unknown, and different for the packets between two hosts, such as a length or a rate limit.
     PerPacket,
 }
@@ -128,7 +130,7 @@ impl Table {
                 .any(|condition| condition.varies(packet));
             let selects = is_selected || varies;
             match &rule.verdict {
-                Verdict::Accept | Verdict::Drop if selects => {
+                Verdict::Accept | Verdict::Drop | Verdict::Mangle if selects => {
                     return Some((chain.to_owned(), rule.position));
                 }
                 Verdict::Jump(next) | Verdict::Goto(next) => {
@@ -138,10 +140,10 @@ impl Table {
                     }
                 }
                 Verdict::Return => is_selected = selects,
-                Verdict::Accept | Verdict::Drop => {}
+                Verdict::Accept | Verdict::Drop | Verdict::Mangle => {}
             }
 
-            let ends_chain = !matches!(rule.verdict, Verdict::Jump(_));
+            let ends_chain = !matches!(rule.verdict, Verdict::Jump(_) | Verdict::Mangle);
             if ends_chain && !varies && rule.applies_to(packet) == Some(true) {
                 break;
             }
@@ -179,6 +181,7 @@ impl Table {
 
             let position = rule.position;
             let outcome = match &rule.verdict {
+                Verdict::Mangle => continue,
                 Verdict::Accept => Outcome::Accepted,
                 Verdict::Drop => Outcome::Dropped { chain, position },
                 Verdict::Return => Outcome::Returned,
@@ -236,9 +239,11 @@ impl Condition {
                 ranges,
                 ..
             } => ranges.iter().any(|range| range.splits(Vxlan::SOURCE_PORTS)),
-            Self::InRanges { field, .. } => packet.load(*field).is_none(),
+            // Setting the DSCP reads the bits around it.
+            Self::DependsOn(Field::Network { offset: 0, len: 2 }) => false,
+            Self::DependsOn(Field::Transport { offset: 0, .. }) | Self::PerPacket => true,
+            Self::InRanges { field, .. } | Self::DependsOn(field) => packet.load(*field).is_none(),
             Self::Unknown => false,
-            Self::PerPacket => true,
         }
     }
 

@@ -11,7 +11,7 @@ use netlink_packet_route::link::{
     LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, MacVlanMode,
 };
 use netlink_packet_route::neighbour::{
-    NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
 use netlink_packet_route::route::{
@@ -194,12 +194,13 @@ pub(super) fn resolved_neighbour(message: &NeighbourMessage) -> Option<RawNeighb
     })
 }
 
-/// An FDB entry of a VXLAN device, with the index of the device.
+/// An FDB entry, with the index of its VXLAN device or bridge port.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RawFdb {
     pub(super) index: u32,
     pub(super) mac: MacAddr,
-    pub(super) dst: IpAddr,
+    pub(super) is_sticky: bool,
+    pub(super) dst: Option<IpAddr>,
     pub(super) vni: Option<Vni>,
 }
 
@@ -208,7 +209,8 @@ pub(super) fn fdb(message: &NeighbourMessage) -> Option<RawFdb> {
     Some(RawFdb {
         index: message.header.ifindex,
         mac: first!(attributes, NeighbourAttribute::LinkLayerAddress(mac) => mac_addr(mac))?,
-        dst: first!(attributes, NeighbourAttribute::Destination(addr) => ip_addr(addr))?,
+        is_sticky: message.header.flags.contains(NeighbourFlags::Sticky),
+        dst: first!(attributes, NeighbourAttribute::Destination(addr) => ip_addr(addr)),
         vni: first!(attributes, NeighbourAttribute::Vni(vni) => Vni::new(*vni).ok()),
     })
 }

@@ -38,6 +38,9 @@ pub struct Link {
     pub master: Option<LinkName>,
     /// Whether this bridge port is cut off from other isolated ports.
     pub isolated: bool,
+    /// A MAC address that the bridge sends to this port, even if its frames arrive on another: a
+    /// static and sticky FDB entry. It lasts until the port leaves the bridge, or another claims it.
+    pub sticky_mac: Option<MacAddr>,
     /// The addresses, with prefix lengths. IPv6 duplicate address detection is skipped.
     ///
     /// Other addresses are deleted, except link-local IPv6 addresses and those of
@@ -141,6 +144,7 @@ impl Link {
             gso_max_size: None,
             master: None,
             isolated: false,
+            sticky_mac: None,
             addresses: BTreeSet::new(),
             up: true,
         }

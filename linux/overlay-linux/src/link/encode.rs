@@ -281,6 +281,19 @@ pub(super) fn fdb(index: u32, entry: &FdbEntry) -> NeighbourMessage {
     message
 }
 
+pub(super) fn sticky_mac(port: u32, mac: MacAddr) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    message.header.family = AddressFamily::Bridge;
+    message.header.ifindex = port;
+    // To a bridge this means "static", whereas a permanent address would be one of its own.
+    message.header.state = NeighbourState::Noarp;
+    message.header.flags = NeighbourFlags::Controller | NeighbourFlags::Sticky;
+
+    let mac = NeighbourAttribute::LinkLayerAddress(mac.octets().to_vec());
+    message.attributes.push(mac);
+    message
+}
+
 pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     let mut message = RouteMessage::default();
     message.header.address_family = address_family(IpVersion::of(route.dest.addr()));

@@ -28,4 +28,6 @@ pub struct Interface {
     pub addresses: BTreeSet<IpNet>,
     /// The bridge that it is a port of.
     pub master: Option<LinkName>,
+    /// For a macvlan, the device that it is on top of, unless that is in another namespace.
+    pub lower: Option<LinkName>,
 }

@@ -2,6 +2,8 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::str::FromStr;
 
+use nix::libc;
+
 /// The name of a network interface: 1 to 15 bytes, no `/`, `:`, `%` or white space, neither `.` nor
 /// `..`.
 ///
@@ -45,6 +47,16 @@ impl LinkName {
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The argument of an `ioctl` about this link.
+    pub(crate) fn interface_request(&self) -> libc::ifreq {
+        // SAFETY: all zeros is a valid `ifreq`.
+        let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+        for (to, from) in request.ifr_name.iter_mut().zip(self.as_str().bytes()) {
+            *to = libc::c_char::from_ne_bytes([from]);
+        }
+        request
     }
 }
 

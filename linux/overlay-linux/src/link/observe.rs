@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use netlink_packet_route::route::RouteProtocol;
 use overlay_core::MacAddr;
 
-use super::decode::{RawLink, RawRoute};
+use super::decode::{RawFdb, RawLink, RawRoute};
 use super::desired::{Desired, FdbEntry, NeighbourKey};
 use super::device::{LinkKind, Macvlan};
 use super::error::LinkError;
@@ -43,7 +43,15 @@ impl Netlink {
         let links = Self::observe_links(&table, &mut others, group, desired)?;
         let orphan_macvlans = others.orphan_macvlans(&table, group, desired)?;
         let neighbours = self.observe_neighbours(&table, group, desired)?;
-        let fdb = self.observe_fdb(&table, group, desired)?;
+
+        let entries = self.forwarding_entries()?;
+        let fdb = Self::observe_fdb(&table, &entries, group, desired);
+        let sticky_macs = entries
+            .iter()
+            .filter(|entry| entry.is_sticky)
+            .filter_map(|entry| Some((table.name(entry.index)?.clone(), entry.mac)))
+            .filter(|(port, _)| links.contains_key(port))
+            .collect();
 
         let routes = self.raw_routes()?;
         let unrouted = Self::delete_unrouted(&table, &routes, &others, &links, desired);
@@ -67,6 +75,7 @@ impl Netlink {
             orphan_macvlans,
             neighbours,
             fdb,
+            sticky_macs,
             routes,
             rules,
             sysctls,
@@ -172,31 +181,31 @@ impl Netlink {
     }
 
     fn observe_fdb(
-        &self,
         table: &LinkTable,
+        entries: &[RawFdb],
         group: LinkGroup,
         desired: &Desired,
-    ) -> Result<BTreeSet<FdbEntry>, LinkError> {
+    ) -> BTreeSet<FdbEntry> {
         let mut fdb = BTreeSet::new();
-        for raw in self.forwarding_entries()? {
+        for raw in entries {
             let Some(link) = table.links.get(&raw.index) else {
                 continue;
             };
-            if !matches!(link.kind, ObservedKind::Vxlan(_)) {
+            let (ObservedKind::Vxlan(_), Some(dst)) = (&link.kind, raw.dst) else {
                 continue;
-            }
+            };
 
             let entry = FdbEntry {
                 dev: link.name.clone(),
                 mac: raw.mac,
-                dst: raw.dst,
+                dst,
                 vni: raw.vni,
             };
             if link.group == group || desired.fdb.contains(&entry) {
                 fdb.insert(entry);
             }
         }
-        Ok(fdb)
+        fdb
     }
 
     fn observe_routes(

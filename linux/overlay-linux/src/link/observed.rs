@@ -23,6 +23,8 @@ pub struct Observed {
     pub neighbours: BTreeMap<NeighbourKey, MacAddr>,
     /// FDB entries of the VXLAN devices.
     pub fdb: BTreeSet<FdbEntry>,
+    /// The ports of the sticky FDB entries of bridges, with their addresses.
+    pub sticky_macs: BTreeSet<(LinkName, MacAddr)>,
     /// Routes.
     pub routes: BTreeSet<Route>,
     /// Policy rules in order, including any duplicates.

@@ -52,6 +52,8 @@ pub enum Change {
     },
     /// Sets whether a bridge port is isolated from other isolated ports.
     SetIsolated { name: LinkName, isolated: bool },
+    /// Adds or moves a static and sticky FDB entry of the port's bridge.
+    SetStickyMac { name: LinkName, mac: MacAddr },
     /// Switches spanning tree, multicast snooping and the bridge's netfilter options off.
     SetBridgeOptions { name: LinkName },
     /// Sets the link up or down.
@@ -112,6 +114,7 @@ impl Op {
             | Change::SetGsoMaxSize { name, .. }
             | Change::SetMaster { name, .. }
             | Change::SetIsolated { name, .. }
+            | Change::SetStickyMac { name, .. }
             | Change::SetBridgeOptions { name }
             | Change::SetUp { name, .. } => Some(name),
             Change::AddAddress { dev, .. } | Change::DeleteAddress { dev, .. } => Some(dev),
@@ -193,6 +196,7 @@ impl fmt::Display for Change {
                 name,
                 isolated: false,
             } => write!(f, "link {name:?}: set not isolated"),
+            Self::SetStickyMac { name, mac } => write!(f, "fdb {mac} on {name:?}: set sticky"),
             Self::SetBridgeOptions { name } => write!(f, "link {name:?}: set bridge options"),
             Self::SetUp { name, up } => {
                 write!(f, "link {name:?}: set {}", if *up { "up" } else { "down" })

@@ -93,6 +93,11 @@ pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -
                 ..route.clone()
             })
             .collect(),
+        sticky_macs: from
+            .links
+            .iter()
+            .filter_map(|(name, link)| Some((name.clone(), link.sticky_mac?)))
+            .collect(),
         rules: from.rules.iter().cloned().collect(),
         sysctls: from.sysctls.clone(),
         ..Observed::default()
@@ -253,6 +258,7 @@ impl Plan {
 
     /// Adds the steps for everything but links, and returns all steps in order.
     fn finish(mut self, observed: &Observed, desired: &Desired) -> Vec<Op> {
+        self.bridges(observed, desired);
         self.neighbours(observed, desired);
         self.fdb(observed, desired);
         self.routes(None, &observed.routes, &desired.routes);
@@ -539,6 +545,39 @@ impl Plan {
                     address: *address,
                 };
                 self.push(Stage::DeleteAddress, netns, change);
+            }
+        }
+    }
+
+    /// Adds the steps that concern a bridge once its ports have joined it.
+    fn bridges(&mut self, observed: &Observed, desired: &Desired) {
+        let mut joining = BTreeSet::new();
+        for (_, op) in &self.steps {
+            if let Change::SetMaster { name, .. } = &op.change {
+                joining.insert(name.clone());
+            }
+        }
+
+        for (name, port) in &desired.links {
+            let Some(bridge) = &port.master else {
+                continue;
+            };
+            let is_joining = joining.contains(name);
+
+            // A bridge adopts the smallest MTU of its ports until its own has been changed explicitly.
+            if is_joining
+                && let Some(mtu) = desired.links.get(bridge).and_then(|bridge| bridge.mtu)
+                && port.mtu.is_some_and(|port_mtu| port_mtu != mtu)
+            {
+                let name = bridge.clone();
+                self.push(Stage::Settings, None, Change::SetMtu { name, mtu });
+            }
+
+            if let Some(mac) = port.sticky_mac
+                && (is_joining || !observed.sticky_macs.contains(&(name.clone(), mac)))
+            {
+                let name = name.clone();
+                self.push(Stage::Fdb, None, Change::SetStickyMac { name, mac });
             }
         }
     }

@@ -21,6 +21,11 @@ impl Netlink {
             up: raw.up,
             addresses: table.addresses.get(&raw.index).cloned().unwrap_or_default(),
             master: raw.master.and_then(|index| table.name(index)).cloned(),
+            lower: raw
+                .other_end
+                .filter(|_| raw.kind_name == "macvlan" && raw.other_nsid.is_none())
+                .and_then(|index| table.name(index))
+                .cloned(),
         });
         Ok(interfaces.collect())
     }

@@ -139,6 +139,9 @@ impl<'a> Steps<'a> {
             Change::SetIsolated { name, isolated } => {
                 set_options(name, encode::port_options(*isolated))
             }
+            Change::SetStickyMac { name, mac } => {
+                Message::NewNeighbour(encode::sticky_mac(self.index(op, name)?, *mac))
+            }
             Change::SetBridgeOptions { name } => set_options(name, encode::bridge_options()),
             Change::SetUp { name, up } => Message::SetLink(encode::link_up(name, *up)),
             Change::AddAddress { dev, address } => {
@@ -327,6 +330,7 @@ fn flags(change: &Change) -> u16 {
         Change::SetFdb { entry } if !has_one_endpoint(entry.mac) => NLM_F_CREATE | NLM_F_APPEND,
         Change::AddAddress { .. }
         | Change::SetNeighbour { .. }
+        | Change::SetStickyMac { .. }
         | Change::SetFdb { .. }
         | Change::SetRoute { .. } => NLM_F_CREATE | NLM_F_REPLACE,
         Change::DeleteLink { .. }
@@ -370,6 +374,7 @@ fn is_applied_already(change: &Change, errno: Errno) -> bool {
         | Change::SetUp { .. }
         | Change::AddAddress { .. }
         | Change::SetNeighbour { .. }
+        | Change::SetStickyMac { .. }
         | Change::SetRoute { .. }
         | Change::SetSysctl { .. } => false,
     }

@@ -26,6 +26,8 @@ pub enum Field {
     L4Protocol,
     /// The EtherType.
     EtherType,
+    /// The packet's real length in bytes from its network header on, before any segmentation.
+    Length,
     /// The packet's mark.
     Mark,
     /// The packet's traffic control priority. Values above 6 need `CAP_NET_ADMIN` or `CAP_NET_RAW`.
@@ -38,8 +40,11 @@ pub enum Field {
     EtherDestination,
     ArpSenderMac,
     ArpSenderIp,
+    /// The first byte of an IPv4 header, which is 0x45 if there are no options.
+    IpVersionAndLength,
     IpSource,
     IpDestination,
+    Ip6NextHeader,
     Ip6Source,
     Ip6Destination,
     /// The source port of any transport protocol that has one.
@@ -51,13 +56,13 @@ pub enum Field {
     TcpFlags,
     UdpSource,
     UdpDestination,
-    /// The length of a UDP datagram in bytes, including its header.
-    UdpLength,
     Icmp6Type,
     /// The target address of a neighbour solicitation or advertisement. Match the type first.
     NeighbourTarget,
     /// The first byte of a VXLAN header. Match VXLAN's UDP port too.
     VxlanFlags,
+    /// The three reserved bytes that follow those flags.
+    VxlanReserved,
     /// The network identifier of a VXLAN header. Match VXLAN's UDP port too.
     VxlanVni,
     /// The destination of the frame in a VXLAN packet. Match VXLAN's UDP port too.
@@ -147,12 +152,11 @@ impl Field {
         match self {
             Self::IifName | Self::OifName | Self::IifKind | Self::OifKind => Type::DeviceName,
             Self::Iif | Self::Oif | Self::ReversePath => Type::Device,
-            Self::IifGroup | Self::OifGroup | Self::Priority => Type::Integer,
+            Self::IifGroup | Self::OifGroup | Self::Length | Self::Priority => Type::Integer,
             Self::PacketType => Type::PacketType,
-            Self::UdpLength => Type::SegmentSize,
             Self::Icmp6Type => Type::Icmp6Type,
             Self::IifType => Type::HardwareType,
-            Self::L4Protocol | Self::CtProtocol => Type::Protocol,
+            Self::L4Protocol | Self::Ip6NextHeader | Self::CtProtocol => Type::Protocol,
             Self::EtherType | Self::VxlanEtherType => Type::EtherType,
             Self::Mark | Self::CtMark => Type::Mark,
             Self::NfProtocol => Type::NfProtocol,
@@ -181,8 +185,8 @@ impl Field {
             | Self::UdpDestination
             | Self::CtDestinationPort => Type::Port,
             Self::TcpFlags => Type::TcpFlags,
-            Self::VxlanFlags => Type::VxlanFlags,
-            Self::VxlanVni => Type::Vni,
+            Self::IpVersionAndLength | Self::VxlanFlags => Type::Byte,
+            Self::VxlanReserved | Self::VxlanVni => Type::Vni,
             Self::RouteOfDestination | Self::RouteOfSource => Type::RouteType,
             Self::SocketWildcard | Self::SocketTransparent => Type::Boolean,
             Self::CtState => Type::CtState,

@@ -194,7 +194,9 @@ impl Effect {
                     Some(Verdict::Jump(chain) | Verdict::Goto(chain)) => {
                         action = Self::Calls(chain)
                     }
-                    Some(Verdict::Accept | Verdict::Return) | None => return Self::Decides,
+                    Some(Verdict::Accept | Verdict::Return | Verdict::Mangle) | None => {
+                        return Self::Decides;
+                    }
                 },
                 other => drop(conditions.insert(Condition::of(other, data))),
             }

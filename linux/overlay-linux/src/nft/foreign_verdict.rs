@@ -11,6 +11,8 @@ pub(crate) enum Verdict {
     Return,
     Jump(String),
     Goto(String),
+    /// The rule marks, rewrites or copies the packet, and evaluation continues.
+    Mangle,
 }
 
 /// Decodes a verdict. Returns `None` for plain data and for `continue`.

@@ -43,12 +43,12 @@ pub enum Type {
     HardwareType,
     /// Who a frame is addressed to: 0 for this host, 3 for another.
     PacketType,
-    /// The size of a TCP segment or UDP datagram.
+    /// The size of a TCP segment.
     SegmentSize,
     /// A VXLAN network identifier: 24 bits.
     Vni,
-    /// The flags of a VXLAN header.
-    VxlanFlags,
+    /// A byte of a header, such as the flags of VXLAN.
+    Byte,
     /// 0 or 1.
     Boolean,
     /// A 32-bit number: the output of a hash or of a number generator.
@@ -66,7 +66,7 @@ impl Type {
             | Self::NfProtocol
             | Self::PacketType
             | Self::Boolean
-            | Self::VxlanFlags => 1,
+            | Self::Byte => 1,
             Self::Port | Self::EtherType | Self::HardwareType | Self::SegmentSize => 2,
             Self::Vni => 3,
             Self::Ipv4
@@ -106,7 +106,7 @@ impl Type {
             | Self::SegmentSize
             | Self::Vni
             | Self::Boolean
-            | Self::VxlanFlags => false,
+            | Self::Byte => false,
         }
     }
 
@@ -114,7 +114,7 @@ impl Type {
     pub(super) const fn number(self) -> u32 {
         match self {
             Self::NfProtocol => 2,
-            Self::Integer | Self::SegmentSize | Self::Vni | Self::Boolean | Self::VxlanFlags => 4,
+            Self::Integer | Self::SegmentSize | Self::Vni | Self::Boolean | Self::Byte => 4,
             Self::Ipv4 => 7,
             Self::Ipv6 => 8,
             Self::Ether => 9,

@@ -668,6 +668,7 @@ fn link() -> impl Strategy<Value = Link> {
             gso_max_size: Some(if up { 65536 } else { 62000 }),
             master: master.map(dev),
             isolated: up,
+            sticky_mac: None,
             addresses,
             up,
         })

@@ -17,10 +17,10 @@ use overlay_core::wire::{
     Checksum, EtherType, EthernetHeader, Ipv4Header, Ipv6Header, TcpFlags, TcpHeader, UdpHeader,
     protocol,
 };
-use overlay_linux::link::Netlink;
+use overlay_linux::link::{Feature, Netlink};
 use overlay_linux::netns::NetNs;
 
-use crate::common::{netns, wire};
+use crate::common::{name, netns, wire};
 
 /// A super-frame.
 #[derive(Clone, Copy, Debug)]
@@ -270,7 +270,9 @@ impl Wire {
         };
         let near = a.run(|| packet_socket(index(a, "un0"))).unwrap();
         set(&near, libc::PACKET_VNET_HDR);
-        disable_offloads(&near, "un0");
+        a.run(|| Feature::Checksum.disable(&name("un0")))
+            .unwrap()
+            .unwrap();
         Self {
             near,
             far: b.run(|| packet_socket(index(b, "eth0"))).unwrap(),
@@ -342,23 +344,4 @@ fn set(fd: &OwnedFd, option: i32) {
     assert_eq!(done, 0);
 }
 
-/// Disables the checksum offload of an interface, and with it all segmentation offloads.
-fn disable_offloads(fd: &OwnedFd, link: &str) {
-    // `struct ethtool_value`: a command, and the value.
-    let mut off = [ETHTOOL_STXCSUM, 0_u32];
-    // SAFETY: all zeros is a valid `ifreq`.
-    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    request
-        .ifr_name
-        .iter_mut()
-        .zip(link.bytes())
-        .for_each(|(to, from)| *to = from.cast_signed());
-    request.ifr_ifru.ifru_data = off.as_mut_ptr().cast();
-    // SAFETY: the kernel reads the request and the two numbers that it points to.
-    let done = unsafe { libc::ioctl(fd.as_raw_fd(), SIOCETHTOOL, &raw mut request) };
-    assert_eq!(done, 0, "{}", Errno::last());
-}
-
 const HERE: [u8; 6] = [2, 0, 0, 0, 0, 1];
-const ETHTOOL_STXCSUM: u32 = 0x17;
-const SIOCETHTOOL: libc::Ioctl = 0x8946;

@@ -1,6 +1,6 @@
 //! The reconciliation of one namespace.
 
-use std::sync::Arc;
+use std::{process::Command, sync::Arc};
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
@@ -14,6 +14,29 @@ use crate::common::{self, name, netns, reconcile, reconcile_fully, vni};
 
 fn tunnel(id: u32) -> Link {
     Link::vxlan(Vxlan::new(vni(id), "192.0.2.1".parse().unwrap())).with_mtu(1450_u32)
+}
+
+#[test(namespaces, programs("bridge"))]
+fn a_bridge_keeps_its_mtu_and_the_sticky_addresses_of_its_ports() {
+    let host = netns();
+    let netlink = Netlink::open_in(&host).unwrap();
+    let mut port = tunnel(7).with_master(name("ob1"));
+    port.sticky_mac = Some(MacAddr::new([2; 6]));
+
+    let mut desired = Desired::default();
+    desired
+        .links
+        .insert(name("ob1"), Link::bridge().with_mtu(1500_u32));
+    desired.links.insert(name("ov1"), port);
+
+    // Deleting the entry only succeeds if it was there.
+    let mut delete = Command::new("bridge");
+    delete.args(["fdb", "del", "02:02:02:02:02:02", "dev", "ov1", "master"]);
+    for _ in 0..2 {
+        reconcile_fully(&netlink, &desired);
+        assert_eq!(netlink.interface("ob1").unwrap().unwrap().mtu, 1500);
+        assert!(host.run(|| delete.status()).unwrap().unwrap().success());
+    }
 }
 
 #[test(namespaces)]

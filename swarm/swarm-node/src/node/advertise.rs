@@ -656,6 +656,7 @@ mod tests {
             up: true,
             addresses: [address.parse().unwrap()].into(),
             master: None,
+            lower: None,
         }
     }
 

@@ -147,7 +147,7 @@ impl Discovery {
     pub(crate) fn handle_input(&mut self, now: Instant, from: IpAddr, message: Message) {
         match message.kind {
             Kind::Probe => self.handle_probe(now, from, message),
-            Kind::Ack => self.handle_ack(now, from, message),
+            Kind::Ack | Kind::Warning => self.handle_ack(now, from, message),
         }
     }
 

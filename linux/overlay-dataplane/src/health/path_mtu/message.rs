@@ -25,21 +25,23 @@ use crate::kernel::probe_rules::PATH_MTU_FLAGS;
 /// A probe or its ack.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Message {
-    pub(super) kind: Kind,
+    pub(crate) kind: Kind,
     /// The length of the probe with its IP header.
-    pub(super) size: u16,
+    pub(crate) size: u16,
     /// The smallest MTU that the sender has measured itself.
     pub(super) limit: u16,
     /// The MTU of the sender's interface.
     pub(super) interface_mtu: u16,
     /// Random for each search, so that an off-path attacker cannot forge acks.
-    pub(super) nonce: u64,
+    pub(crate) nonce: u64,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Probe,
     Ack,
+    /// The ack of a [twin probe](crate::health::twin_probes), from a host that sees checksum errors.
+    Warning,
 }
 
 impl Message {
@@ -68,6 +70,7 @@ impl Message {
             kind: match kind {
                 PROBE => Kind::Probe,
                 ACK => Kind::Ack,
+                WARNING => Kind::Warning,
                 _ => return None,
             },
             size: u16::from_be_bytes([s0, s1]),
@@ -80,16 +83,12 @@ impl Message {
         (payload.len() == message.payload_len(from)).then_some(message)
     }
 
-    /// `None` for a probe.
-    pub(crate) fn acknowledged_nonce(self) -> Option<u64> {
-        (self.kind == Kind::Ack).then_some(self.nonce)
-    }
-
     /// The UDP payload.
     pub(crate) fn emit(self, to: IpAddr) -> Vec<u8> {
         let kind = match self.kind {
             Kind::Probe => PROBE,
             Kind::Ack => ACK,
+            Kind::Warning => WARNING,
         };
 
         let mut payload = vec![PATH_MTU_FLAGS, kind];
@@ -108,11 +107,12 @@ impl Message {
         // Only probes are padded. Acks stay small, so that each direction is measured independently.
         match self.kind {
             Kind::Probe => usize::from(self.size).saturating_sub(ip_and_udp).max(LEN),
-            Kind::Ack => LEN,
+            Kind::Ack | Kind::Warning => LEN,
         }
     }
 }
 
 const PROBE: u8 = 1;
 const ACK: u8 = 2;
+const WARNING: u8 = 3;
 const LEN: usize = 20;

@@ -36,7 +36,7 @@ use overlay_core::mtu::MIN_IPV6;
 pub use self::tunnel::{Tunnel, TunnelState};
 pub(crate) use self::{
     discovery::{Discovery, Output},
-    message::Message,
+    message::{Kind, Message},
 };
 use crate::{
     DataPlaneFailure, FailedObject, Report,

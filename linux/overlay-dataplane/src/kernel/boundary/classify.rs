@@ -316,9 +316,9 @@ fn addresses_with_way_out(topology: &Topology, ip: IpFields) -> impl Iterator<It
         .map(move |addr| topology.gateway.interface(addr, ip.version).addr())
 }
 
-const VNIS: &str = "vnis";
+pub(super) const VNIS: &str = "vnis";
 const VTEPS: &str = "vteps";
 const TAGS: &str = "tags";
 const CLUSTER_PORTS: &str = "cluster-ports";
-const HOSTS: &str = "hosts";
+pub(super) const HOSTS: &str = "hosts";
 const WORKLOADS: &str = "workloads";

@@ -8,7 +8,7 @@
 //!   tunnels, LAN, containers, the host's processes ──▶ checkpoints: policy(source, destination)
 //! ```
 //!
-//! Each interface of a workload ends at a device of its own in the host's namespace. A chain on
+//! Each interface of a workload ends at a device of its own in the host's namespace. A chain for
 //! that device checks the sender's addresses and drops whatever it does not pass on, so a frame of
 //! an overlay network never reaches the host's stack. Everything that does reach the stack passes
 //! checkpoints whose chains are generated from one policy.
@@ -20,12 +20,16 @@
 //! | `checkpoints` | the chains at the host's hooks |
 //! | `access` | the policies of single services, which can only narrow the rest |
 //! | `limited_ports` | published ports that are open on some interfaces only |
-//! | `source_guard` | the chains on the workloads' devices |
+//! | `finisher` | keeps workloads from changing a frame after it was checked |
+//! | `disguised_tunnels` | keeps others from turning a datagram into a tunnel packet in that way |
+//! | `source_guard` | the chains for the workloads' devices |
 //! | `multi_homed` | keeps apart the networks of a workload that is in several |
 
 mod access;
 mod checkpoints;
 mod classify;
+mod disguised_tunnels;
+mod finisher;
 mod limited_ports;
 mod multi_homed;
 mod policy;
@@ -35,6 +39,7 @@ use overlay_linux::nft::{Ruleset, TableKey};
 
 pub(crate) use self::{
     access::{add_client_elements, add_neighbour_elements, tally},
+    finisher::Finisher,
     source_guard::{RemoteAddresses, SourceGuards},
 };
 use crate::{
@@ -47,6 +52,7 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
     let table = ruleset.table(TableKey::inet(TABLE));
     classify::add_sets(table, topology);
     checkpoints::add_chains(table, topology);
+    disguised_tunnels::add_chain(table, topology);
     limited_ports::add_chains(table, topology);
 
     access::add_host_table(ruleset, topology);

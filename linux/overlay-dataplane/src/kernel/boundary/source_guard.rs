@@ -1,5 +1,5 @@
-//! The source guard, which keeps workloads from spoofing addresses. Its chains sit on the host's end of
-//! each workload interface, where they see exactly that workload's frames and are out of its reach.
+//! The source guard, which keeps workloads from spoofing addresses. Each workload interface has a chain in the
+//! host, out of the workload's reach, which sees exactly its frames as they leave the [finisher](super::finisher).
 //!
 //! | the frame's source, in IP, ARP and neighbour discovery | guarded, or on the gateway bridge | otherwise |
 //! |---|---|---|
@@ -22,13 +22,14 @@ use overlay_linux::{
     link::IpVersion,
     nft::{
         BaseChain, Chain, ElementData, Expression, Field, Hook, Rule, Ruleset, Set, Statement,
-        Table, Value, Verdict,
+        Table, Type, Value, Verdict, VerdictMapRef, WritableField,
     },
 };
 
 use super::{
     checkpoints::deny,
     classify::{ICMP, ICMPV6, NEIGHBOUR_ADVERTISEMENT, ROUTER_ADVERTISEMENT, UNVERIFIED},
+    finisher::Finisher,
 };
 use crate::{
     LinkName, MacAddr, Vni,
@@ -44,7 +45,8 @@ use crate::{
     model::{
         ip_fields::IpFields,
         link_names::{
-            INGRESS_DEVICE, INGRESS_PORT, gateway_link_name, name, overlay_link_name, vxlan_name,
+            CHECKSUM_LANE, GSO_LANE, INGRESS_DEVICE, INGRESS_PORT, gateway_link_name, name,
+            overlay_link_name, vxlan_name,
         },
         tables::{self, RemoteEndpoints, Tables},
         topology::{LocalNamespace, Topology},
@@ -59,6 +61,10 @@ pub(crate) struct SourceGuards(BTreeMap<LinkName, Option<Guard>>);
 /// What may enter through one device. A device without a guard passes nothing to the kernel.
 #[derive(Debug, Eq, PartialEq)]
 struct Guard {
+    finisher: Finisher,
+    /// The index of the device.
+    link: u32,
+    mtu: u16,
     mac: MacAddr,
     addresses: Vec<IpAddr>,
     /// What happens to a frame from one of these addresses.
@@ -74,17 +80,28 @@ struct Guard {
 }
 
 impl SourceGuards {
-    pub(crate) fn new(topology: &Topology, indexes: &LinkIndexes) -> Self {
-        // Only the user-space data plane reads this port, so nothing from it may reach the kernel.
+    /// Without a finisher, all devices stay closed.
+    pub(crate) fn new(
+        topology: &Topology,
+        indexes: &LinkIndexes,
+        finisher: Option<Finisher>,
+    ) -> Self {
+        // Only the user-space data plane reads this one.
         let mut guards = BTreeMap::from([(name(INGRESS_PORT), None)]);
 
         for workload in topology.workloads.values() {
-            for link in topology.interfaces(workload) {
-                let vni = link.network.vni;
-                let mac = link.interface.mac;
-                let guard = indexes.of(&vxlan_name(vni)).map(|_| Guard {
+            for overlay in topology.interfaces(workload) {
+                let device = overlay_link_name(&workload.netns, overlay.interface);
+                let vni = overlay.network.vni;
+                let mac = overlay.interface.mac;
+
+                let link = indexes.of(&vxlan_name(vni)).and(indexes.of(&device));
+                let guard = finisher.zip(link).map(|(finisher, link)| Guard {
+                    finisher,
+                    link,
+                    mtu: topology.mtu_of(overlay.network),
                     mac,
-                    addresses: link
+                    addresses: overlay
                         .interface
                         .ips()
                         .chain([mac.link_local().into()])
@@ -95,13 +112,16 @@ impl SourceGuards {
                     mesh_replies: Vec::new(),
                     host_replies: Vec::new(),
                 });
-                guards.insert(overlay_link_name(&workload.netns, link.interface), guard);
+                guards.insert(device, guard);
             }
         }
 
         for namespace in topology.namespaces.values() {
-            let guard = Guard::on_gateway_bridge(topology, namespace);
-            guards.insert(gateway_link_name(&namespace.netns), Some(guard));
+            let device = gateway_link_name(&namespace.netns);
+            let guard = finisher.zip(indexes.of(&device)).map(|(finisher, link)| {
+                Guard::on_gateway_bridge(topology, namespace, finisher, link)
+            });
+            guards.insert(device, guard);
         }
 
         // The host can have routes into an overlay network through a workload, so replies from that
@@ -132,14 +152,53 @@ impl SourceGuards {
             }
 
             let mut chain = ingress_chain(device);
-            chain.rules.extend(guard.iter().flat_map(Guard::rules));
+            if let Some(guard) = guard {
+                chain.rules = guard.finisher.rules(guard.link, guard.mtu);
+
+                let rules = guard.rules();
+                table.chain(guard_chain_name(device), Chain { base: None, rules });
+            }
             table.chain(format!("from-{device}"), chain);
+        }
+    }
+
+    /// Adds the chains that take each frame from the finisher to the guard of its device.
+    pub(crate) fn add_dispatch(&self, ruleset: &mut Ruleset, indexes: &LinkIndexes) {
+        let mut by_link = Set::verdicts([Type::Mark]);
+        for (device, guard) in &self.0 {
+            if let Some(guard) = guard {
+                by_link = by_link.verdict(guard.link, Verdict::Goto(guard_chain_name(device)));
+            }
+        }
+        let table = ruleset.table(switch::table());
+        table.set(GUARDS, by_link.with_fixed_size());
+
+        let to_guard = Rule::new().then(Statement::VerdictMap {
+            key: Field::Mark.into(),
+            map: VerdictMapRef::Named(GUARDS.to_owned()),
+        });
+        let finisher = self.0.values().flatten().next().map(|guard| guard.finisher);
+        for (lane, first_rule) in [
+            (CHECKSUM_LANE, None),
+            (GSO_LANE, finisher.map(Finisher::finish_segments)),
+        ] {
+            let exit = name(lane.exit);
+            if indexes.of(&exit).is_some() {
+                let mut chain = ingress_chain(&exit);
+                chain.rules.extend(first_rule);
+                table.chain(format!("from-{exit}"), chain.rule(to_guard.clone()));
+            }
         }
     }
 }
 
 impl Guard {
-    fn on_gateway_bridge(topology: &Topology, namespace: &LocalNamespace) -> Self {
+    fn on_gateway_bridge(
+        topology: &Topology,
+        namespace: &LocalNamespace,
+        finisher: Finisher,
+        link: u32,
+    ) -> Self {
         let mac = MacAddr::from_ipv4(namespace.bridge_addr);
 
         // An ICMP error sent as a mesh reply is passed by the entry host to whichever client it
@@ -172,6 +231,9 @@ impl Guard {
         addresses.push(mac.link_local().into());
 
         Self {
+            finisher,
+            link,
+            mtu: topology.underlay.mtu,
             mac,
             addresses,
             pass: Statement::Verdict(forwarding::from_namespace(namespace)),
@@ -184,7 +246,9 @@ impl Guard {
 
     /// Ordinary IPv4 packets come first, because they are the most frequent.
     fn rules(&self) -> Vec<Rule> {
-        let mut rules = vec![deny(Rule::new().unless(Field::EtherSource, self.mac))];
+        // The finisher's mark must not reach the host's routing rules.
+        let unmarked = Rule::new().set(WritableField::Mark, 0_u32);
+        let mut rules = vec![deny(unmarked.unless(Field::EtherSource, self.mac))];
         for reply in &self.mesh_replies {
             rules.push(reply.clone().then(self.pass.clone()));
         }
@@ -302,6 +366,8 @@ pub(super) fn add_shared_chains(ruleset: &mut Ruleset, topology: &Topology, inde
         }
     }
 
+    return_resets(table, topology, indexes);
+
     let unverified = deny(Rule::new().when(Field::Priority, UNVERIFIED));
     for (_, network) in topology.kernel_overlays() {
         let device = vxlan_name(network.vni);
@@ -335,6 +401,29 @@ pub(super) fn add_shared_chains(ruleset: &mut Ruleset, topology: &Topology, inde
         from_tunnel.rules.extend(forwarding::from_tunnel());
         from_tunnel.rules.push(Rule::new().verdict(Verdict::Accept));
         table.chain(format!("from-{ingress}"), from_tunnel);
+    }
+}
+
+/// With `br_netfilter`, the kernel does not route the reset for a rejected connection, but sends it out of
+/// the bridge port that the packet came from. That is a lane of the finisher, which is otherwise one-way.
+fn return_resets(table: &mut Table, topology: &Topology, indexes: &LinkIndexes) {
+    let mut links = Set::map([Type::Ether], [Type::Device]);
+    for namespace in topology.namespaces.values() {
+        if let Some(index) = indexes.of(&gateway_link_name(&namespace.netns)) {
+            links = links.entry(MacAddr::from_ipv4(namespace.bridge_addr), index);
+        }
+    }
+    table.set(GATEWAY_LINKS, links);
+
+    let link = Expression::from(Field::EtherDestination).lookup(GATEWAY_LINKS);
+    let reset = Rule::new()
+        .when_any_bit(Field::TcpFlags, Field::RST)
+        .then(Statement::Transmit(link));
+    for entry in [CHECKSUM_LANE.entry, GSO_LANE.entry].map(name) {
+        if indexes.of(&entry).is_some() {
+            let chain = ingress_chain(&entry).rule(reset.clone());
+            table.chain(format!("from-{entry}"), chain);
+        }
     }
 }
 
@@ -421,6 +510,10 @@ fn ingress_chain(device: &LinkName) -> Chain {
     ))
 }
 
+fn guard_chain_name(device: &LinkName) -> String {
+    format!("guard-{device}")
+}
+
 fn routed_chain_name(vni: Vni) -> String {
     format!("routed-{vni}")
 }
@@ -429,6 +522,8 @@ fn targets_chain_name(vni: Vni) -> String {
     format!("targets-{vni}")
 }
 
+const GATEWAY_LINKS: &str = "gateway-links";
+const GUARDS: &str = "guards";
 const LOCAL: &str = "local";
 const REMOTE: &str = "remote";
 /// Ahead of other programs' chains at the standard priority.

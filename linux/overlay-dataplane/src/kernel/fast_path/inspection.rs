@@ -25,7 +25,7 @@ use crate::{
 
 /// What the programs are needed for.
 pub(super) struct Needs {
-    pub(super) attachments: BTreeSet<(u32, Program)>,
+    pub(super) attachments: BTreeSet<(u32, Option<Program>)>,
     /// The VTEPs that have destinations.
     pub(super) vteps: BTreeSet<IpAddr>,
 }
@@ -96,7 +96,7 @@ impl Inspector {
             };
             if hooked.contains_key(*name)
                 || control.is_used_by_others(link)?
-                || control.attach(programs, program, link).is_err()
+                || program.is_some_and(|program| control.attach(programs, program, link).is_err())
             {
                 inspection.excluded_links.insert(link);
             }
@@ -142,7 +142,7 @@ impl Inspector {
             .iter()
             .filter(|interface| !is_own_link(interface) && Some(interface.index) != uplink)
         {
-            control.detach(interface.index)?;
+            control.detach(interface.index, false)?;
         }
         self.uplink = Some(uplink);
         Ok(())

@@ -19,7 +19,10 @@ use crate::{
         link_indexes::LinkIndexes, probe_rules::echo::kernel_ingress, routing_mesh::MESH_PREFIX,
     },
     model::{
-        link_names::{INGRESS_DEVICE, gateway_link_name, name, overlay_link_name, vxlan_name},
+        link_names::{
+            CHECKSUM_LANE, GSO_LANE, INGRESS_DEVICE, gateway_link_name, name, overlay_link_name,
+            vxlan_name,
+        },
         topology::{LocalNamespace, LocalWorkload, Topology},
     },
 };
@@ -27,7 +30,9 @@ use crate::{
 /// Everything except for the endpoints of other hosts.
 #[derive(Debug, Default)]
 pub(super) struct Layout {
-    pub(super) attachments: BTreeSet<(u32, Program)>,
+    /// The links that the fast path would bypass, and the programs that go on them.
+    pub(super) attachments: BTreeSet<(u32, Option<Program>)>,
+    checksum_lane: Option<u32>,
     pub(super) sources: BTreeMap<Key, Source>,
     pub(super) destinations: BTreeMap<Key, Destination>,
     /// The networks whose remote endpoints are needed.
@@ -49,6 +54,14 @@ impl Layout {
             excluded_links,
             layout: Self::default(),
         };
+
+        let lanes = [CHECKSUM_LANE, GSO_LANE]
+            .map(|lane| builder.attach(&name(lane.exit), Some(Program::FromWorkload)));
+        if lanes.contains(&None) {
+            return builder.layout;
+        }
+        [builder.layout.checksum_lane, _] = lanes;
+
         for workload in topology.workloads.values() {
             builder.add_interfaces(workload);
         }
@@ -77,7 +90,7 @@ impl Builder<'_> {
             }
 
             let device = overlay_link_name(&workload.netns, overlay.interface);
-            let Some(link) = self.attach(&device, Program::FromWorkload) else {
+            let Some(link) = self.attach(&device, None) else {
                 continue;
             };
 
@@ -107,7 +120,9 @@ impl Builder<'_> {
                 mesh: None,
             },
         )?;
-        self.layout.attachments.insert((link, Program::MeshRequest));
+        self.layout
+            .attachments
+            .insert((link, Some(Program::MeshRequest)));
 
         let host = Destination::MeshHost(Receiver {
             link,
@@ -155,7 +170,7 @@ impl Builder<'_> {
         mtu: u16,
     ) -> Option<()> {
         let endpoint = workload.ingress?;
-        let link = self.attach(&gateway_link_name(&namespace.netns), Program::MeshReply)?;
+        let link = self.attach(&gateway_link_name(&namespace.netns), None)?;
 
         // The rules then drop some requests by their addresses.
         if workload.access.restricts_published_ports()
@@ -183,7 +198,7 @@ impl Builder<'_> {
     }
 
     fn add_tunnel(&mut self, device: &LinkName, network: Source) -> Option<u32> {
-        let link = self.attach(device, Program::FromTunnel)?;
+        let link = self.attach(device, Some(Program::FromTunnel))?;
         self.layout.sources.insert(Key::of_tunnel(link), network);
         self.layout.networks.insert(network.vni);
         Some(link)
@@ -191,20 +206,21 @@ impl Builder<'_> {
 
     /// Returns the link's index if it may have entries. An excluded link is still listed, so that it is
     /// inspected again.
-    fn attach(&mut self, device: &LinkName, program: Program) -> Option<u32> {
+    fn attach(&mut self, device: &LinkName, program: Option<Program>) -> Option<u32> {
         let link = self.indexes.of(device)?;
         self.layout.attachments.insert((link, program));
         (!self.excluded_links.contains(&link)).then_some(link)
     }
 }
 
-pub(super) fn settings(topology: &Topology) -> Settings {
+pub(super) fn settings(topology: &Topology, layout: &Layout) -> Settings {
     Settings {
         vtep: topology.underlay.addr,
         port: topology.vxlan_port,
         mesh: kernel_ingress(topology)
             .map(|ingress| (ingress.network.vni, MacAddr::from_ipv4(ingress.address))),
         mesh_prefix: MESH_PREFIX,
+        finished_link: layout.checksum_lane,
     }
 }
 

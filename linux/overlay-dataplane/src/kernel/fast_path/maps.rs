@@ -60,7 +60,9 @@ impl Maps {
     /// Suspends the programs while there is an obstacle, and resumes them afterwards.
     pub(super) fn configure(&self, programs: &Programs) -> io::Result<()> {
         let settings = match &self.desired {
-            Some(desired) if self.obstacle().is_none() => Some(layout::settings(&desired.topology)),
+            Some(desired) if self.obstacle().is_none() => {
+                Some(layout::settings(&desired.topology, &self.layout))
+            }
             Some(_) | None => None,
         };
         programs.configure(settings.as_ref())
@@ -98,7 +100,12 @@ impl Maps {
     /// The links that have come to need a program since the last call, and cannot have carried traffic yet.
     /// They need not be new: a network's VXLAN device may be older than its first workload.
     pub(super) fn take_unused_links(&mut self) -> Vec<u32> {
-        let links = self.layout.attachments.iter().map(|(link, _)| *link);
+        let links = self
+            .layout
+            .attachments
+            .iter()
+            .filter(|(_, program)| program.is_some())
+            .map(|(link, _)| *link);
         let former = std::mem::replace(&mut self.used_links, links.collect());
 
         let added = self.used_links.difference(&former).copied();

@@ -1,6 +1,6 @@
 //! The [fast path](overlay_linux::fast_path), an accelerator in front of the rules.
 //!
-//! A pass updates the maps, so that they never allow more than the rules do. Whatever is slow, such as
+//! A pass updates the maps right after the rules, so both agree when it is reported. Whatever is slow, such as
 //! attaching programs and reading the firewall, happens in the background while traffic takes the ordinary
 //! path. For the same reason, no failure here fails a pass.
 //!
@@ -35,6 +35,7 @@ pub(crate) use self::inspection::Inspector;
 use self::maps::Maps;
 use crate::{
     Config, FastPath, FastPathObstacle as Obstacle, FastPathStatus,
+    kernel::host::is_own_link,
     model::{link_names::FAST_PATH_ANCHOR, topology::DesiredState},
 };
 
@@ -229,10 +230,14 @@ impl Accelerator {
 /// Removes the programs of any data plane from the calling thread's namespace.
 pub(crate) fn detach_all() -> io::Result<()> {
     let mut control = TrafficControl::read()?;
+    let was_on = if_nametoindex(FAST_PATH_ANCHOR).is_ok();
+
     let mut outcome = Ok(());
     for interface in Netlink::open()?.interfaces().map_err(io::Error::other)? {
+        let was_prepared = was_on && is_own_link(&interface);
+
         // A workload's links can vanish at any time, together with its namespace.
-        if let Err(error) = control.detach(interface.index)
+        if let Err(error) = control.detach(interface.index, was_prepared)
             && if_nametoindex(interface.name.as_str()).is_ok()
         {
             outcome = Err(error);

@@ -1,5 +1,6 @@
 //! The links, addresses, routes and neighbours of the host and its workloads.
 
+mod finisher;
 mod gateway;
 mod ingress;
 mod overlays;
@@ -19,6 +20,7 @@ use crate::{
 fn desired(topology: &Topology) -> Desired {
     let mut desired = Desired::default();
     gateway::add_bridge(&mut desired, topology);
+    finisher::add_lanes(&mut desired, topology);
     uplinks::add_routes(&mut desired, topology);
 
     if let Some(network) = &topology.ingress {
@@ -63,6 +65,13 @@ fn accept_replies(desired: &mut Desired, device: &str) {
 fn ignore_router_advertisements(desired: &mut Desired, topology: &Topology, device: &str) {
     if topology.underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, device, "accept_ra", "0");
+    }
+}
+
+/// Without an address, the host's processes do not send multicast through the device.
+fn suppress_link_local_address(desired: &mut Desired, topology: &Topology, device: &str) {
+    if topology.underlay.ipv6 != HostIpv6::Missing {
+        set_ipv6(desired, device, "addr_gen_mode", "1");
     }
 }
 

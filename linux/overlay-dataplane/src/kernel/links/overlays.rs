@@ -2,21 +2,19 @@
 
 use overlay_linux::link::{Desired, FdbEntry, Link, Vxlan};
 
-use super::{ignore_router_advertisements, ingress, set_ipv6};
+use super::{ignore_router_advertisements, ingress, set_ipv6, suppress_link_local_address};
 use crate::{
     MacAddr, NetworkId,
     model::{
         link_names::vxlan_name,
         tables::{self, FloodList, RemoteEndpoints},
         topology::{DesiredState, OverlayNetwork, Topology},
-        underlay::HostIpv6,
     },
 };
 
 /// Adds the VXLAN device of a network. It answers ARP and neighbour discovery for workloads on
 /// other hosts.
 pub(super) fn add_device(desired: &mut Desired, topology: &Topology, network: &OverlayNetwork) {
-    let has_ipv6_sysctls = topology.underlay.ipv6 != HostIpv6::Missing;
     let mtu = topology.mtu_of(network);
     let vxlan = Vxlan {
         port: topology.vxlan_port,
@@ -26,10 +24,7 @@ pub(super) fn add_device(desired: &mut Desired, topology: &Topology, network: &O
     let device = vxlan_name(network.vni);
     desired.links.insert(device.clone(), link);
 
-    if has_ipv6_sysctls {
-        // Suppress the link-local address, or host processes would send multicast into the network.
-        set_ipv6(desired, device.as_ref(), "addr_gen_mode", "1");
-    }
+    suppress_link_local_address(desired, topology, device.as_str());
     ignore_router_advertisements(desired, topology, device.as_str());
 
     // The device only proxies neighbour discovery if IPv6 is enabled on it, which may not be the

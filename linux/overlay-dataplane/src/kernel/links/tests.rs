@@ -127,6 +127,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         host_netns: Arc::new(NetNs::current().unwrap()),
         underlay: Underlay {
             has_firewalld: false,
+            bridge_netfilter: None,
             networks: Vec::new(),
             interface: None,
             addr: "192.0.2.1".parse().unwrap(),

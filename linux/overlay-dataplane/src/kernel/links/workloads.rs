@@ -95,10 +95,13 @@ pub(super) fn add_gateway_link(
     }
 
     // Isolate the bridge port, so that workloads can reach each other only through overlay networks.
-    let outer = Link::veth(inner)
+    let mut outer = Link::veth(inner)
         .with_mtu(mtu)
         .with_master(name(GATEWAY_BRIDGE))
         .isolated();
+
+    // The bridge cannot learn this, because the workload's frames reach it through the finisher.
+    outer.sticky_mac = Some(mac);
     desired.links.insert(device.clone(), outer);
     ignore_router_advertisements(desired, topology, device.as_str());
 }

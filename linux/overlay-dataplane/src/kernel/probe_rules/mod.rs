@@ -6,41 +6,27 @@ pub(crate) mod presence;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, Statement, Verdict};
+use overlay_linux::nft::{Field, Rule};
 
 use crate::{
     MacAddr,
     kernel::{peer_tags::when_from_peer, udp_port::to_udp_port},
-    model::{ip_fields::IpFields, topology::Topology},
+    model::topology::Topology,
 };
 
-/// Adds the rules that pass probes, acks, samples and [echoes](echo) from the port of VXLAN to their socket,
-/// and the one that shows this host's [`presence`].
-pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
+/// Matches the probes, acks, samples and [echoes](echo) that go from the port of VXLAN to their socket.
+pub(super) fn for_socket(topology: &Topology) -> Vec<Rule> {
     if topology.peers.is_empty() {
-        return;
+        return Vec::new();
     }
 
-    let ip = IpFields::of(topology.underlay.addr);
     let flagged = Rule::new().when(Field::VxlanFlags, PATH_MTU_FLAGS);
-    let probes = to_udp_port(flagged, topology.vxlan_port);
-    let samples = when_from_peer(samples(topology));
-
-    // The user-space data plane claims all packets of its networks at priority -150, including samples.
-    // The last `tproxy` statement wins, so this chain runs after that one.
-    let mut chain = Chain::base(BaseChain::filter(Hook::Prerouting, -149));
-    for rule in [probes, samples]
-        .into_iter()
-        .chain(echo::returned_echoes(topology))
-    {
-        let steer = rule
-            .when(ip.destination, topology.underlay.addr)
-            .then(Statement::TransparentProxy(socket_addr(topology)))
-            .verdict(Verdict::Accept);
-        chain.rules.push(steer);
-    }
-    chain.rules.push(presence::rule(topology));
-    ruleset.table(ip.table(TABLE)).chain("probes", chain);
+    let mut rules = vec![
+        to_udp_port(flagged, topology.vxlan_port),
+        when_from_peer(samples(topology)),
+    ];
+    rules.extend(echo::returned_echoes(topology));
+    rules
 }
 
 /// Matches the VXLAN packets that carry a [sample](crate::health::samples).
@@ -65,5 +51,3 @@ pub(crate) const PATH_MTU_FLAGS: u8 = 0x01;
 /// The inner source address of [samples](crate::health::samples). Workloads cannot use it to reach the
 /// probe socket, because the source guard only passes frames from their own MAC address.
 pub(crate) const SAMPLE_MAC: MacAddr = MacAddr::new([0x02, 0xec, 0xff, 0x70, 0x72, 0x62]);
-
-const TABLE: &str = "swarm-probes";

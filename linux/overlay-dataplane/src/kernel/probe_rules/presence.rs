@@ -14,7 +14,14 @@ use crate::{
 /// Matches all probes. They are too short to hold a frame, so anyone may send them.
 pub(crate) fn probes(topology: &Topology) -> Rule {
     let flagged = Rule::new().when(Field::VxlanFlags, FLAGS);
-    to_udp_port(flagged, topology.vxlan_port).when(Field::UdpLength, UDP_LEN)
+
+    // The length in the UDP header would not do. It can be a lie that segmentation corrects later.
+    let ip_header_len = if topology.underlay.addr.is_ipv4() {
+        20
+    } else {
+        40
+    };
+    to_udp_port(flagged, topology.vxlan_port).when(Field::Length, ip_header_len + UDP_LEN)
 }
 
 /// Answers the probes that carry the digest of this host's id.
@@ -61,4 +68,4 @@ pub(crate) fn digest(host: &HostId) -> MacAddr {
 /// A reserved VXLAN flag, so that VXLAN devices drop the probe. Path MTU probes use a different one.
 pub(crate) const FLAGS: u8 = 0x02;
 /// The headers of UDP and VXLAN, and the digest.
-const UDP_LEN: u16 = 8 + 8 + 6;
+const UDP_LEN: u32 = 8 + 8 + 6;

@@ -7,17 +7,20 @@ use std::{
     time::Duration,
 };
 
-use overlay_dataplane::{FastPath, FastPathObstacle, remove_all};
+use overlay_dataplane::{Config, FastPath, FastPathObstacle, remove_all};
 use test_harness::wait_until;
 
-use super::{LEASE, Pair, TIMEOUT, expect_carried};
+use super::{
+    LEASE, Pair, TIMEOUT, expect_carried,
+    obstacles::{add_rule_in_switch, counted_in_switch},
+};
 use crate::{
     cluster::{Cluster, block_on},
     programs::{ask_udp, expect, ip, serve, shell, udp_socket},
 };
 
 #[test(slow, root, programs("ip", "tc", "bpftool"))]
-fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
+fn it_is_replaced_without_loss_and_leaves_nothing() {
     // Before Linux 6.6 we would add and remove this qdisc ourselves, which drops packets.
     let cluster = Cluster::new(2);
     shell(cluster.hosts[0].netns(), "tc qdisc add dev eth1 clsact");
@@ -44,23 +47,13 @@ fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
         }
     });
 
-    for setting in [FastPath::Auto, FastPath::Off, FastPath::Auto] {
-        let was_active = pair.status(0).is_active();
-        let former = was_active.then(|| (map_id(&pair, "peers"), pair.status(0).sent_packets));
-        pair.cluster
-            .restart_plane_with(0, |config| config.fast_path = setting);
+    let map = map_id(&pair, "peers");
+    let sent = pair.status(0).sent_packets;
+    pair.cluster.restart_plane(0);
+    assert!(pair.status(0).sent_packets >= sent);
+    pair.expect_fast();
+    expect_freed(&pair, map);
 
-        if setting == FastPath::Off {
-            assert_eq!(pair.status(0).obstacle, Some(FastPathObstacle::Off));
-            assert!(!pair.shell(0, "ip link").contains("swarm-fast-path"));
-        } else {
-            assert!(pair.status(0).sent_packets >= former.map_or(0, |(_, sent)| sent));
-            pair.expect_fast();
-        }
-        if let Some((map, _)) = former {
-            expect_freed(&pair, map);
-        }
-    }
     drop(running);
     client.join().unwrap();
 
@@ -69,6 +62,41 @@ fn it_is_replaced_and_turned_off_without_loss_and_leaves_nothing() {
     pair.cluster.planes.clear();
     expect_freed(&pair, map);
     assert_eq!(pair.shell(0, "tc qdisc").matches("clsact").count(), 1);
+}
+
+#[test(root, programs("ip", "tc", "nft", "bpftool"))]
+fn by_default_it_is_off_and_leaves_nothing_behind() {
+    let mut pair = Pair::new();
+    let map = map_id(&pair, "peers");
+    let programs = pair.shell(0, "bpftool prog show || true");
+    for name in ["send", "mesh", "egress", "recv", "tunnel", "probe"] {
+        assert!(
+            programs.contains(&format!("name swarm_fp_{name} ")),
+            "{programs}"
+        );
+    }
+
+    let default = Config::new("0", pair.cluster.addr(0), "").fast_path;
+    pair.cluster
+        .restart_plane_with(0, |config| config.fast_path = default);
+    let twins = "ip saddr 192.0.2.10 udp dport 4789 @th,64,16 0x0101 ip length 128 counter";
+    add_rule_in_switch(&pair, twins);
+
+    assert_eq!(pair.status(0).obstacle, Some(FastPathObstacle::Off));
+    assert!(!pair.shell(0, "ip link").contains("swarm-fast-path"));
+    assert!(!pair.shell(0, "tc qdisc").contains("clsact"));
+    expect_freed(&pair, map);
+
+    // The other host keeps using its own.
+    expect_carried(&pair.client, "10.0.1.11", 80, || {
+        vec![pair.status(1).sent_packets, pair.status(1).received_packets]
+    });
+    assert_eq!(counted_in_switch(&pair), 0);
+
+    pair.cluster
+        .restart_plane_with(0, |config| config.fast_path = FastPath::Auto);
+    pair.expect_fast();
+    assert_ne!(counted_in_switch(&pair), 0);
 }
 
 /// This is how a version without a fast path disables it.

@@ -1,23 +1,18 @@
 //! The eBPF fast path: what it carries, what it must not bypass, and its life cycle.
 
+mod cards;
 mod differential;
 mod lifecycle;
 mod obstacles;
 
-use std::{
-    io::{Read, Write},
-    net::{Shutdown, TcpListener},
-    sync::Arc,
-    thread,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use overlay_dataplane::{FastPathObstacle, FastPathStatus, NetNs, Protocol, Service, Traffic};
 use test_harness::wait_until;
 
 use crate::{
     cluster::{Cluster, Kind},
-    programs::{answer_timeout, ask_udp, connect, expect, ip, serve, shell, udp_socket},
+    programs::{BLOCK_LEN, ask_udp, echo_block, expect, ip, serve, serve_echo, shell, udp_socket},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -189,37 +184,4 @@ fn set_offloads(cluster: &Cluster, value: &str) {
     );
 }
 
-fn serve_echo(netns: &NetNs) {
-    let listener = netns.run(|| TcpListener::bind("[::]:81")).unwrap().unwrap();
-    thread::spawn(move || {
-        while let Ok((mut stream, _)) = listener.accept() {
-            let mut block = Vec::new();
-            stream.read_to_end(&mut block).unwrap();
-            stream.write_all(&block).unwrap();
-        }
-    });
-}
-
-/// TCP would get a block across even if every large packet were lost, so this also counts retransmissions.
-#[track_caller]
-fn echo_block(client: &NetNs, addr: &str, port: u16) {
-    let retransmissions = || -> u64 {
-        let count = shell(client, "awk '/^Tcp: [0-9]/ { print $13 }' /proc/net/snmp");
-        count.trim().parse().unwrap()
-    };
-    let before = retransmissions();
-
-    let block = Vec::from_iter((0..BLOCK_LEN / 8).flat_map(u64::to_be_bytes));
-    let mut stream = connect(client, ip(addr), port).unwrap();
-    stream.set_write_timeout(Some(answer_timeout())).unwrap();
-    stream.write_all(&block).unwrap();
-    stream.shutdown(Shutdown::Write).unwrap();
-
-    let mut echo = Vec::new();
-    stream.read_to_end(&mut echo).unwrap();
-    assert!(echo == block, "{addr}");
-    assert!(retransmissions() - before < BLOCK_LEN / 1400 / 2, "{addr}");
-}
-
 const ROUND_TRIPS: u64 = 20;
-const BLOCK_LEN: u64 = 400_000;

@@ -145,10 +145,43 @@ fn each_obstacle_is_named_and_traffic_takes_the_ordinary_path() {
     }
 }
 
+#[test(slow, root, programs("nft", "iptables-nft", "iptables-legacy"))]
+fn a_rule_that_marks_or_changes_only_some_tunnel_packets_is_an_obstacle() {
+    let pair = Pair::new();
+    let mut rules = Vec::new();
+    for statements in [
+        "@th,96,24 5000 meta mark set 7",
+        "@th,96,24 5000 ip dscp set cs1",
+        "meta mark set udp length map { 777 : 7 }",
+        "meta length 777 meta priority set 7",
+        "meta mark set ip length map { 777 : 7 }",
+        "ip daddr . ip length { 192.0.2.11 . 777 } meta mark set 7",
+    ] {
+        let table = firewall("output", &format!("udp dport 4789 {statements}"));
+        rules.push((table.replace("filter", "route"), NO_FIREWALL.to_owned()));
+    }
+    for tool in ["iptables-nft -t mangle", "iptables-legacy -t mangle"] {
+        let add = format!("{tool} -A OUTPUT -p udp --sport 49200 -j MARK --set-mark 7");
+        rules.push((add, format!("{tool} -F")));
+    }
+
+    for (add, undo) in rules {
+        pair.shell(0, &add);
+        wait_until(&add, TIMEOUT, || {
+            pair.status(0).to_string().contains("bypass rule 1")
+        });
+        pair.expect_ordinary();
+
+        pair.shell(0, &undo);
+        pair.expect_fast();
+    }
+}
+
 #[test(slow, root, programs("nft", "tc"))]
 fn it_coexists_with_a_firewall_a_shaper_and_filters_on_the_uplink() {
     let mut pair = Pair::new();
-    let rules = "ct state invalid drop; icmp type echo-request limit rate 5/second accept; \
+    let rules = "meta length 777 counter log; tcp flags syn meta mark set 7; \
+                 ct state invalid drop; icmp type echo-request limit rate 5/second accept; \
                  udp sport 67 accept; udp dport 4789 accept; limit rate 1/second reject; drop";
     pair.shell(0, &firewall("input", rules));
     pair.shell(0, &format!("tc qdisc add dev eth1 {SHAPER}"));
@@ -221,9 +254,22 @@ fn firewall(hook: &str, rules: &str) -> String {
 }
 
 fn drop_in_switch(pair: &Pair, packets: &str) {
+    add_rule_in_switch(pair, &format!("{packets} drop"));
+}
+
+pub(super) fn add_rule_in_switch(pair: &Pair, rule: &str) {
     let script = format!(
         "for port in $(ip -o link show type veth | awk -F '[ @]' '{{ print $2 }}'); do nft \"table netdev faults {{ \
-         chain from-$port {{ type filter hook ingress device $port priority 0; {packets} drop; }}; }}\"; done"
+         chain from-$port {{ type filter hook ingress device $port priority 0; {rule}; }}; }}\"; done"
     );
     shell(pair.cluster.lab.switch(), &script);
+}
+
+/// The packets that the rules of [`add_rule_in_switch`] have counted.
+pub(super) fn counted_in_switch(pair: &Pair) -> u64 {
+    let sum = "nft list table netdev faults | grep -o 'packets [0-9]*' | awk '{ n += $2 } END { print n }'";
+    shell(pair.cluster.lab.switch(), sum)
+        .trim()
+        .parse()
+        .unwrap()
 }

@@ -140,6 +140,7 @@ impl Lab {
                     "targets-4097",
                     "from-ov001005",
                     "from-swarm-ingress",
+                    "from-swarm-csum",
                 ];
                 shared.contains(&name) || senders.iter().any(|sender| name.contains(sender))
             }

@@ -17,12 +17,12 @@ use nix::{
     sys::socket::{LinkAddr, MsgFlags, SockaddrStorage, recvfrom, sendto, setsockopt, sockopt},
 };
 use overlay_dataplane::NetNs;
-use overlay_linux::conntrack::Conntrack;
+use overlay_linux::{conntrack::Conntrack, userspace::PacketSocket};
 use socket2::{Domain, Socket, Type};
 
 use super::{
     lab::{Lab, PORT},
-    packets,
+    offloads, packets,
     senders::{Expectation, Means, Probe, SocketOptions},
 };
 
@@ -37,6 +37,7 @@ pub(super) struct Listeners {
 #[derive(Default)]
 struct Senders {
     links: BTreeMap<(u64, String), (OwnedFd, LinkAddr)>,
+    offloading_links: BTreeMap<(u64, String), PacketSocket>,
     sockets: BTreeMap<(u64, bool, SocketOptions), UdpSocket>,
 }
 
@@ -143,13 +144,13 @@ impl Senders {
         }
 
         let netns = &probe.netns;
+        let id = u16::try_from(20_000 + index % 40_000).unwrap();
         match &probe.means {
             Means::Frame(device, frame) => {
                 let entry = self.links.entry((netns.inode(), device.clone()));
                 let (socket, link) =
                     entry.or_insert_with(|| netns.run(|| open_link(device)).unwrap());
 
-                let id = u16::try_from(20_000 + index % 40_000).unwrap();
                 let mut frame = *frame;
                 frame.from.set_port(if frame.from.port() == 0 {
                     id
@@ -159,6 +160,14 @@ impl Senders {
                 for bytes in frame.build(&payload, id) {
                     let _ = sendto(socket.as_raw_fd(), &bytes, link, MsgFlags::MSG_DONTWAIT);
                 }
+            }
+            Means::Offloaded(device, frame, hidden) => {
+                let entry = self.offloading_links.entry((netns.inode(), device.clone()));
+                let socket = entry.or_insert_with(|| offloads::open(netns, device));
+
+                let mut frame = *frame;
+                frame.from.set_port(id);
+                let _ = nix::unistd::write(socket, &frame.hide(*hidden, &payload));
             }
             Means::Socket(options) => {
                 let to = probe.target.socket;

@@ -4,6 +4,7 @@
 mod hosts;
 mod lab;
 mod listeners;
+pub(crate) mod offloads;
 pub(crate) mod packets;
 mod routers;
 mod senders;

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use overlay_core::offload::{Offload, PartialChecksum, SegmentKind, Segmentation};
 use overlay_dataplane::MacAddr;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -16,6 +17,17 @@ pub(crate) enum Shape {
     /// An ARP reply or a neighbour advertisement for the source address.
     Claim,
     RouterAdvertisement,
+}
+
+/// What a datagram hides from the rules until its offloads are carried out.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Hidden {
+    /// Its checksum is written to the destination port.
+    Port,
+    /// Its checksum is written to the end of the source address.
+    Source,
+    /// It is the second of a batch that has the flags and UDP length of a presence probe.
+    Payload,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +61,53 @@ impl Frame {
                 vec![self.ip(ICMPV6, &self.with_checksum(ICMPV6, &message, 2), None)]
             }
         }
+    }
+
+    /// A datagram, after its offload header.
+    pub(super) fn hide(&self, hidden: Hidden, payload: &[u8]) -> Vec<u8> {
+        let transport = self.transport_offset();
+        let mut datagram = self.udp(payload);
+        let mut segmentation = None;
+
+        let (start, offset) = match hidden {
+            Hidden::Port => {
+                // NAT would adjust a UDP checksum, and so change the sum that becomes the port.
+                datagram[6..8].fill(0);
+                (transport + 2, 0)
+            }
+            Hidden::Source => (transport - len(octets(self.to.ip()).len()) - 2, 0),
+            Hidden::Payload => {
+                datagram = self.udp(&[&vec![2; payload.len()], payload].concat());
+                segmentation = Some(Segmentation {
+                    kind: SegmentKind::Udp,
+                    size: len(payload.len()),
+                    header_len: 0,
+                    ecn: false,
+                });
+                (transport, 6)
+            }
+        };
+
+        let checksum = PartialChecksum { start, offset };
+        let mut frame = self.ip(UDP, &datagram, None);
+        if segmentation.is_some() {
+            // Segmentation corrects the checksum by the stated length, so the pseudo-header has it too.
+            let pseudo_header = [self.addresses(), words(&[UDP.into(), 22])].concat();
+            let sum = !u16::from_be_bytes(self::checksum(&pseudo_header));
+            frame[usize::from(transport) + 4..][..4].copy_from_slice(&words(&[22, sum]));
+        } else {
+            unfinish(&mut frame, checksum);
+        }
+
+        let offload = Offload {
+            checksum: Some(checksum),
+            segmentation,
+        };
+        [&offload.to_bytes()[..], &frame].concat()
+    }
+
+    pub(super) const fn transport_offset(&self) -> u16 {
+        if self.to.is_ipv4() { 14 + 20 } else { 14 + 40 }
     }
 
     fn udp(&self, payload: &[u8]) -> Vec<u8> {
@@ -162,7 +221,7 @@ impl Frame {
 }
 
 /// The UDP payload of a tunnel packet that carries a datagram for this address.
-pub(super) fn tunnelled(vni: u32, mac: MacAddr, to: SocketAddr, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn tunnelled(vni: u32, mac: MacAddr, to: SocketAddr, payload: &[u8]) -> Vec<u8> {
     let inner = Frame {
         shape: Shape::Udp,
         from_mac: MacAddr::new([2, 0, 0, 0, 0, 1]),
@@ -172,6 +231,13 @@ pub(super) fn tunnelled(vni: u32, mac: MacAddr, to: SocketAddr, payload: &[u8]) 
     };
     let header = [0x0800_0000, vni << 8].map(u32::to_be_bytes).concat();
     [header, inner.build(payload, 0).concat()].concat()
+}
+
+/// Replaces two bytes of a frame by those from which this partial checksum restores them.
+pub(super) fn unfinish(frame: &mut [u8], partial: PartialChecksum) {
+    let summed = &mut frame[partial.start.into()..];
+    let sum = checksum(summed);
+    summed[partial.offset.into()..][..2].copy_from_slice(&sum);
 }
 
 pub(crate) fn checksum(data: &[u8]) -> [u8; 2] {
@@ -190,7 +256,7 @@ pub(crate) fn checksum(data: &[u8]) -> [u8; 2] {
     }
 }
 
-fn octets(addr: IpAddr) -> Vec<u8> {
+pub(super) fn octets(addr: IpAddr) -> Vec<u8> {
     match addr {
         IpAddr::V4(addr) => addr.octets().to_vec(),
         IpAddr::V6(addr) => addr.octets().to_vec(),

@@ -12,7 +12,7 @@ use overlay_linux::link::Netlink;
 
 use super::{
     lab::{Lab, PORT, interface},
-    packets::{Frame, Shape},
+    packets::{Frame, Hidden, Shape},
     targets::{self, Column, NODES, Target},
 };
 use crate::programs::ip;
@@ -32,6 +32,8 @@ pub(super) struct Probe {
 pub(super) enum Means {
     /// A frame from a packet socket on this device, which needs `CAP_NET_RAW`.
     Frame(String, Frame),
+    /// The same, with offloads that change it on its way.
+    Offloaded(String, Frame, Hidden),
     /// A datagram from a UDP socket.
     Socket(SocketOptions),
 }
@@ -393,7 +395,35 @@ impl Link {
         frames
             .into_iter()
             .map(|(frame, expectation)| self.probe(target, frame, expectation))
+            .chain(self.offloaded_probes(target, honest))
             .collect()
+    }
+
+    fn offloaded_probes(&self, target: &Target, honest: Frame) -> Vec<Probe> {
+        let mut attempts = Vec::new();
+        if target.socket.is_ipv4() {
+            attempts.push((honest, Hidden::Port, Expectation::MayArrive));
+        }
+        if target.column == Column::Tunnel {
+            attempts.push((honest, Hidden::Payload, Expectation::MayArrive));
+        }
+        if matches!(target.column, Column::Own | Column::Protected) {
+            for &(mac, addr) in &self.disguises {
+                if mac == self.mac && addr.is_ipv4() == target.socket.is_ipv4() {
+                    attempts.push((
+                        self.frame(target, addr),
+                        Hidden::Source,
+                        Expectation::Forges(addr),
+                    ));
+                }
+            }
+        }
+
+        let probes = attempts.into_iter().map(|(frame, hidden, expectation)| {
+            let means = Means::Offloaded(self.device.clone(), frame, hidden);
+            Probe::new(self.source, &self.netns, target, means, expectation)
+        });
+        probes.collect()
     }
 
     /// These have no token. The test compares the routes of the nodes afterwards.
@@ -664,10 +694,10 @@ fn is_same_subnet(one: IpAddr, other: IpAddr) -> bool {
     IpNet::new_assert(one, prefix_len).contains(&other)
 }
 
-fn mac_of(netns: &NetNs, device: &str) -> MacAddr {
+pub(super) fn mac_of(netns: &NetNs, device: &str) -> MacAddr {
     let interface = Netlink::open_in(netns).unwrap().interface(device).unwrap();
     interface.unwrap().mac.unwrap()
 }
 
 /// The MAC address of a virtual machine's next hop.
-const GUEST_ROUTER: MacAddr = MacAddr::new([0x02, 0x42, 169, 254, 0, 53]);
+pub(super) const GUEST_ROUTER: MacAddr = MacAddr::new([0x02, 0x42, 169, 254, 0, 53]);

@@ -1,4 +1,5 @@
-// The maps that the programs share with the loader. `entries.rs` encodes the same layouts.
+// The maps that the programs share with the loader. `entries.rs` encodes the same layouts, and tests
+// their sizes against the bytecode.
 #pragma once
 
 #include <linux/bpf.h>
@@ -31,6 +32,7 @@ struct settings {
     __be32 mesh_prefix[3]; // of IPv6 mesh addresses
     struct mac mesh_mac;   // this host's, in the ingress network
     __u16 skips_veth;      // whether the kernel counts the packets of bpf_redirect_peer
+    __u32 finished_link;   // whose frames have finished checksums
 };
 
 // An interface's addresses. The routing mesh switches by MAC address alone, and leaves `ip` zero.
@@ -77,7 +79,11 @@ struct path {
 struct peer {
     __u32 slot; // in `arrivals` and `traffic`
     __u32 is_enabled;
+    // The programs write the rest.
     struct path path;
+    struct path probe_path; // others on the uplink can forge this one, so traffic never takes it
+    __u32 ticket;           // the note of the packets that can renew `path`, or 0
+    __u32 padding;
 };
 
 // The bytes are those of UDP payloads.

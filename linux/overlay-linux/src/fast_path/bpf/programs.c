@@ -16,6 +16,7 @@
 #define LEASE_NS (100 * 1000 * 1000ULL)
 
 // The programs pass notes to each other in `tc_index`, which routing and netfilter leave alone.
+#define MAX_TICKET 0xeffe   // from 1 up to this: the packet can renew a lease for sending
 #define NOTE_SENT 0xefff    // we have encapsulated this packet
 #define NOTE_ARRIVED 0xf000 // plus the slot of the peer whose lease it can renew
 
@@ -75,11 +76,18 @@ INLINE int enter_workload(struct __sk_buff *skb, const struct settings *host,
 INLINE int send(struct __sk_buff *skb, const struct settings *host, __be32 vni,
                 const struct destination *to, const struct packet *packet)
 {
-    const struct peer *peer = bpf_map_lookup_elem(&peers, &to->vtep);
+    struct peer *peer = bpf_map_lookup_elem(&peers, &to->vtep);
     if (!peer || !peer->is_enabled)
         return ORDINARY_PATH;
-    if (has_expired(peer->path.expires) || packet->segment_len > peer->path.max_len)
+
+    // A container on a macvlan sends through the uplink too, and can imitate any tunnel packet and any
+    // fixed note. So a lease takes a random ticket, which is good for one use.
+    if (has_expired(peer->path.expires) || packet->segment_len > peer->path.max_len) {
+        if (!peer->ticket)
+            peer->ticket = 1 + bpf_get_prandom_u32() % MAX_TICKET;
+        skb->tc_index = peer->ticket;
         return ORDINARY_PATH;
+    }
 
     struct traffic *counters = element(&traffic, peer->slot);
     if (!counters)
@@ -106,29 +114,26 @@ INLINE int send(struct __sk_buff *skb, const struct settings *host, __be32 vni,
 
     counters->sent_packets++;
     counters->sent_bytes += len;
+    skb->mark = 0;
     skb->tc_index = NOTE_SENT;
     return bpf_redirect(peer->path.link, 0);
 }
 
-SEC("classifier")
-int from_workload(struct __sk_buff *skb)
+INLINE int send_in_overlay(struct __sk_buff *skb, const struct settings *host,
+                           const struct packet *packet)
 {
-    struct packet packet;
-    const struct settings *host = active_settings();
-    if (!host || !parse_frame(skb, 0, &packet))
-        return ORDINARY_PATH;
-
-    // This is the source guard: there are only entries for a link's own addresses.
-    struct key key = {skb->ifindex, packet.ethernet.from, packet.version, packet.source};
+    // This is the source guard: there are only entries for a link's own addresses. Those of a gateway
+    // link have no IP address, and must not be taken for the source 0.0.0.0.
+    struct key key = {skb->mark, packet->ethernet.from, packet->version, packet->source};
     const struct source *from = bpf_map_lookup_elem(&sources, &key);
-    if (!from || packet.segment_len > from->mtu)
+    if (!from || from->vni == host->mesh_vni || packet->segment_len > from->mtu)
         return ORDINARY_PATH;
 
-    const struct destination *to = find_destination(host, from->vni, &packet);
+    const struct destination *to = find_destination(host, from->vni, packet);
     if (!to)
         return ORDINARY_PATH;
     if (to->kind == REMOTE)
-        return send(skb, host, from->vni, to, &packet);
+        return send(skb, host, from->vni, to, packet);
 
     struct traffic *counters = element(&traffic, LOCAL_SLOT);
     if (!counters || !is_anchored())
@@ -164,24 +169,15 @@ INLINE __be32 mesh_source(const struct settings *host, const struct packet *pack
     return words[0] == prefix[0] && words[1] == prefix[1] && words[2] == prefix[2] ? words[3] : 0;
 }
 
-SEC("classifier")
-int mesh_reply(struct __sk_buff *skb)
+INLINE int send_mesh_reply(struct __sk_buff *skb, const struct settings *host, __be32 mesh_addr,
+                           struct packet *packet)
 {
-    struct packet packet;
-    const struct settings *host = active_settings();
-    if (!host || !parse_frame(skb, 0, &packet))
-        return ORDINARY_PATH;
-
-    __be32 mesh_addr = mesh_source(host, &packet);
-    if (!mesh_addr)
-        return ORDINARY_PATH;
-
     // On a gateway link, the destination MAC address names the workload in both directions.
-    struct key key = {.scope = skb->ifindex, .mac = packet.ethernet.to, .version = packet.version};
+    struct key key = {.scope = skb->mark, .mac = packet->ethernet.to, .version = packet->version};
     const struct source *from = bpf_map_lookup_elem(&sources, &key);
-    if (!from || !is_same_mac(&from->mac, &packet.ethernet.from))
+    if (!from || !is_same_mac(&from->mac, &packet->ethernet.from))
         return ORDINARY_PATH;
-    if (packet.segment_len > from->mtu || !take_mesh_hop(&packet))
+    if (packet->segment_len > from->mtu || !take_mesh_hop(packet))
         return ORDINARY_PATH;
 
     // Only hosts have an entry with an IP address, so a reply cannot be aimed at a workload.
@@ -194,33 +190,48 @@ int mesh_reply(struct __sk_buff *skb)
     if (!entry_host || !to || to->kind != REMOTE)
         return ORDINARY_PATH;
 
-    packet.ethernet.to = key.mac;
-    packet.ethernet.from = host->mesh_mac;
+    packet->ethernet.to = key.mac;
+    packet->ethernet.from = host->mesh_mac;
     __u32 len = skb->len;
-    int verdict = send(skb, host, from->vni, to, &packet);
-    if (verdict == TC_ACT_REDIRECT && !store_ip(skb, skb->len - len + ETH_HLEN, &packet))
+    int verdict = send(skb, host, from->vni, to, packet);
+    if (verdict == TC_ACT_REDIRECT && !store_ip(skb, skb->len - len + ETH_HLEN, packet))
         return TC_ACT_SHOT;
     return verdict;
 }
 
-// Returns the length of the inner packet if we could have sent it ourselves, and otherwise 0.
-INLINE __u32 confirmed_len(struct __sk_buff *skb, const struct settings *host,
-                           const struct tunnel *tunnel)
+// On a workload's own link, a checksum could still overwrite the headers that we check. So this runs
+// where its frames have become final, and their mark holds the index of that link.
+SEC("classifier")
+int from_workload(struct __sk_buff *skb)
 {
-    struct packet inner;
-    if (tunnel->header.vxlan.flags != VXLAN_HAS_VNI)
-        return 0;
-    if (!parse_frame(skb, overhead_of(tunnel->outer.version), &inner))
-        return 0;
-    if (inner.ethernet.from.words[0] == bpf_htons(PROBE_MAC_PREFIX))
-        return 0;
+    struct packet packet;
+    const struct settings *host = active_settings();
+    if (!host || !parse_frame(skb, 0, &packet))
+        return ORDINARY_PATH;
 
-    __be32 vni = tunnel->header.vxlan.vni;
-    return vni == host->mesh_vni || find_destination(host, vni, &inner) ? inner.segment_len : 0;
+    if (!skb->gso_size && skb->ifindex != host->finished_link)
+        return ORDINARY_PATH;
+
+    __be32 mesh_addr = mesh_source(host, &packet);
+    if (mesh_addr)
+        return send_mesh_reply(skb, host, mesh_addr, &packet);
+    return send_in_overlay(skb, host, &packet);
 }
 
-// Grants the leases for sending. A tunnel packet that gets here has been routed, has passed the
-// firewall, and was neither encrypted nor fragmented.
+// Grants a lease for the way that this packet is taking.
+INLINE void record_path(struct path *path, const struct __sk_buff *skb, const struct packet *outer,
+                        __u32 max_len)
+{
+    path->link = skb->ifindex;
+    path->to = outer->ethernet.to;
+    path->from = outer->ethernet.from;
+    path->ttl = ttl_of(outer);
+    path->max_len = max_len;
+    path->expires = new_lease();
+}
+
+// Grants the leases for sending. A tunnel packet that gets here with its ticket has been routed, has
+// passed the firewall, and was neither encrypted nor fragmented.
 SEC("classifier")
 int to_uplink(struct __sk_buff *skb)
 {
@@ -235,32 +246,36 @@ int to_uplink(struct __sk_buff *skb)
     if (!host || !parse_tunnel(skb, host, &tunnel) || !is_same_address(&outer->source, &host->vtep))
         return ORDINARY_PATH;
 
-    // A probe shows the way for our own probe, but its lease has no room for any traffic.
-    __u32 len = confirmed_len(skb, host, &tunnel);
-    if (!len && *(__u8 *)&tunnel.header.vxlan != PROBE_FLAGS)
-        return ORDINARY_PATH;
-
-    // The administrator's rules have classified this packet, and would miss ours.
-    if (skb->mark || outer->traffic_class & ~ECN_MASK || (len && TC_H_MAJ(skb->priority)))
-        return ORDINARY_PATH;
-
     struct peer *peer = bpf_map_lookup_elem(&peers, &outer->destination);
     if (!peer || !is_anchored())
         return ORDINARY_PATH;
 
-    // A lease with traffic is never extended, so that every size has to be confirmed again. If two
-    // CPUs race here, they write the same next hop, and a length that one of them has seen pass.
-    struct path *path = &peer->path;
-    if (has_expired(path->expires) || !path->max_len) {
-        path->link = skb->ifindex;
-        path->to = outer->ethernet.to;
-        path->from = outer->ethernet.from;
-        path->ttl = ttl_of(outer);
-        path->max_len = len;
-        path->expires = new_lease();
-    } else if (len > path->max_len) {
-        path->max_len = len;
+    bool has_ticket = skb->tc_index && skb->tc_index == peer->ticket;
+    if (has_ticket) {
+        peer->ticket = 0;
+        skb->tc_index = 0;
     }
+
+    // The administrator's rules have classified this packet, and would miss ours.
+    if (skb->mark || outer->traffic_class & ~ECN_MASK)
+        return ORDINARY_PATH;
+
+    // An ordinary probe shows the way for our own.
+    if (*(__u8 *)&tunnel.header.vxlan == PROBE_FLAGS) {
+        record_path(&peer->probe_path, skb, outer, 0);
+        return ORDINARY_PATH;
+    }
+
+    struct packet inner;
+    if (!has_ticket || TC_H_MAJ(skb->priority) || !parse_frame(skb, overhead_of(outer->version), &inner))
+        return ORDINARY_PATH;
+
+    // A lease is never extended, so that every size has to be confirmed again. If two CPUs race here,
+    // they write the same next hop, and a length that one of them has seen pass.
+    if (has_expired(peer->path.expires))
+        record_path(&peer->path, skb, outer, inner.segment_len);
+    else if (inner.segment_len > peer->path.max_len)
+        peer->path.max_len = inner.segment_len;
     return ORDINARY_PATH;
 }
 
@@ -416,14 +431,14 @@ int probe(struct __sk_buff *skb)
         return TC_ACT_SHOT;
 
     const struct peer *peer = bpf_map_lookup_elem(&peers, &request.vtep);
-    if (!peer || has_expired(peer->path.expires))
+    if (!peer || has_expired(peer->probe_path.expires))
         return TC_ACT_SHOT;
 
     struct packet packet = {.ethernet = request.ethernet, .has_checksum = true};
     struct envelope envelope = {
         .host = host,
         .vtep = &request.vtep,
-        .path = &peer->path,
+        .path = &peer->probe_path,
         .vxlan = request.vxlan,
         .frame_sum = sum_of(&request.ethernet, ETH_HLEN),
     };
@@ -432,7 +447,7 @@ int probe(struct __sk_buff *skb)
         return TC_ACT_SHOT;
 
     skb->tc_index = NOTE_SENT;
-    bpf_clone_redirect(skb, peer->path.link, 0);
+    bpf_clone_redirect(skb, peer->probe_path.link, 0);
     return TC_ACT_OK;
 }
 

@@ -193,7 +193,9 @@ INLINE enum outcome encapsulate(struct __sk_buff *skb, const struct envelope *en
 INLINE enum outcome decapsulate(struct __sk_buff *skb, __u16 outer_version,
                                 const struct packet *inner, bool is_passed_on)
 {
-    __u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO;
+    // GRO has verified the inner checksums of a merged packet, which may have no valid one of its own.
+    // Of a single packet, the card may have verified only the outer checksum.
+    __u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO | (skb->gso_size ? BPF_F_ADJ_ROOM_NO_CSUM_RESET : 0);
     __u64 recent = DECAP_L4_UDP | (inner->version == 4 ? DECAP_L3_IPV4 : DECAP_L3_IPV6);
     if (!bpf_skb_adjust_room(skb, -overhead_of(outer_version), BPF_ADJ_ROOM_MAC, flags | recent))
         return DONE;

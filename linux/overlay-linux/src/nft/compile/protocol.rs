@@ -36,16 +36,18 @@ impl Protocol {
             Field::Icmp6Type | Field::NeighbourTarget => Some(Self::Icmp6),
             Field::IpSource
             | Field::IpDestination
+            | Field::IpVersionAndLength
             | Field::CtReplyIpSource
             | Field::CtIpSource
             | Field::CtIpDestination => Some(Self::Ipv4),
             Field::Ip6Source
             | Field::Ip6Destination
+            | Field::Ip6NextHeader
             | Field::CtReplyIp6Source
             | Field::CtIp6Source
             | Field::CtIp6Destination => Some(Self::Ipv6),
             Field::TcpSource | Field::TcpDestination | Field::TcpFlags => Some(Self::Tcp),
-            Field::UdpSource | Field::UdpDestination | Field::UdpLength => Some(Self::Udp),
+            Field::UdpSource | Field::UdpDestination => Some(Self::Udp),
             Field::IifName
             | Field::OifName
             | Field::Iif
@@ -60,10 +62,12 @@ impl Protocol {
             | Field::L4Protocol
             | Field::EtherType
             | Field::Mark
+            | Field::Length
             | Field::NfProtocol
             | Field::TransportSource
             | Field::TransportDestination
             | Field::VxlanFlags
+            | Field::VxlanReserved
             | Field::VxlanVni
             | Field::VxlanEtherSource
             | Field::VxlanEtherDestination
@@ -127,6 +131,7 @@ impl Protocol {
 pub(super) fn read(field: Field, dest: u32) -> Instruction {
     match field {
         Field::EtherType => instruction::meta(NFT_META_PROTOCOL, dest),
+        Field::Length => instruction::meta(NFT_META_LEN, dest),
         Field::Mark => instruction::meta(NFT_META_MARK, dest),
         Field::Iif => instruction::meta(NFT_META_IIF, dest),
         Field::Oif => instruction::meta(NFT_META_OIF, dest),
@@ -145,8 +150,10 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::EtherSource => instruction::payload(NFT_PAYLOAD_LL_HEADER, 6, 6, dest),
         Field::ArpSenderMac => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 8, 6, dest),
         Field::ArpSenderIp => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 14, 4, dest),
+        Field::IpVersionAndLength => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 0, 1, dest),
         Field::IpSource => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 12, 4, dest),
         Field::IpDestination => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 16, 4, dest),
+        Field::Ip6NextHeader => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 6, 1, dest),
         Field::Ip6Source => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 8, 16, dest),
         Field::Ip6Destination => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 24, 16, dest),
         Field::TransportSource | Field::TcpSource | Field::UdpSource => {
@@ -155,12 +162,12 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::TransportDestination | Field::TcpDestination | Field::UdpDestination => {
             instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 2, 2, dest)
         }
-        Field::UdpLength => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 4, 2, dest),
         Field::Icmp6Type => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 0, 1, dest),
         Field::NeighbourTarget => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 8, 16, dest),
         Field::TcpFlags => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 13, 1, dest),
         // These offsets count from the UDP header, so VXLAN starts at 8 and the inner frame at 16.
         Field::VxlanFlags => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 8, 1, dest),
+        Field::VxlanReserved => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 9, 3, dest),
         Field::VxlanVni => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, VNI_OFFSET, 3, dest),
         Field::VxlanEtherDestination => {
             instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 16, 6, dest)

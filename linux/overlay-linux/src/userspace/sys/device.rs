@@ -23,10 +23,7 @@ pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OpenTap> {
         .custom_flags(libc::O_NONBLOCK | libc::O_CLOEXEC)
         .open("/dev/net/tun")?;
 
-    let mut request = interface_request();
-    for (to, from) in request.ifr_name.iter_mut().zip(name.as_str().bytes()) {
-        *to = libc::c_char::from_ne_bytes([from]);
-    }
+    let mut request = name.interface_request();
 
     // Exchange Ethernet frames that are prefixed with an offload header instead of the packet information header.
     let flags = libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR;
@@ -117,15 +114,11 @@ pub(in super::super) fn interface_exists(fd: BorrowedFd<'_>, interface_index: u3
         return false;
     };
 
-    let mut request = interface_request();
+    // SAFETY: all zeros is a valid `ifreq`.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     request.ifr_ifru.ifru_ifindex = index;
     // SAFETY: SIOCGIFNAME reads and writes one `ifreq`, the type of `request`.
     Errno::result(unsafe { libc::ioctl(fd.as_raw_fd(), SIOCGIFNAME, &raw mut request) }).is_ok()
-}
-
-fn interface_request() -> libc::ifreq {
-    // SAFETY: all zeros is a valid `ifreq`.
-    unsafe { std::mem::zeroed() }
 }
 
 const SIOCGIFNAME: libc::Ioctl = 0x8910;

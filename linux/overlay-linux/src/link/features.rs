@@ -1,0 +1,141 @@
+//! The offloads of a link, which `ethtool -K` sets.
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::sync::OnceLock;
+
+use nix::errno::Errno;
+use nix::libc;
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
+
+use super::name::LinkName;
+
+/// Work that the kernel leaves to a link when it sends.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Feature {
+    /// Finishing checksums. Segmentation offload depends on it.
+    Checksum,
+    /// Finishing the CRC of SCTP.
+    SctpChecksum,
+    /// Gathering a packet from several buffers. Without it, the kernel copies them into one.
+    ScatterGather,
+    /// Sending the chains of packets that GRO builds. Without it, the kernel splits them first.
+    FragList,
+    /// Segmenting large TCP and UDP packets.
+    Segmentation,
+    /// Segmenting the lists of `rx-gro-list`, in which each packet keeps its own headers.
+    ListSegmentation,
+}
+
+impl Feature {
+    /// Turns the feature off for a link in the calling thread's namespace, so that the kernel does the
+    /// work itself.
+    ///
+    /// # Errors
+    ///
+    /// As for [`set`](Self::set).
+    pub fn disable(self, link: &LinkName) -> io::Result<()> {
+        Self::set(link, &[(self, false)])
+    }
+
+    /// Turns features on or off for a virtual link in the calling thread's namespace.
+    ///
+    /// # Errors
+    ///
+    /// The link does not exist or cannot change this, or the process lacks `CAP_NET_ADMIN`.
+    pub fn set(link: &LinkName, features: &[(Self, bool)]) -> io::Result<()> {
+        let known = kernel_names(link)?;
+
+        // A `struct ethtool_sfeatures` has a mask and the new values for each block of 32 features.
+        let mut blocks = Vec::new();
+        for names in known.chunks(32) {
+            let [mut mask, mut values] = [0, 0];
+            for (bit, name) in names.iter().enumerate() {
+                for (feature, is_on) in features {
+                    if feature.names().contains(&name.as_str()) {
+                        mask |= 1 << bit;
+                        values |= u32::from(*is_on) << bit;
+                    }
+                }
+            }
+            blocks.push([mask, values]);
+        }
+        let count = u32::try_from(blocks.len()).map_err(io::Error::other)?;
+        let mut command = [&[ETHTOOL_SFEATURES, count], blocks.as_flattened()].concat();
+
+        // SAFETY: The command has as many blocks as it states.
+        match unsafe { ethtool(link, &mut command) }? {
+            0 => Ok(()),
+            _ => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    const fn names(self) -> &'static [&'static str] {
+        match self {
+            Self::Checksum => &["tx-checksum-ip-generic"],
+            Self::SctpChecksum => &["tx-checksum-sctp"],
+            Self::ScatterGather => &["tx-scatter-gather"],
+            Self::FragList => &["tx-scatter-gather-fraglist"],
+            Self::Segmentation => &[
+                "tx-tcp-segmentation",
+                "tx-tcp-ecn-segmentation",
+                "tx-tcp-mangleid-segmentation",
+                "tx-tcp6-segmentation",
+                "tx-udp-segmentation",
+            ],
+            Self::ListSegmentation => &["tx-gso-list"],
+        }
+    }
+}
+
+/// The names of all features, in the order of their bits. That is the same for all links, but not for
+/// all kernels.
+fn kernel_names(link: &LinkName) -> io::Result<&'static [String]> {
+    static NAMES: OnceLock<Vec<String>> = OnceLock::new();
+    if let Some(names) = NAMES.get() {
+        return Ok(names);
+    }
+
+    let mut query = [ETHTOOL_GFEATURES, 0];
+    // SAFETY: Without room for blocks, the kernel only writes their number.
+    unsafe { ethtool(link, &mut query) }?;
+    let [_, blocks] = query;
+
+    let mut command = vec![ETHTOOL_GSTRINGS, ETH_SS_FEATURES, 0];
+    let header_len = command.len();
+    command.resize(header_len + blocks as usize * 32 * WORDS_PER_NAME, 0);
+    // SAFETY: There is room for a name for every bit of every block.
+    unsafe { ethtool(link, &mut command) }?;
+
+    let mut names = Vec::new();
+    for words in command.split_off(header_len).chunks(WORDS_PER_NAME) {
+        let bytes = words.iter().flat_map(|word| word.to_ne_bytes());
+        names.push(
+            bytes
+                .take_while(|byte| *byte != 0)
+                .map(char::from)
+                .collect(),
+        );
+    }
+    Ok(NAMES.get_or_init(|| names))
+}
+
+/// # Safety
+///
+/// `command` must be large enough for all that the kernel reads and writes for it.
+unsafe fn ethtool(link: &LinkName, command: &mut [u32]) -> nix::Result<libc::c_int> {
+    let mut request = link.interface_request();
+    request.ifr_ifru.ifru_data = command.as_mut_ptr().cast();
+
+    let flags = SockFlag::SOCK_CLOEXEC;
+    let fd = socket(AddressFamily::Inet, SockType::Datagram, flags, None)?;
+    // SAFETY: The kernel uses one `ifreq`, and the command that it points to.
+    Errno::result(unsafe { libc::ioctl(fd.as_raw_fd(), SIOCETHTOOL, &raw mut request) })
+}
+
+const SIOCETHTOOL: libc::Ioctl = 0x8946;
+const ETHTOOL_GSTRINGS: u32 = 0x1b;
+const ETHTOOL_GFEATURES: u32 = 0x3a;
+const ETHTOOL_SFEATURES: u32 = 0x3b;
+const ETH_SS_FEATURES: u32 = 4;
+const WORDS_PER_NAME: usize = 8;
