@@ -38,7 +38,8 @@ pub struct Host {
 
 impl Host {
     /// Creates two hosts connected back to back, without a lab. This suits benchmarks, where the
-    /// lab's switch would add overhead.
+    /// lab's switch would add overhead. For the same reason, this link skips checksums, which cost a host
+    /// with a real card no CPU time.
     ///
     /// Requires permission to create network namespaces; see [`overlay_linux::userns::enter_as_root`].
     ///

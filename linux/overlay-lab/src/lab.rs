@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_linux::link::{Desired, Link, LinkName, MacAddr, Netlink, NetnsLink};
+use overlay_linux::link::{Desired, Feature, Link, LinkName, MacAddr, Netlink, NetnsLink};
 use overlay_linux::netns::NetNs;
 use overlay_linux::userns;
 
@@ -11,6 +11,9 @@ use crate::host::{Host, reconcile};
 use crate::relay::{LinkQuality, Relay};
 
 /// Hosts that are connected by a switch.
+///
+/// As on real wires, frames are segmented and have finished checksums, which their receiver verifies. A plain
+/// veth pair would skip all of that, and hide the faults that come with it.
 ///
 /// ```no_run
 /// use std::{process::Command, time::Duration};
@@ -119,7 +122,7 @@ impl Lab {
         self.next_port += 1;
         self.ports.insert(name.to_owned(), port);
 
-        if let Err(error) = self.apply() {
+        if let Err(error) = self.apply().and_then(|()| self.disable_offloads(name)) {
             // Roll back, or the broken port would make every later change fail too.
             self.ports.remove(name);
             let _ = self.apply();
@@ -200,6 +203,21 @@ impl Lab {
     #[must_use]
     pub const fn switch(&self) -> &Arc<NetNs> {
         &self.switch
+    }
+
+    /// Makes both ends of a host's link put finished frames on it.
+    fn disable_offloads(&mut self, name: &str) -> Result<(), LabError> {
+        let switch = Arc::clone(&self.switch);
+        let port = self.port(name)?;
+
+        let host_end = (&port.interface.netns, port.interface.name.clone());
+        for (netns, link) in [host_end, (&switch, port.name("port")?)] {
+            netns
+                .run(|| Feature::Checksum.disable(&link))
+                .flatten()
+                .map_err(system_error("turn off the offloads of a link"))?;
+        }
+        Ok(())
     }
 
     fn port(&mut self, name: &str) -> Result<&mut Port, LabError> {

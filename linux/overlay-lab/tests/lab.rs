@@ -11,7 +11,7 @@
 extern crate test_harness;
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::{Command, ExitCode, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -52,6 +52,34 @@ fn hosts_reach_each_other() {
     );
     connect(&server, &client);
     connect(&client, &server);
+}
+
+#[test(root, programs("nft"))]
+fn a_datagram_that_is_corrupted_in_the_switch_fails_its_checksum() {
+    let (lab, server, client) = two_hosts();
+    let mut nft = Command::new("nft");
+    nft.arg(
+        "add table bridge wire
+         add chain bridge wire noise { type filter hook forward priority 0; }
+         add rule bridge wire noise udp dport 53 @th,64,8 1 @th,64,8 set 0",
+    );
+    assert!(
+        lab.switch()
+            .run(|| nft.status())
+            .unwrap()
+            .unwrap()
+            .success()
+    );
+
+    let [receiver, sender] =
+        [&server, &client].map(|host| host.run(|| UdpSocket::bind("0.0.0.0:53")).unwrap().unwrap());
+    for byte in [1, 2] {
+        sender.send_to(&[byte], (server.addr(), 53)).unwrap();
+    }
+
+    let mut first = [0];
+    receiver.recv(&mut first).unwrap();
+    assert_eq!(first, [2]);
 }
 
 #[test(namespaces, programs("ip"))]
