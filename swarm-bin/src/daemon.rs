@@ -53,7 +53,8 @@ pub(crate) struct DaemonArgs {
     /// Container engine that runs images: the unix socket of Docker or Podman, `auto` or `none`
     #[arg(long, value_name = "SOCKET", default_value = "auto")]
     engine: EngineChoice,
-    /// Forwards the traffic of tasks with eBPF: `auto` where that is safe, or `off`. `docker info` shows the outcome
+    /// `auto` forwards the traffic of tasks with eBPF where possible, which saves CPU time but is untested on physical
+    /// network cards. `docker info` shows the outcome
     #[arg(long, value_name = "auto|off", default_value_t)]
     fast_path: FastPath,
     /// Serves Prometheus metrics on this address, such as 127.0.0.1:9323 or [::]:9323.

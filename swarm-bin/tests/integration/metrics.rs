@@ -291,9 +291,12 @@ fn check_conventions(metrics: &str) {
 #[test(slow, root, programs("docker", "nsenter", "curl"))]
 fn info_doctor_and_the_metrics_say_whether_the_fast_path_is_active() {
     let cluster = crate::diagnosis::healthy_swarm(User::current(), 1, 1);
+    let report = cluster.swarm_bin(0, "doctor").stdout;
+    assert!(!report.contains("fast path"), "{report}");
+
     let _daemons = [
-        restart_with_metrics(&cluster, 0),
-        restart_with_options(&cluster, 1, "--fast-path off"),
+        restart_with_options(&cluster, 0, "--fast-path auto"),
+        restart_with_metrics(&cluster, 1),
     ];
 
     wait_until("the fast path carries requests", TIMEOUT, || {
@@ -320,10 +323,14 @@ fn info_doctor_and_the_metrics_say_whether_the_fast_path_is_active() {
         });
         assert!(scrape(&cluster, node).contains(sample), "{sample}");
     }
-    wait_until("doctor gives the reason", TIMEOUT, || {
-        let report = cluster.swarm_bin(0, "doctor").stdout;
-        report.contains("active on 1 of 2 nodes") && report.contains("inactive: it is turned off")
-    });
+    wait_until(
+        "doctor counts the nodes without complaining",
+        TIMEOUT,
+        || {
+            let report = cluster.swarm_bin(0, "doctor").stdout;
+            report.contains("active on 1 of 2 nodes") && !report.contains("inactive")
+        },
+    );
 }
 
 fn restart_with_metrics(cluster: &Cluster, node: usize) -> BackgroundCommand {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use overlay_dataplane::FastPathObstacle;
 use swarm_state::TaskId;
 use tokio::sync::watch;
 
@@ -56,7 +57,9 @@ impl Diagnostics {
         NodeReport {
             findings,
             links: self.links(),
-            fast_path: Some(self.node.data_plane.fast_path().to_string()),
+            fast_path: Some(self.node.data_plane.fast_path())
+                .filter(|status| status.obstacle != Some(FastPathObstacle::Off))
+                .map(|status| status.to_string()),
         }
     }
 

@@ -64,7 +64,7 @@ impl NodeConfig {
             #[cfg(feature = "tasks")]
             image_cleanup_interval: Duration::from_secs(3600),
             upstream_dns: None,
-            fast_path: FastPath::Auto,
+            fast_path: FastPath::default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }

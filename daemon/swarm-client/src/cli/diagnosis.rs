@@ -199,6 +199,11 @@ impl SwarmCheck {
             }
         }
 
+        // No node has it turned on.
+        if active == 0 && remarks.is_empty() {
+            return Ok(());
+        }
+
         write!(
             f,
             "\neBPF:     the fast path is active on {active} of {} nodes",

@@ -127,7 +127,9 @@ impl Hosts {
         for node in self.nodes() {
             node.sh("ip netns attach host 1");
             node.eventually("ip netns list-id; test $(ip netns list-id | grep -c -v host) = 1");
-            node.eventually("! ip -o link show type veth | grep -v ': eth1@'");
+            node.eventually(
+                "! ip -o link show type veth | grep -Ev ': (eth1@|swarm-csum|swarm-gso)'",
+            );
             node.eventually("! nft --stateless list ruleset | grep -w -e 8080 -e 8081");
         }
     }

@@ -91,7 +91,7 @@ impl Builder {
     }
 
     /// Sets whether eBPF programs carry the traffic of workloads where that is safe. Defaults to
-    /// [`FastPath::Auto`]. Nodes with different settings work together.
+    /// [`FastPath::Off`]. Nodes with different settings work together.
     pub const fn fast_path(mut self, setting: FastPath) -> Self {
         self.config.fast_path = setting;
         self
