@@ -395,7 +395,7 @@ pub(crate) const PORT: u16 = 5201;
 
 /// The address at which an outside host reaches a node.
 pub(crate) const PUBLIC_ADDR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
-const OUTSIDE_ADDR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
+pub(crate) const OUTSIDE_ADDR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
 const PUBLIC_LINK: &str = "eth2";
 const UPLINK: &str = "eth1";
 

@@ -10,9 +10,10 @@ use crate::managers::host::{START_TIMEOUT, api_error};
 use crate::measure::{Test, TestRunner, wait_until_connected};
 use crate::testbed::Testbed;
 
-/// Whether the daemon's version has a fast path.
-pub(super) async fn exists(node: &Client) -> Result<bool, BenchError> {
-    Ok(!metrics(node).await?.is_empty())
+/// Whether the daemon has a fast path, and has it turned on.
+pub(super) async fn is_on(node: &Client) -> Result<bool, BenchError> {
+    let lines = metrics(node).await?;
+    Ok(!lines.is_empty() && !lines.iter().any(|line| line.contains(r#"obstacle="off""#)))
 }
 
 /// Sends traffic until the node's fast path carries it, which begins once its probes have passed.

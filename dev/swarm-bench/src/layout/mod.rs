@@ -94,7 +94,7 @@ impl Layout {
         ),
         Self::new(
             "swarm",
-            "our daemons, to a task's address",
+            "our daemons with the fast path, to a task's address",
             |config| Daemon::Tested.build(config, Route::Address),
             &[
                 baseline("docker", "vs_docker"),
@@ -112,7 +112,7 @@ impl Layout {
         .runs(Software::OtherDaemon),
         Self::new(
             "swarm_rules",
-            "to a task's address, with the fast path off",
+            "to a task's address, without it (the default)",
             |config| Daemon::RulesOnly.build(config, Route::Address),
             &[
                 baseline("docker", "vs_docker"),
@@ -138,6 +138,27 @@ impl Layout {
         )
         .runs(Software::OtherDaemon),
         Self::new(
+            "swarm_vip_rules",
+            "to a virtual IP, without the fast path",
+            |config| Daemon::RulesOnly.build(config, Route::Vip),
+            &[baseline("docker_vip", "vs_docker")],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
+            "swarm_outside",
+            "from a task to an outside host",
+            |config| Daemon::RulesOnly.build(config, Route::Outside),
+            &[baseline("other_outside", "vs_other")],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
+            "other_outside",
+            "the same with the build of --other",
+            |config| Daemon::Other.build(config, Route::Outside),
+            &[],
+        )
+        .runs(Software::OtherDaemon),
+        Self::new(
             "swarm_mesh",
             "from an outside host through the routing mesh",
             |config| Daemon::Tested.build(config, Route::Mesh),
@@ -157,7 +178,7 @@ impl Layout {
         Self::new(
             "swarm_encrypted",
             "to a task's address on an encrypted network",
-            |config| Daemon::Tested.build(config, Route::Encrypted),
+            |config| Daemon::RulesOnly.build(config, Route::Encrypted),
             &[
                 baseline("docker", "vs_plain_docker"),
                 baseline("other_encrypted", "vs_other"),

@@ -10,11 +10,10 @@ use test_cluster::Isolation;
 
 use super::fast_path;
 use super::services::{CLIENT, SERVER, Task, create_network, run_task, virtual_ip};
-use crate::daemon::other_executable;
 use crate::error::BenchError;
 use crate::managers::host::{ManagerHost, wait_for_answer};
 use crate::process::own_program;
-use crate::testbed::{Node, PORT, PUBLIC_ADDR, Testbed, TestbedConfig, block_on};
+use crate::testbed::{Node, OUTSIDE_ADDR, PORT, PUBLIC_ADDR, Testbed, TestbedConfig, block_on};
 
 /// The way from the client to the server.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -25,6 +24,8 @@ pub(super) enum Route {
     Mesh,
     /// By address, on an encrypted network.
     Encrypted,
+    /// From a task to an outside host.
+    Outside,
     /// Between the nodes themselves: traffic that has nothing to do with the swarm.
     Uplink,
 }
@@ -32,11 +33,11 @@ pub(super) enum Route {
 /// The daemon that both nodes run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Daemon {
-    /// The built-in one, or that of `--swarm-bin`.
+    /// The built-in one, or that of `--swarm-bin`, with `--fast-path auto`.
     Tested,
-    /// The same with `--fast-path off`.
+    /// The same with its default settings.
     RulesOnly,
-    /// That of `--other`.
+    /// That of `--other`, with its default settings.
     Other,
 }
 
@@ -71,6 +72,10 @@ impl Daemon {
                 testbed.client = config.create_outside_host(&first)?;
                 testbed.server_addr = PUBLIC_ADDR;
             }
+            Route::Outside => {
+                testbed.server = config.create_outside_host(&first)?;
+                testbed.server_addr = OUTSIDE_ADDR;
+            }
             Route::Encrypted => {
                 for node in [&manager, &worker] {
                     testbed
@@ -80,7 +85,9 @@ impl Daemon {
             }
         }
 
-        if route != Route::Encrypted && self.has_fast_path(&manager).await? {
+        if !matches!(route, Route::Encrypted | Route::Outside)
+            && self.has_fast_path(&manager).await?
+        {
             fast_path::wait_until_used(&api, &testbed).await?;
             fast_path::wait_until_used(&worker.client(), &testbed).await?;
         }
@@ -96,8 +103,8 @@ impl Daemon {
     async fn has_fast_path(self, node: &ManagerHost) -> Result<bool, BenchError> {
         match self {
             Self::RulesOnly => Ok(false),
-            Self::Tested if other_executable().is_none() => Ok(true),
-            Self::Tested | Self::Other => fast_path::exists(&node.client()).await,
+            Self::Tested => Ok(true),
+            Self::Other => fast_path::is_on(&node.client()).await,
         }
     }
 
@@ -119,8 +126,8 @@ impl Daemon {
 
         let mut host = ManagerHost::from(config.boot(node, name, Isolation::Network)?);
         let mut command = host.daemon_command(program, "data");
-        if self == Self::RulesOnly {
-            command.args(["--fast-path", "off"]);
+        if self == Self::Tested {
+            command.args(["--fast-path", "auto"]);
         }
         host.spawn_daemon(command).context("start a daemon")?;
         wait_for_answer(&host, &host.client()).await?;
