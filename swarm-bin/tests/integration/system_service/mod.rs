@@ -82,6 +82,9 @@ fn no_request_is_lost_when_a_host_shuts_down_in_any_role() {
     server.power_on();
     server.eventually("docker service ls | grep 'web.* 2/2'");
 
+    // Once the only manager is locked, the peer can no longer learn of its new task.
+    peer.eventually(&format!("timeout 2 {WORKLOAD} load 8080 | grep server"));
+
     println!("a locked manager");
     server.sh("docker swarm update --autolock=true");
     server.eventually("systemctl restart swarm-bin; docker info 2>&1 | grep 'Swarm: locked'");
