@@ -170,7 +170,7 @@ fn the_commands_for_real_machines_work_as_printed() {
     // The node is a machine with empty directories, to which a release has been copied.
     let script = format!(
         "SWARM_BIN='{}'\n{PRELUDE}mount -t tmpfs tmpfs /run\nmount -t tmpfs tmpfs /var/lib\n\
-         mkdir /run/release\ncd /run/release\nln -s \"$SWARM_BIN\" swarm-bin-0.2.0-linux-amd64\n\
+         mkdir /run/release\ncd /run/release\nln -s \"$SWARM_BIN\" swarm-bin-0.3.0-linux-amd64\n\
          sha256sum swarm-bin-* >SHA256SUMS\ndocker=$(command -v docker)\ncp \"$docker\" .\n\
          mount -t tmpfs tmpfs /usr/local/bin\nPATH=/usr/local/bin:$PATH\n\
          {commands}\n./docker -H unix:///run/swarm-bin.sock swarm leave --force\nkill $!\nwait\n",
