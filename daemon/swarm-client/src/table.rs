@@ -34,21 +34,13 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
 
     /// Returns the text, without a newline at the end.
     pub fn render(&self) -> String {
-        let mut widths = [0; COLUMNS];
-        for row in &self.rows {
-            for (width, cell) in widths.iter_mut().zip(row) {
-                *width = (*width).max(cell.chars().count());
-            }
+        let mut table = comfy_table::Table::new();
+        table.load_style(comfy_table::presets::NOTHING);
+        table.add_rows(&self.rows);
+        for column in table.column_iter_mut() {
+            column.set_padding((0, 3));
         }
-
-        let lines = self.rows.iter().map(|row| {
-            let cells = row
-                .iter()
-                .zip(widths)
-                .map(|(cell, width)| format!("{cell:width$}"));
-            cells.collect::<Vec<_>>().join("   ").trim_end().to_owned()
-        });
-        lines.collect::<Vec<_>>().join("\n")
+        table.trim_fmt()
     }
 }
 

@@ -285,9 +285,9 @@ fn print_result(name: &str, required: bool, result: Result<String, String>) {
 }
 
 fn explain_namespaces(created: io::Result<()>) -> Result<String, String> {
-    created.map(|()| String::new()).map_err(|error| {
-        format!("{error}: increase the limits /proc/sys/user/max_*_namespaces, or run outside of a container")
-    })
+    created
+        .map(|()| String::new())
+        .map_err(|error| error.to_string())
 }
 
 /// Configures the kernel like a node does. After a failure, the note lists everything that the

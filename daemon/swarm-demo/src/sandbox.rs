@@ -210,7 +210,7 @@ pub fn remove_files(dir: &Path) {
 fn create_pid_namespace() -> Result<bool, DemoError> {
     match unshare(Namespaces::PID) {
         // An ordinary user, or root without capabilities in a container.
-        Err(error) if error.raw_os_error() == Some(Errno::EPERM as i32) => {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             userns::enter_as_root()?;
             unshare(Namespaces::PID).context("create a PID namespace in a user namespace")?;
             Ok(true)

@@ -7,9 +7,9 @@ use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ring::digest::{SHA256, digest};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use swarm_client::api::{ApiError, Client, encode};
 use swarm_client::daemon_address::{DEFAULT_SOCKET, DaemonAddress};
 use swarm_client::out;
@@ -156,7 +156,7 @@ impl Daemon {
         }
 
         let note = format!("{}/{}", key.network, key.owner);
-        let name = format!("{:x}", Sha256::digest(&note));
+        let name = hex::encode(digest(&SHA256, note.as_ref()));
         symlink(note, PathBuf::from(directory).join(name))
     }
 

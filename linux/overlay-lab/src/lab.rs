@@ -63,13 +63,14 @@ impl Lab {
     /// Returns [`LabError::UserNamespace`], which explains the fix, if the system forbids user
     /// namespaces.
     pub fn new() -> Result<Self, LabError> {
-        let switch = match NetNs::create() {
-            Ok(switch) => switch,
-            Err(_) => {
+        let created = match NetNs::create() {
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
                 userns::enter_as_root()?;
-                NetNs::create().map_err(system_error("create a network namespace"))?
+                NetNs::create()
             }
+            created => created,
         };
+        let switch = created.map_err(system_error("create a network namespace"))?;
 
         let netlink = Netlink::open_in(&switch).map_err(system_error("open a netlink socket"))?;
         let lab = Self {

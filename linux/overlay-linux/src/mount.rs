@@ -3,7 +3,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::panic::resume_unwind;
 use std::path::Path;
@@ -12,7 +11,8 @@ use std::thread;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
-use nix::{NixPath as _, libc};
+use rustix::fs::CWD;
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 
 /// Makes all mounts private, so that later mounts are not propagated between this and the parent
 /// namespace. Call it first in a new mount namespace.
@@ -83,7 +83,10 @@ pub fn replace_socket(
     is_read_only: bool,
 ) -> io::Result<()> {
     let wanted = fs::metadata(source)?;
-    let tree = clone_tree(source)?;
+
+    // This bind mount belongs to no namespace yet.
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let tree = open_tree(CWD, source, flags)?;
 
     in_namespace(namespace, || {
         let found = fs::metadata(target)?;
@@ -97,7 +100,8 @@ pub fn replace_socket(
             Ok(()) | Err(Errno::EINVAL) => {}
             Err(errno) => return Err(errno.into()),
         }
-        attach_tree(&tree, target)?;
+        let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
+        move_mount(&tree, "", CWD, target, flags)?;
 
         mount(NONE, target, NONE, MsFlags::MS_PRIVATE, NONE)?;
         if is_read_only {
@@ -130,37 +134,6 @@ fn in_namespace(namespace: &File, work: impl FnOnce() -> io::Result<()> + Send) 
     })
 }
 
-/// Creates a bind mount that belongs to no namespace yet.
-fn clone_tree(source: &Path) -> io::Result<OwnedFd> {
-    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC;
-    let result = source.with_nix_path(|path| {
-        // SAFETY: open_tree(2) only reads the path, which ends with a null byte.
-        unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) }
-    })?;
-    let raw_fd = libc::c_int::try_from(Errno::result(result)?).map_err(|_| Errno::EBADF)?;
-
-    // SAFETY: the descriptor is new, so nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(raw_fd) })
-}
-
-fn attach_tree(tree: &OwnedFd, target: &Path) -> io::Result<()> {
-    let result = target.with_nix_path(|path| {
-        // SAFETY: move_mount(2) only reads the two paths, which end with null bytes.
-        unsafe {
-            libc::syscall(
-                libc::SYS_move_mount,
-                tree.as_raw_fd(),
-                c"".as_ptr(),
-                libc::AT_FDCWD,
-                path.as_ptr(),
-                MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_SYMLINKS,
-            )
-        }
-    })?;
-    Errno::result(result)?;
-    Ok(())
-}
-
 /// The kernel mounts a directory only on a directory, and a file only on a file.
 fn create_mount_point(source: &Path, target: &Path) -> io::Result<()> {
     if source.is_dir() {
@@ -174,7 +147,5 @@ fn create_mount_point(source: &Path, target: &Path) -> io::Result<()> {
     Ok(())
 }
 
-const MOVE_MOUNT_F_EMPTY_PATH: libc::c_uint = 0x04;
-const MOVE_MOUNT_T_SYMLINKS: libc::c_uint = 0x10;
 /// An unused argument of `mount(2)`.
 const NONE: Option<&str> = None;

@@ -18,11 +18,12 @@ use std::thread;
 use nix::errno::Errno;
 use nix::libc::{self, NETLINK_ROUTE, RTM_SETLINK};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, setns, unshare};
+use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::stat;
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
 
 use crate::netlink::Socket;
+use crate::userns::{Namespaces, unshare};
 
 /// A network namespace, kept alive by an open file descriptor.
 ///
@@ -48,11 +49,11 @@ impl NetNs {
     ///
     /// # Errors
     ///
-    /// `EPERM` without `CAP_SYS_ADMIN` in the current user namespace (see
-    /// [`crate::userns::enter_as_root`]); `ENOSPC` at the limit `user.max_net_namespaces`.
+    /// `PermissionDenied` without `CAP_SYS_ADMIN` in the current user namespace, and `QuotaExceeded`
+    /// at the limit `user.max_net_namespaces`.
     pub fn create() -> io::Result<Self> {
         on_new_thread(|| {
-            unshare(CloneFlags::CLONE_NEWNET)?;
+            unshare(Namespaces::NETWORK)?;
             set_loopback_up()?;
             Self::current()
         })?

@@ -1,9 +1,9 @@
 //! Process handles that are safe against PID reuse, and helpers for spawning children.
 
-use std::ffi::CStr;
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -16,6 +16,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::stat::Mode;
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use rustix::fs::RawDir;
+use rustix::process::{
+    Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open, pidfd_send_signal,
+};
 
 pub use nix::sys::signal::Signal;
 
@@ -122,14 +126,8 @@ impl PidFd {
     ///
     /// `ESRCH` if there is none; `EMFILE` at the limit of open files.
     pub fn open(pid: u32) -> io::Result<Self> {
-        let pid = libc::pid_t::try_from(pid).map_err(|_| Errno::ESRCH)?;
-
-        // SAFETY: the arguments of pidfd_open(2) are integers.
-        let result = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
-        let raw_fd = libc::c_int::try_from(result).map_err(|_| Errno::EBADF)?;
-
-        // SAFETY: the descriptor is new, so nothing else owns it.
-        let fd = unsafe { OwnedFd::from_raw_fd(raw_fd) };
+        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
+        let fd = pidfd_open(pid.ok_or(Errno::ESRCH)?, PidfdFlags::empty())?;
         Ok(Self { fd })
     }
 
@@ -139,29 +137,17 @@ impl PidFd {
     ///
     /// `EPERM` if it belongs to another user.
     pub fn kill(&self, signal: Signal) -> io::Result<bool> {
-        let fd = self.fd.as_raw_fd();
-        let signal = signal as libc::c_int;
-        let info = std::ptr::null::<libc::siginfo_t>();
-
-        // SAFETY: with a null `info`, pidfd_send_signal(2) accesses no memory of this process.
-        let sent = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, fd, signal, info, 0) };
-        match Errno::result(sent) {
-            Ok(_) => Ok(true),
-            Err(Errno::ESRCH) => Ok(false),
+        let signal = rustix::process::Signal::from_named_raw(signal as i32).ok_or(Errno::EINVAL)?;
+        match pidfd_send_signal(&self.fd, signal) {
+            Ok(()) => Ok(true),
+            Err(rustix::io::Errno::SRCH) => Ok(false),
             Err(errno) => Err(errno.into()),
         }
     }
 
     /// Duplicates one of the process's descriptors, which requires permission to ptrace it.
     pub(crate) fn copy_descriptor(&self, number: libc::c_int) -> io::Result<OwnedFd> {
-        let process = self.fd.as_raw_fd();
-
-        // SAFETY: the arguments of pidfd_getfd(2) are integers.
-        let result = unsafe { libc::syscall(libc::SYS_pidfd_getfd, process, number, 0) };
-        let raw_fd = libc::c_int::try_from(Errno::result(result)?).map_err(|_| Errno::EBADF)?;
-
-        // SAFETY: the descriptor is new, so nothing else owns it.
-        Ok(unsafe { OwnedFd::from_raw_fd(raw_fd) })
+        Ok(pidfd_getfd(&self.fd, number, PidfdGetfdFlags::empty())?)
     }
 
     /// Reaps the process if it is our child and has exited.
@@ -242,7 +228,7 @@ pub fn inherit_only_stdio(command: &mut Command) {
     // SAFETY: both functions only make system calls and use the stack, which is allowed between
     // fork and exec.
     unsafe {
-        command.pre_exec(|| Ok(set_cloexec_on_range().or_else(|_| set_cloexec_on_each())?));
+        command.pre_exec(|| set_cloexec_on_range().or_else(|_| set_cloexec_on_each()));
     }
 }
 
@@ -268,44 +254,21 @@ fn set_cloexec_on_range() -> nix::Result<()> {
 
 /// The fallback for older kernels. It lists the open descriptors, because trying every number up to
 /// `RLIMIT_NOFILE` can take minutes. `readdir(3)` is not an option, since it allocates.
-fn set_cloexec_on_each() -> nix::Result<()> {
+fn set_cloexec_on_each() -> io::Result<()> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-    let owned_dir = open(c"/proc/self/fd", flags, Mode::empty())?;
-    let dir = owned_dir.as_raw_fd();
+    let dir = open(c"/proc/self/fd", flags, Mode::empty())?;
 
-    let mut buffer = [0_u8; 2048];
-    loop {
-        // SAFETY: getdents64(2) writes at most `buffer.len()` bytes to `buffer`.
-        let len =
-            unsafe { libc::syscall(libc::SYS_getdents64, dir, buffer.as_mut_ptr(), buffer.len()) };
-        let len = usize::try_from(Errno::result(len)?).map_err(|_| Errno::EIO)?;
-        if len == 0 {
-            return Ok(());
-        }
-
-        let mut entries = buffer.get(..len).ok_or(Errno::EIO)?;
-        while !entries.is_empty() {
-            let (name, rest) = split_directory_entry(entries).ok_or(Errno::EIO)?;
-            entries = rest;
-
-            if let Ok(fd) = name.parse::<libc::c_int>()
-                && fd >= FIRST_NON_STDIO
-            {
-                // SAFETY: the arguments of F_SETFD are integers.
-                Errno::result(unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) })?;
-            }
+    let mut buffer = [MaybeUninit::uninit(); 2048];
+    let mut entries = RawDir::new(dir, &mut buffer);
+    while let Some(entry) = entries.next() {
+        if let Ok(name) = entry?.file_name().to_str()
+            && let Ok(fd @ FIRST_NON_STDIO..) = name.parse()
+        {
+            // SAFETY: the arguments of F_SETFD are integers.
+            Errno::result(unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) })?;
         }
     }
-}
-
-/// Returns the name in the first `struct linux_dirent64`, and the entries that follow.
-fn split_directory_entry(entries: &[u8]) -> Option<(&str, &[u8])> {
-    // The name follows the inode (8 bytes), the offset (8), the entry's length (2) and its type
-    // (1).
-    let ([.., len_0, len_1, _file_type], name) = entries.split_first_chunk::<19>()?;
-    let len = u16::from_ne_bytes([*len_0, *len_1]);
-    let name = CStr::from_bytes_until_nul(name).ok()?.to_str().ok()?;
-    Some((name, entries.get(usize::from(len)..)?))
+    Ok(())
 }
 
 /// Extracts field 22. Counting starts after the last `)`, because the command name in field 2 may
@@ -333,7 +296,7 @@ mod tests {
         assert_eq!(count_in_child(inherit_only_stdio), 4);
         let with_fallback = count_in_child(|command| {
             // SAFETY: as in `inherit_only_stdio`.
-            unsafe { command.pre_exec(|| Ok(set_cloexec_on_each()?)) };
+            unsafe { command.pre_exec(set_cloexec_on_each) };
         });
         assert_eq!(with_fallback, 4);
     }

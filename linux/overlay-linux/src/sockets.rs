@@ -17,7 +17,8 @@ use crate::{netlink::Socket, proc_net};
 /// How to find one protocol's listening sockets.
 struct Selection {
     protocol: u8,
-    state: u32,
+    /// One bit for each accepted state, as in `idiag_states`.
+    states: u32,
     /// The name of the protocol's file in `/proc/net`.
     file: &'static str,
 }
@@ -38,6 +39,14 @@ pub fn udp_listeners() -> io::Result<BTreeSet<SocketAddr>> {
     UDP_UNCONNECTED.list()
 }
 
+/// The local addresses of all UDP sockets, since a connected one occupies its port too.
+///
+/// # Errors
+/// As [`tcp_listeners`].
+pub fn udp_sockets() -> io::Result<BTreeSet<SocketAddr>> {
+    UDP_ALL.list()
+}
+
 impl Selection {
     fn list(&self) -> io::Result<BTreeSet<SocketAddr>> {
         self.ask_sock_diag().or_else(|_| self.read_proc())
@@ -45,7 +54,7 @@ impl Selection {
 
     fn ask_sock_diag(&self) -> io::Result<BTreeSet<SocketAddr>> {
         let mut socket = Socket::open(libc::NETLINK_SOCK_DIAG)?;
-        let states = (1_u32 << self.state).to_ne_bytes();
+        let states = self.states.to_ne_bytes();
 
         let mut addresses = BTreeSet::new();
         for family in [AF_INET, AF_INET6] {
@@ -74,7 +83,7 @@ impl Selection {
         let (address, port) = fields.next()?.split_once(':')?;
 
         let state = u32::from_str_radix(fields.nth(1)?, 16).ok()?;
-        if state != self.state {
+        if self.states & 1_u32.checked_shl(state)? == 0 {
             return None;
         }
 
@@ -119,14 +128,18 @@ const AF_INET6: u8 = 10;
 /// `IPPROTO_TCP` in the state `TCP_LISTEN`.
 const TCP_LISTENING: Selection = Selection {
     protocol: 6,
-    state: 10,
+    states: 1 << 10,
     file: "tcp",
 };
 /// `IPPROTO_UDP` in the state `TCP_CLOSE`.
 const UDP_UNCONNECTED: Selection = Selection {
     protocol: 17,
-    state: 7,
+    states: 1 << 7,
     file: "udp",
+};
+const UDP_ALL: Selection = Selection {
+    states: u32::MAX,
+    ..UDP_UNCONNECTED
 };
 
 #[cfg(test)]
@@ -147,6 +160,9 @@ mod tests {
             let client = UdpSocket::bind(bind_to).unwrap();
             client.connect(server.local_addr().unwrap()).unwrap();
             expect_listed(&UDP_UNCONNECTED, server.local_addr(), client.local_addr());
+
+            let connected = (Ipv4Addr::LOCALHOST, client.local_addr().unwrap().port()).into();
+            assert!(udp_sockets().unwrap().contains(&connected));
         }
     }
 

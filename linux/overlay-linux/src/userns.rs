@@ -31,8 +31,6 @@ impl Namespaces {
     pub const IPC: Self = Self(CloneFlags::CLONE_NEWIPC);
     /// Interfaces, routes, firewall, ports.
     pub const NETWORK: Self = Self(CloneFlags::CLONE_NEWNET);
-    /// The root of the visible control groups.
-    pub const CGROUP: Self = Self(CloneFlags::CLONE_NEWCGROUP);
 }
 
 impl std::ops::BitOr for Namespaces {
@@ -49,10 +47,17 @@ impl std::ops::BitOr for Namespaces {
 ///
 /// # Errors
 ///
-/// `EPERM` without `CAP_SYS_ADMIN` in the user namespace; `ENOSPC` at a limit
-/// `user.max_*_namespaces`.
+/// `PermissionDenied` without `CAP_SYS_ADMIN` in the user namespace, and `QuotaExceeded` at a limit
+/// `user.max_*_namespaces`. The message gives the cause and the remedy. The thread may have entered
+/// some of the namespaces.
 pub fn unshare(namespaces: Namespaces) -> io::Result<()> {
-    Ok(nix::sched::unshare(namespaces.0)?)
+    // One at a time, because the kernel does not say which one it refuses.
+    for (kind, name) in KINDS {
+        if namespaces.0.contains(kind.0) {
+            nix::sched::unshare(kind.0).map_err(|errno| explain_refusal(name, errno))?;
+        }
+    }
+    Ok(())
 }
 
 /// Moves the process into a new user namespace, in which it is root: user and group 0 with all
@@ -151,7 +156,29 @@ fn unshare_when_alone() -> Result<(), Errno> {
     Err(Errno::EINVAL)
 }
 
-/// Works out why `unshare` failed.
+/// The kernel's own texts mislead: at a limit, it reports "No space left on device".
+fn explain_refusal(kind: &str, errno: Errno) -> io::Error {
+    if errno == Errno::ENOSPC {
+        let message = format!(
+            "the limit on {kind} namespaces is reached: raise it on the host with `sudo sysctl user.max_{kind}_namespaces=1000000`"
+        );
+        io::Error::new(io::ErrorKind::QuotaExceeded, message)
+    } else if errno == Errno::EPERM || errno == Errno::EACCES {
+        let message = format!(
+            "creating {kind} namespaces is not permitted: this needs CAP_SYS_ADMIN, so make the container privileged if there is one, check AppArmor and SELinux{}",
+            or_as_root()
+        );
+        io::Error::new(io::ErrorKind::PermissionDenied, message)
+    } else if errno == Errno::EINVAL {
+        let message =
+            format!("{kind} namespaces are not available: use a kernel that is built with them");
+        io::Error::new(io::ErrorKind::Unsupported, message)
+    } else {
+        errno.into()
+    }
+}
+
+/// Works out why a user namespace was refused.
 fn explain(errno: Errno) -> UserNsError {
     let denied = errno == Errno::EPERM || errno == Errno::EACCES;
     if errno == Errno::EINVAL {
@@ -185,3 +212,12 @@ fn number(sysctl: &str) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/sys/{sysctl}")).ok()?;
     text.trim().parse().ok()
 }
+
+/// The names are those in `/proc/sys/user`.
+const KINDS: [(Namespaces, &str); 5] = [
+    (Namespaces::NETWORK, "net"),
+    (Namespaces::MOUNT, "mnt"),
+    (Namespaces::HOSTNAME, "uts"),
+    (Namespaces::IPC, "ipc"),
+    (Namespaces::PID, "pid"),
+];

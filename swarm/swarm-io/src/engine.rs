@@ -391,17 +391,17 @@ fn protocol_error(error: impl ToString) -> EngineError {
 }
 
 fn percent_encode(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"/:@-_.".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded += &format!("%{byte:02X}");
-        }
-    }
-    encoded
+    percent_encoding::utf8_percent_encode(text, ESCAPED).to_string()
 }
 
+/// Everything but the characters of image references, which are part of some paths.
+const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b':')
+    .remove(b'@')
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.');
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for creating or starting a container, which may involve populating a volume.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(300);

@@ -15,20 +15,29 @@
 )]
 
 use std::{
+    convert::Infallible,
     ffi::OsString,
-    io::{self, BufRead, BufReader, Read, Write},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    thread,
+    io, iter,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
-use nix::sys::{
-    signal::Signal,
-    signalfd::{SigSet, SignalFd},
+use futures_util::stream;
+use http_body_util::{BodyExt as _, StreamBody, combinators::BoxBody};
+use hyper::{
+    Request, Response, StatusCode,
+    body::{Bytes, Frame, Incoming},
+    header::{ACCEPT, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use socket2::SockRef;
+use tokio::{
+    net::{TcpListener, TcpStream, UdpSocket},
+    signal::unix::{SignalKind, signal},
+    task::JoinSet,
 };
 
 use crate::user::{User, drop_privileges};
@@ -48,7 +57,7 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
         .and_then(|port| port.parse().ok())
         .unwrap_or(8080);
 
-    match serve(port, &user, &identity) {
+    match run(port, &user, &identity) {
         Ok(()) => 0,
         Err(error) => {
             eprintln!("hello: cannot serve on port {port}: {error}");
@@ -63,285 +72,233 @@ struct Identity {
     node: String,
 }
 
-/// The maximum number of concurrent connections. Any more are closed immediately.
-const MAX_CONNECTIONS: usize = 256;
-const MAX_HEAD_LEN: u64 = 8 * 1024;
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_BYTES_LEN: u64 = 64 * 1024 * 1024;
-const STACK_SIZE: usize = 64 * 1024;
-
-fn serve(port: u16, user: &str, identity: &Arc<Identity>) -> io::Result<()> {
+fn run(port: u16, user: &str, identity: &Arc<Identity>) -> io::Result<()> {
     // The IPv6 sockets are dual-stack. Fall back to IPv4 on kernels without IPv6.
-    let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, port))
-        .or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))?;
-    let datagrams = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))
-        .or_else(|_| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)))?;
+    let addresses: &[SocketAddr] = &[
+        (Ipv6Addr::UNSPECIFIED, port).into(),
+        (Ipv4Addr::UNSPECIFIED, port).into(),
+    ];
+    let listener = std::net::TcpListener::bind(addresses)?;
+    let datagrams = std::net::UdpSocket::bind(addresses)?;
+    listener.set_nonblocking(true)?;
+    datagrams.set_nonblocking(true)?;
 
     // Drop privileges only after binding, because ports below 1024 need a capability in the host's network.
     drop_privileges(User::resolve(user)?)
         .map_err(|error| io::Error::other(format!("cannot drop privileges: {error}")))?;
 
-    // Do this before spawning other threads, so that they inherit the signal mask.
-    end_on_sigterm()?;
-    answer_datagrams(datagrams, identity)?;
+    // The embedding program may call us from an async `main`, whose thread cannot run a second runtime.
+    let identity = Arc::clone(identity);
+    let server = std::thread::Builder::new().spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        runtime
+            .block_on(async { serve(listener.try_into()?, datagrams.try_into()?, identity).await })
+    })?;
+    server.join().expect("the server does not panic")
+}
+
+async fn serve(
+    listener: TcpListener,
+    datagrams: UdpSocket,
+    identity: Arc<Identity>,
+) -> io::Result<()> {
+    // Default signal actions do not apply to PID 1.
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+
+    let port = listener.local_addr()?.port();
     eprintln!(
         "{} on {} listens on port {port}",
         identity.task, identity.node
     );
 
-    let open = Arc::new(AtomicUsize::new(0));
-    for socket in listener.incoming() {
-        let Ok(socket) = socket else { continue };
-        if open.fetch_add(1, Ordering::Relaxed) >= MAX_CONNECTIONS {
-            open.fetch_sub(1, Ordering::Relaxed);
+    tokio::select! {
+        () = accept(listener, &identity) => Ok(()),
+        failed = answer_datagrams(datagrams, &identity) => failed,
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    }
+}
+
+async fn answer_datagrams(socket: UdpSocket, identity: &Identity) -> io::Result<()> {
+    let Identity { task, node } = identity;
+    loop {
+        let (_, peer) = socket.recv_from(&mut [0; 64]).await?;
+        let client = peer.ip().to_canonical();
+        let line = format!("hello from {task} on {node}, you are {client}");
+
+        // An unreachable client is no reason to stop serving the others.
+        let _ = socket.send_to(line.as_bytes(), peer).await;
+    }
+}
+
+async fn accept(listener: TcpListener, identity: &Arc<Identity>) {
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((socket, _)) = listener.accept().await else {
             continue;
+        };
+
+        while connections.try_join_next().is_some() {}
+        if connections.len() < MAX_CONNECTIONS {
+            connections.spawn(serve_connection(socket, Arc::clone(identity)));
         }
-
-        let identity = Arc::clone(identity);
-        let open = Arc::clone(&open);
-        thread::Builder::new()
-            .stack_size(STACK_SIZE)
-            .spawn(move || {
-                let _ = serve_connection(&socket, &identity);
-                open.fetch_sub(1, Ordering::Relaxed);
-            })?;
     }
-    Ok(())
 }
 
-/// Replies to every UDP datagram with the greeting, on a thread of its own.
-fn answer_datagrams(socket: UdpSocket, identity: &Arc<Identity>) -> io::Result<()> {
-    let identity = Arc::clone(identity);
-
-    thread::Builder::new()
-        .stack_size(STACK_SIZE)
-        .spawn(move || {
-            let mut buffer = [0; 64];
-            while let Ok((_, peer)) = socket.recv_from(&mut buffer) {
-                let client = canonical(peer).ip();
-                let line = format!(
-                    "hello from {} on {}, you are {client}",
-                    identity.task, identity.node
-                );
-                let _ = socket.send_to(line.as_bytes(), peer);
-            }
-        })?;
-    Ok(())
-}
-
-/// Exits on SIGTERM or SIGINT. This has to be explicit, because default signal actions do not apply
-/// to PID 1.
-fn end_on_sigterm() -> io::Result<()> {
-    let mut set = SigSet::empty();
-    set.add(Signal::SIGTERM);
-    set.add(Signal::SIGINT);
-    set.thread_block()?; // also in all later threads
-
-    let signals = SignalFd::new(&set)?;
-    thread::spawn(move || {
-        let _ = signals.read_signal();
-        std::process::exit(0);
-    });
-    Ok(())
-}
-
-fn serve_connection(socket: &TcpStream, identity: &Identity) -> io::Result<()> {
-    socket.set_read_timeout(Some(IDLE_TIMEOUT))?;
-    socket.set_write_timeout(Some(IDLE_TIMEOUT))?;
+async fn serve_connection(socket: TcpStream, identity: Arc<Identity>) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    let local = canonical(socket.local_addr()?);
-    let peer = canonical(socket.peer_addr()?);
+    let local = socket.local_addr()?;
+    let peer = socket.peer_addr()?;
 
-    let mut reader = BufReader::new(socket);
-    while let Some(request) = read_request(&mut reader)? {
-        let response = respond(&request, identity, local, peer);
-        write_response(socket, &request, response)?;
-        if request.close {
-            break;
+    let service = service_fn(|request| {
+        let mut response = respond(&request, &identity, local, peer);
+        if request.uri().query() == Some("close") {
+            response
+                .headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static("close"));
         }
-    }
-    Ok(())
-}
+        async { Ok::<_, Infallible>(response) }
+    });
 
-#[derive(Debug)]
-struct Response {
-    status: &'static str,
-    content_type: &'static str,
-    body: Body,
-}
-
-#[derive(Debug)]
-enum Body {
-    Text(String),
-    /// This many bytes of padding.
-    Filler(u64),
-}
-
-impl Response {
-    fn ok(content_type: &'static str, body: Body) -> Self {
-        Self {
-            status: "200 OK",
-            content_type,
-            body,
-        }
-    }
+    // Neither a silent client nor one that stops reading may keep its connection for ever.
+    SockRef::from(&socket).set_tcp_user_timeout(Some(IDLE_TIMEOUT))?;
+    http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(MAX_HEAD_LEN)
+        .half_close(true)
+        .title_case_headers(true)
+        .serve_connection(TokioIo::new(socket), service)
+        .await
+        .map_err(io::Error::other)
 }
 
 fn respond(
-    request: &Request,
+    request: &Request<Incoming>,
     identity: &Identity,
     local: SocketAddr,
     peer: SocketAddr,
-) -> Response {
-    if let Some(len) = requested_bytes(&request.path) {
-        return Response::ok("application/octet-stream", Body::Filler(len));
+) -> Response<BoxBody<Bytes, Infallible>> {
+    let path = request.uri().path();
+    if let Some(len) = requested_bytes(path) {
+        return filler(len);
     }
 
     let Identity { task, node } = identity;
-    let address = local.ip();
-    let client = peer.ip();
-    match request.path.as_str() {
+    let address = local.ip().to_canonical();
+    let client = peer.ip().to_canonical();
+    match path {
         "/json" => {
             let object = serde_json::json!({
                 "task": task,
                 "node": node,
-                "address": address.to_string(),
-                "client": client.to_string(),
+                "address": address,
+                "client": client,
                 "client_port": peer.port(),
             });
-            Response::ok("application/json", Body::Text(object.to_string()))
+            text(StatusCode::OK, "application/json", &object.to_string())
         }
-        "/" if request.accepts_html => {
-            Response::ok("text/html; charset=utf-8", Body::Text(PAGE.to_owned()))
-        }
+        "/" if accepts_html(request) => text(StatusCode::OK, "text/html; charset=utf-8", PAGE),
         "/" => {
             let line = format!("hello from {task} on {node} ({address}), you are {client}");
-            Response::ok(PLAIN_TEXT, Body::Text(line))
+            text(StatusCode::OK, PLAIN_TEXT, &line)
         }
-        _ => Response {
-            status: "404 Not Found",
-            content_type: PLAIN_TEXT,
-            body: Body::Text("try / or /json".to_owned()),
-        },
+        _ => text(StatusCode::NOT_FOUND, PLAIN_TEXT, "try / or /json"),
     }
 }
-
-fn write_response(mut socket: &TcpStream, request: &Request, response: Response) -> io::Result<()> {
-    let Response {
-        status,
-        content_type,
-        body,
-    } = response;
-    let len = match &body {
-        Body::Text(text) => text.len() as u64,
-        Body::Filler(len) => *len,
-    };
-    let connection = if request.close { "close" } else { "keep-alive" };
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {len}\r\n\
-         Connection: {connection}\r\n\r\n"
-    );
-
-    if request.method == "HEAD" {
-        return socket.write_all(head.as_bytes());
-    }
-    match body {
-        // Use a single write, because with TCP_NODELAY two writes would become two segments.
-        Body::Text(text) => socket.write_all((head + &text).as_bytes()),
-        Body::Filler(len) => {
-            socket.write_all(head.as_bytes())?;
-            io::copy(&mut io::repeat(b'x').take(len), &mut socket)?;
-            Ok(())
-        }
-    }
-}
-
-const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
-/// The page for browsers. It loads `/json`.
-const PAGE: &str = include_str!("hello.html");
 
 /// The number in `/bytes/N`.
-fn requested_bytes(path: &str) -> Option<u64> {
+fn requested_bytes(path: &str) -> Option<usize> {
     let len = path.strip_prefix("/bytes/")?.parse().ok()?;
     (len <= MAX_BYTES_LEN).then_some(len)
 }
 
-#[derive(Debug)]
-struct Request {
-    method: String,
-    path: String,
-    close: bool,
-    accepts_html: bool,
+fn accepts_html(request: &Request<Incoming>) -> bool {
+    let types = request
+        .headers()
+        .get(ACCEPT)
+        .and_then(|value| value.to_str().ok());
+    types.is_some_and(|types| types.contains("text/html"))
 }
 
-/// Reads the request line and headers, rejecting requests with a body. Returns `None` if the client has closed the
-/// connection.
-fn read_request(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
-    let mut head = reader.take(MAX_HEAD_LEN);
-    let mut line = String::new();
-    if head.read_line(&mut line)? == 0 {
-        return Ok(None);
-    }
+/// Repeats one chunk, so that a long response takes no memory.
+fn filler(len: usize) -> Response<BoxBody<Bytes, Infallible>> {
+    let chunk = Bytes::from_static(&[b'x'; 8192]);
+    let rest = chunk.slice(..len % chunk.len());
+    let frames = iter::repeat_n(chunk.clone(), len / chunk.len())
+        .chain([rest])
+        .map(|bytes| Ok(Frame::data(bytes)));
 
-    let mut words = line.split_ascii_whitespace();
-    let (Some(method), Some(path), Some(version)) = (words.next(), words.next(), words.next())
-    else {
-        return Err(io::ErrorKind::InvalidData.into());
-    };
-    let (path, query) = path.split_once('?').unwrap_or((path, ""));
-    let mut request = Request {
-        method: method.to_owned(),
-        path: path.to_owned(),
-        close: version == "HTTP/1.0" || query == "close",
-        accepts_html: false,
-    };
-
-    loop {
-        let mut header = String::new();
-        if head.read_line(&mut header)? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let header = header.trim_end();
-        if header.is_empty() {
-            return Ok(Some(request));
-        }
-
-        let Some((name, value)) = header.split_once(':') else {
-            continue;
-        };
-        if name.eq_ignore_ascii_case("connection") {
-            request.close |= value.trim().eq_ignore_ascii_case("close");
-        } else if name.eq_ignore_ascii_case("accept") {
-            request.accepts_html = value.contains("text/html");
-        } else if name.eq_ignore_ascii_case("content-length") && value.trim() != "0" {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-    }
+    Response::builder()
+        .header(CONTENT_TYPE, "application/octet-stream")
+        .header(CONTENT_LENGTH, len)
+        .body(StreamBody::new(stream::iter(frames)).boxed())
+        .expect("the headers are valid")
 }
 
-/// Converts IPv4-mapped IPv6 addresses (`::ffff:…`) to IPv4.
-fn canonical(addr: SocketAddr) -> SocketAddr {
-    SocketAddr::new(addr.ip().to_canonical(), addr.port())
+fn text(
+    status: StatusCode,
+    content_type: &'static str,
+    body: &str,
+) -> Response<BoxBody<Bytes, Infallible>> {
+    Response::builder()
+        .status(status)
+        .header(CONTENT_TYPE, content_type)
+        .body(body.to_owned().boxed())
+        .expect("the header is valid")
 }
+
+/// The maximum number of concurrent connections. Any more are closed immediately.
+const MAX_CONNECTIONS: usize = 256;
+const MAX_HEAD_LEN: usize = 8 * 1024;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_BYTES_LEN: usize = 64 * 1024 * 1024;
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+/// The page for browsers. It loads `/json`.
+const PAGE: &str = include_str!("hello.html");
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
 
     #[test]
     fn a_connection_carries_several_requests() {
-        let mut wire =
-            &b"GET /json HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.1\r\nConnection: close\r\n\r\n"[..];
-        let first = read_request(&mut wire).unwrap().unwrap();
-        assert_eq!((first.path.as_str(), first.close), ("/json", false));
-        assert!(read_request(&mut wire).unwrap().unwrap().close);
-        assert!(read_request(&mut wire).unwrap().is_none());
+        let received = exchange(
+            "GET /json HTTP/1.1\r\n\r\nGET /bytes/20000?close HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\n\r\n",
+        );
+        assert!(received.contains(r#""client":"127.0.0.1""#), "{received}");
+        assert!(received.ends_with(&format!("\n{}", "x".repeat(20000))));
     }
 
     #[test]
     fn malformed_requests_and_endless_headers_are_rejected() {
-        assert!(read_request(&mut &b"\x16\x03\x01\n"[..]).is_err());
-        let endless = [b"GET / HTTP/1.1\r\n".as_slice(), &vec![b'a'; 64 * 1024]].concat();
-        assert!(read_request(&mut endless.as_slice()).is_err());
+        assert!(exchange("\x16\x03\x01\n").starts_with("HTTP/1.1 400"));
+        let endless = format!("{:a<MAX_HEAD_LEN$}", "GET / HTTP/1.1\r\n");
+        assert!(exchange(&endless).starts_with("HTTP/1.1 431"));
+    }
+
+    #[tokio::main(flavor = "current_thread")]
+    async fn exchange(requests: &str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        client.write_all(requests.as_bytes()).await.unwrap();
+
+        let identity = Arc::new(Identity {
+            task: "web.1".into(),
+            node: "node01".into(),
+        });
+        let mut received = String::new();
+        tokio::select! {
+            () = accept(listener, &identity) => unreachable!(),
+            read = client.read_to_string(&mut received) => read.unwrap(),
+        };
+        received
     }
 }

@@ -12,7 +12,6 @@ use std::{
 
 use nix::{
     mount::{MsFlags, mount},
-    sched::{CloneFlags, unshare},
     sys::{
         prctl,
         resource::{Resource, getrlimit, setrlimit},
@@ -20,6 +19,7 @@ use nix::{
     },
     unistd::sethostname,
 };
+use overlay_linux::userns::{Namespaces, unshare};
 
 use crate::{
     catalog::{self, Catalog, Program},
@@ -67,7 +67,7 @@ fn exec_program(dir: &TaskDir, files: Option<&OsString>) -> Result<Infallible, i
     };
 
     sethostname(&launch.hostname)?;
-    unshare(CloneFlags::CLONE_NEWNS)?;
+    unshare(Namespaces::MOUNT)?;
 
     let scratch = dir.path().canonicalize()?.join("files");
     fs::create_dir_all(&scratch)?;

@@ -483,12 +483,7 @@ pub(crate) fn parse_signal(name: &str) -> Signal {
 /// Derives a stable, Docker-style container id (64 hexadecimal digits) for a task that runs without
 /// an engine.
 pub fn container_id(task: &str) -> String {
-    let digest = ring::digest::digest(&ring::digest::SHA256, task.as_bytes());
-    digest
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(ring::digest::digest(&ring::digest::SHA256, task.as_bytes()))
 }
 
 #[cfg(test)]

@@ -18,8 +18,9 @@ use std::{
 
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
-    sched::{CloneFlags, setns, unshare},
+    sched::{CloneFlags, setns},
 };
+use overlay_linux::userns::{Namespaces, unshare};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -70,7 +71,7 @@ fn start(dir: &TaskDir, args: &[OsString]) -> io::Result<(Child, Processes, LogW
     setns(io::stdin().as_fd(), CloneFlags::CLONE_NEWNET)?;
 
     // Leave the mount namespace to init, because the shim needs the node's /proc.
-    unshare(CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWPID)?;
+    unshare(Namespaces::HOSTNAME | Namespaces::IPC | Namespaces::PID)?;
 
     let (reader, writer) = io::pipe()?;
     let mut child = Command::new("/proc/self/exe")

@@ -5,9 +5,9 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use ring::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use sha2::{Digest as _, Sha256};
 
 use super::InstallError;
 use super::files::{MARK_KEY, MARK_VALUE};
@@ -86,7 +86,7 @@ impl Runtime {
         if self == Self::PodmanNetavark {
             return json!({
                 "name": name,
-                "id": format!("{:x}", Sha256::digest(&name)),
+                "id": hex::encode(digest(&SHA256, name.as_ref())),
                 "driver": PLUGIN_NAME,
                 "ipv6_enabled": false,
                 "internal": false,

@@ -9,12 +9,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
 };
 
 use nix::sys::resource::{Resource, getrlimit};
+use overlay_linux::sockets;
 use socket2::{Domain, SockFilter, Socket, Type};
 
 use crate::{FailedObject, PortKey, Protocol, Report, model::topology::DesiredState};
@@ -222,49 +223,18 @@ fn max_sockets() -> usize {
 /// The addresses of the listening TCP sockets and of the UDP sockets in this thread's namespace.
 fn listeners() -> BTreeMap<PortKey, Vec<IpAddr>> {
     let lists = [
-        (Protocol::Tcp, "tcp"),
-        (Protocol::Tcp, "tcp6"),
-        (Protocol::Udp, "udp"),
-        (Protocol::Udp, "udp6"),
+        (Protocol::Tcp, sockets::tcp_listeners()),
+        (Protocol::Udp, sockets::udp_sockets()),
     ];
 
     let mut listeners: BTreeMap<PortKey, Vec<IpAddr>> = BTreeMap::new();
-    for (protocol, file) in lists {
-        let text = fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
-        for socket in text
-            .lines()
-            .filter_map(|line| parse_listener(line, protocol))
-        {
+    for (protocol, list) in lists {
+        for socket in list.unwrap_or_default() {
             let port = PortKey::new(protocol, socket.port());
-            listeners
-                .entry(port)
-                .or_default()
-                .push(socket.ip().to_canonical());
+            listeners.entry(port).or_default().push(socket.ip());
         }
     }
     listeners
-}
-
-/// Parses a line such as `0: 3500007F:0035 00000000:0000 0A …`. Addresses are 32-bit words in
-/// native byte order, and state `0A` is `TCP_LISTEN`.
-fn parse_listener(line: &str, protocol: Protocol) -> Option<SocketAddr> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (addr, port) = fields.next()?.split_once(':')?;
-    if protocol == Protocol::Tcp && fields.nth(1)? != "0A" {
-        return None;
-    }
-
-    let mut bytes = Vec::new();
-    for start in (0..addr.len()).step_by(8) {
-        let word = u32::from_str_radix(addr.get(start..start + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(ipv4) => IpAddr::from(ipv4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
-    };
-
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
 /// The classic BPF instruction `BPF_RET | BPF_K`, whose argument is the number of bytes to accept.

@@ -237,28 +237,19 @@ impl KeyBytes {
 
 impl Serialize for KeyBytes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let digits: Vec<String> = self.0.iter().map(|byte| format!("{byte:02x}")).collect();
-        serializer.serialize_str(&digits.concat())
+        serializer.serialize_str(&hex::encode(&self.0))
     }
 }
 
 impl<'de> Deserialize<'de> for KeyBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = Cow::<'de, str>::deserialize(deserializer)?;
-        let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(parse_hex_byte).collect();
 
-        // The error must not contain the key.
-        bytes
+        // The error must not contain a part of the key.
+        hex::decode(text.as_bytes())
             .map(Self)
-            .ok_or_else(|| D::Error::custom("a key is not hexadecimal"))
+            .map_err(|_| D::Error::custom("a key is not hexadecimal"))
     }
-}
-
-fn parse_hex_byte(digits: &[u8]) -> Option<u8> {
-    if digits.len() != 2 {
-        return None;
-    }
-    u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }
 
 impl fmt::Debug for KeyBytes {

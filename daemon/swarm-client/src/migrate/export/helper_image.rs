@@ -5,8 +5,8 @@ use std::{fs, io};
 
 /// A root file system as a tar archive, and the command that runs this program in it.
 pub(super) fn build() -> io::Result<(Vec<u8>, Vec<String>)> {
-    let mut archive = Vec::new();
-    append(&mut archive, "swarm-bin", &fs::read("/proc/self/exe")?);
+    let mut archive = tar::Builder::new(Vec::new());
+    append(&mut archive, "swarm-bin", &fs::read("/proc/self/exe")?)?;
 
     // Unless the program is static, it needs its loader and libraries.
     let maps = fs::read_to_string("/proc/self/maps")?;
@@ -22,7 +22,7 @@ pub(super) fn build() -> io::Result<(Vec<u8>, Vec<String>)> {
             continue;
         }
 
-        append(&mut archive, name, &fs::read(path)?);
+        append(&mut archive, name, &fs::read(path)?)?;
         if name.starts_with("ld-") {
             command.push(format!("/{name}"));
         } else {
@@ -35,23 +35,13 @@ pub(super) fn build() -> io::Result<(Vec<u8>, Vec<String>)> {
         command.extend(["--preload".to_owned(), libraries.join(":")]);
     }
     command.push("/swarm-bin".to_owned());
-    archive.extend([0; 2 * BLOCK_LEN]);
-    Ok((archive, command))
+    Ok((archive.into_inner()?, command))
 }
 
-/// Appends an executable file in the original tar format, whose numbers are octal text.
-fn append(archive: &mut Vec<u8>, name: &str, content: &[u8]) {
-    let (mode, owner, size, modified) = (0o755, 0, content.len(), 0);
-    let fields = format!(
-        "{name:\0<100.100}{mode:07o}\0{owner:07o}\0{owner:07o}\0{size:011o}\0{modified:011o}\0"
-    );
-
-    // The checksum counts its own field as spaces.
-    let checksum: u32 = fields.bytes().chain([b' '; 8]).map(u32::from).sum();
-    for part in [format!("{fields}{checksum:06o}\0 ").as_bytes(), content] {
-        archive.extend_from_slice(part);
-        archive.resize(archive.len().next_multiple_of(BLOCK_LEN), 0);
-    }
+/// Appends an executable file that belongs to root.
+fn append(archive: &mut tar::Builder<Vec<u8>>, name: &str, content: &[u8]) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_mode(0o755);
+    header.set_size(content.len() as u64);
+    archive.append_data(&mut header, name, content)
 }
-
-const BLOCK_LEN: usize = 512;

@@ -7,7 +7,7 @@ pub(crate) mod sockets;
 use std::sync::Arc;
 
 use axum::extract::FromRef;
-use sha2::{Digest as _, Sha256};
+use ring::digest;
 use swarm_io::Spawner;
 use swarm_node::Node;
 use swarm_state::{NodeId, Operation, Reply, ReplyValue, RequestError, State, Timestamp};
@@ -101,17 +101,14 @@ pub(crate) fn warning(reply: Reply) -> Option<String> {
 
 /// The SHA-256 digest of some byte strings, as 64 hexadecimal digits.
 pub(crate) fn sha256_hex(parts: &[&[u8]]) -> String {
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&digest::SHA256);
     for part in parts {
         hash.update(part);
         // Without a separator, ("ab", "c") and ("a", "bc") would have the same digest.
-        hash.update([0]);
+        hash.update(&[0]);
     }
 
-    hash.finalize()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(hash.finish())
 }
 
 impl FromRef<AppState> for Arc<EventLog> {

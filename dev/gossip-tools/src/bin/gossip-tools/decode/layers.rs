@@ -4,7 +4,7 @@
 use overlay_gossip::wire::{Envelope, Reader, Token, decompress};
 use serde_json::{Map, Value, json};
 
-use super::value::{Result, address, bytes, hex, map, value};
+use super::value::{Result, address, bytes, map, value};
 
 pub(crate) struct Decoder<'e> {
     pub(crate) envelope: &'e Envelope,
@@ -179,7 +179,7 @@ fn metadata(raw: &[u8]) -> Value {
 fn user_message(body: &[u8]) -> Result<Value> {
     let (&kind, rest) = body.split_first().ok_or("empty")?;
     if kind == 0xc7 {
-        return Ok(json!({ "tables": hex(rest) }));
+        return Ok(json!({ "tables": hex::encode(rest) }));
     }
     let mut r = Reader(rest);
     let body = value(&mut r)?;

@@ -35,12 +35,8 @@ pub(crate) fn map(
 pub(crate) fn bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.into(),
-        _ => format!("hex:{}", hex(bytes)).into(),
+        _ => format!("hex:{}", hex::encode(bytes)).into(),
     }
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// An IP address with its length in bytes.
@@ -50,7 +46,7 @@ pub(crate) fn address(bytes: &[u8]) -> Value {
     } else if let Ok(octets) = <[u8; 16]>::try_from(bytes) {
         Ipv6Addr::from(octets).to_canonical().to_string()
     } else {
-        hex(bytes)
+        hex::encode(bytes)
     };
     format!("{text} ({} bytes)", bytes.len()).into()
 }
