@@ -9,30 +9,41 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: true
 jobs:
-  test:
-    runs-on: ubuntu-latest
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install
+      # Ubuntu forbids user namespaces by default, and the tests need them.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # As on a contributor's machine: without CI, whatever needs a missing program is skipped. The Debian job skips nothing.
+      - run: env -u CI ./check
+  debian:
+    runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      - uses: actions/cache@v4
+      - uses: ./.github/actions/debian
         with:
-          path: |
-            ~/.cargo/registry
-            target
-          key: cargo-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock') }}
-      - uses: mamba-org/setup-micromamba@v2
-      # Ubuntu forbids it by default; tests as an ordinary user need it.
-      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      # Root, because most tests create network namespaces. -E and PATH keep the runner's rustup and cargo.
-      - run: sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run
-      # The cache step cannot read files of root.
-      - run: sudo chown -R "$USER" target ~/.cargo
-        if: always()
-  features:
-    runs-on: ubuntu-latest
+          command: .ci/run
+  base-crates:
+    strategy:
+      fail-fast: false
+      matrix:
+        # On Apple Silicon, overlay-raft needs a protoc that the runners do not have.
+        os: [macos-15-intel, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    defaults:
+      run:
+        shell: bash
     steps:
+      - run: git config --global core.autocrlf false
       - uses: actions/checkout@v4
-      - run: dev/scripts/features
+      - run: rustup toolchain install
+      # Without CI, the tests that need Linux or serf are reported as ignored.
+      - run: env -u CI cargo test --all-features -p overlay-core -p overlay-gossip -p overlay-ipam -p overlay-lb -p overlay-raft
   # Compares the public API with the last release.
   semver:
     runs-on: ubuntu-latest

@@ -83,6 +83,11 @@ done <<<"$internal"
 unpublished=$(git grep -nE '^\[(patch|replace)|\bgit *= *"' -- '*Cargo.toml' '*.cargo/config.toml' || true)
 [ -z "$unpublished" ] || complain "depend on published crates instead of"$'\n'"$unpublished"
 
+# The tests reuse the demo's build only if they enable no further feature in it.
+features() { cargo tree --workspace --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//' | sort -u; }
+rebuilt=$(comm -23 <(features --edges no-dev) <(features))
+[ -z "$rebuilt" ] || complain "add the features that tests enable in these packages to dev/workspace-features"$'\n'"$rebuilt"
+
 # These crates run inside other programs, so their tasks need an owner (swarm-io). The supervisor of a node is the root of that tree.
 detached=$(git grep -nE 'tokio::spawn\(|spawn_blocking\(|block_in_place\(' -- swarm/swarm-{diagnosis,node,runtime}/src daemon/swarm-{docker,dashboard}/src |
   grep -v 'tokio::spawn(supervisor.run())' || true)

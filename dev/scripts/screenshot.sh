@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Makes docs/images/demo.png: the web page of a demo with a node that has lost its power, and a blocked link.
-# Needs chromium, curl, and target/release/swarm-bin or SWARM_BIN.
+# Needs chromium, curl, and target/debug/swarm-bin or SWARM_BIN.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-program=${SWARM_BIN:-target/release/swarm-bin}
+program=${SWARM_BIN:-target/debug/swarm-bin}
 
 dir=$(mktemp -d)
 trap 'TMPDIR=$dir "$program" demo-stop; rm -rf "$dir"' EXIT

@@ -26,6 +26,12 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
+
 extern crate alloc;
 
 #[cfg(feature = "std")]

@@ -1,5 +1,5 @@
 //! Benchmarks of `overlay-ipam`, in CPU time of the thread:
-//! `cargo run --profile dist -p ipam-bench`.
+//! `cargo run --release -p ipam-bench`.
 //!
 //! Prints median, minimum and maximum of several rounds. Each round contains all rows. `--json`
 //! prints one object.

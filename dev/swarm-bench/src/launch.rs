@@ -46,7 +46,7 @@ pub(crate) fn launch(swarm_bin: Option<&Path>) -> Result<ExitCode, BenchError> {
 
     if build_kind() != "optimised" {
         out::stderr_line(
-            "this build is not optimised for speed; for comparable results use --profile dist",
+            "this build is not optimised for speed; for comparable results use --release",
         );
     }
     if !status.success() {

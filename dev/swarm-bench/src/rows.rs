@@ -124,13 +124,12 @@ pub(crate) fn cpu_cores() -> usize {
     std::thread::available_parallelism().map_or(0, usize::from)
 }
 
-/// How this program was compiled. Only `optimised`, as with the profile `dist`, gives comparable
-/// results.
+/// How this program was compiled. Only `optimised`, as with `--release`, gives comparable results.
 pub(crate) fn build_kind() -> &'static str {
-    match env!("OPT_LEVEL") {
-        "3" => "optimised",
-        "0" => "debug",
-        _ => "partly optimised",
+    if cfg!(debug_assertions) {
+        "debug"
+    } else {
+        "optimised"
     }
 }
 

@@ -1,6 +1,6 @@
 //! The load of the leader and of a worker while a large swarm grows, starts its tasks and idles.
 //!
-//! `cargo run --profile dist -p swarm-sim --example large -- NODES TASKS`
+//! `cargo run --release -p swarm-sim --example large -- NODES TASKS`
 #![expect(clippy::print_stdout, reason = "an example prints its result")]
 
 use swarm_sim::LargeSwarm;

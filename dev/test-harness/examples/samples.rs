@@ -11,7 +11,9 @@ fn main() -> ExitCode {
 }
 
 #[test]
-fn passes() {}
+fn passes() {
+    eprintln!("seed: {:?}", std::env::var("PROPTEST_RNG_SEED"));
+}
 
 #[test(alone)]
 fn passes_alone() {}
@@ -41,7 +43,11 @@ fn lacks_a_program() {}
 
 #[test]
 #[ignore = "takes an hour"]
-fn is_long() {}
+fn is_long() {
+    if std::env::var_os("REALLY").is_some() {
+        std::thread::sleep(std::time::Duration::from_secs(3600));
+    }
+}
 
 #[test(slow)]
 fn second_tier() {}

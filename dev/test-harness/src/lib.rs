@@ -13,6 +13,10 @@ mod runner;
 mod times;
 mod wait;
 
+// For crates that are `no_std`.
+#[doc(hidden)]
+pub use std::process::Termination;
+
 pub use child::cannot_run;
 pub use corpus::replay_corpus;
 #[doc(hidden)]

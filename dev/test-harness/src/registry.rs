@@ -1,6 +1,7 @@
 //! The tests of this binary, as `#[test]` registers them.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// A test and its options. Each option of `#[test(…)]` is a method.
 #[derive(Debug)]
@@ -82,6 +83,16 @@ impl Test {
         self.path
             .split_once("::")
             .map_or(self.path, |(_, name)| name)
+    }
+
+    /// How long the test may take on an idle machine.
+    pub(crate) fn timeout(&self) -> Duration {
+        let minutes = match (self.ignore_reason, self.is_slow) {
+            (Some(_), _) => 60,
+            (None, true) => 5,
+            (None, false) => 1,
+        };
+        Duration::from_secs(minutes * 60)
     }
 
     pub(crate) fn has_requirements(&self) -> bool {

@@ -1,8 +1,9 @@
 //! Starts a process for each test, and decides how its outcome is reported.
 
 use std::io::{self, Read, Seek};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
 use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
 use std::{env, fs, thread};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
@@ -11,6 +12,7 @@ use tempfile::NamedTempFile;
 use crate::child::{self, CANNOT_RUN_PREFIX, Mode, PASSED};
 use crate::filters;
 use crate::registry::Test;
+use crate::wait::{poll, scaled};
 
 /// Runs the tests of this binary. Takes the arguments of the standard harness.
 pub fn main() -> ExitCode {
@@ -131,20 +133,26 @@ fn run_process(test: &Test, mode: Mode, captures: bool) -> io::Result<Outcome> {
         .arg(outcome_file.path())
         .stdin(Stdio::null());
 
+    // The same commit gets the same result on every machine. `dev/scripts/explore` tries other seeds.
+    if !is_set(SEED_VARIABLE) {
+        command.env(SEED_VARIABLE, "1");
+    }
+
     // A file, not a pipe: a program that outlives the test would keep a pipe open.
     let mut output_file = tempfile::tempfile()?;
     if captures {
         command.stdout(output_file.try_clone()?);
         command.stderr(output_file.try_clone()?);
     }
-    let status = command.status()?;
+    let timeout = scaled(test.timeout());
+    let status = wait_or_kill(command.spawn()?, timeout)?;
 
     let outcome = fs::read_to_string(outcome_file.path())?;
     if let Some(reason) = outcome.strip_prefix(CANNOT_RUN_PREFIX) {
         let reason = reason.to_owned();
         return Ok(Outcome::CannotRun { reason });
     }
-    if outcome == PASSED && status.success() {
+    if outcome == PASSED && status.is_some_and(|status| status.success()) {
         return Ok(Outcome::Passed);
     }
 
@@ -152,14 +160,28 @@ fn run_process(test: &Test, mode: Mode, captures: bool) -> io::Result<Outcome> {
     output_file.rewind()?;
     output_file.read_to_end(&mut bytes)?;
     let printed = String::from_utf8_lossy(&bytes);
-    let output = format!("{printed}\nthe process of the test ended with {status}");
+    let output = match status {
+        Some(status) => format!("{printed}\nthe process of the test ended with {status}"),
+        None => format!("{printed}\nthe test timed out after {timeout:?}"),
+    };
     Ok(Outcome::Failed { output })
+}
+
+/// Returns `None` if the process had to be killed.
+fn wait_or_kill(mut child: Child, timeout: Duration) -> io::Result<Option<ExitStatus>> {
+    let status = poll(timeout, || child.try_wait().transpose()).transpose()?;
+    if status.is_none() {
+        child.kill()?;
+        child.wait()?;
+    }
+    Ok(status)
 }
 
 fn is_set(variable: &str) -> bool {
     env::var_os(variable).is_some_and(|value| !value.is_empty())
 }
 
+const SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
 const SLOW: &str = "second tier: run dev/scripts/slow-tests";
 
 /// Tests of networks wait most of the time.

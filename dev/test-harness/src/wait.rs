@@ -22,16 +22,25 @@ pub fn wait_until(what: &str, timeout: Duration, mut condition: impl FnMut() -> 
 ///
 /// After the [`scaled`] timeout.
 #[track_caller]
-pub fn wait_for<T>(what: &str, timeout: Duration, mut attempt: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for<T>(what: &str, timeout: Duration, attempt: impl FnMut() -> Option<T>) -> T {
     let timeout = scaled(timeout);
+    let Some(value) = poll(timeout, attempt) else {
+        panic!("not within {timeout:?}: {what}");
+    };
+    value
+}
+
+pub(crate) fn poll<T>(timeout: Duration, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {
         if let Some(value) = attempt() {
-            return value;
+            return Some(value);
         }
 
         let elapsed = start.elapsed();
-        assert!(elapsed < timeout, "not within {timeout:?}: {what}");
+        if elapsed >= timeout {
+            return None;
+        }
 
         // Short waits are measured precisely, and long ones leave the CPU to other tests.
         thread::sleep((elapsed / 20).clamp(MIN_PAUSE, MAX_PAUSE));

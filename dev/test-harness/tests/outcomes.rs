@@ -67,6 +67,32 @@ fn a_test_runs_if_any_filter_matches_and_it_is_not_skipped() {
 }
 
 #[test]
+fn a_test_that_hangs_fails() {
+    let output = Command::new(test_harness::example("test-harness", "samples"))
+        .args(["--ignored", "is_long"])
+        .envs([("REALLY", "1"), ("TIMEOUT_FACTOR", "0")])
+        .output()
+        .unwrap();
+
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stdout).contains("the test timed out"));
+}
+
+#[test]
+fn the_seed_is_fixed_unless_the_user_chooses_one() {
+    for (chosen, expected) in [("", "1"), ("7", "7")] {
+        let output = Command::new(test_harness::example("test-harness", "samples"))
+            .args(["--nocapture", "--exact", "passes"])
+            .env("PROPTEST_RNG_SEED", chosen)
+            .output()
+            .unwrap();
+
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(printed.trim(), format!("seed: Ok({expected:?})"));
+    }
+}
+
+#[test]
 fn times_are_recorded_on_request() {
     let file = tempfile::NamedTempFile::new().unwrap();
     Command::new(test_harness::example("test-harness", "samples"))

@@ -121,7 +121,8 @@ const EVENT_BYTES: usize = 256;
 mod tests {
     use super::*;
 
-    #[::tokio::test]
+    #[test]
+    #[::tokio::main(flavor = "current_thread")]
     async fn a_slow_reader_learns_how_many_events_it_has_missed() {
         let large = Event::Message {
             payload: vec![0; 1 << 20].into(),

@@ -322,7 +322,8 @@ mod tests {
     use super::*;
     use crate::Profile;
 
-    #[::tokio::test]
+    #[test]
+    #[::tokio::main(flavor = "current_thread")]
     async fn every_handle_learns_why_the_agent_has_stopped() {
         let agent = start().await;
         agent.shutdown().await;
@@ -336,7 +337,8 @@ mod tests {
         }
     }
 
-    #[::tokio::test]
+    #[test]
+    #[::tokio::main(flavor = "current_thread")]
     async fn dropping_the_last_handle_ends_the_task() {
         let agent = start().await;
         let mut changed = agent.changed();

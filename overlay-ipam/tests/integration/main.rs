@@ -8,6 +8,10 @@
     reason = "tests"
 )]
 
+#[macro_use]
+extern crate test_harness;
+use test_harness::main;
+
 mod behaviour;
 mod churn;
 mod model;

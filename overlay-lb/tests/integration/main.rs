@@ -8,6 +8,10 @@
     reason = "tests"
 )]
 
+#[macro_use]
+extern crate test_harness;
+use test_harness::main;
+
 mod access;
 mod balancer;
 mod bug_reports;

@@ -122,7 +122,8 @@ mod tests {
     use crate::tokio::{Start, TcpTransport, start_with_store};
     use crate::{ApplyError, Config, MemberId, MemoryLog, RestoreError, StateMachine};
 
-    #[::tokio::test]
+    #[test]
+    #[::tokio::main(flavor = "current_thread")]
     async fn both_ends_need_a_certificate_for_the_name_of_the_cluster() {
         let ours = Authority::new();
         let others = Authority::new();
@@ -138,7 +139,8 @@ mod tests {
         assert!(!are_connected(&client, &member).await);
     }
 
-    #[::tokio::test]
+    #[test]
+    #[::tokio::main(flavor = "current_thread")]
     async fn members_replicate_over_tls() {
         let authority = Authority::new();
         let mut members = Vec::new();

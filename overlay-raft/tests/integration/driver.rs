@@ -12,7 +12,8 @@ use overlay_raft::{
 };
 use test_harness::scaled;
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn the_first_member_leads_and_commits_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config {
@@ -34,7 +35,8 @@ async fn the_first_member_leads_and_commits_at_once() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn each_of_many_concurrent_proposals_gets_its_own_reply() {
     let dir = tempfile::tempdir().unwrap();
     let (raft, _outgoing) = start(config(1), dir.path(), bootstrap(), Journal::default()).unwrap();
@@ -55,7 +57,8 @@ async fn each_of_many_concurrent_proposals_gets_its_own_reply() {
 }
 
 /// The driver handles 1,024 requests at a time.
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn no_request_is_lost_between_two_batches() {
     let store = MemoryLog::default();
     let (raft, _outgoing) =
@@ -70,7 +73,8 @@ async fn no_request_is_lost_between_two_batches() {
     assert_eq!(raft.stats().malformed, 3000);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn an_invalid_configuration_leaves_the_store_empty() {
     let dir = tempfile::tempdir().unwrap();
     let invalid = Config {
@@ -83,7 +87,8 @@ async fn an_invalid_configuration_leaves_the_store_empty() {
     raft.shutdown().await;
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_restarted_single_member_has_its_state_and_leads_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config {
@@ -116,7 +121,8 @@ async fn a_restarted_single_member_has_its_state_and_leads_at_once() {
     raft.shutdown().await;
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn two_of_three_members_continue_without_their_leader() {
     let cluster = Cluster::new(3).await;
     for n in 0..10 {
@@ -151,7 +157,8 @@ async fn two_of_three_members_continue_without_their_leader() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_new_member_starts_with_a_snapshot() {
     let cluster = Cluster::with_election_ticks(1, TICKS_PER_HOUR).await;
     for n in 0..60u8 {
@@ -172,7 +179,8 @@ async fn a_new_member_starts_with_a_snapshot() {
     assert_eq!(cluster.member(2).with(|journal| journal.members.len()), 2);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_removed_member_stops_and_cannot_be_added_again() {
     let cluster = Cluster::new(3).await;
     cluster.member(1).remove_member(id(3)).await.unwrap();
@@ -192,7 +200,8 @@ async fn a_removed_member_stops_and_cannot_be_added_again() {
     assert!(matches!(result, Err(ProposeError::NotLeader { .. })));
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn one_of_three_members_continues_alone_and_the_others_stop() {
     let cluster = Cluster::new(3).await;
     cluster.member(1).propose(b"a".to_vec()).await.unwrap();
@@ -253,7 +262,8 @@ async fn one_of_three_members_continues_alone_and_the_others_stop() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_member_continues_when_the_disk_has_space_again() {
     let is_full = Arc::new(AtomicBool::new(false));
     let store = LimitedLog {
@@ -300,7 +310,8 @@ impl LogStore for LimitedLog {
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_leadership_transfer_needs_no_election_timeout() {
     let cluster = Cluster::with_election_ticks(3, TICKS_PER_HOUR).await;
     in_time(cluster.member(1).transfer_leadership(id(2))).await;
@@ -315,7 +326,8 @@ async fn a_leadership_transfer_needs_no_election_timeout() {
     cluster.member(2).propose(b"y".to_vec()).await.unwrap();
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_member_does_not_resume_without_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let resumed = start(config(1), dir.path(), Start::Resume, Journal::default());
@@ -329,7 +341,8 @@ async fn a_member_does_not_resume_without_its_log() {
     assert_eq!(raft.status().borrow().role, Role::Learner);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_member_that_joins_again_under_its_old_id_stops() {
     let cluster = Cluster::new(3).await;
     cluster.member(3).shutdown().await;
@@ -342,7 +355,8 @@ async fn a_member_that_joins_again_under_its_old_id_stops() {
     cluster.member(1).propose(b"x".to_vec()).await.unwrap();
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_member_stops_at_a_command_that_it_cannot_apply() {
     let dir = tempfile::tempdir().unwrap();
     let (raft, _outgoing) = start(config(1), dir.path(), bootstrap(), Journal::default()).unwrap();
@@ -355,7 +369,8 @@ async fn a_member_stops_at_a_command_that_it_cannot_apply() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn random_bytes_are_counted_and_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let (raft, _outgoing) = start(config(1), dir.path(), bootstrap(), Journal::default()).unwrap();

@@ -12,7 +12,8 @@ use test_harness::scaled;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn members_join_through_any_member_and_propose_there() {
     let members = cluster().await;
 
@@ -28,7 +29,8 @@ async fn members_join_through_any_member_and_propose_there() {
 }
 
 /// hashicorp/raft#503, consul#22064.
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_leader_whose_disk_hangs_or_is_full_hands_over_and_keeps_answering() {
     for fault in [Fault::DiskHangs, Fault::DiskIsFull] {
         let members = cluster().await;
@@ -48,7 +50,8 @@ async fn a_leader_whose_disk_hangs_or_is_full_hands_over_and_keeps_answering() {
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_leader_whose_state_machine_hangs_hands_over_and_says_so() {
     let members = cluster().await;
     fail_leader(&members, Fault::ApplyHangs).await;
@@ -61,7 +64,8 @@ async fn a_leader_whose_state_machine_hangs_hands_over_and_says_so() {
     first.read_barrier().await.unwrap();
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_follower_whose_state_machine_hangs_takes_no_more_entries_and_catches_up_later() {
     let members = cluster().await;
     let (leader, follower) = (&members[0].raft, &members[2].raft);
@@ -83,7 +87,8 @@ async fn a_follower_whose_state_machine_hangs_takes_no_more_entries_and_catches_
     assert_eq!(follower.with(|counter| counter.count), 64);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_panic_or_a_write_error_stops_only_its_member() {
     for fault in [Fault::ApplyPanics, Fault::DiskPanics, Fault::DiskFails] {
         let members = cluster().await;
@@ -101,7 +106,8 @@ async fn a_panic_or_a_write_error_stops_only_its_member() {
 }
 
 /// renegade#634, typesense#2859, frugalos#54: copies of a large snapshot delay the first one.
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_large_snapshot_gets_more_time_before_it_is_sent_again() {
     let counter = Counter {
         padding: 8 << 20,

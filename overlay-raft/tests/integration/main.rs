@@ -12,6 +12,10 @@
     reason = "the tests read the clock and open sockets"
 )]
 
+#[macro_use]
+extern crate test_harness;
+use test_harness::main;
+
 mod driver;
 mod fuzz;
 mod half_failed;

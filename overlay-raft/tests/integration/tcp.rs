@@ -14,7 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_restarted_member_gets_what_it_has_missed() {
     let dir = tempfile::tempdir().unwrap();
     let first = Member::start(1, dir.path());
@@ -48,7 +49,8 @@ async fn a_restarted_member_gets_what_it_has_missed() {
     assert_eq!(second.raft.with(|lines| lines.0.clone()), ["a", "b"]);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_new_member_gets_a_large_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let first = Member::start(1, dir.path());
@@ -77,7 +79,8 @@ async fn a_new_member_gets_a_large_snapshot() {
     assert!(second.raft.stats().snapshots_restored >= 1);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_connection_with_an_invalid_length_is_closed() {
     let dir = tempfile::tempdir().unwrap();
     let member = Member::start(1, dir.path());

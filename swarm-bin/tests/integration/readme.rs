@@ -24,11 +24,11 @@ const PRELUDE: &str = r#"
 set -e
 cargo() {
     case "$*" in
-    "run --release -p swarm-bin -- "*)
-        mkdir -p target/release
-        ln -s "$SWARM_BIN" target/release/swarm-bin
-        shift 5
-        target/release/swarm-bin "$@" ;;
+    "run --bin swarm-bin -- "*)
+        mkdir -p target/debug
+        ln -s "$SWARM_BIN" target/debug/swarm-bin
+        shift 4
+        target/debug/swarm-bin "$@" ;;
     "run -p "*" --example "*) "./$3-$5" ;;
     *) return 1 ;;
     esac

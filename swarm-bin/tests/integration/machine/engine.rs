@@ -7,9 +7,9 @@ use test_harness::runtime_layer;
 
 use super::Machine;
 
-/// The layer that a test gets when it asks for `docker`. `dev/scripts/engines` selects newer ones.
+/// The layer that a test gets when it asks for `docker`. `dev/scripts/engines` selects others.
 pub fn docker_layer() -> String {
-    env::var("TEST_ENGINE").unwrap_or_else(|_| "docker".to_owned())
+    env::var("TEST_ENGINE").unwrap_or_else(|_| "docker-stable".to_owned())
 }
 
 /// An API version that the engine of [`docker_layer`] accepts.

@@ -276,7 +276,7 @@ fn rolling_updates_lose_no_connection() {
 
 /// 20,000 requests.
 #[test(namespaces, alone)]
-#[ignore = "a measurement that takes minutes; run it with `--profile dist`"]
+#[ignore = "a measurement that takes minutes; run it with `--release`"]
 fn twenty_rolling_updates_lose_none_of_20000_connections() {
     let slowest = update_under_load(20, Duration::from_secs(5));
     assert!(
@@ -391,7 +391,7 @@ fn streams_flow_while_other_tasks_start_and_stop() {
 
 /// 200 tasks.
 #[test(namespaces, alone)]
-#[ignore = "a measurement that takes minutes; run it with `--profile dist`"]
+#[ignore = "a measurement that takes minutes; run it with `--release`"]
 fn streams_flow_while_200_tasks_start_and_stop() {
     streams_beside_other_tasks(10, 20);
 }

@@ -21,8 +21,7 @@ use crate::{
 
 #[test(slow, root, programs("nft"))]
 fn both_paths_deliver_the_same_frames() {
-    let seed = std::env::var("PROPTEST_RNG_SEED")
-        .map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
+    let seed = std::env::var("PROPTEST_RNG_SEED").unwrap().parse().unwrap();
     let [fast, ordinary] = [FastPath::Auto, FastPath::Off].map(|setting| exchange(setting, seed));
 
     assert!(

@@ -108,7 +108,7 @@ directory, and for some clusters `serf`. Missing programs are reported, and thei
 namespaces is changed.
 
 Examples:
-  cargo build --profile dist -p gossip-tools
+  cargo build --release -p gossip-tools
   gossip-tools bench                                       five rounds, about half an hour
   gossip-tools bench --rounds 10 --idle 0 --settle 5 --kills 1 --peers fast
   gossip-tools bench --nodes 40 --rounds 2 --peers serf,mixed,fast --idle 20";

@@ -1,9 +1,0 @@
-//! Tells the benchmarks how they are optimised, because `--release` is not optimised for speed.
-
-fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
-    println!(
-        "cargo::rustc-env=OPT_LEVEL={}",
-        std::env::var("OPT_LEVEL").unwrap_or_default()
-    );
-}
