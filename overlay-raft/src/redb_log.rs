@@ -70,8 +70,11 @@ impl RedbLog {
             Some(FORMAT) => {}
             None => {
                 // The file is new, and redb does not fsync the directory that holds its name.
-                let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
-                synced.map_err(|error| open_error(&path, error))?;
+                // Windows cannot open a directory as a file.
+                if cfg!(unix) {
+                    let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
+                    synced.map_err(|error| open_error(&path, error))?;
+                }
                 write_format(&database)?;
             }
             Some(found) => {
