@@ -324,12 +324,12 @@ fn decode_hard_state(mut stored: Bytes) -> Result<HardState, DecodeError> {
 /// Like `io_error`, but adds the path to a generic I/O failure.
 fn open_error(path: &Path, error: impl Into<redb::Error>) -> StoreError {
     let error = io_error(error);
-    let StoreError::Io { reason } = error else {
+    let StoreError::Io { source } = error else {
         return error;
     };
     StoreError::Open {
         path: path.display().to_string(),
-        reason,
+        source,
     }
 }
 
@@ -338,25 +338,32 @@ fn open_error(path: &Path, error: impl Into<redb::Error>) -> StoreError {
 fn io_error(error: impl Into<redb::Error>) -> StoreError {
     let error = error.into();
     let reason = error.to_string();
-    let io_kind = if let redb::Error::Io(error) = &error {
-        Some(error.kind())
-    } else {
-        None
-    };
+    if matches!(
+        error,
+        redb::Error::Corrupted(_) | redb::Error::RepairAborted
+    ) {
+        return StoreError::DamagedFile { reason };
+    }
 
-    match io_kind {
-        Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => StoreError::Full,
-        Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
-            StoreError::DamagedFile { reason }
+    let source = if let redb::Error::Io(source) = error {
+        source
+    } else {
+        std::io::Error::other(reason.clone())
+    };
+    if matches!(
+        source.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+    ) {
+        StoreError::Full
+    } else if matches!(
+        source.kind(),
+        ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+    ) {
+        StoreError::DamagedFile { reason }
+    } else {
+        StoreError::Io {
+            source: source.into(),
         }
-        None if matches!(
-            error,
-            redb::Error::Corrupted(_) | redb::Error::RepairAborted
-        ) =>
-        {
-            StoreError::DamagedFile { reason }
-        }
-        _ => StoreError::Io { reason },
     }
 }
 

@@ -58,7 +58,7 @@ pub use kernel::namespace_sync::clear_namespace;
 pub use model::fast_path::{FastPathObstacle, FastPathStatus};
 pub use model::open_files::OpenFileLimit;
 pub use model::peer::Peer;
-pub use model::report::{DataPlaneFailure, FailedObject, Report};
+pub use model::report::{DataPlaneFailure, FailedObject, FailureSource, Report};
 pub use state::{Refusal, ReplaceError, Resource, State, UpdateError};
 
 #[cfg(test)]

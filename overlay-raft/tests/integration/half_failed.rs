@@ -231,8 +231,8 @@ impl LogStore for Disk {
             return Err(StoreError::Full);
         }
         if self.fault.is(Fault::DiskFails) {
-            let reason = "on purpose".to_owned();
-            return Err(StoreError::Io { reason });
+            let source = std::io::Error::other("on purpose").into();
+            return Err(StoreError::Io { source });
         }
         self.log.save(batch)
     }

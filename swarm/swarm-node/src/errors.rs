@@ -3,7 +3,7 @@
 //! Their texts come from the program's [wording](mod@swarm_diagnosis::wording). Only
 //! [`unavailable`] tells the caller to retry, so it is reserved for transient states.
 
-use std::fmt;
+use std::{error::Error, fmt, io};
 
 use swarm_diagnosis::wording::{request_error, wording};
 use swarm_state::{RequestError, RequestErrorKind};
@@ -56,26 +56,40 @@ pub(super) fn force_required(managers: usize) -> RequestError {
 
 /// For a node that cannot continue its membership.
 pub(super) fn cannot_start(reason: &RequestError) -> RequestError {
-    request_error(RequestErrorKind::NodeFailed, |words| {
+    let mut error = request_error(RequestErrorKind::NodeFailed, |words| {
         words.cannot_start(&words.message(reason))
-    })
+    });
+    error.source.clone_from(&reason.source);
+    error
 }
 
 /// Explains a failure to bind one of the swarm's ports.
-pub(super) fn listen_error(what: &str, error: &std::io::Error) -> RequestError {
+pub(super) fn listen_error(what: &str, error: io::Error) -> RequestError {
     let problem = format!("listen on {what}: {error}");
-    if error.kind() != std::io::ErrorKind::AddrInUse {
-        return internal(problem);
+    if error.kind() != io::ErrorKind::AddrInUse {
+        return host_problem(problem).with_source(error);
     }
 
     let text = wording().port_in_use(&problem);
-    internal(text)
+    host_problem(text).with_source(error)
 }
 
 pub(super) fn closed() -> RequestError {
     RequestError::new(RequestErrorKind::Closed, "the node has been shut down")
 }
 
+/// For a failure of the operating system or of the files in the data directory.
+pub(super) fn host_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> RequestError {
+    let error = error.into();
+    host_problem(error.to_string()).with_source(error)
+}
+
+/// Like [`host_error`], with a message of its own.
+pub(super) fn host_problem(text: impl Into<String>) -> RequestError {
+    RequestError::new(RequestErrorKind::Host, text)
+}
+
+/// For a bug, here or on another node. Whatever an operator can repair is a [`host_error`].
 pub(super) fn internal(error: impl fmt::Display) -> RequestError {
     RequestError::new(RequestErrorKind::Internal, error.to_string())
 }

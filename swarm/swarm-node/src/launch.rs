@@ -6,7 +6,7 @@ use tokio::sync::broadcast;
 
 use crate::{
     config::NodeConfig,
-    errors::{internal, invalid_argument},
+    errors::{host_error, invalid_argument},
     worker::{HealthChanges, WorkerConfig, network::host_routes},
 };
 
@@ -46,7 +46,7 @@ pub(crate) async fn read_networks(config: WorkerConfig) -> Result<HostNetworks, 
         let gateway = host_routes::select_gateway(&config);
         host_routes::read(&config, gateway)
     });
-    read.await.map_err(internal)
+    read.await.map_err(host_error)
 }
 
 pub(crate) fn parse_availability(text: &str) -> Result<Availability, RequestError> {

@@ -85,9 +85,9 @@ pub use model::{
 };
 pub use overlay_core::MacAddr;
 pub use overlay_dataplane::{
-    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, FastPath,
-    FastPathObstacle, FastPathStatus, ParseFastPathError, Permission, PortRange, ServicePolicy,
-    check_kernel, has_privileges,
+    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, FailureSource,
+    FastPath, FastPathObstacle, FastPathStatus, ParseFastPathError, Permission, PortRange,
+    ServicePolicy, check_kernel, has_privileges,
 };
 pub use swarm_diagnosis::findings::{Cause, Finding, Severity};
 #[cfg(feature = "tasks")]

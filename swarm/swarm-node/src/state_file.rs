@@ -18,7 +18,7 @@ use crate::{
     config::NodeConfig,
     credentials::Credentials,
     epoch::KnownEpoch,
-    errors::{already_in_swarm, internal},
+    errors::{already_in_swarm, host_error, host_problem},
     security::{DataKey, NodeIdentity, store},
     worker::{
         WorkerConfig,
@@ -59,11 +59,11 @@ pub(crate) struct StateFile {
 impl StateFile {
     /// Returns `None` if the node is not in a swarm.
     pub(crate) async fn load(data_dir: &Path) -> Result<Option<Self>, RequestError> {
-        let state: Option<Self> = files::load(&path(data_dir)).await.map_err(internal)?;
+        let state: Option<Self> = files::load(&path(data_dir)).await.map_err(host_error)?;
         if let Some(state) = &state {
             Version::current()
                 .check_files(state.installed.version)
-                .map_err(internal)?;
+                .map_err(host_error)?;
         }
         Ok(state)
     }
@@ -72,11 +72,11 @@ impl StateFile {
     #[cfg(feature = "manager")]
     pub(crate) async fn load_existing(data_dir: &Path) -> Result<Self, RequestError> {
         let state = Self::load(data_dir).await?;
-        state.ok_or_else(|| internal("node.json is missing in the data directory"))
+        state.ok_or_else(|| host_problem("node.json is missing in the data directory"))
     }
 
     pub(crate) async fn save(&self, data_dir: &Path) -> Result<(), RequestError> {
-        files::save(&path(data_dir), self).await.map_err(internal)
+        files::save(&path(data_dir), self).await.map_err(host_error)
     }
 
     /// Saves the certificate and the unencrypted private key, and then this file.
@@ -91,7 +91,7 @@ impl StateFile {
             store::save(dir, &identity)
         })
         .await
-        .map_err(internal)?;
+        .map_err(host_error)?;
 
         self.save(data_dir).await
     }
@@ -122,7 +122,7 @@ impl StateFile {
         identity: NodeIdentity,
     ) -> Result<Credentials, RequestError> {
         let epoch = KnownEpoch::load(&config.data_dir, self.epoch).await;
-        Credentials::new(identity, self.addresses, epoch.map_err(internal)?).map_err(internal)
+        Credentials::new(identity, self.addresses, epoch.map_err(host_error)?).map_err(host_error)
     }
 
     pub(crate) fn worker_config(&self, node: &NodeConfig) -> WorkerConfig {
@@ -174,9 +174,11 @@ pub(crate) async fn load_identity(
 
     match loaded {
         Ok(Some(identity)) => Ok(identity),
-        Ok(None) => Err(internal("the node's certificate is missing")),
-        Err(error) if has_lost_key => Err(internal(wording().lost_data_key(&error))),
-        Err(error) => Err(internal(error)),
+        Ok(None) => Err(host_problem("the node's certificate is missing")),
+        Err(error) if has_lost_key => {
+            Err(host_problem(wording().lost_data_key(&error)).with_source(error))
+        }
+        Err(error) => Err(host_error(error)),
     }
 }
 
@@ -230,9 +232,9 @@ pub(crate) async fn was_removed(data_dir: &Path) -> bool {
 
 pub(crate) async fn forget_removal(data_dir: &Path) -> Result<(), RequestError> {
     let marker = removal_marker(data_dir);
-    files::remove(&marker)
-        .await
-        .map_err(|error| internal(format!("cannot delete {}: {error}", marker.display())))
+    files::remove(&marker).await.map_err(|error| {
+        host_problem(format!("cannot delete {}: {error}", marker.display())).with_source(error)
+    })
 }
 
 fn removal_marker(data_dir: &Path) -> PathBuf {

@@ -2,6 +2,7 @@ use std::{fmt, io, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, FutureExt, pending, ready};
 use overlay_linux::netns::NetNs;
+use swarm_io::engine::EngineError;
 pub use swarm_state::object::TaskExit;
 use swarm_state::spec::HealthCheck;
 
@@ -115,7 +116,12 @@ pub enum RuntimeError {
     Pull { image: String, reason: String },
     /// The container engine rejected a request or is not responding.
     #[error("cannot {what}: {reason}")]
-    Engine { what: &'static str, reason: String },
+    Engine {
+        what: &'static str,
+        reason: String,
+        /// Set if the engine's socket cannot be reached.
+        source: Option<io::Error>,
+    },
     /// The program of a `host://` image does not exist or cannot be executed.
     #[error("cannot run {program}: {reason}")]
     CannotRun { program: String, reason: String },
@@ -338,9 +344,20 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
 }
 
 /// Returns a closure that wraps an error with `what` the request was meant to do.
-pub(crate) fn engine_error<E: ToString>(what: &'static str) -> impl FnOnce(E) -> RuntimeError {
-    move |error| RuntimeError::Engine {
-        what,
-        reason: error.to_string(),
+pub(crate) fn engine_error<E: Into<Box<dyn std::error::Error>>>(
+    what: &'static str,
+) -> impl FnOnce(E) -> RuntimeError {
+    move |error| {
+        let error = error.into();
+        let reason = error.to_string();
+        let source = match error.downcast().map(|error| *error) {
+            Ok(EngineError::Connect(source)) => Some(source),
+            Ok(_) | Err(_) => None,
+        };
+        RuntimeError::Engine {
+            what,
+            reason,
+            source,
+        }
     }
 }

@@ -73,7 +73,7 @@ pub use id::{ClusterId, ConfigId, Id, IdError, NetworkId, NodeId, SecretId, Serv
 pub use quarantine::{DetachedNetwork, QuarantinedAddress};
 pub use query::{NetworkUser, TaskCounts};
 pub use reply::{
-    Change, ChangeEvent, ObjectKind, Reply, ReplyValue, RequestError, RequestErrorKind,
+    Change, ChangeEvent, ErrorSource, ObjectKind, Reply, ReplyValue, RequestError, RequestErrorKind,
 };
 pub use state::State;
 pub use table::Table;

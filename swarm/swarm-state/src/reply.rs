@@ -1,6 +1,6 @@
 //! Results of commands.
 
-use std::fmt;
+use std::{error::Error, fmt, ops::Deref, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -153,7 +153,32 @@ pub struct RequestError {
     /// commands.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     plain_message: Option<String>,
+    /// The underlying error. It stays on the node where it occurred.
+    #[serde(skip)]
+    pub source: Option<ErrorSource>,
 }
+
+/// The source of an error that can be cloned and compared. Sources with the same message are equal.
+///
+/// It only dereferences to an error. If it were one itself, as an `Arc` is, callers could not downcast it.
+#[derive(Clone, Debug)]
+pub struct ErrorSource(Arc<dyn Error + Send + Sync>);
+
+impl Deref for ErrorSource {
+    type Target = dyn Error + Send + Sync;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
+
+impl PartialEq for ErrorSource {
+    fn eq(&self, other: &Self) -> bool {
+        self.to_string() == other.to_string()
+    }
+}
+
+impl Eq for ErrorSource {}
 
 impl RequestError {
     /// Creates an error with this message.
@@ -162,7 +187,15 @@ impl RequestError {
             kind,
             message: message.into(),
             plain_message: None,
+            source: None,
         }
+    }
+
+    /// Sets the underlying error.
+    #[must_use]
+    pub fn with_source(mut self, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        self.source = Some(ErrorSource(source.into().into()));
+        self
     }
 
     /// Creates an error whose message starts with `rpc error: code = … desc = `, like the errors of
@@ -214,6 +247,8 @@ pub enum RequestErrorKind {
     ResourceExhausted,
     /// Not supported, as in Docker. 501.
     Unimplemented,
+    /// The node's host has a problem, such as a full disk or a port in use. 500.
+    Host,
     /// An unexpected failure. 500.
     Internal,
     /// The node is not part of a swarm. 503 as in Docker, although retrying helps neither here nor with
@@ -252,7 +287,7 @@ impl RequestErrorKind {
             | Self::Closed => "Unavailable",
             Self::ResourceExhausted => "ResourceExhausted",
             Self::Unimplemented => "Unimplemented",
-            Self::Internal => "Internal",
+            Self::Host | Self::Internal => "Internal",
         }
     }
 
@@ -263,7 +298,7 @@ impl RequestErrorKind {
             Self::PermissionDenied => 403,
             Self::NotFound => 404,
             Self::AlreadyExists => 409,
-            Self::OutOfSequence | Self::Internal | Self::WrongSwarm => 500,
+            Self::OutOfSequence | Self::Host | Self::Internal | Self::WrongSwarm => 500,
             Self::Unimplemented => 501,
             Self::Unavailable
             | Self::NotInSwarm

@@ -5,6 +5,7 @@ use std::{
     error::Error,
     fmt, io,
     net::IpAddr,
+    sync::Arc,
 };
 
 use nix::errno::Errno;
@@ -55,7 +56,14 @@ pub struct DataPlaneFailure {
     pub permission_denied: bool,
     /// The limit on open files, if the operation failed because the process has reached it.
     pub open_file_limit: Option<OpenFileLimit>,
+    /// The underlying error, which [`Error::source`] returns.
+    pub source: FailureSource,
 }
+
+/// The underlying error of a [`DataPlaneFailure`], by default none. Comparisons ignore it, because the reason has
+/// its message.
+#[derive(Clone, Debug, Default)]
+pub struct FailureSource(Option<Arc<dyn Error + Send + Sync>>);
 
 /// What a [`DataPlaneFailure`] affects.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -220,6 +228,7 @@ impl DataPlaneFailure {
             },
             open_file_limit,
             permission_denied: is_permission_denied(&*reason),
+            source: FailureSource(Some(reason.into())),
         }
     }
 
@@ -259,7 +268,19 @@ impl fmt::Display for DataPlaneFailure {
     }
 }
 
-impl Error for DataPlaneFailure {}
+impl Error for DataPlaneFailure {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(self.source.0.as_deref()?)
+    }
+}
+
+impl PartialEq for FailureSource {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for FailureSource {}
 
 /// Whether the error or one of its sources is `EPERM` or `EACCES`.
 fn is_permission_denied(error: &(dyn Error + 'static)) -> bool {

@@ -140,6 +140,7 @@ mod tests {
             (FailedObject::OtherProgram, false, false),
         ] {
             let failure = DataPlaneFailure {
+                source: Default::default(),
                 object,
                 impaired_network: None,
                 reason: String::new(),

@@ -89,7 +89,7 @@ impl Node {
     ///
     /// # Errors
     /// `NotFound`; `PermissionDenied` for the ingress network, or on a worker for a network that does
-    /// not accept attachments; `ResourceExhausted` if the subnet is full; `Internal` if the host already
+    /// not accept attachments; `ResourceExhausted` if the subnet is full; `Host` if the host already
     /// has a route into the subnet, or the process may not mount a namespace.
     pub async fn expose(&self, network: &str) -> Result<Attachment, Error> {
         let network = network.to_owned();
@@ -107,7 +107,7 @@ impl Node {
     /// - **Needs:** nothing. Without a leader, the managers learn of it later.
     ///
     /// # Errors
-    /// `Internal` if the data directory cannot be written; `Closed` if the node has been shut down.
+    /// `Host` if the data directory cannot be written; `Closed` if the node has been shut down.
     pub async fn unexpose(&self, network: &str) -> Result<(), Error> {
         self.detach(AttachRequest::HOST_OWNER, network).await
     }
@@ -192,7 +192,7 @@ impl Attachment {
     /// - **Needs:** a cluster, but no leader.
     ///
     /// # Errors
-    /// `NotFound` if it was detached; `Internal` if the data directory cannot be written.
+    /// `NotFound` if it was detached; `Host` if the data directory cannot be written.
     pub async fn set_ready(&self, is_ready: bool) -> Result<(), Error> {
         let status = self.status.clone();
         change(&self.node, &self.owner, move |table| {

@@ -115,7 +115,7 @@ impl Builder {
     /// - **Needs:** nothing.
     ///
     /// # Errors
-    /// `DataDirInUse`; `InvalidArgument` for port 0; `Internal` if the data directory
+    /// `DataDirInUse`; `InvalidArgument` for port 0; `Host` if the data directory
     /// cannot be created; `FailedPrecondition` if it belongs to a version that is too old or too new.
     pub async fn start(self) -> Result<Node, Error> {
         if self.config.manager_port == 0 || self.config.gossip_port == 0 {

@@ -155,7 +155,7 @@ impl Cluster<'_> {
     /// - **Needs:** a manager and a leader.
     ///
     /// # Errors
-    /// `Internal` if the data directory cannot be read.
+    /// `Host` if the data directory cannot be read.
     pub async fn backup(self) -> Result<Vec<u8>, Error> {
         let raw = &self.node.raw;
         raw.require_manager_role()
@@ -195,7 +195,7 @@ impl Cluster<'_> {
     /// - **Needs:** a manager, even one that has failed to start, but no leader.
     ///
     /// # Errors
-    /// `Internal` if this manager's log is damaged; [`restore`](Self::restore) a backup then.
+    /// `Host` if this manager's log is damaged; [`restore`](Self::restore) a backup then.
     pub async fn force_new_cluster(self) -> Result<(), Error> {
         let forced = self
             .node

@@ -1,17 +1,21 @@
 //! The one error type of the stable API.
 
 use swarm_diagnosis::wording::wording;
-use swarm_state::{RequestError, RequestErrorKind};
+use swarm_state::{ErrorSource, RequestError, RequestErrorKind};
 
-use crate::node::StartError;
+use crate::{errors::host_problem, node::StartError};
 
 /// The error returned by all node operations. Match on [`kind`](Self::kind); the message is meant for humans.
+///
+/// If the cause lies on this host, [`source`](std::error::Error::source) leads to it, and usually ends at an
+/// [`io::Error`](std::io::Error). The message already includes the cause.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
     message: String,
     http_status: Option<u16>,
+    source: Option<ErrorSource>,
 }
 
 /// The category of an [`Error`].
@@ -52,7 +56,10 @@ pub enum ErrorKind {
     DataDirInUse,
     /// The node has been shut down or dropped.
     Closed,
-    /// The operating system returned an error, or there is a bug.
+    /// The host has a problem that its operator can repair: for example, the data directory is unwritable, full or
+    /// damaged, another program has one of the node's ports, or a privilege or kernel feature is missing.
+    Host,
+    /// There is a bug in this node or another one.
     Internal,
 }
 
@@ -81,6 +88,7 @@ impl Error {
             kind,
             message: message.into(),
             http_status: None,
+            source: None,
         }
     }
 
@@ -104,11 +112,14 @@ impl Error {
             Raw::AlreadyInSwarm => ErrorKind::InOtherCluster,
             Raw::NodeFailed => ErrorKind::NodeFailed,
             Raw::Closed => ErrorKind::Closed,
+            Raw::Host => ErrorKind::Host,
             Raw::Internal => ErrorKind::Internal,
         };
         Self {
+            kind,
+            message: wording().message(&error),
             http_status: Some(error.kind.http_status()),
-            ..Self::new(kind, wording().message(&error))
+            source: error.source,
         }
     }
 
@@ -122,11 +133,14 @@ impl Error {
     }
 
     pub(super) fn from_start(error: StartError) -> Self {
+        let message = error.to_string();
         let kind = match error {
-            StartError::DataDir { .. } => ErrorKind::Internal,
+            StartError::DataDir { source, .. } => {
+                return Self::from_request(host_problem(message).with_source(source));
+            }
             StartError::Version { .. } => ErrorKind::FailedPrecondition,
             StartError::DataDirInUse { .. } => ErrorKind::DataDirInUse,
         };
-        Self::new(kind, error.to_string())
+        Self::new(kind, message)
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::Manager;
 use crate::{
     config::NodeConfig,
-    errors::internal,
+    errors::host_error,
     launch::ResumeError,
     security::{DataKey, DataKeyError, UnlockKey},
     state_file::{raft_dir, save_identity},
@@ -32,7 +32,7 @@ pub(crate) async fn open_data_key(data_dir: &Path) -> Result<Option<DataKey>, Re
         Ok(key) => Ok(Some(key)),
         Err(DataKeyError::Locked) => Err(ResumeError::Locked),
         Err(error) if error.is_damaged() => Ok(None),
-        Err(error) => Err(internal(error).into()),
+        Err(error) => Err(host_error(error).into()),
     }
 }
 

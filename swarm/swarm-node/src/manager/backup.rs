@@ -19,7 +19,7 @@ use swarm_state::{NodeId, RequestError, Timestamp, object::Cluster};
 use super::{Manager, ReplicatedState, raft_group::open_log, server::issue_certificate};
 use crate::{
     clock,
-    errors::{internal, invalid_argument},
+    errors::{host_error, internal, invalid_argument},
     security::{CertRole, NodeIdentity, NodeKey, store},
     state_file::{StateFile, VersionStamp, identity_dir},
 };
@@ -46,7 +46,12 @@ const FORMAT: u32 = 1;
 
 /// Returns a backup of everything that this manager has applied.
 pub(crate) async fn create(manager: &Manager, data_dir: &Path) -> Result<Vec<u8>, RequestError> {
-    let snapshot = manager.raft.snapshot().await.map_err(internal)?.to_bytes();
+    let snapshot = manager
+        .raft
+        .snapshot()
+        .await
+        .map_err(|error| manager.request_error(&error))?
+        .to_bytes();
     let header = BackupHeader {
         format: FORMAT,
         created_at: clock::now(),
@@ -96,7 +101,8 @@ pub(crate) fn parse(backup: &[u8]) -> Result<(BackupHeader, Snapshot), RequestEr
         ));
     }
 
-    let snapshot = Snapshot::from_bytes(snapshot.to_vec().into()).map_err(internal)?;
+    let snapshot = Snapshot::from_bytes(snapshot.to_vec().into())
+        .map_err(|error| invalid_argument(error.to_string()))?;
     Ok((header, snapshot))
 }
 
@@ -123,18 +129,20 @@ pub(crate) fn store_log(
 ) -> Result<(), RequestError> {
     // Load the snapshot to get at the CA key, which signs the new certificate.
     let mut replayed = ReplicatedState::detached();
-    replayed.restore(&snapshot.data).map_err(internal)?;
+    replayed
+        .restore(&snapshot.data)
+        .map_err(|error| invalid_argument(error.to_string()))?;
     let cluster = replayed
         .state()
         .cluster()
-        .ok_or_else(|| internal("the backup contains no cluster"))?;
+        .ok_or_else(|| invalid_argument("the backup contains no cluster"))?;
     let identity = create_identity(cluster, node).map_err(internal)?;
-    store::save(&identity_dir(data_dir), &identity).map_err(internal)?;
+    store::save(&identity_dir(data_dir), &identity).map_err(host_error)?;
 
-    let (_, mut log) = open_log(data_dir, None).map_err(internal)?;
+    let (_, mut log) = open_log(data_dir, None).map_err(host_error)?;
     sole_member
         .restore(snapshot, &mut log, ReplicatedState::detached())
-        .map_err(internal)
+        .map_err(host_error)
 }
 
 fn create_identity(

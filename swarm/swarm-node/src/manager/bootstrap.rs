@@ -17,7 +17,7 @@ use crate::{
     clock,
     config::{InitRequest, NodeConfig},
     credentials::Credentials,
-    errors::{internal, invalid_argument},
+    errors::{host_error, internal, invalid_argument},
     launch::{Launch, read_networks},
     security::{CertRole, JoinToken, NodeCertificate, NodeIdentity, NodeKey, RootCa, Validity},
     state_file::StateFile,
@@ -72,7 +72,7 @@ pub(crate) async fn create_swarm(
     let listener = raft_group::listen(&credentials, state).await?;
     let manager = raft_group::start(launch, &credentials, listener, member, start, None)
         .await
-        .map_err(internal)?;
+        .map_err(host_error)?;
 
     let cluster = cluster(request, cluster_id, &root);
     let first = NewNode {

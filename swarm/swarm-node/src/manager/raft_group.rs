@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use overlay_raft::{
     MemberId, RedbLog, ResumeError, Role, StoreError,
-    tokio::{Start, StartError},
+    tokio::{FatalError, Start, StartError},
 };
 use swarm_diagnosis::wording::wording;
 use swarm_io::files;
@@ -19,7 +19,7 @@ use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
-    errors::{internal, listen_error, unavailable},
+    errors::{host_error, internal, listen_error, unavailable},
     launch::Launch,
     manager,
     rpc::{
@@ -48,7 +48,7 @@ pub(crate) async fn listen(
     let addr = state.addresses.listen;
     Listener::bind(addr, Arc::clone(&credentials.server))
         .await
-        .map_err(|error| listen_error(&addr.to_string(), &error))
+        .map_err(|error| listen_error(&addr.to_string(), error))
 }
 
 /// Why a manager failed to start.
@@ -177,7 +177,7 @@ pub(crate) async fn resume(
         return Ok(None);
     };
     let member = RaftMember {
-        id: MemberId::new(raft_id).map_err(internal)?,
+        id: MemberId::new(raft_id).map_err(host_error)?,
         addr: state.manager_addr(),
         epoch: state.epoch,
     };
@@ -202,7 +202,7 @@ pub(crate) async fn resume(
             continue_as_worker(&launch.config, credentials, state, &error).await?;
             Ok(None)
         }
-        Err(error) => Err(internal(error)),
+        Err(error) => Err(host_error(error)),
     }
 }
 
@@ -340,13 +340,13 @@ async fn try_join(
 ) -> Result<Arc<Manager>, RequestError> {
     // The greeting tells this node the epoch of the group that it joins.
     let greeted = credentials.dial(peer, &Hello::Greet).await;
-    greeted.map_err(|error| unavailable(error.to_string()))?;
+    greeted.map_err(|error| unavailable(error.to_string()).with_source(error))?;
     state.epoch = credentials.epoch.epoch();
 
     let listener = listen(credentials, state).await?;
     let member = RaftMember::new(state)?;
     let started = start(launch, credentials, listener, member, Start::Join, None);
-    let manager = started.await.map_err(internal)?;
+    let manager = started.await.map_err(host_error)?;
 
     // Persist the id before asking to join; see `join` for what would happen otherwise.
     state.raft_id = Some(member.id.get());
@@ -418,7 +418,10 @@ async fn become_voter(manager: &Manager, member: RaftMember) -> Result<(), Reque
     status
         .wait_for(|status| status.voters.contains(&status.id) || status.role == Role::Removed)
         .await
-        .map_err(|_| internal("the new manager has stopped"))?;
+        .map_err(|_| match manager.raft.fatal_error() {
+            Some(FatalError::Store(error)) => host_error(error),
+            Some(_) | None => internal("the new manager has stopped"),
+        })?;
 
     if !manager.has_vote() {
         return Err(unavailable("this node was demoted while it was joining"));

@@ -217,7 +217,7 @@ impl ManagerCore {
         Some(format!("this manager has stopped: {error}{advice}"))
     }
 
-    fn request_error(&self, error: &ProposeError) -> RequestError {
+    pub(super) fn request_error(&self, error: &ProposeError) -> RequestError {
         match self.failure() {
             Some(failure) => RequestError::new(RequestErrorKind::Unavailable, failure),
             None => propose_error(error),

@@ -81,7 +81,10 @@ pub(crate) async fn prepare_new_role(
     let mut state = StateFile::load_existing(data_dir).await?;
 
     // The role is encoded in the certificate, so a new role needs a new one.
-    let (identity, peer) = worker.renew_certificate().await.map_err(internal)?;
+    let (identity, peer) = worker
+        .renew_certificate()
+        .await
+        .map_err(|error| unavailable(error.to_string()))?;
     let credentials = worker
         .credentials()
         .with_identity(identity)

@@ -7,7 +7,11 @@ use swarm_state::{NodeId, Operation, RequestError};
 
 use super::{MemberContext, ReplicatedState, raft_group::open_log};
 use crate::{
-    clock, config::NodeConfig, epoch::KnownEpoch, errors::internal, security::DataKey,
+    clock,
+    config::NodeConfig,
+    epoch::KnownEpoch,
+    errors::{host_error, internal},
+    security::DataKey,
     state_file::StateFile,
 };
 
@@ -18,7 +22,7 @@ pub(crate) async fn in_next_epoch(
 ) -> Result<StateFile, RequestError> {
     let known = KnownEpoch::load(&config.data_dir, state.epoch)
         .await
-        .map_err(internal)?;
+        .map_err(host_error)?;
     Ok(StateFile {
         epoch: known.epoch().next(clock::now(), state.manager_addr()),
         // Disable clone detection: the operator has chosen this host, whatever runs at the old address.
@@ -52,8 +56,8 @@ pub(crate) fn rewrite_log(
     sole_member: SoleMember,
     data_key: DataKey,
 ) -> Result<(), RequestError> {
-    let (_, mut log) = open_log(data_dir, Some(data_key)).map_err(internal)?;
+    let (_, mut log) = open_log(data_dir, Some(data_key)).map_err(host_error)?;
     sole_member
         .rewrite_log(&mut log, ReplicatedState::detached())
-        .map_err(internal)
+        .map_err(host_error)
 }

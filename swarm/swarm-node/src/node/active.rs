@@ -10,7 +10,7 @@ use super::{certificate, former_managers};
 use crate::{
     config::NodeConfig,
     credentials::Credentials,
-    errors::internal,
+    errors::{host_error, host_problem},
     launch::Launch,
     manager::Manager,
     model::Role,
@@ -54,7 +54,7 @@ impl ActiveNode {
         let node = Self::start(launch, credentials, state, manager).await?;
 
         let stored = async {
-            saved.map_err(internal)?;
+            saved.map_err(host_error)?;
             node.ready().await?;
             state.save(&config.data_dir).await
         };
@@ -94,7 +94,7 @@ impl ActiveNode {
                 if let Some(manager) = &manager {
                     manager.stop().await;
                 }
-                return Err(internal(error));
+                return Err(host_error(error));
             }
         };
 
@@ -123,7 +123,7 @@ impl ActiveNode {
             .await
             .is_err()
         {
-            return Err(internal(NOT_READY));
+            return Err(host_problem(NOT_READY));
         }
 
         // A timeout is not an error here: the other managers already know that the node is ready.

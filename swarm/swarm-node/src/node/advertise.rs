@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use crate::config::InitRequest;
 use crate::{
     config::JoinRequest,
-    errors::{internal, invalid_argument, listen_error},
+    errors::{host_error, invalid_argument, listen_error},
     state_file::StateFile,
 };
 
@@ -83,9 +83,9 @@ fn resolve_now(
     default_port: u16,
     manager: Option<IpAddr>,
 ) -> Result<StateFile, RequestError> {
-    let netlink = Netlink::open().map_err(internal)?;
+    let netlink = Netlink::open().map_err(host_error)?;
     let host = Host {
-        interfaces: netlink.interfaces().map_err(internal)?,
+        interfaces: netlink.interfaces().map_err(host_error)?,
         source_for: &|ip| netlink.route_to(ip).ok()??.src,
         manager,
     };
@@ -144,7 +144,7 @@ pub(super) async fn check_gossip_port(
     let bound = tokio::try_join!(UdpSocket::bind(addr), TcpListener::bind(addr));
     match bound {
         Ok((_, listener)) => Ok(listener),
-        Err(error) => Err(listen_error(&format!("{addr} for the gossip"), &error)),
+        Err(error) => Err(listen_error(&format!("{addr} for the gossip"), error)),
     }
 }
 
@@ -407,8 +407,8 @@ fn listen_for(listen: SocketAddr, local: IpAddr) -> SocketAddr {
 
 async fn read_interfaces() -> Result<Vec<Interface>, RequestError> {
     blocking(|| {
-        let netlink = Netlink::open().map_err(internal)?;
-        netlink.interfaces().map_err(internal)
+        let netlink = Netlink::open().map_err(host_error)?;
+        netlink.interfaces().map_err(host_error)
     })
     .await
 }

@@ -36,7 +36,7 @@ use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
-    errors::{internal, unavailable},
+    errors::{host_error, host_problem, unavailable},
     rpc::messages::Hello,
     state_file::{StateFile, verdict_file},
     worker,
@@ -259,7 +259,7 @@ async fn load_verdict(data_dir: &Path) -> Result<Option<IpAddr>, RequestError> {
     let file = verdict_file(data_dir);
     let Some(bytes) = files::with(&file, files::sync::read)
         .await
-        .map_err(internal)?
+        .map_err(host_error)?
     else {
         return Ok(None);
     };
@@ -267,7 +267,7 @@ async fn load_verdict(data_dir: &Path) -> Result<Option<IpAddr>, RequestError> {
     let original = String::from_utf8_lossy(&bytes).trim().parse();
     original
         .map(Some)
-        .map_err(|error| internal(format!("cannot parse {}: {error}", file.display())))
+        .map_err(|error| host_problem(format!("cannot parse {}: {error}", file.display())))
 }
 
 pub(super) async fn save_verdict(data_dir: &Path, original: IpAddr) {

@@ -12,7 +12,9 @@ use super::{
 };
 use crate::{
     config::{InitRequest, NodeConfig},
-    errors::{already_in_swarm, cannot_start, internal, locked, not_a_manager},
+    errors::{
+        already_in_swarm, cannot_start, host_error, host_problem, internal, locked, not_a_manager,
+    },
     launch::ResumeError,
     manager::{
         forced_options::{apply_options, check_options},
@@ -67,7 +69,7 @@ impl RawNode {
         let state = in_next_epoch(config, with_addresses(config, stored, request).await?).await?;
         let data_key = match self.data_key().await {
             Ok(Some(key)) => key,
-            Ok(None) => return Err(internal("the Raft log of this manager is damaged")),
+            Ok(None) => return Err(host_problem("the Raft log of this manager is damaged")),
             Err(ResumeError::Locked) => return Err(locked()),
             Err(ResumeError::Rejected(error)) => return Err(error),
         };
@@ -103,7 +105,7 @@ impl RawNode {
             Membership::Active(node) => {
                 if let Some(manager) = &node.manager {
                     let leads = timeout(LEADER_TIMEOUT, manager.raft.read_barrier()).await;
-                    leads.map_err(internal)?.map_err(internal)?;
+                    leads.map_err(host_error)?.map_err(host_error)?;
                     let _ = timeout(LEADER_TIMEOUT, manager.wait_until_registered()).await;
                 }
                 tracing::warn!(

@@ -9,7 +9,7 @@ use swarm_io::{blocking, files};
 use swarm_state::{RequestError, RequestErrorKind, TaskId};
 
 use super::{Membership, RawNode, lock};
-use crate::errors::{internal, invalid_argument};
+use crate::errors::{host_error, invalid_argument};
 
 /// The interface of a local task on `docker_gwbridge`.
 #[derive(Clone, Debug)]
@@ -97,7 +97,7 @@ impl RawNode {
             }
             None => files::remove(&path).await,
         };
-        saved.map_err(internal)?;
+        saved.map_err(host_error)?;
 
         *lock(&self.inner.gateway) = address;
         Ok(())
@@ -121,7 +121,7 @@ fn check_address(address: Ipv4Net) -> Result<(), RequestError> {
 
 /// Rejects overlaps with directly attached networks. An explicit choice may overlap one that is merely routed.
 fn check_is_unused(address: Ipv4Net) -> Result<(), RequestError> {
-    let in_use = host::networks_in_use(&dns::host_servers()).map_err(internal)?;
+    let in_use = host::networks_in_use(&dns::host_servers()).map_err(host_error)?;
     let subnet = IpNet::V4(address.trunc());
 
     for used in in_use.attached {

@@ -447,13 +447,17 @@ fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> Joi
         EnrollmentError::Dial(error @ DialError::Protocol { .. }) => {
             RequestError::new(RequestErrorKind::NeedsOperator, error.to_string()).into()
         }
-        EnrollmentError::Dial(error) => unavailable(wording().cannot_dial(manager, &error)).into(),
+        EnrollmentError::Dial(error) => unavailable(wording().cannot_dial(manager, &error))
+            .with_source(error)
+            .into(),
         EnrollmentError::Refused { reason, cause } => match cause {
             Some(cause) if cause.kind == RequestErrorKind::Unavailable => cause.into(),
             Some(cause) => invalid_argument(wording().message(&cause)).into(),
             None => invalid_argument(reason).into(),
         },
-        error @ EnrollmentError::Frame(FrameError::Io(_)) => unavailable(error.to_string()).into(),
+        error @ EnrollmentError::Frame(FrameError::Io(_)) => {
+            unavailable(error.to_string()).with_source(error).into()
+        }
         error @ EnrollmentError::WrongCluster { .. } => {
             let text = format!(
                 "{error}. The token belongs to another swarm, or the swarm's CA has been rotated; \
@@ -466,7 +470,7 @@ fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> Joi
         | EnrollmentError::WrongNode { .. }
         | EnrollmentError::Frame(_)
         | EnrollmentError::Tls(_)
-        | EnrollmentError::Key(_)) => internal(error).into(),
+        | EnrollmentError::Key(_)) => internal(&error).with_source(error).into(),
     }
 }
 

@@ -5,7 +5,7 @@ use swarm_state::{RequestError, spec::NodeRole};
 
 use super::{Membership, RawNode};
 use crate::{
-    errors::{cannot_start, force_required, internal, leave_locked, not_in_swarm},
+    errors::{cannot_start, force_required, host_problem, leave_locked, not_in_swarm},
     state_file::{delete_membership, forget_removal, may_have_membership, raft_dir},
     worker,
 };
@@ -50,7 +50,7 @@ impl RawNode {
         delete_membership(data_dir).await;
         if may_have_membership(data_dir).await {
             // Don't report success, because the next start would resume the membership. `Rejected` allows a retry.
-            let error = internal(format!("cannot delete node.json in {}", data_dir.display()));
+            let error = host_problem(format!("cannot delete node.json in {}", data_dir.display()));
             self.set_membership(Membership::Rejected(error.clone()));
             return Err(error);
         }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use swarm_state::{RequestError, RequestErrorKind};
 
 use super::{AttachOptions, Device};
-use crate::worker::network::LocalDevice;
+use crate::{errors::host_problem, worker::network::LocalDevice};
 
 /// A device that existed when it was opened.
 #[derive(Debug)]
@@ -97,10 +97,10 @@ impl OpenDevice {
 
         let boot_id = fs::read_to_string(BOOT_ID).map_err(|error| {
             if OpenFileLimit::cause_of(&error).is_some() {
-                return cannot_open(BOOT_ID, &error);
+                return cannot_open(BOOT_ID, error);
             }
             let text = format!("cannot read {BOOT_ID}: {error}");
-            OpenError::Inaccessible(RequestError::new(RequestErrorKind::Internal, text))
+            OpenError::Inaccessible(host_problem(text).with_source(error))
         })?;
         let identity = DeviceIdentity {
             boot_id: boot_id.trim().to_owned(),
@@ -161,7 +161,7 @@ impl OpenNamespace {
             .and_then(|mounted| mounted.run(NetNs::current)?)
             .and_then(|netns| Ok((netns.cookie()?, netns)));
         let (cookie, netns) = opened
-            .map_err(|error| cannot_open(&format!("the network namespace {shown}"), &error))?;
+            .map_err(|error| cannot_open(&format!("the network namespace {shown}"), error))?;
         Ok(Self {
             netns: Arc::new(netns),
             path: path.to_owned(),
@@ -195,7 +195,7 @@ fn open_tap(name: &str, namespace: Option<&Path>) -> Result<(Handle, DeviceNumbe
 
     let number = tap_number(&link, namespace.as_ref())
         .and_then(|number| number.ok_or_else(|| io::ErrorKind::NotFound.into()))
-        .map_err(|error| cannot_open(&format!("the TAP device {name}"), &error))?;
+        .map_err(|error| cannot_open(&format!("the TAP device {name}"), error))?;
     Ok((Handle::Tap(link, namespace), number))
 }
 
@@ -220,13 +220,13 @@ pub(super) fn link_name(name: &str) -> Result<LinkName, RequestError> {
 
 /// Classifies an error. Only proof that the device is gone may become `Missing`, because that deletes its
 /// record during adoption.
-fn cannot_open(what: &str, error: &io::Error) -> OpenError {
+fn cannot_open(what: &str, error: io::Error) -> OpenError {
     if error.kind() == io::ErrorKind::NotFound {
         let text = format!("{what} does not exist");
         return OpenError::Missing(RequestError::new(RequestErrorKind::NotFound, text));
     }
 
-    let text = match OpenFileLimit::cause_of(error) {
+    let text = match OpenFileLimit::cause_of(&error) {
         Some(limit) => format!("cannot open {what}: {limit}"),
         None => format!("cannot open {what}: {error}"),
     };
@@ -235,10 +235,8 @@ fn cannot_open(what: &str, error: &io::Error) -> OpenError {
         errno,
         Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM | Errno::ENOBUFS | Errno::EAGAIN)
     ) {
-        return OpenError::Inaccessible(RequestError::new(
-            RequestErrorKind::ResourceExhausted,
-            text,
-        ));
+        let exhausted = RequestError::new(RequestErrorKind::ResourceExhausted, text);
+        return OpenError::Inaccessible(exhausted.with_source(error));
     }
 
     // These errors prove that the path is not a namespace, or that the process it referred to has exited.
@@ -246,7 +244,15 @@ fn cannot_open(what: &str, error: &io::Error) -> OpenError {
     if is_no_namespace || matches!(errno, Some(Errno::ENOTDIR | Errno::ESRCH)) {
         return OpenError::invalid(text);
     }
-    OpenError::Inaccessible(RequestError::new(RequestErrorKind::InvalidArgument, text))
+    let kind = if matches!(
+        errno,
+        Some(Errno::EINVAL | Errno::ELOOP | Errno::ENAMETOOLONG | Errno::ENXIO)
+    ) {
+        RequestErrorKind::InvalidArgument
+    } else {
+        RequestErrorKind::Host
+    };
+    OpenError::Inaccessible(RequestError::new(kind, text).with_source(error))
 }
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -258,7 +264,7 @@ mod tests {
     #[test]
     fn only_errors_that_prove_it_mean_that_a_device_is_missing() {
         let is_missing =
-            |error: io::Error| matches!(cannot_open("it", &error), OpenError::Missing(_));
+            |error: io::Error| matches!(cannot_open("it", error), OpenError::Missing(_));
 
         for errno in [Errno::ENOENT, Errno::ENOTDIR, Errno::ESRCH] {
             assert!(is_missing(errno.into()), "{errno}");

@@ -7,7 +7,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
-    fmt::Display,
     fs, io,
     path::{self, Path, PathBuf},
     sync::Arc,
@@ -26,7 +25,7 @@ use super::{
     detach::detach,
     table::{Attachments, OwnerLock},
 };
-use crate::clock;
+use crate::{clock, errors::host_problem};
 
 /// See [`Node::expose`](crate::Node::expose).
 pub(crate) async fn expose(
@@ -112,7 +111,7 @@ async fn connect(
     let dir = data_dir(attachments).join(ROUTERS);
     let path = blocking(move || create_router(&dir))
         .await
-        .map_err(|error| internal("cannot create and mount a network namespace", error))?;
+        .map_err(|error| data_dir_error("cannot create and mount a network namespace", error))?;
 
     let mut options = AttachOptions::namespace(AttachRequest::HOST_NAME, path, network);
     options.owner = Some(OWNER.to_owned());
@@ -169,23 +168,23 @@ async fn load(data_dir: &Path) -> Result<BTreeMap<NetworkId, String>, RequestErr
             let text = format!(
                 "{error}; if you have no copy of that file, delete it and expose its networks again"
             );
-            Err(RequestError::new(RequestErrorKind::Internal, text))
+            Err(host_problem(text).with_source(error))
         }
     }
 }
 
 async fn save(data_dir: &Path, list: &BTreeMap<NetworkId, String>) -> Result<(), RequestError> {
     let saved = files::save(&data_dir.join(LIST), list).await;
-    saved.map_err(|error| internal("cannot save the list of exposed networks", error))
+    saved.map_err(|error| data_dir_error("cannot save the list of exposed networks", error))
 }
 
 fn data_dir(attachments: &Attachments) -> &Path {
     &attachments.network.config.node.data_dir
 }
 
-fn internal(what: &str, error: impl Display) -> RequestError {
+fn data_dir_error(what: &str, error: io::Error) -> RequestError {
     let text = format!("{what} in the data directory: {error}");
-    RequestError::new(RequestErrorKind::Internal, text)
+    host_problem(text).with_source(error)
 }
 
 const OWNER: &str = AttachRequest::HOST_OWNER;

@@ -13,7 +13,7 @@ use super::{
     AttachmentStatus,
     table::{Attachments, Entry},
 };
-use crate::worker::network::confirmations::PhaseChange;
+use crate::{errors::host_problem, worker::network::confirmations::PhaseChange};
 
 /// See [`Attachment::set_ready`](crate::Attachment::set_ready).
 pub(crate) async fn set_ready(
@@ -136,7 +136,7 @@ pub(crate) async fn check(
     match report.workload_failure(entry.id.as_str()) {
         Some(failure) => {
             let text = format!("the network of {name} is incomplete: {}", failure.reason);
-            Err(RequestError::new(RequestErrorKind::Internal, text))
+            Err(host_problem(text).with_source(failure.clone()))
         }
         None => Ok(()),
     }

@@ -19,10 +19,13 @@ use super::{
     device::OpenDevice,
     records::{Record, Records},
 };
-use crate::worker::{
-    cluster::ClusterWatch,
-    leader_requests::LeaderRequests,
-    network::{AttachmentSettings, LocalWorkload, NodeNetwork},
+use crate::{
+    errors::host_problem,
+    worker::{
+        cluster::ClusterWatch,
+        leader_requests::LeaderRequests,
+        network::{AttachmentSettings, LocalWorkload, NodeNetwork},
+    },
 };
 
 /// The attachments of this node, including those that are being attached.
@@ -195,7 +198,7 @@ impl Attachments {
 
         if let Err(error) = self.records.save(record).await {
             let text = format!("cannot save the attachment in the data directory: {error}");
-            return Err(RequestError::new(RequestErrorKind::Internal, text));
+            return Err(host_problem(text).with_source(error));
         }
         Ok(())
     }

@@ -292,10 +292,12 @@ pub(in crate::worker) async fn connect(
 ) -> Result<(), RequestError> {
     let host_ports = network.attach(id, workload).await.map_err(|error| {
         let text = format!("network sandbox join failed: {error}");
-        if matches!(error, UpdateError::OpenFileLimit(_)) {
-            return RequestError::new(RequestErrorKind::ResourceExhausted, text);
-        }
-        RequestError::new(RequestErrorKind::InvalidArgument, text)
+        let kind = if matches!(error, UpdateError::OpenFileLimit(_)) {
+            RequestErrorKind::ResourceExhausted
+        } else {
+            RequestErrorKind::InvalidArgument
+        };
+        RequestError::new(kind, text).with_source(error)
     })?;
 
     // Attaching only changes the desired state. Kernel errors and port conflicts show up in the report of the
@@ -305,9 +307,9 @@ pub(in crate::worker) async fn connect(
         let text = format!("network sandbox join failed: {}", failure.reason);
         let kind = match failure.open_file_limit {
             Some(_) => RequestErrorKind::ResourceExhausted,
-            None => RequestErrorKind::Internal,
+            None => RequestErrorKind::Host,
         };
-        return Err(RequestError::new(kind, text));
+        return Err(RequestError::new(kind, text).with_source(failure.clone()));
     }
 
     for host_port in host_ports {
