@@ -62,6 +62,18 @@ pub(crate) fn election_started(member: MemberId, term: u64) {
     info!(%member, term, "no heartbeat from a leader; this member starts an election");
 }
 
+pub(crate) fn forward_sent(member: MemberId, leader: MemberId, number: u64) {
+    debug!(%member, peer = %leader, number, "forwarding a proposal to the leader");
+}
+
+pub(crate) fn forward_accepted(member: MemberId, from: MemberId, number: u64) {
+    debug!(%member, peer = %from, number, "accepted a proposal");
+}
+
+pub(crate) fn forward_committed(member: MemberId, number: u64, index: u64) {
+    debug!(%member, number, index, "a proposal was committed");
+}
+
 pub(crate) fn message_rejected(member: MemberId, error: &InputError) {
     debug!(%member, %error, "rejected a message");
 }
@@ -98,6 +110,11 @@ struct Fields(String);
 
 impl Serializer for Fields {
     fn emit_arguments(&mut self, key: Key, value: &fmt::Arguments<'_>) -> slog::Result {
+        // The engine prints whole messages and entries, including the application's commands and snapshots.
+        if matches!(key, "msg" | "ents" | "conf change") {
+            return Ok(());
+        }
+
         let separator = if self.0.is_empty() { "" } else { " " };
         fmt::Write::write_fmt(&mut self.0, format_args!("{separator}{key}={value}"))
             .map_err(slog::Error::from)

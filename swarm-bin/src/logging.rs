@@ -7,7 +7,7 @@ use swarm_client::api::with_own_commands;
 use swarm_client::escape;
 use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::Layer as _;
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::{FilterExt as _, LevelFilter, Targets, filter_fn};
 use tracing_subscriber::fmt;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -16,9 +16,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LogArgs {
     /// Least severe level to log: error, warn, info, debug or trace; also per module, such as
-    /// info,swarm_node=debug
-    #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = parse_log_level)]
-    log_level: Targets,
+    /// info,swarm_node=debug [default: $RUST_LOG, or info]
+    #[arg(long, value_name = "LEVEL",  value_parser = parse_log_level)]
+    log_level: Option<Targets>,
     /// Format of log lines
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
     log_format: LogFormat,
@@ -50,8 +50,22 @@ struct Destination<F> {
 
 impl LogArgs {
     /// Sends all `tracing` events of this process to standard error. Call it once.
-    pub(crate) fn init(self) {
+    pub(crate) fn init(mut self) {
+        let variable = std::env::var_os("RUST_LOG").unwrap_or_default();
+        let applied = self.default_to(variable.to_string_lossy().trim());
         self.subscriber(io::stderr, is_journal()).init();
+
+        // The variable may be meant for another program, so it must not keep the daemon from starting.
+        if let Err(error) = applied {
+            tracing::warn!(%error, "ignoring RUST_LOG");
+        }
+    }
+
+    fn default_to(&mut self, filter: &str) -> Result<(), String> {
+        if self.log_level.is_none() && !filter.is_empty() {
+            self.log_level = Some(parse_log_level(filter)?);
+        }
+        Ok(())
     }
 
     fn subscriber<W: Write + 'static>(
@@ -68,7 +82,14 @@ impl LogArgs {
             LogFormat::Text => layer.boxed(),
             LogFormat::Json => layer.json().flatten_event(true).boxed(),
         };
-        tracing_subscriber::registry().with(layer.with_filter(self.log_level))
+
+        // A daemon has only one node, so that span would add the same text to every line.
+        let without_node =
+            filter_fn(|metadata| metadata.name() != "node").with_max_level_hint(Level::TRACE);
+        let levels = self
+            .log_level
+            .unwrap_or_else(|| Targets::new().with_default(Level::INFO));
+        tracing_subscriber::registry().with(layer.with_filter(levels.and(without_node)))
     }
 }
 
@@ -143,7 +164,8 @@ fn priority(level: Level) -> &'static str {
 /// Rejects a misspelt level, which [`Targets`] would take for the name of a module.
 fn parse_log_level(text: &str) -> Result<Targets, String> {
     for part in text.split(',') {
-        if !part.contains('=') && part.parse::<LevelFilter>().is_err() {
+        // The names of all our crates have an underscore, and no level has one.
+        if !part.contains(['=', '_', ':']) && part.parse::<LevelFilter>().is_err() {
             return Err(format!("{part:?} is neither a level nor MODULE=LEVEL"));
         }
     }
@@ -193,9 +215,15 @@ mod tests {
         );
         let mixed = CommandLine::parse_from(["x", "--log-level", "warn,swarm_node=debug"])
             .log
-            .log_level;
+            .log_level
+            .unwrap();
         assert!(mixed.would_enable("swarm_node::unstable::manager", &Level::DEBUG));
         assert!(!mixed.would_enable("overlay_gossip", &Level::INFO));
+        assert!(
+            parse_log_level("swarm_node")
+                .unwrap()
+                .would_enable("swarm_node", &Level::TRACE)
+        );
         for text in ["loud", "swarm_node=loud"] {
             assert!(
                 CommandLine::try_parse_from(["x", "--log-level", text]).is_err(),

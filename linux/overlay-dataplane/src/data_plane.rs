@@ -26,6 +26,7 @@ use crate::{
         echo::EchoRequest,
     },
     kernel::{host, netlink, tap::Pins, underlay},
+    log_context::LogContext,
     model::gateway::GatewayAddresses,
     user_plane::seal_session::{SAVE_TIMEOUT, SealSession},
 };
@@ -375,20 +376,15 @@ fn spawn_driver(
     requests: mpsc::UnboundedReceiver<Request>,
     lock: NamespaceLock,
 ) -> io::Result<watch::Receiver<Arc<Report>>> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .thread_name(THREAD_NAME)
-        .build()?;
+    let log = LogContext::current();
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    log.clone().install(&mut builder);
+    let runtime = builder.enable_all().thread_name(THREAD_NAME).build()?;
     let (report_sender, reports) = watch::channel(Arc::default());
-
-    // The tracing context is thread-local, so it has to be carried over explicitly.
-    let subscriber = tracing::dispatcher::get_default(Clone::clone);
-    let span = tracing::Span::current();
 
     let thread = thread::Builder::new().name(THREAD_NAME.to_owned());
     thread.spawn(move || {
-        let _subscriber = tracing::dispatcher::set_default(&subscriber);
-        let _span = span.enter();
+        let _log = log.enter();
         let driver = driver::run(Arc::clone(&shared), requests, &report_sender, &lock);
 
         // Report a panic, or the last report would keep saying that all is well.

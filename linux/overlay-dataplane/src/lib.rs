@@ -37,6 +37,7 @@ pub mod dns;
 mod driver;
 pub mod health;
 mod kernel;
+mod log_context;
 mod model;
 mod state;
 mod user_plane;

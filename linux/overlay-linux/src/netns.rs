@@ -269,6 +269,12 @@ impl fmt::Debug for NetNs {
 
 /// Runs `work` on a new thread, so that no other code runs on a thread whose namespace has changed.
 fn on_new_thread<R: Send>(work: impl FnOnce() -> R + Send) -> io::Result<R> {
+    #[cfg(feature = "tracing")]
+    let work = {
+        let span = tracing::Span::current();
+        move || span.in_scope(work)
+    };
+
     thread::scope(|scope| {
         let thread = thread::Builder::new()
             .name("netns".to_owned())

@@ -50,7 +50,9 @@ pub(super) fn event(node: &NodeName, event: &Event) {
         | Event::MemberDead { .. }
         | Event::Lagged { .. } => {}
         #[cfg(feature = "serf")]
-        Event::Serf(event) => debug!(%node, ?event, "serf"),
+        Event::Serf(crate::serf::Event::User(event)) => {
+            debug!(%node, name = event.name, ltime = event.ltime, "received a serf event");
+        }
     }
 }
 

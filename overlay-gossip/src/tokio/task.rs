@@ -27,6 +27,9 @@ pub(super) struct DriverTask {
 
 impl DriverTask {
     pub(super) fn spawn(driver: impl Future<Output = ()> + Send + 'static) -> Self {
+        #[cfg(feature = "tracing")]
+        let driver = tracing::Instrument::in_current_span(driver);
+
         let mut task = JoinSet::new();
         task.spawn(driver);
         Self {

@@ -9,6 +9,7 @@ use ::tokio::sync::{mpsc as async_mpsc, watch};
 use bytes::Bytes;
 
 use super::request::{Applied, FatalError, Reply, Shared, catch_panic};
+use super::spans::spawn_thread;
 use crate::output::{Input, Status};
 use crate::{MemberId, Snapshot, StateMachine};
 
@@ -94,7 +95,7 @@ impl Applier {
             backlog_len: Arc::clone(&backlog_len),
             results: result_sender,
         };
-        let thread = std::thread::spawn(move || {
+        let thread = spawn_thread(move || {
             if let Err(error) = worker.run(&jobs) {
                 // Store the error before reporting it, so that anyone who notices the stop can already see why.
                 let _ = worker.shared.fatal_error.set(error.clone());
@@ -263,7 +264,7 @@ impl<S: StateMachine> Worker<S> {
             Job::TakeSnapshot { index } => {
                 let serialise = state_machine.start_snapshot();
                 let results = self.results.clone();
-                std::thread::spawn(move || {
+                spawn_thread(move || {
                     let taken = catch_panic(serialise).map(|data| Input::SnapshotTaken {
                         index,
                         data: data.into(),
@@ -274,7 +275,7 @@ impl<S: StateMachine> Worker<S> {
             }
             Job::CompleteSnapshot { snapshot, reply } => {
                 let serialise = state_machine.start_snapshot();
-                std::thread::spawn(move || {
+                spawn_thread(move || {
                     let data = serialise().into();
                     // The caller may have stopped waiting.
                     let _ = reply.send(Ok(Snapshot { data, ..snapshot }));

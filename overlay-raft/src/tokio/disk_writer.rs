@@ -5,6 +5,7 @@ use std::time::Duration;
 use ::tokio::sync::mpsc as async_mpsc;
 
 use super::request::{FatalError, catch_panic};
+use super::spans::spawn_thread;
 use crate::output::{Persist, PersistId};
 use crate::{LogStore, StoreError};
 
@@ -23,7 +24,7 @@ impl DiskWriter {
     pub(super) fn spawn(store: impl LogStore) -> Self {
         let (queue, requests) = mpsc::channel::<Persist>();
         let (result_sender, results) = async_mpsc::unbounded_channel();
-        let thread = std::thread::spawn(move || write_batches(store, &requests, &result_sender));
+        let thread = spawn_thread(move || write_batches(store, &requests, &result_sender));
 
         Self {
             queue: Some(queue),

@@ -16,6 +16,7 @@ mod disk_writer;
 mod driver;
 mod raft;
 mod request;
+mod spans;
 mod start;
 #[cfg(feature = "tcp")]
 mod tcp;

@@ -10,6 +10,7 @@ use super::disk_writer::DiskWriter;
 use super::driver::{Driver, WaitingCallers};
 use super::raft::Raft;
 use super::request::{LOG_LOST, Shared};
+use super::spans::in_current_span;
 use crate::output::{Persist, PersistId, Status, Transmit};
 use crate::{
     Config, Consensus, LogStore, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, PersistentState, RestoreError,
@@ -150,7 +151,7 @@ pub fn start_with_store<S: StateMachine>(
         waiting: WaitingCallers::default(),
         is_disk_full: false,
     };
-    runtime.spawn(driver.run());
+    runtime.spawn(in_current_span(driver.run()));
 
     let raft = Raft {
         requests: request_sender,

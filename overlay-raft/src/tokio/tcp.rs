@@ -23,6 +23,7 @@ use bytes::Bytes;
 use socket2::{SockRef, TcpKeepalive};
 
 use super::Raft;
+use super::spans::in_current_span;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
 use crate::{MAX_MESSAGE_LEN, MemberId, StateMachine, Transmit};
@@ -121,12 +122,13 @@ impl TcpTransport {
                     if let Some(queue) = queue_message(&mut connections, &transmit) {
                         let Transmit { to, context: addr, .. } = transmit;
                         let connector = Connector { to, addr, encryption: self.encryption.clone() };
-                        senders.spawn(connector.send_messages(raft.clone(), queue));
+                        senders.spawn(in_current_span(connector.send_messages(raft.clone(), queue)));
                     }
                 }
                 accepted = self.listener.accept() => match accepted {
                     Ok((stream, _)) if receivers.len() < MAX_CONNECTIONS => {
-                        receivers.spawn(receive_messages(stream, self.encryption.clone(), raft.clone()));
+                        let receiver = receive_messages(stream, self.encryption.clone(), raft.clone());
+                        receivers.spawn(in_current_span(receiver));
                     }
                     Ok(_) => {}
                     Err(_) => sleep(RETRY_INTERVAL).await, // for instance, too many open files

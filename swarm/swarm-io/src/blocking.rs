@@ -3,13 +3,22 @@
 use std::{future::pending, panic::resume_unwind};
 
 use tokio::task::spawn_blocking;
+use tracing::Span;
 
-/// Runs `work` on tokio's pool of blocking threads and returns its result.
+/// Runs `work` on tokio's pool of blocking threads, in the caller's span, and returns its result.
 ///
 /// A panic in `work` propagates to the caller, as if it had called `work` directly. If the future
 /// is dropped, work that has already started still runs to completion.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match spawn_blocking(work)
+    blocking_in(Span::current(), work).await
+}
+
+/// Like [`blocking`], for work that starts long-lived threads or tasks, which must not inherit the caller's span.
+pub async fn blocking_in<T: Send + 'static>(
+    span: Span,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    match spawn_blocking(move || span.in_scope(work))
         .await
         .map_err(|error| error.try_into_panic())
     {

@@ -138,7 +138,21 @@ impl<B: Body + 'static> Sender<B> {
         request
             .headers_mut()
             .insert(header::HOST, header::HeaderValue::from_static("docker"));
-        self.0.send_request(request).await.map_err(protocol_error)
+
+        // The query, the headers and the body can all contain credentials.
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
+        tracing::trace!(%method, path, "asking the engine");
+
+        let response = self.0.send_request(request).await;
+        match &response {
+            Ok(response) => {
+                let status = response.status().as_u16();
+                tracing::debug!(%method, path, status, "the engine has answered");
+            }
+            Err(error) => tracing::debug!(%method, path, %error, "the engine has not answered"),
+        }
+        response.map_err(protocol_error)
     }
 }
 

@@ -24,7 +24,7 @@ pub mod socket_paths;
 mod task_group;
 
 pub use alarm::{Alarm, TaskFailure};
-pub use blocking::blocking;
+pub use blocking::{blocking, blocking_in};
 pub use own_thread::OwnThread;
 pub use pace::{Pacer, tick};
 pub use task_group::{Spawner, Task, TaskGroup};

@@ -6,6 +6,7 @@ use tokio::{
     runtime::{Builder, Handle},
     sync::oneshot,
 };
+use tracing::Instrument;
 
 /// A single-threaded tokio runtime on a dedicated thread. Dropping it stops the thread and its tasks.
 ///
@@ -59,7 +60,7 @@ impl OwnThread {
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> T {
-        match self.runtime.spawn(future).await {
+        match self.runtime.spawn(future.in_current_span()).await {
             Ok(output) => output,
             // The task cannot have been cancelled, because the runtime lives as long as `self`.
             Err(error) => resume_unwind(error.into_panic()),

@@ -14,6 +14,7 @@ use tokio::{
     sync::{oneshot, watch},
     task::{AbortHandle, JoinSet},
 };
+use tracing::{Instrument, Span};
 
 use crate::{Alarm, TaskFailure};
 
@@ -21,6 +22,9 @@ use crate::{Alarm, TaskFailure};
 ///
 /// The tasks must not own the group, not even through an `Arc`, or it would never be dropped. A task
 /// that spawns other tasks takes a [`Spawner`].
+///
+/// Each task runs in a span with its name, below the group's span. It does not inherit the span of whoever spawns
+/// it, which it may outlive by months. Work on behalf of a caller asks for that with `in_current_span`.
 #[derive(Debug)]
 pub struct TaskGroup(Arc<Shared>);
 
@@ -40,6 +44,7 @@ pub struct Task<T> {
 #[derive(Debug)]
 struct Shared {
     alarm: Alarm,
+    span: Span,
     runtime: Handle,
     /// `None` once the group has been stopped.
     tasks: Mutex<Option<JoinSet<()>>>,
@@ -54,9 +59,10 @@ impl TaskGroup {
     /// # Panics
     /// If it is called outside a tokio runtime.
     #[must_use]
-    pub fn new(alarm: &Alarm) -> Self {
+    pub fn new(alarm: &Alarm, span: Span) -> Self {
         Self(Arc::new(Shared {
             alarm: alarm.clone(),
+            span,
             runtime: Handle::current(),
             tasks: Mutex::new(Some(JoinSet::new())),
             running: watch::Sender::new(()),
@@ -116,7 +122,7 @@ impl Drop for TaskGroup {
 }
 
 impl Spawner {
-    /// Runs a job that is expected to finish. `name` identifies it if it panics.
+    /// Runs a job that is expected to finish. `name` identifies it in the log.
     ///
     /// If the group has stopped, the future is dropped and the task's result is `None`.
     pub fn spawn<T: Send + 'static>(
@@ -143,7 +149,7 @@ impl Spawner {
             }
         };
 
-        let abort = group.spawn(Box::pin(watched));
+        let abort = group.spawn(name, Box::pin(watched));
         Task { result, abort }
     }
 
@@ -198,7 +204,11 @@ impl<T> Future for Task<T> {
 }
 
 impl Shared {
-    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) -> Option<AbortHandle> {
+    fn spawn(
+        &self,
+        name: &'static str,
+        future: Pin<Box<dyn Future<Output = ()> + Send>>,
+    ) -> Option<AbortHandle> {
         // If the runtime has shut down, `spawn_on` drops its future while we hold the lock, and a destructor that uses
         // this group would deadlock. So spawn an empty shell, and send it the real future after unlocking.
         let (hand_over, received) =
@@ -206,14 +216,14 @@ impl Shared {
         let running = self.running.subscribe();
         let task = async move {
             if let Ok((future, _running)) = received.await {
-                future.await;
+                future.instrument(tracing::debug_span!("job", name)).await;
             }
         };
 
         let abort = self.tasks().as_mut().map(|tasks| {
             // Reap finished tasks, which a `JoinSet` keeps until they are joined.
             while tasks.try_join_next().is_some() {}
-            tasks.spawn_on(task, &self.runtime)
+            tasks.spawn_on(task.instrument(self.span.clone()), &self.runtime)
         });
         if abort.is_some() {
             let _ = hand_over.send((future, running));
@@ -243,7 +253,7 @@ mod tests {
     #[tokio::test]
     async fn a_panic_raises_the_alarm_with_the_name_of_the_task() {
         let alarm = Alarm::default();
-        let group = TaskGroup::new(&alarm);
+        let group = TaskGroup::new(&alarm, Span::none());
 
         let task = group.spawn("faulty", crate::blocking(|| panic!("a bug")));
         assert_eq!(task.await, None::<()>);
@@ -256,7 +266,7 @@ mod tests {
     #[tokio::test]
     async fn a_job_may_return_but_a_loop_may_not() {
         let alarm = Alarm::default();
-        let group = TaskGroup::new(&alarm);
+        let group = TaskGroup::new(&alarm, Span::none());
 
         assert_eq!(group.spawn("job", async { 7 }).await, Some(7));
         assert_eq!(alarm.failure(), None);
@@ -267,7 +277,7 @@ mod tests {
 
     #[tokio::test]
     async fn stopping_waits_until_the_tasks_have_released_what_they_own() {
-        let group = TaskGroup::new(&Alarm::default());
+        let group = TaskGroup::new(&Alarm::default(), Span::none());
         let resource = Arc::new(());
         let owned = Arc::clone(&resource);
         group.spawn_loop("owner", async move {
@@ -283,7 +293,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_spawner_does_not_keep_the_group_alive() {
-        let group = TaskGroup::new(&Alarm::default());
+        let group = TaskGroup::new(&Alarm::default(), Span::none());
         let spawner = group.spawner();
         let task = spawner.spawn("endless", pending::<()>());
 

@@ -69,6 +69,21 @@ impl NodeConfig {
         }
     }
 
+    /// Creates a root span that attributes events to this node.
+    ///
+    /// The directory tells nodes apart even if they share a hostname and have no id yet. The level is `error`, so
+    /// that any level that lets an event through also keeps its span.
+    #[must_use]
+    pub fn span(&self) -> tracing::Span {
+        tracing::error_span!(
+            target: "swarm_node",
+            parent: None,
+            "node",
+            hostname = self.hostname,
+            dir = %self.data_dir.display()
+        )
+    }
+
     /// The file that stores the gateway bridge address chosen by the operator, such as `10.11.0.1/16`.
     pub(crate) fn gateway_file(&self) -> PathBuf {
         self.data_dir.join("gateway-network")

@@ -48,6 +48,7 @@ mod errors;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gossip;
+mod kind;
 mod launch;
 #[cfg_attr(not(feature = "manager"), path = "manager/absent.rs")]
 mod manager;

@@ -144,7 +144,9 @@ impl FunctionTask {
         let netns = Arc::clone(&adopted.netns);
 
         let thread = thread::Builder::new().name(launch.name.clone());
+        let span = tracing::Span::current();
         thread.spawn(move || {
+            let _span = span.enter();
             let result = catch_unwind(AssertUnwindSafe(|| {
                 netns.enter().and_then(|()| run(function(launch), stopped))
             }));

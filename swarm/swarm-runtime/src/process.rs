@@ -27,6 +27,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
+use tracing::Instrument;
 
 use crate::{
     catalog::Catalog,
@@ -94,7 +95,7 @@ impl ProcessRuntime {
             .boxed()
             .shared();
         let mut reaper = JoinSet::new();
-        reaper.spawn(exit.clone());
+        reaper.spawn(exit.clone().in_current_span());
 
         let watched = Watched {
             processes,

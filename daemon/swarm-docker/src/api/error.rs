@@ -69,12 +69,6 @@ impl From<serde_json::Error> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        tracing::debug!(
-            status = self.status.as_u16(),
-            error = self.message,
-            "request failed"
-        );
-
         let body = ErrorBody {
             message: &self.message,
         };

@@ -433,7 +433,7 @@ mod tests {
     #[tokio::test]
     async fn a_subscription_has_recent_and_new_events_until_its_end() {
         let (sender, receiver) = broadcast::channel(16);
-        let tasks = swarm_io::TaskGroup::new(&swarm_io::Alarm::default());
+        let tasks = swarm_io::TaskGroup::new(&swarm_io::Alarm::default(), tracing::Span::none());
         let event_log = EventLog::start(receiver, &tasks.spawner());
         sender.send(change(ObjectKind::Network, "one")).unwrap();
         let until = clock::now().plus(std::time::Duration::from_millis(200));

@@ -18,6 +18,7 @@ use swarm_dashboard::web::names_loopback;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use tracing::Instrument as _;
 
 use super::connections::{Connection, Wait};
 use super::listener::{MutualTls, Socket};
@@ -107,10 +108,14 @@ impl HttpServer {
                 }
             })));
 
-        let response = match self.access.check(request.headers()) {
-            Ok(()) => TowerToHyperService::new(self.router).call(request).await?,
-            Err(error) => error.into_response(),
-        };
+        let response = log_request(request, |request| async move {
+            if let Err(error) = self.access.check(request.headers()) {
+                return error.into_response();
+            }
+            let Ok(response) = TowerToHyperService::new(self.router).call(request).await;
+            response
+        })
+        .await;
 
         // No further request follows an upgrade, so skip the wrapper that would start the idle timeout.
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -118,6 +123,21 @@ impl HttpServer {
         }
         Ok(response.map(|body| Body::new(ResponseBody { body, connection })))
     }
+}
+
+/// Serves a request in a span of its own. The query, the headers and both bodies stay out of the log, because even an
+/// error message can quote a secret.
+pub(super) async fn log_request<B, F: Future<Output = Response>>(
+    request: Request<B>,
+    serve: impl FnOnce(Request<B>) -> F,
+) -> Response {
+    let span =
+        tracing::debug_span!("request", method = %request.method(), path = request.uri().path());
+    span.in_scope(|| tracing::trace!("received a request"));
+
+    let response = serve(request).instrument(span.clone()).await;
+    span.in_scope(|| tracing::debug!(status = response.status().as_u16(), "served a request"));
+    response
 }
 
 impl Access {

@@ -18,7 +18,11 @@ use std::{
     time::Duration,
 };
 
-use axum::{Router, middleware::map_response, response::Response};
+use axum::{
+    Router,
+    extract::Request,
+    middleware::{Next, from_fn},
+};
 use futures_util::future::join_all;
 use swarm_dashboard::metrics;
 use swarm_io::{Alarm, TaskGroup, blocking};
@@ -42,13 +46,17 @@ use http::{Access, HttpServer};
 use listener::Transport;
 pub use listener::{Listener, MutualTls, TlsFileError};
 pub use socket::listen;
+use tracing::Instrument;
 pub use web::WebServer;
 
 /// Returns a node's Engine API as a router, for applications that run their own HTTP server. The background
 /// tasks stop when the last clone is dropped, and a panic in one of them is logged.
 pub async fn router(node: Node) -> Router {
-    let tasks = Arc::new(TaskGroup::new(&Alarm::default()));
-    let app = start(node, Vec::new(), &tasks).await;
+    let span = node.raw().config().span();
+    let tasks = Arc::new(TaskGroup::new(&Alarm::default(), span.clone()));
+    let app = start(node, Vec::new(), &tasks)
+        .instrument(span.clone())
+        .await;
 
     let served = app.clone();
     tasks.spawn("container sockets", async move {
@@ -56,11 +64,13 @@ pub async fn router(node: Node) -> Router {
         serve_containers(&served, never).await;
     });
 
-    // The layer only exists to own the tasks.
-    version::route_versions(routes::routes(app)).layer(map_response(move |response: Response| {
-        let _owner = &tasks;
-        async { response }
-    }))
+    // The layer also owns the tasks.
+    version::route_versions(routes::routes(app)).layer(from_fn(
+        move |request: Request, next: Next| {
+            let _owner = &tasks;
+            http::log_request(request, |request| next.run(request)).instrument(span.clone())
+        },
+    ))
 }
 
 /// Serves a node's Engine API until `shutdown` completes, then gives running requests two seconds to finish.
@@ -102,8 +112,19 @@ pub async fn serve_all(
     listeners: Vec<Listener>,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
+    let span = node.raw().config().span();
+    serve_listeners(node, listeners, shutdown)
+        .instrument(span)
+        .await
+}
+
+async fn serve_listeners(
+    node: Node,
+    listeners: Vec<Listener>,
+    shutdown: impl Future<Output = ()>,
+) -> io::Result<()> {
     let alarm = Alarm::default();
-    let tasks = TaskGroup::new(&alarm);
+    let tasks = TaskGroup::new(&alarm, node.raw().config().span());
     let paths = listeners.iter().filter_map(Listener::path).collect();
     let app = start(node, paths, &tasks).await;
     let router = version::route_versions(routes::routes(app.clone()));
@@ -222,7 +243,9 @@ async fn accept_connections(listener: Listener, mut server: HttpServer) {
 
         match accepted {
             Ok(socket) => match connections.add() {
-                Some(connection) => drop(tasks.spawn(server.clone().serve(socket, connection))),
+                Some(connection) => {
+                    tasks.spawn(server.clone().serve(socket, connection).in_current_span());
+                }
                 None => tracing::debug!("refused a connection: all others are in use"),
             },
             // This usually means that we are out of file descriptors, so back off rather than spin.

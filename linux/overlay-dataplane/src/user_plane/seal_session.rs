@@ -13,6 +13,8 @@ use std::{
 
 use overlay_core::seal::Session;
 
+use crate::log_context::LogContext;
+
 /// The current session, which is persisted for the next run.
 ///
 /// A new session begins at startup, whenever the caller sets the cluster time, and when the host's
@@ -49,7 +51,11 @@ impl SealSession {
         let now = ClockReading::now();
 
         let (writer, requests) = mpsc::channel();
-        thread::spawn(move || write_sessions(&file, &requests));
+        let log = LogContext::current();
+        thread::spawn(move || {
+            let _log = log.enter();
+            write_sessions(&file, &requests);
+        });
 
         let mut loaded = Self {
             writer,

@@ -62,6 +62,9 @@ impl Consensus {
             return;
         }
 
+        #[cfg(feature = "tracing")]
+        crate::trace::forward_accepted(self.config.id, from, origin.number);
+
         let proposer = Proposer::Forwarded { from, term, origin };
         let command = match forward.proposal {
             Proposal::Change(change) => return self.queued_changes.push_back((proposer, change)),

@@ -151,6 +151,8 @@ impl Consensus {
             | Payload::Empty
             | Payload::Promotion(_) => return None,
         };
+        #[cfg(feature = "tracing")]
+        crate::trace::forward_committed(self.config.id, number, entry.index);
         outbox.sent.remove(&number)?.id
     }
 
@@ -228,6 +230,8 @@ impl Consensus {
         if leader == self.config.id {
             self.handle_forward(leader, forward);
         } else {
+            #[cfg(feature = "tracing")]
+            crate::trace::forward_sent(self.config.id, leader, number);
             let message = encode_forward(self.header(leader), &forward);
             self.send(leader, message, Traffic::Other);
         }

@@ -76,6 +76,11 @@ pub async fn remove(path: &Path) -> io::Result<()> {
     with(path, sync::remove).await
 }
 
+/// See [`sync::discard`].
+pub async fn discard(path: &Path) {
+    with(path, sync::discard).await;
+}
+
 /// Waits until all earlier operations on `dir` and the files inside it have finished.
 pub async fn settle(dir: &Path) {
     order::wait_for_turn(dir).await;

@@ -116,6 +116,13 @@ pub fn remove(path: &Path) -> io::Result<()> {
     })
 }
 
+/// Like [`remove`], for callers that carry on in any case. A failure is logged.
+pub fn discard(path: &Path) {
+    if let Err(error) = remove(path) {
+        tracing::warn!(file = %path.display(), %error, "cannot delete a file");
+    }
+}
+
 /// Tries `read` a few times, because errors such as `EMFILE` and `ENOMEM` are often transient.
 fn read_patiently<T>(
     path: &Path,

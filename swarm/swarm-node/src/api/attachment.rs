@@ -55,7 +55,7 @@ impl Node {
             return Err(Error::from_request(invalid_argument(text)));
         }
 
-        let status = change(&self.raw, &owner, move |table| {
+        let status = change(&self.raw, "attach", &owner, move |table| {
             attachments::attach(table, options.clone())
         })
         .await?;
@@ -93,9 +93,12 @@ impl Node {
     /// has a route into the subnet, or the process may not mount a namespace.
     pub async fn expose(&self, network: &str) -> Result<Attachment, Error> {
         let network = network.to_owned();
-        let status = change(&self.raw, AttachRequest::HOST_OWNER, move |table| {
-            exposed::expose(table, network.clone())
-        })
+        let status = change(
+            &self.raw,
+            "expose",
+            AttachRequest::HOST_OWNER,
+            move |table| exposed::expose(table, network.clone()),
+        )
         .await?;
         Ok(Attachment::new(&self.raw, status))
     }
@@ -151,7 +154,7 @@ impl RawNode {
     /// As for [`Node::attach`].
     pub async fn attach_gateway(&self, options: AttachOptions) -> Result<AttachmentStatus, Error> {
         let owner = options.owner_or_name().to_owned();
-        change(self, &owner, move |table| {
+        change(self, "attach_gateway", &owner, move |table| {
             attachments::attach_gateway(table, options.clone())
         })
         .await
@@ -195,7 +198,7 @@ impl Attachment {
     /// `NotFound` if it was detached; `Host` if the data directory cannot be written.
     pub async fn set_ready(&self, is_ready: bool) -> Result<(), Error> {
         let status = self.status.clone();
-        change(&self.node, &self.owner, move |table| {
+        change(&self.node, "set_ready", &self.owner, move |table| {
             attachments::set_ready(table, status.clone(), is_ready)
         })
         .await
@@ -230,12 +233,12 @@ impl Attachment {
         }
 
         // The wait changes nothing, so it does not hold up later calls such as `detach`.
+        let drained = self.node.on_worker(|worker| {
+            attachments::wait_until_drained(worker.attachments(), self.status.clone(), deadline)
+        });
         self.node
-            .on_worker(|worker| {
-                attachments::wait_until_drained(worker.attachments(), self.status.clone(), deadline)
-            })
+            .call("drain", async { drained.await? })
             .await
-            .map_err(Error::from_request)?
             .map_err(Error::from_request)
     }
 
@@ -247,10 +250,12 @@ impl Attachment {
     /// # Errors
     /// An error that describes the problem, or `Unavailable` if the node cannot tell yet.
     pub async fn check(&self) -> Result<(), Error> {
+        let checked = self
+            .node
+            .on_worker(|worker| attachments::check(worker.attachments(), self.status.clone()));
         self.node
-            .on_worker(|worker| attachments::check(worker.attachments(), self.status.clone()))
+            .call("check", async { checked.await? })
             .await
-            .map_err(Error::from_request)?
             .map_err(Error::from_request)
     }
 
@@ -274,6 +279,7 @@ impl Deref for Attachment {
 /// Runs a change after all earlier calls for the same owner, even if the caller gives up.
 async fn change<T, F>(
     node: &RawNode,
+    name: &'static str,
     owner: &str,
     change: impl Fn(Arc<Attachments>) -> F + Send + 'static,
 ) -> Result<T, Error>
@@ -281,20 +287,20 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, RequestError>> + Send + 'static,
 {
-    node.in_turn_of(owner, |node| async move {
+    let changed = node.in_turn_of(owner, |node| async move {
         node.on_worker(move |worker| change(worker.attachments()))
             .await?
-    })
-    .await
-    .map_err(Error::from_request)
+    });
+    node.call(name, changed).await.map_err(Error::from_request)
 }
 
 async fn detach(node: &RawNode, owner: &str, network: &str) -> Result<(), Error> {
-    node.in_turn_of(owner, |node| {
+    let detached = node.in_turn_of(owner, |node| {
         detach_now(node, owner.to_owned(), network.to_owned())
-    })
-    .await
-    .map_err(Error::from_request)
+    });
+    node.call("detach", detached)
+        .await
+        .map_err(Error::from_request)
 }
 
 async fn detach_now(node: RawNode, owner: String, network: String) -> Result<(), RequestError> {

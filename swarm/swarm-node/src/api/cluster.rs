@@ -41,7 +41,12 @@ impl Cluster<'_> {
     /// # Errors
     /// `FailedPrecondition` if the leader's version is too old.
     pub async fn workloads(self) -> Result<Vec<Workload>, Error> {
-        let catalog = self.node.raw.catalog().await.map_err(Error::from_request)?;
+        let catalog = self
+            .node
+            .raw
+            .call("workloads", self.node.raw.catalog())
+            .await
+            .map_err(Error::from_request)?;
         let Some(mut workloads) = catalog.workloads else {
             let message = "the leader's version cannot list workloads; upgrade the managers";
             return Err(Error::new(ErrorKind::FailedPrecondition, message));
@@ -71,7 +76,11 @@ impl Cluster<'_> {
             .node
             .raw
             .release(peer, owner.to_owned(), network.to_owned());
-        released.await.map_err(Error::from_request)
+        self.node
+            .raw
+            .call("release", released)
+            .await
+            .map_err(Error::from_request)
     }
 
     /// Sets one of a peer's [labels](crate::Peer::labels), which every node can read.
@@ -88,7 +97,11 @@ impl Cluster<'_> {
             .node
             .raw
             .set_label(peer, key.to_owned(), Some(value.to_owned()));
-        changed.await.map_err(Error::from_request)
+        self.node
+            .raw
+            .call("set_label", changed)
+            .await
+            .map_err(Error::from_request)
     }
 
     /// Removes one of a peer's labels.
@@ -101,7 +114,11 @@ impl Cluster<'_> {
     /// `NotFound` if there is no such peer; `FailedPrecondition` while a manager's version is too old.
     pub async fn remove_label(self, peer: Id, key: &str) -> Result<(), Error> {
         let changed = self.node.raw.set_label(peer, key.to_owned(), None);
-        changed.await.map_err(Error::from_request)
+        self.node
+            .raw
+            .call("remove_label", changed)
+            .await
+            .map_err(Error::from_request)
     }
 }
 
@@ -139,7 +156,7 @@ impl Cluster<'_> {
     pub async fn rotate_tickets(self) -> Result<(), Error> {
         self.node
             .raw
-            .rotate_tokens()
+            .call("rotate_tickets", self.node.raw.rotate_tokens())
             .await
             .map_err(Error::from_request)
     }
@@ -161,7 +178,9 @@ impl Cluster<'_> {
         raw.require_manager_role()
             .await
             .map_err(Error::from_request)?;
-        raw.backup().await.map_err(Error::from_request)
+        raw.call("backup", raw.backup())
+            .await
+            .map_err(Error::from_request)
     }
 
     /// Brings a cluster back from a [`backup`](Self::backup), on any host. Call it instead of [`Node::init`].
@@ -181,7 +200,10 @@ impl Cluster<'_> {
         let Node { raw, addresses } = self.node;
         let restored =
             raw.restore_unless_removed(backup, addresses.to_init_request(), addresses.manager_port);
-        restored.await.map(drop).map_err(Error::from_entry)
+        raw.call("restore", restored)
+            .await
+            .map(drop)
+            .map_err(Error::from_entry)
     }
 
     /// Makes this manager the only one, after a majority of the managers has been lost for good. Workloads keep
@@ -201,6 +223,11 @@ impl Cluster<'_> {
             .node
             .raw
             .recover_quorum(self.node.addresses.to_init_request());
-        forced.await.map(drop).map_err(Error::from_request)
+        self.node
+            .raw
+            .call("force_new_cluster", forced)
+            .await
+            .map(drop)
+            .map_err(Error::from_request)
     }
 }

@@ -86,7 +86,11 @@ impl Node {
     /// # Errors
     /// Fails only if the precondition above is not met. [`findings`](Self::findings) then says why there is no leader.
     pub async fn diagnose(&self) -> Result<Diagnosis, Error> {
-        let report = self.raw.diagnose().await.map_err(Error::from_request)?;
+        let report = self
+            .raw
+            .call("diagnose", self.raw.diagnose())
+            .await
+            .map_err(Error::from_request)?;
         Ok(Diagnosis {
             nodes: report.nodes.into_iter().map(NodeDiagnosis::of).collect(),
             cluster_findings: report.swarm_findings,
@@ -103,7 +107,10 @@ impl Node {
     /// `InvalidArgument` for a malformed destination; `NotFound` if the source does not exist. A connection that
     /// fails is reported in the trace, not as an error.
     pub async fn trace(&self, request: TraceRequest) -> Result<Trace, Error> {
-        self.raw.trace(request).await.map_err(Error::from_request)
+        self.raw
+            .call("trace", self.raw.trace(request))
+            .await
+            .map_err(Error::from_request)
     }
 }
 

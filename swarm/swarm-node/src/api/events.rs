@@ -18,6 +18,7 @@ use overlay_dataplane::Phase;
 use swarm_diagnosis::findings::{Cause, Finding};
 use swarm_state::{Assignment, NodeId};
 use tokio::time::{Instant, timeout};
+use tracing::Instrument;
 
 use super::{State, Status};
 use crate::{
@@ -223,7 +224,8 @@ impl Subscription {
         let known = self.catalog.as_ref().map(|catalog| catalog.index);
         let node = self.node.clone();
         let request = async move { node.catalog_since(known, POLL_INTERVAL).await };
-        if let Ok(Some(catalog)) = self.node.run_to_completion("catalog", request).await {
+        let request = self.node.run_to_completion("catalog", request);
+        if let Ok(Some(catalog)) = request.instrument(self.node.config().span()).await {
             self.catalog = Some(catalog);
         }
         self.next_catalog_request = Some(now + POLL_INTERVAL);

@@ -52,7 +52,7 @@ pub(super) async fn init(
         subnet_size: options.subnet_prefix_len.unwrap_or(0),
         ..addresses.to_init_request()
     };
-    let Err(error) = node.init_unless_removed(request).await else {
+    let Err(error) = node.call("init", node.init_unless_removed(request)).await else {
         return Ok(());
     };
 
@@ -86,7 +86,10 @@ pub(super) async fn join(
         token: ticket.token.to_string(),
         ..JoinRequest::default()
     };
-    let Err(error) = node.join_replacing_pending(request).await else {
+    let Err(error) = node
+        .call("join", node.join_replacing_pending(request))
+        .await
+    else {
         return Ok(());
     };
 
@@ -102,7 +105,7 @@ pub(super) async fn join(
 }
 
 pub(super) async fn leave(node: &RawNode, options: LeaveOptions) -> Result<(), Error> {
-    match node.leave(options.force).await {
+    match node.call("leave", node.leave(options.force)).await {
         Err(error) if error.kind == RequestErrorKind::NotInSwarm => Ok(()),
         result => result.map_err(Error::from_request),
     }

@@ -83,7 +83,10 @@ impl Node {
     /// # Errors
     /// Fails only if the precondition above is not met.
     pub async fn ticket(&self, role: Role) -> Result<Ticket, Error> {
-        let invitation = self.raw.invitation(role.to_spec()).await;
+        let invitation = self
+            .raw
+            .call("ticket", self.raw.invitation(role.to_spec()))
+            .await;
         let (cluster, token, managers) = invitation.map_err(Error::from_request)?;
         Ok(Ticket {
             token,
@@ -232,7 +235,10 @@ impl Node {
     /// # Errors
     /// `NotFound`; `FailedPrecondition` if the remaining managers would have no quorum.
     pub async fn set_role(&self, peer: Id, role: Role) -> Result<(), Error> {
-        let result = self.raw.set_role(peer, role).await;
+        let result = self
+            .raw
+            .call("set_role", self.raw.set_role(peer, role))
+            .await;
         result.map_err(Error::from_request)
     }
 
@@ -249,7 +255,10 @@ impl Node {
     /// # Errors
     /// `FailedPrecondition` for a manager: [make it a worker](Self::set_role) first.
     pub async fn remove_peer(&self, peer: Id) -> Result<(), Error> {
-        let result = self.raw.remove_peer(peer).await;
+        let result = self
+            .raw
+            .call("remove_peer", self.raw.remove_peer(peer))
+            .await;
         result.map_err(Error::from_request)
     }
 }
@@ -301,7 +310,10 @@ impl Node {
     /// - `InvalidArgument` if an option is invalid.
     /// - `PermissionDenied` if the existing network does not accept attachments.
     pub async fn ensure_network(&self, options: NetworkOptions) -> Result<Network, Error> {
-        let result = self.raw.ensure_network(options).await;
+        let result = self
+            .raw
+            .call("ensure_network", self.raw.ensure_network(options))
+            .await;
         result.map_err(Error::from_request)
     }
 
@@ -313,7 +325,10 @@ impl Node {
     /// # Errors
     /// `PermissionDenied` if the network does not accept attachments.
     pub async fn network(&self, name: &str) -> Result<Option<Network>, Error> {
-        let result = self.raw.find_network_to_attach(name).await;
+        let result = self
+            .raw
+            .call("network", self.raw.find_network_to_attach(name))
+            .await;
         result.map_err(Error::from_request)
     }
 
@@ -325,8 +340,8 @@ impl Node {
     /// # Errors
     /// Fails only if the precondition above is not met.
     pub async fn networks(&self) -> Result<Vec<Network>, Error> {
-        let catalog = self.raw.catalog().await.map_err(Error::from_request)?;
-        Ok(catalog.networks)
+        let catalog = self.raw.call("networks", self.raw.catalog()).await;
+        Ok(catalog.map_err(Error::from_request)?.networks)
     }
 
     /// Removes the network with this name or id.
@@ -339,7 +354,10 @@ impl Node {
     /// `FailedPrecondition` while a service or an attachment is in it; `PermissionDenied` if it does not
     /// accept attachments.
     pub async fn remove_network(&self, name: &str) -> Result<(), Error> {
-        let result = self.raw.remove_network(name).await;
+        let result = self
+            .raw
+            .call("remove_network", self.raw.remove_network(name))
+            .await;
         result.map_err(Error::from_request)
     }
 
@@ -357,7 +375,10 @@ impl Node {
     /// - `InvalidArgument` if an option is invalid or a port is taken.
     /// - `PermissionDenied` if the network or the service does not accept attachments.
     pub async fn ensure_service(&self, options: ServiceOptions) -> Result<Service, Error> {
-        let result = self.raw.ensure_service(options).await;
+        let result = self
+            .raw
+            .call("ensure_service", self.raw.ensure_service(options))
+            .await;
         result.map_err(Error::from_request)
     }
 
@@ -369,8 +390,8 @@ impl Node {
     /// # Errors
     /// Fails only if the precondition above is not met.
     pub async fn services(&self) -> Result<Vec<Service>, Error> {
-        let catalog = self.raw.catalog().await.map_err(Error::from_request)?;
-        Ok(catalog.services)
+        let catalog = self.raw.call("services", self.raw.catalog()).await;
+        Ok(catalog.map_err(Error::from_request)?.services)
     }
 
     /// Removes the service with this name or id. Its members stay attached to their network.
@@ -382,7 +403,10 @@ impl Node {
     /// # Errors
     /// `PermissionDenied` if it does not accept attachments.
     pub async fn remove_service(&self, name: &str) -> Result<(), Error> {
-        let result = self.raw.remove_service(name).await;
+        let result = self
+            .raw
+            .call("remove_service", self.raw.remove_service(name))
+            .await;
         result.map_err(Error::from_request)
     }
 }

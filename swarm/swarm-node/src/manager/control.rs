@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     clock,
+    kind::kind_of,
     rpc::{
         Connection,
         control::{ControlReply, ControlRequest},
@@ -27,6 +28,8 @@ pub(super) async fn serve(
     connection: Connection,
     request: ControlRequest,
 ) {
+    tracing::debug!(request = kind_of(&request), "answering a request");
+
     let reply = match request {
         ControlRequest::AskNodes { .. } if !manager.is_leader() => ControlReply::NotLeader,
         ControlRequest::AskNodes { nodes, question } => {

@@ -13,9 +13,8 @@ use tokio::time::{sleep, sleep_until};
 use super::{
     control,
     raft_member::{ManagerCore, propose_error},
-    state_machine::variant_name,
 };
-use crate::clock;
+use crate::{clock, kind::kind_of};
 
 /// A command that the leader proposed but could not apply.
 struct FailedCommand {
@@ -186,13 +185,7 @@ async fn propose(manager: &ManagerCore, operation: Operation) -> Result<Reply, F
         Err(error) => Err(propose_error(&error)),
     };
     result.map_err(|error| FailedCommand {
-        command: name_of(&command.operation),
+        command: kind_of(&command.operation),
         error,
     })
-}
-
-/// Returns an operation's name for logging. The fields are left out because they can contain keys.
-fn name_of(operation: &Operation) -> String {
-    let json = serde_json::to_value(operation).unwrap_or_default();
-    variant_name(&json).unwrap_or_default().to_owned()
 }

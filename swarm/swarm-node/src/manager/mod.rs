@@ -57,7 +57,8 @@ mod worker_requests;
 use std::{ops::Deref, sync::Arc};
 
 use overlay_raft::tokio::StartError;
-use swarm_io::{Alarm, TaskGroup, blocking};
+use swarm_io::{Alarm, TaskGroup, blocking_in};
+use tracing::Span;
 
 pub(crate) use autolock::open_data_key;
 pub(crate) use raft_group::{join, resume};
@@ -82,10 +83,12 @@ pub(crate) struct Manager {
 pub(crate) async fn start(
     config: ManagerConfig,
     alarm: &Alarm,
+    span: Span,
 ) -> Result<Arc<Manager>, StartError> {
-    let tasks = TaskGroup::new(alarm);
+    let tasks = TaskGroup::new(alarm, span.clone());
     let spawner = tasks.spawner();
-    let (core, outgoing, listener) = blocking(move || ManagerCore::new(config, spawner)).await?;
+    let (core, outgoing, listener) =
+        blocking_in(span, move || ManagerCore::new(config, spawner)).await?;
     core.record_address(core.node, core.credentials().addresses.manager_addr());
 
     tasks.spawn_loop("manager port", server::run(Arc::clone(&core), listener));

@@ -162,7 +162,7 @@ pub(crate) async fn start(
         listener,
         changes: launch.changes.clone(),
     };
-    Ok(manager::start(config, &launch.alarm).await?)
+    Ok(manager::start(config, &launch.alarm, launch.config.span()).await?)
 }
 
 /// Restarts the manager from its stored log. If the log is lost, the node falls back to being a worker and

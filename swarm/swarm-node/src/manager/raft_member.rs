@@ -10,7 +10,7 @@ use std::{
 use overlay_gossip::tokio::Agent;
 use overlay_raft::{
     Config, MemberId, ProposeError, RedbLog, Role, Transmit,
-    tokio::{FatalError, Raft, Start, StartError},
+    tokio::{Applied, FatalError, Raft, Start, StartError},
 };
 use rustls::{ServerConfig, pki_types::CertificateDer};
 use swarm_diagnosis::{findings::duplicates::Duplicates, wording::request_error};
@@ -37,6 +37,7 @@ use crate::rpc::{ListenerStats, logs::WeakLogClient};
 use crate::{
     clock,
     credentials::Credentials,
+    kind::kind_of,
     rpc::{
         Listener, ListenerHandle,
         control::{ControlReply, ControlRequest},
@@ -305,7 +306,7 @@ impl ManagerCore {
 
     async fn propose_entry(&self, entry: Vec<u8>) -> Result<Reply, RequestError> {
         match self.raft.propose(entry).await {
-            Ok(applied) => decode_reply(&applied.reply).inspect(log_lifted_policies),
+            Ok(applied) => outcome(&applied),
             Err(error) => Err(self.request_error(&error)),
         }
     }
@@ -322,7 +323,7 @@ impl ManagerCore {
         };
 
         let applied = self.raft.propose_as_leader(entry).await?;
-        Ok(decode_reply(&applied.reply).inspect(log_lifted_policies))
+        Ok(outcome(&applied))
     }
 
     /// Sends one request to the leader.
@@ -330,6 +331,8 @@ impl ManagerCore {
         let Some(leader) = self.leader() else {
             return LeaderReply::NotSent;
         };
+
+        tracing::debug!(request = kind_of(request), leader = %leader.node, "asking the leader");
 
         // Stop dialling an unresponsive leader as soon as it has a successor.
         let dialed = tokio::select! {
@@ -432,9 +435,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn encode(command: &Command) -> Result<Vec<u8>, RequestError> {
+    tracing::debug!(command = kind_of(&command.operation), "proposing a command");
     command
         .to_entry()
         .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))
+}
+
+fn outcome(applied: &Applied) -> Result<Reply, RequestError> {
+    tracing::debug!(index = applied.index, "the command was committed");
+    decode_reply(&applied.reply).inspect(log_lifted_policies)
 }
 
 /// An automatic rollback has no caller who could be shown the warning.

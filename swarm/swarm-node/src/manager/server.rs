@@ -15,10 +15,12 @@ use swarm_state::{
     NewNode, NodeId, Operation, RequestError, RequestErrorKind, State, Timestamp, object::Cluster,
     spec::NodeRole,
 };
+use tracing::Instrument;
 
 use super::{control, fence, logs, nat, raft_member::ManagerCore, raft_transport, relay, session};
 use crate::{
     clock,
+    kind::kind_of,
     rpc::{
         Accepted, Connection, Listener,
         messages::{Hello, IssueReply, IssueRequest, Issued, Location, RenewRequest, RootCaReply},
@@ -58,9 +60,15 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut listener: Listener) {
             }
         }
 
+        let span = tracing::debug_span!(
+            "peer",
+            id = accepted.connection.peer().map(|peer| display(peer.node_id)),
+            remote = %accepted.connection.remote_addr(),
+            purpose = kind_of(&accepted.hello)
+        );
         let serving = serve_while_trusted(Arc::clone(&manager), accepted);
         manager.tasks.spawn("connection", async move {
-            serving.await;
+            serving.instrument(span).await;
             drop(slot);
         });
     }
@@ -129,6 +137,9 @@ async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hel
         }
         Hello::IssueCertificate(request) => {
             let reply = issue(&manager, &connection, request).await;
+            if let IssueReply::Refused { reason, .. } = &reply {
+                tracing::debug!(reason, "refused a new node");
+            }
             let _ = connection.send(&reply).await;
         }
         Hello::RenewCertificate(request) => {
@@ -235,6 +246,7 @@ async fn receive_raft_messages(
             manager.raft.receive_from_former_member(message);
             return;
         }
+        tracing::trace!(len = message.len(), "received a Raft message");
         manager.raft.receive(message);
     }
 

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use lz4_flex::block::DecompressError;
 use overlay_raft::{ApplyError, RestoreError, StateMachine};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use swarm_state::{Change, Command, NodeId, Reply, RequestError, RequestErrorKind, State};
+use swarm_state::{
+    Change, Command, NodeId, Reply, ReplyValue, RequestError, RequestErrorKind, State,
+};
 use tokio::sync::broadcast;
-use tracing::Level;
 
-use crate::clock;
+use crate::{clock, kind::kind_of};
 
 /// What the Raft group stores about each member.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -67,19 +67,24 @@ pub(super) fn admit(entry: Bytes) -> Option<Bytes> {
     command.to_entry().ok().map(Bytes::from)
 }
 
-/// Returns the operation's name for logging. The fields are left out because they can contain secrets.
-fn operation_name(command: &[u8]) -> Option<String> {
-    let command: Value = serde_json::from_slice(command).ok()?;
-    let name = variant_name(command.get("operation")?)?;
-    Some(name.to_owned())
-}
+/// Leaves out the command's fields and the error's message, because both can contain secrets.
+fn log_outcome(index: u64, command: &Command, result: &Result<Reply, RequestError>) {
+    let operation = &command.operation;
+    let reply = match result {
+        Ok(reply) => reply,
+        Err(error) => {
+            tracing::debug!(index, command = kind_of(operation), kind = ?error.kind, "rejected a command");
+            return;
+        }
+    };
 
-/// The variant of an enum in JSON: `"Name"` or `{"Name": fields}`.
-pub(super) fn variant_name(value: &Value) -> Option<&str> {
-    if let Some(tagged) = value.as_object() {
-        return tagged.keys().next().map(String::as_str);
+    tracing::debug!(index, command = kind_of(operation), "applied a command");
+    if let ReplyValue::Revision(revision) = reply.value {
+        tracing::debug!(index, revision, "the store has changed");
     }
-    value.as_str()
+    for change in &reply.changes {
+        tracing::debug!(index, kind = ?change.kind, id = %change.id, event = ?change.event, "an object has changed");
+    }
 }
 
 /// Decodes the result of a command that [`ReplicatedState::apply`] has encoded.
@@ -118,7 +123,7 @@ fn damaged(error: DecompressError) -> RestoreError {
 
 /// The state in a snapshot.
 #[cfg(feature = "unstable")]
-pub(crate) fn snapshot_to_json(snapshot: &[u8]) -> Result<Value, RestoreError> {
+pub(crate) fn snapshot_to_json(snapshot: &[u8]) -> Result<serde_json::Value, RestoreError> {
     let json = decompress(snapshot)?;
     serde_json::from_slice(&json).map_err(|error| RestoreError::new(error.to_string()))
 }
@@ -128,14 +133,6 @@ const MAX_COMPRESSION_RATIO: usize = 255;
 
 impl StateMachine for ReplicatedState {
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Vec<u8>, ApplyError> {
-        if tracing::enabled!(Level::DEBUG) {
-            tracing::debug!(
-                index,
-                command = operation_name(command),
-                "applying a command"
-            );
-        }
-
         // A command that we cannot parse stops this manager, because skipping it would make our state
         // diverge. A command that is merely rejected is rejected by every manager, so its error is an
         // ordinary reply.
@@ -147,6 +144,7 @@ impl StateMachine for ReplicatedState {
         })?;
 
         let result: Result<Reply, RequestError> = self.state.apply(index, &command);
+        log_outcome(index, &command, &result);
         if let Ok(reply) = &result {
             for change in &reply.changes {
                 let _ = self.changes.send(change.clone()); // fails if there is no subscriber

@@ -8,6 +8,7 @@ use swarm_state::{
     store::{Batch, Store},
 };
 use tokio::{sync::watch, time::timeout};
+use tracing::Instrument;
 
 use super::raft_member::{ManagerCore, propose_error};
 use crate::{
@@ -59,10 +60,11 @@ impl ManagerCore {
         // A proposal cannot be withdrawn, so it keeps its permit even if the caller gives up. Otherwise
         // callers with short timeouts could fill Raft's queue.
         let manager = Arc::clone(self);
-        let write = self.tasks.spawn("store write", async move {
+        let write = async move {
             let _permit = permit;
             manager.commit_batch(batch, leader).await
-        });
+        };
+        let write = self.tasks.spawn("store write", write.in_current_span());
         write.await.unwrap_or_else(|| {
             Err(unavailable(
                 "this manager has stopped; check whether the write was made",

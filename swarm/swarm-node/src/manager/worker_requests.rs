@@ -10,6 +10,7 @@ use swarm_state::{
 use super::{raft_member::ManagerCore, store_feed::StoreFeed};
 use crate::{
     clock,
+    kind::kind_of,
     model::{AttachableObjects, Network, Service},
     rpc::session::{MAX_IMAGES_PER_REQUEST, MAX_TASKS_PER_REQUEST, Request, Response},
 };
@@ -20,6 +21,8 @@ pub(super) async fn answer(
     feed: &StoreFeed,
     request: Request,
 ) -> Result<Response, RequestError> {
+    tracing::debug!(request = kind_of(&request), "answering a request");
+
     // The state may be stale if we have only just been elected or have lost the quorum.
     if needs_latest_state(&request) {
         manager.read_barrier().await?;

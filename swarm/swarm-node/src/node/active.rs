@@ -98,7 +98,7 @@ impl ActiveNode {
             }
         };
 
-        let upkeep = TaskGroup::new(&launch.alarm);
+        let upkeep = TaskGroup::new(&launch.alarm, launch.config.span());
         let work = maintain(launch.config.clone(), Arc::clone(&worker), manager.clone());
         upkeep.spawn_loop("upkeep", work);
 

@@ -1,9 +1,16 @@
 //! Runs the calls of a program in order, and to completion even if the caller gives up.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use swarm_state::{RequestError, RequestErrorKind};
 use tokio::{sync::OwnedMutexGuard, time::timeout};
+use tracing::{Instrument, Span};
 
 use super::{Membership, RawNode, data_dir::Stage};
 use crate::{
@@ -12,6 +19,35 @@ use crate::{
 };
 
 impl RawNode {
+    /// Runs a call of the program in a span of its own, below the node's, and logs its outcome.
+    pub(crate) fn call<T>(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = Result<T, RequestError>>,
+    ) -> impl Future<Output = Result<T, RequestError>> {
+        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let node = self.config().span();
+        let call = node.in_scope(|| tracing::debug_span!("call", name, number));
+        call.follows_from(Span::current());
+
+        let work = Box::pin(work);
+        let logged = async {
+            tracing::debug!("call started");
+            let result = work.await;
+            match &result {
+                Ok(_) => tracing::debug!("call succeeded"),
+                // The message may quote the caller's input.
+                Err(error) => tracing::debug!(kind = ?error.kind, "call failed"),
+            }
+            result
+        };
+
+        // Enter both, because the call's span is disabled above the debug level.
+        logged.instrument(call).instrument(node)
+    }
+
     /// Waits until no other transition is running. Fails once the node is stopping, because another
     /// node may soon have the data directory.
     ///
@@ -187,7 +223,7 @@ impl RawNode {
         name: &'static str,
         call: impl Future<Output = Result<T, RequestError>> + Send + 'static,
     ) -> Result<T, RequestError> {
-        let result = self.inner.tasks.spawn(name, call).await;
+        let result = self.inner.tasks.spawn(name, call.in_current_span()).await;
         result.unwrap_or_else(|| Err(self.why_closed()))
     }
 

@@ -264,6 +264,7 @@ impl Enrollment<'_> {
     async fn with_any_of(&self, managers: &[SocketAddr]) -> Result<Enrolled, JoinError> {
         let mut failure: Option<JoinError> = None;
         for addr in managers {
+            tracing::debug!(manager = %addr, "asking for a certificate");
             match self.with(*addr).await {
                 Ok(enrolled) => return Ok(enrolled),
                 // Keep a definite rejection, which tells the user more than another manager's timeout.
@@ -483,6 +484,7 @@ async fn start_node(launch: &Launch, enrolled: Enrolled) -> Result<ActiveNode, R
 
     state.managers = vec![peer.to_string()];
     let role = identity.subject().role;
+    tracing::debug!(node = %identity.subject().node_id, %role, "received a certificate");
     let credentials = state.credentials(&launch.config, identity).await?;
 
     let manager = match role {

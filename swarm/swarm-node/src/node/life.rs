@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use swarm_io::{Alarm, TaskGroup, files};
 use tokio::sync::{broadcast, watch};
+use tracing::Instrument;
 
 use super::{
     Inner, Membership, RawNode,
@@ -37,6 +38,11 @@ impl RawNode {
     /// # Errors
     /// The data directory cannot be used, or another node is using it.
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
+        let span = config.span();
+        Self::start_in_span(config).instrument(span).await
+    }
+
+    async fn start_in_span(config: NodeConfig) -> Result<Self, StartError> {
         let stage = watch::Sender::new(Stage::Running);
         let data_dir = DataDirLock::acquire(&config.data_dir, stage.subscribe()).await?;
         if let Err(source) = check_version(&config.data_dir).await {
@@ -48,7 +54,7 @@ impl RawNode {
         let gateway = files::with(&config.data_dir, move |_| reading.configured_gateway()).await;
 
         let alarm = Alarm::default();
-        let tasks = TaskGroup::new(&alarm);
+        let tasks = TaskGroup::new(&alarm, config.span());
         let node = Self {
             _owner: Some(Arc::new(Owner(stage.clone()))),
             inner: Arc::new(Inner {
@@ -76,7 +82,7 @@ impl RawNode {
             data_dir: Some(data_dir),
         };
         // The only detached task of the node: `Owner` ends it, and `shutdown` waits for it.
-        tokio::spawn(supervisor.run());
+        tokio::spawn(supervisor.run().instrument(node.config().span()));
 
         node.watch_findings();
         let resumed = node.transition(async |node| {
@@ -118,7 +124,8 @@ impl RawNode {
             Ok(())
         });
 
-        if let Err(error) = evacuated.await {
+        if let Err(error) = self.call("evacuate", evacuated).await {
+            let _span = self.config().span().entered();
             tracing::warn!(%error, "cannot stop the tasks before the host shuts down");
         }
     }

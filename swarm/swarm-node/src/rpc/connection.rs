@@ -157,6 +157,7 @@ impl Connection {
     /// As [`FrameWriter::send`].
     #[cfg(feature = "manager")]
     pub async fn send_bytes(&mut self, frame: Bytes) -> Result<(), FrameError> {
+        tracing::trace!(remote = %self.remote, len = frame.len(), "sending a Raft message");
         self.frames.writer.send_bytes(frame).await
     }
 

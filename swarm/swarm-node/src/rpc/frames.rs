@@ -24,6 +24,8 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
+use crate::kind::kind_in;
+
 /// Both directions of a byte stream that carries messages, as JSON or as raw bytes.
 ///
 /// At first, a received message may have at most [`Frames::MAX_UNAUTHENTICATED_LEN`] bytes. After an
@@ -281,8 +283,13 @@ impl<S: AsyncWrite> FrameWriter<S> {
         };
 
         let after = WRITE_TIMEOUT;
-        let written = time::timeout(after, write).await;
-        Ok(written.map_err(|_| FrameError::Timeout { after })??)
+        let written = match time::timeout(after, write).await {
+            Ok(written) => written.map_err(FrameError::from),
+            Err(_) => Err(FrameError::Timeout { after }),
+        };
+
+        // Whoever sends the last message of a connection has no use for the error, so it is logged here.
+        written.inspect_err(|error| tracing::debug!(%error, "cannot send a frame"))
     }
 }
 
@@ -347,13 +354,19 @@ impl From<io::Error> for FrameError {
 }
 
 fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Bytes, FrameError> {
-    serde_json::to_vec(message)
-        .map(Bytes::from)
-        .map_err(FrameError::Malformed)
+    let json = serde_json::to_vec(message).map_err(FrameError::Malformed)?;
+    tracing::trace!(kind = kind_in(&json), len = json.len(), "sending a message");
+    Ok(json.into())
 }
 
 fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, FrameError> {
-    serde_json::from_slice(message).map_err(FrameError::Malformed)
+    let decoded = serde_json::from_slice(message).map_err(FrameError::Malformed)?;
+    tracing::trace!(
+        kind = kind_in(message),
+        len = message.len(),
+        "received a message"
+    );
+    Ok(decoded)
 }
 
 const HEADER_LEN: usize = 4;

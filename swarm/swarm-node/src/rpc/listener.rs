@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
+use tracing::Instrument;
 
 use super::connection::{Connection, set_tcp_options};
 use super::frames::FrameError;
@@ -128,13 +129,17 @@ impl Listener {
 
         let acceptor = TlsAcceptor::from(self.config.borrow().clone());
         let unauthenticated = Arc::clone(&self.unauthenticated);
-        let task = self.handshakes.spawn(async move {
+        let accept = async move {
             let handshake = handshake(acceptor, stream, remote, unauthenticated);
             let result = timeout(Self::HANDSHAKE_TIMEOUT, handshake)
                 .await
                 .unwrap_or(Err(AcceptError::Timeout));
             result.map_err(|error| RejectedPeer { remote, error })
-        });
+        };
+        let span = tracing::debug_span!("peer", %remote);
+        let task = self
+            .handshakes
+            .spawn(accept.instrument(span).in_current_span());
 
         self.pending.push_back(PendingHandshake {
             ip: remote.ip(),

@@ -3,7 +3,10 @@
 use swarm_state::RequestError;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::rpc::session::{Request, Response, WorkerMessage};
+use crate::{
+    kind::kind_of,
+    rpc::session::{Request, Response, WorkerMessage},
+};
 
 /// The current session's request queue.
 #[derive(Clone, Debug, Default)]
@@ -74,6 +77,8 @@ impl LeaderRequests {
 impl LeaderSession {
     /// Returns `None` if the session ends before the response. The request may still have taken effect.
     pub(crate) async fn ask(&self, request: Request) -> Option<Result<Response, RequestError>> {
+        tracing::debug!(request = kind_of(&request), "asking the leader");
+
         let (reply, response) = oneshot::channel();
         self.queue.send(Queued { request, reply }).await.ok()?;
         response.await.ok()

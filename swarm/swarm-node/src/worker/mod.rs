@@ -43,6 +43,7 @@ use swarm_io::{Alarm, TaskGroup, blocking};
 use swarm_state::{Assignment, NodeId};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use self::{
     attachments::Attachments,
@@ -216,7 +217,10 @@ impl Worker {
         let caller = CancellationToken::new();
         let _aborts_call = caller.clone().drop_guard();
         self.group
-            .spawn("call", caller.run_until_cancelled_owned(call))
+            .spawn(
+                "call",
+                caller.run_until_cancelled_owned(call.in_current_span()),
+            )
             .await?
     }
 
@@ -236,7 +240,7 @@ impl Worker {
         network: Arc<NodeNetwork>,
         alarm: &Alarm,
     ) -> Self {
-        let group = TaskGroup::new(alarm);
+        let group = TaskGroup::new(alarm, network.config.node.span());
         let attachments = Attachments::new(
             cluster.clone(),
             Arc::clone(&network),

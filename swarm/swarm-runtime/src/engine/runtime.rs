@@ -13,6 +13,7 @@ use overlay_linux::netns::NetNs;
 use swarm_io::{Alarm, TaskGroup, blocking};
 use swarm_state::spec::BuiltInImage;
 use tokio::{sync::OnceCell, time::timeout};
+use tracing::Instrument;
 
 use super::{
     config::EngineConfig,
@@ -93,10 +94,15 @@ impl EngineRuntime {
         let images = Images::new(&config.data_dir);
         let shared = Arc::new(Shared::new(config));
 
+        // The runtime is created before its node, whose span has the same directory.
+        let span =
+            tracing::error_span!(parent: None, "node", dir = %shared.config.data_dir.display());
         let alarm = Alarm::default();
-        let background = TaskGroup::new(&alarm);
+        let background = TaskGroup::new(&alarm, span.clone());
         if shared.config.engine != EngineChoice::None {
-            monitor::connect(&shared, FIRST_TIMEOUT).await;
+            monitor::connect(&shared, FIRST_TIMEOUT)
+                .instrument(span)
+                .await;
             background.spawn_loop("engine monitor", monitor::run(Arc::clone(&shared)));
         }
         Self {

@@ -9,6 +9,7 @@ use swarm_io::{
     socket_paths::{is_default_socket, is_engine_socket},
 };
 use tokio::sync::oneshot;
+use tracing::Instrument;
 
 use super::{
     create_request::{CreateRequest, fixed_hostname},
@@ -65,7 +66,7 @@ pub(super) async fn start(
         netns: Arc::new(netns),
         may_run: false,
     };
-    spawner.spawn("container starter", starter.run(sender));
+    spawner.spawn("container starter", starter.run(sender).in_current_span());
 
     let stopped = engine_error(START)("the daemon is shutting down");
     result.await.unwrap_or(Err(stopped))

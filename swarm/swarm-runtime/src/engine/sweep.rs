@@ -52,7 +52,9 @@ pub(crate) fn remove_containers(data_dir: &Path) {
     let shared = Shared::new(EngineConfig::new(data_dir));
 
     // Use a separate thread, because `block_on` would panic if the caller is inside an async runtime.
+    let span = tracing::Span::current();
     let sweeper = thread::Builder::new().spawn(move || {
+        let _span = span.enter();
         MemoryDir::remove_others(&shared.node(), &[]);
 
         let mut builder = tokio::runtime::Builder::new_current_thread();

@@ -37,7 +37,10 @@ impl Store {
         let result = self.node.read_latest_store(key, |view| {
             view.store.get(key).map(|entry| KeyValue::new(key, entry))
         });
-        result.await.map_err(Error::from_request)
+        self.node
+            .call("store.get", result)
+            .await
+            .map_err(Error::from_request)
     }
 
     /// Returns the keys that start with `prefix` and that this node may read, in order. They are all from
@@ -49,7 +52,10 @@ impl Store {
         let result = self
             .node
             .read_latest_store(prefix, |view| list(view.store, prefix));
-        result.await.map_err(Error::from_request)
+        self.node
+            .call("store.list", result)
+            .await
+            .map_err(Error::from_request)
     }
 
     /// Like [`list`](Self::list), but answers at once with the last content that this node has seen. That
@@ -121,7 +127,14 @@ impl Store {
     /// | `PermissionDenied` | a worker writes outside its private area |
     /// | `NotFound` | a private key names a node that is not in the cluster |
     pub async fn commit(&self, batch: Batch) -> Result<Revision, Error> {
-        match self.node.write_store(batch.inner, batch.leader).await {
+        let write = async {
+            tracing::debug!(keys = ?batch.inner.writes.keys(), "writing to the store");
+            let revision = self.node.write_store(batch.inner, batch.leader).await?;
+            tracing::debug!(revision, "wrote to the store");
+            Ok(revision)
+        };
+
+        match self.node.call("store.commit", write).await {
             Ok(revision) => Ok(Revision(revision)),
             Err(error) if error.kind == RequestErrorKind::OutOfSequence => {
                 Err(Error::new(ErrorKind::Conflict, error.message))

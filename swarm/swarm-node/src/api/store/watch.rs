@@ -120,7 +120,8 @@ impl Watch {
             return Ok(false);
         }
 
-        match timeout(CATCH_UP_TIMEOUT, self.node.sync_store()).await {
+        let synced = self.node.call("store.watch", self.node.sync_store());
+        match timeout(CATCH_UP_TIMEOUT, synced).await {
             Ok(Ok(_)) => Ok(true),
             Ok(Err(error)) if !is_passing(&error) => Err(error),
             Ok(Err(_)) | Err(_) => Ok(false),

@@ -72,10 +72,13 @@ pub(crate) async fn attach(
         present.clone(),
     )
     .await?;
+    tracing::debug!(attachment = options.name, network = options.network, id = %entry.id, "waiting for an address");
     let granted = wait_for_grant(&attachments, &entry).await;
     if let Some(granted) = granted.transpose() {
         return finish(&attachments, &entry, granted, present).await;
     }
+
+    tracing::debug!(id = %entry.id, "no leader answers; using a reserved address");
 
     // There is no leader, so fall back on addresses that the node already holds. They may belong to the
     // attachment being replaced, which therefore has to go first.

@@ -299,6 +299,7 @@ impl EndpointIndex {
         for change in changes {
             match change {
                 RecordChange::Added(record) | RecordChange::Changed { new: record, .. } => {
+                    tracing::debug!(id = %record.key, owner = %record.owner, phase = ?record.phase, "an endpoint has changed");
                     self.replace_saved(&record);
                     self.apply_record(state, &record);
                 }
@@ -306,6 +307,7 @@ impl EndpointIndex {
                     // Check the owner of a removal too, or a node could delete another's endpoint by
                     // withdrawing a record with the same key.
                     if self.endpoint(&record).is_some() {
+                        tracing::debug!(id = %record.key, owner = %record.owner, "an endpoint is gone");
                         state.remove_endpoint(record.key.as_str(), record.network.as_str());
                     }
                 }

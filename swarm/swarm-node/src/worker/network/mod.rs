@@ -100,7 +100,10 @@ impl NodeNetwork {
         node: NodeId,
     ) -> Result<Arc<Self>, StartError> {
         let config = config.clone();
-        blocking(move || Self::start_blocking(&config, node).map(Arc::new)).await
+        swarm_io::blocking_in(config.node.span(), move || {
+            Self::start_blocking(&config, node).map(Arc::new)
+        })
+        .await
     }
 
     fn start_blocking(config: &WorkerConfig, node: NodeId) -> Result<Self, StartError> {

@@ -174,6 +174,7 @@ impl Session {
 
     async fn connect(&self, manager: SocketAddr) -> WorkerInput {
         let credentials = self.managers.credentials();
+        tracing::debug!(%manager, "opening a session");
         let dialed = self.dial(&credentials, manager).await;
         let epoch = credentials.epoch.epoch();
 
@@ -430,6 +431,13 @@ impl Session {
     }
 
     async fn set_assignment(&self, assignment: Assignment) {
+        tracing::debug!(
+            tasks = assignment.tasks.len(),
+            attachments = assignment.attachments.len(),
+            nodes = assignment.nodes.len(),
+            "received an assignment"
+        );
+
         let assignment = Arc::new(assignment);
         self.managers.set_addresses(manager_addresses(&assignment));
         self.machine().set_assignment(&assignment);

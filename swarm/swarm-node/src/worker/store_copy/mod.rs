@@ -126,6 +126,10 @@ impl StoreCopy {
 
             // Save first, so that the program never finds older content after a crash than it has seen.
             self.save(&mut journal, &changes).await;
+            tracing::debug!(
+                revision = changes.revision,
+                "updating the copy of the store"
+            );
             self.content.send_modify(|content| {
                 content.store.get_or_insert_default().update(changes);
                 content.is_stale = false;

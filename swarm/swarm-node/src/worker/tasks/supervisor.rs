@@ -15,6 +15,7 @@ use swarm_state::{
     worker::{AssignmentSource, EarlierTasks, LocalTasks},
 };
 use tokio::sync::watch;
+use tracing::Instrument;
 
 use super::{Adopted, Tasks, driver::drive};
 
@@ -67,7 +68,8 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                     let (sender, assigned) = watch::channel(task);
                     senders.insert(id, sender);
                     let driver = drive(Arc::clone(&tasks), id, assigned, adopted.remove(&id));
-                    drivers.push(spawner.spawn("task driver", driver));
+                    let span = tracing::debug_span!("task", %id);
+                    drivers.push(spawner.spawn("task driver", driver.instrument(span)));
                 }
             }
             Ok(()) = shutdown.changed() => assignments.mark_changed(),
