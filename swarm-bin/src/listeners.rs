@@ -149,7 +149,7 @@ impl ListenConfig {
 
 impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
+        let _ = fs::remove_file(&self.0); // the next daemon replaces it
     }
 }
 

@@ -115,7 +115,7 @@ impl Streams {
             stream.write_all(&reply).await?;
             stream.shutdown().await
         };
-        let _ = timeout(self.timeout, write).await;
+        let _ = timeout(self.timeout, write).await; // the peer counts a missing reply
     }
 
     /// Connects, sends a message and, if `wants_reply` is set, receives one.
@@ -150,7 +150,7 @@ impl Streams {
         wants_reply: bool,
     ) -> io::Result<Vec<u8>> {
         let mut stream = sockets::connect(self.source, to).await?;
-        let _ = stream.set_nodelay(true);
+        let _ = stream.set_nodelay(true); // only an optimisation
         stream.write_all(payload).await?;
 
         if wants_reply {

@@ -238,7 +238,7 @@ impl Consensus {
         let is_only_voter = consensus.membership.voters().eq([consensus.config.id]);
         if is_only_voter && consensus.final_role.is_none() {
             consensus.stats.elections += 1;
-            let _ = consensus.engine.campaign();
+            let _ = consensus.engine.campaign(); // the election timeout tries again
         }
 
         Ok(consensus)

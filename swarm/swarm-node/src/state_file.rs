@@ -258,13 +258,15 @@ pub(crate) async fn delete_incomplete(data_dir: &Path) -> Result<(), RequestErro
 pub(crate) async fn delete_membership(data_dir: &Path) {
     // Delete the state file first, so that a crash halfway leaves a non-member rather than a broken member.
     files::with(data_dir, |data_dir| {
-        let _ = files::sync::remove(&path(data_dir));
-        let _ = files::sync::remove(&data_dir.join("assignment.json"));
-        let _ = files::sync::remove(&data_dir.join("endpoints.json"));
-        let _ = files::sync::remove(&declarations_file(data_dir));
-        let _ = files::sync::remove(&verdict_file(data_dir));
-        let _ = files::sync::remove(&raft_dir(data_dir));
-        let _ = store::remove(&identity_dir(data_dir));
+        files::sync::discard(&path(data_dir));
+        files::sync::discard(&data_dir.join("assignment.json"));
+        files::sync::discard(&data_dir.join("endpoints.json"));
+        files::sync::discard(&declarations_file(data_dir));
+        files::sync::discard(&verdict_file(data_dir));
+        files::sync::discard(&raft_dir(data_dir));
+        if let Err(error) = store::remove(&identity_dir(data_dir)) {
+            tracing::warn!(%error, "cannot delete the node's certificate and key");
+        }
         KnownEpoch::delete(data_dir);
         Records::new(data_dir).remove_all();
         exposed::remove_all(data_dir);

@@ -12,6 +12,8 @@ pub fn remove_task_files(data_dir: &Path) {
     crate::engine::remove_containers(data_dir);
 
     for dir in TaskDir::list(&data_dir.join("tasks")).unwrap_or_default() {
-        let _ = dir.remove();
+        if let Err(error) = dir.remove() {
+            tracing::warn!(%error, "cannot delete the files of a task");
+        }
     }
 }

@@ -203,7 +203,9 @@ fn create_files(dir: &TaskDir, launch: &LaunchSpec) -> Result<(File, Option<File
             reason: "the task is already running".to_owned(),
         });
     }
-    let _ = dir.remove();
+    if let Err(error) = dir.remove() {
+        tracing::debug!(%error, "cannot delete the files of an earlier attempt");
+    }
 
     dir.create(launch).map_err(system_error("task directory"))?;
     let shim_log = File::create(dir.path().join("shim.log")).map_err(system_error("shim log"))?;
@@ -314,7 +316,7 @@ fn signal_init(processes: Processes, signal: Signal) {
     let is_same_process =
         start_time(processes.init).is_ok_and(|time| time == Some(processes.init_started));
     if is_same_process && let Ok(pid) = i32::try_from(processes.init) {
-        let _ = kill(Pid::from_raw(pid), signal);
+        let _ = kill(Pid::from_raw(pid), signal); // it may have exited
     }
 }
 

@@ -112,7 +112,7 @@ async fn read_beginning(reader: &mut (impl AsyncRead + Unpin), output: &mut Vec<
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            let _ = killpg(group, Signal::SIGKILL);
+            let _ = killpg(group, Signal::SIGKILL); // it may have exited
         }
     }
 }

@@ -93,6 +93,17 @@ impl Engine {
             .await
     }
 
+    /// Removes a container after another failure, which is the one that the client is told about.
+    pub(crate) async fn discard_container(&self, container: &str) {
+        if let Err(error) = self.remove_container(container).await {
+            tracing::warn!(
+                container,
+                error = error.message,
+                "cannot remove a container"
+            );
+        }
+    }
+
     /// Fetches JSON, turning an error status into an `Err`.
     pub(crate) async fn get(&self, path: &str) -> Result<Value, ApiError> {
         self.call(Method::GET, path, None).await

@@ -188,7 +188,7 @@ fn remove_finished(tasks: &mut JoinSet<()>) {
 impl Forwarding {
     async fn answer(self, server: Arc<Server>, socket: Arc<UdpSocket>) {
         let bytes = server.forward(&self.query, &self.packet, true).await;
-        let _ = socket.send_to(&bytes, self.client).await;
+        let _ = socket.send_to(&bytes, self.client).await; // the client asks again
 
         if let Some(slot) = self.slot {
             server.pending.remove(slot);

@@ -106,7 +106,7 @@ async fn notified(notifications: Option<&AsyncFd<Notifications>>) {
         && let Ok(mut ready) = notifications.readable().await
     {
         ready.clear_ready();
-        let _ = notifications.get_ref().drain();
+        let _ = notifications.get_ref().drain(); // only the wake-up matters
     } else {
         pending::<()>().await;
     }

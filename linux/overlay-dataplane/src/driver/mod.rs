@@ -336,8 +336,9 @@ impl Driver<'_> {
                 for reply in self.waiting.drain(..) {
                     let _ = reply.send(Arc::clone(&report)); // fails if the caller was cancelled
                 }
-            } else if is_described {
-                let _ = self.run_in_background(Passes::forward).await;
+            } else if is_described && let Err(error) = self.run_in_background(Passes::forward).await
+            {
+                tracing::warn!(%error, "cannot forward while the data plane is paused");
             }
 
             // Any inherited socket that is still unclaimed belongs to a workload that is gone.

@@ -61,6 +61,7 @@ impl<'a> TwinProbing<'a> {
         // The ordinary twin goes first, because it shows the programs the way.
         self.probes.handle_timeout(now(), |vtep, twins| {
             let to = SocketAddr::new(vtep, env.topology.vxlan_port);
+            // A probe that cannot be sent counts as lost.
             let _ = env
                 .socket
                 .send_to(&discovery.probe(SIZE, twins.ordinary).emit(vtep), to);

@@ -106,7 +106,12 @@ pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {
         // connected alone, because there the values are the workload's own choice.
         if !inventory.is_connected {
             for setting in INHERITED_SETTINGS {
-                let _ = fs::write(format!("/proc/sys/net/{setting}"), "0");
+                // A kernel without IPv6 lacks some of them.
+                if let Err(error) = fs::write(format!("/proc/sys/net/{setting}"), "0")
+                    && error.kind() != std::io::ErrorKind::NotFound
+                {
+                    tracing::warn!(setting, %error, "cannot turn off a sysctl of a workload");
+                }
             }
         }
 

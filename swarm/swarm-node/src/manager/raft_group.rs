@@ -314,7 +314,7 @@ pub(crate) async fn join(
     state: &mut StateFile,
 ) -> Result<Arc<Manager>, RequestError> {
     // A failed attempt may have left a log.
-    let _ = files::remove(&raft_dir(&launch.config.data_dir)).await;
+    files::discard(&raft_dir(&launch.config.data_dir)).await;
 
     let joined = try_join(launch, credentials, peer, state).await;
     if joined.is_err() {

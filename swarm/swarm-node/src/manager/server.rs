@@ -540,7 +540,9 @@ async fn renew(
     let proposer = Arc::clone(manager);
     manager.tasks.spawn("certificate record", async move {
         let record = Operation::RenewCertificate { node, valid_since };
-        let _ = proposer.propose(record).await;
+        if let Err(error) = proposer.propose(record).await {
+            tracing::debug!(%node, %error, "cannot record a renewal");
+        }
     });
     IssueReply::Issued(issued)
 }

@@ -207,8 +207,12 @@ impl ActiveNode {
         // Detaching and leaving the Raft group both need the leader, so they happen while the worker and the
         // manager are still running.
         worker::attachments::detach_all(&self.worker.attachments()).await;
-        if let Some(manager) = &self.manager {
-            let _ = timeout(LEAVE_RAFT_TIMEOUT, manager.leave_group()).await;
+        if let Some(manager) = &self.manager
+            && timeout(LEAVE_RAFT_TIMEOUT, manager.leave_group())
+                .await
+                .is_err()
+        {
+            tracing::warn!("no leader has confirmed that this manager left the Raft group");
         }
         self.worker.remove().await;
         if let Some(manager) = &self.manager {

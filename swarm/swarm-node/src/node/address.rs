@@ -49,7 +49,7 @@ async fn wait_for_change(changes: Option<&AsyncFd<Notifications>>) {
         && let Ok(mut ready) = changes.readable().await
     {
         ready.clear_ready();
-        let _ = changes.get_ref().drain();
+        let _ = changes.get_ref().drain(); // only the wake-up matters
     }
 }
 

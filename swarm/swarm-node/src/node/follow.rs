@@ -126,7 +126,7 @@ async fn change_role(launch: &Launch, node: &ActiveNode) -> Result<ActiveNode, R
     // A demoted manager must not keep its log, which contains the swarm's secrets. Stop Raft before deleting it.
     node.stop().await;
     if manager.is_none() {
-        let _ = files::remove(&raft_dir(&launch.config.data_dir)).await;
+        files::discard(&raft_dir(&launch.config.data_dir)).await;
     }
     ActiveNode::start(launch, credentials, &state, manager).await
 }

@@ -142,7 +142,7 @@ fn write_assignment(file: &Path, assignment: &Assignment) -> io::Result<()> {
 }
 
 pub(super) async fn delete(data_dir: &Path) {
-    let _ = files::remove(&assignment_file(data_dir)).await;
+    files::discard(&assignment_file(data_dir)).await;
 }
 
 /// Returns a gossip generation greater than any before, even if the clock has been set back. Otherwise peers

@@ -119,7 +119,7 @@ async fn kill_command(task: &Task, pid: u32) -> bool {
 }
 
 fn signal(pid: u32, signal: Signal) {
-    let _ = kill(Pid::from_raw(pid.cast_signed()), signal);
+    let _ = kill(Pid::from_raw(pid.cast_signed()), signal); // it may have exited
 }
 
 fn with_descendants(root: u32) -> Vec<u32> {

@@ -22,7 +22,7 @@ use super::{
     pause,
     pause_process::{Instructions, NETNS_SOCKET},
     shared::Shared,
-    start::set_default_sysctls,
+    start::{set_default_sysctls, set_sysctl},
 };
 use crate::{
     launch::LaunchSpec,
@@ -192,8 +192,8 @@ impl HeldNamespace {
         let pin = self.pin();
         let memory = self.memory().await;
         blocking(move || {
-            let _ = NetNs::unpin(&pin);
-            let _ = swarm_io::files::sync::remove(&pin);
+            let _ = NetNs::unpin(&pin); // fails if it is not mounted
+            swarm_io::files::sync::discard(&pin);
             memory.remove();
         })
         .await;
@@ -245,11 +245,8 @@ pub(super) fn delete_default_route(netns: &NetNs, gateway: IpAddr) -> io::Result
 /// container route between a bridge and an overlay network. The container's own `--sysctl` is
 /// applied later and still wins.
 pub(super) fn disable_forwarding(netns: &NetNs) {
-    let _ = netns.run(|| {
-        for setting in ["ipv4/ip_forward", "ipv6/conf/all/forwarding"] {
-            let _ = fs::write(format!("/proc/sys/net/{setting}"), "0");
-        }
-    });
+    set_sysctl(netns, "ipv4/ip_forward", "0");
+    set_sysctl(netns, "ipv6/conf/all/forwarding", "0");
 }
 
 /// Changes the request for a pause container so that it stays in the networks that `fields` describe.

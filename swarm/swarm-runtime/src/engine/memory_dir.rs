@@ -62,7 +62,7 @@ impl MemoryDir {
     }
 
     pub(super) fn remove(&self) {
-        let _ = fs::remove_dir_all(&self.0);
+        swarm_io::files::sync::discard(&self.0);
     }
 
     /// Removes the directories of a node, except those of these tasks.

@@ -155,6 +155,7 @@ fn relay_all(listener: &UnixListener, target: &Path) {
     loop {
         let client = accept(listener);
         let target = target.to_owned();
+        // Without a thread the connection is closed, which the client notices.
         let _ = thread::Builder::new().spawn(move || relay(&client, &target));
     }
 }

@@ -104,7 +104,9 @@ fn load_tasks(shared: &Shared) -> io::Result<Vec<(Task, Option<LoadError>)>> {
             .as_ref()
             .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         if lacks_launch && container.is_none() && container_error.is_none() {
-            let _ = dir.remove();
+            if let Err(error) = dir.remove() {
+                tracing::warn!(%error, "cannot delete the files of a task");
+            }
             continue;
         }
 

@@ -218,8 +218,10 @@ pub(super) fn save_socket(data_dir: &Path, socket: &Path) {
 
     if saved_socket(data_dir).as_deref() != Some(socket) {
         let link = data_dir.join(SOCKET_LINK);
-        let _ = fs::remove_file(&link);
-        let _ = std::os::unix::fs::symlink(socket, link);
+        let _ = fs::remove_file(&link); // if it stays, `symlink` fails
+        if let Err(error) = std::os::unix::fs::symlink(socket, link) {
+            tracing::warn!(%error, "cannot record the engine's socket");
+        }
     }
 }
 

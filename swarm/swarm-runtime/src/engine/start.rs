@@ -330,11 +330,21 @@ impl Starter {
 /// Lets unprivileged users bind low ports and ping, as Docker does in the namespaces that it
 /// creates itself.
 pub(super) fn set_default_sysctls(netns: &NetNs) {
-    let _ = netns.run(|| {
-        let dir = Path::new("/proc/sys/net/ipv4");
-        let _ = fs::write(dir.join("ip_unprivileged_port_start"), "0");
-        let _ = fs::write(dir.join("ping_group_range"), "0 2147483647");
-    });
+    set_sysctl(netns, "ipv4/ip_unprivileged_port_start", "0");
+    set_sysctl(netns, "ipv4/ping_group_range", "0 2147483647");
+}
+
+/// Logs a failure, unless the kernel lacks the setting or a user namespace lacks the groups that it names.
+pub(super) fn set_sysctl(netns: &NetNs, setting: &str, value: &str) {
+    let written = netns.run(|| fs::write(format!("/proc/sys/net/{setting}"), value));
+    if let Err(error) = written.flatten()
+        && !matches!(
+            error.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::InvalidInput
+        )
+    {
+        tracing::warn!(setting, %error, "cannot set a sysctl of a container");
+    }
 }
 
 const START: &str = "start the container";

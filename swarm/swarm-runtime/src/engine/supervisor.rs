@@ -140,7 +140,7 @@ async fn ask_engine(shared: &Shared, task: &Task) -> TaskExit {
 
         let must_die = task.state.borrow().kill.is_some();
         if must_die {
-            let _ = request_signal(&client, task, "SIGKILL").await;
+            let _ = request_signal(&client, task, "SIGKILL").await; // repeated until it exits
         }
 
         // Events can be lost. `watch_process` covers that if the process is visible; otherwise we poll.

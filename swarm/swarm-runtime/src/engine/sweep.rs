@@ -61,7 +61,10 @@ pub(crate) fn remove_containers(data_dir: &Path) {
         let runtime = builder.enable_all().build().ok()?;
         let engine = runtime.block_on(EngineChoice::Socket(socket).connect(PING_TIMEOUT));
         let client = engine.filter(Engine::works)?.client;
-        runtime.block_on(sweep(&shared, &client)).ok()?;
+        runtime
+            .block_on(sweep(&shared, &client))
+            .inspect_err(|error| tracing::warn!(%error, "cannot remove the node's containers"))
+            .ok()?;
 
         swarm_io::files::sync::remove(&shared.root()).ok()
     });

@@ -180,7 +180,7 @@ impl Process {
         if self.runs()
             && let Ok(pid) = i32::try_from(self.pid)
         {
-            let _ = kill(Pid::from_raw(pid), signal);
+            let _ = kill(Pid::from_raw(pid), signal); // it may have exited
         }
     }
 }

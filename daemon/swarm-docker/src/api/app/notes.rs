@@ -43,7 +43,7 @@ impl DetachNotes {
                 tracing::debug!(owner, network, %error, "cannot detach yet");
                 continue;
             }
-            let _ = blocking(move || fs::remove_file(path)).await;
+            let _ = blocking(move || fs::remove_file(path)).await; // a note that stays is executed again
         }
     }
 

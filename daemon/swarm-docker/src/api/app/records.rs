@@ -362,7 +362,7 @@ impl Locked<'_> {
     }
 
     pub(crate) async fn delete(&self) {
-        let _ = files::remove(&self.dir()).await;
+        files::discard(&self.dir()).await;
         self.records.entries.send_modify(|entries| {
             entries.remove(&self.record.key);
         });

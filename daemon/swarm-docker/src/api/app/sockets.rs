@@ -135,7 +135,7 @@ impl ContainerSockets {
         // Go through a descriptor, because the address of a socket is limited to 107 bytes.
         let dir = File::open(&self.dir)?;
         let draft = PathBuf::from(format!("/proc/self/fd/{}/draft", dir.as_raw_fd()));
-        let _ = fs::remove_file(&draft);
+        let _ = fs::remove_file(&draft); // if it stays, `bind` fails
         let listener = UnixListener::bind(&draft)?;
         listener.set_nonblocking(true)?;
         fs::set_permissions(&draft, Permissions::from_mode(OWNER_ONLY))?;

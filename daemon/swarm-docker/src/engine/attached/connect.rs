@@ -6,7 +6,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 use swarm_node::Network;
 
-use super::lifecycle::{find_namespace, make_way_for_engine, reconcile};
+use super::lifecycle::{find_namespace, make_way_for_engine, reconcile, reconcile_or_log};
 use super::{default_route, engine_networks, pause, policy};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, EngineEndpoint, Locked, Record};
@@ -252,7 +252,7 @@ async fn connect(
     if connected.is_err() {
         locked.record.endpoints = before;
         locked.save().await?;
-        let _ = reconcile(app, engine, &mut locked).await;
+        reconcile_or_log(app, engine, &mut locked).await;
     }
     connected
 }

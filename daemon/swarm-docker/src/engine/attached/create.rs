@@ -189,7 +189,7 @@ async fn create_plain(engine: &Engine, parts: Parts, mut body: Value) -> Result<
     for (network, settings) in later {
         let request = json!({"Container": id, "EndpointConfig": settings});
         if let Err(error) = engine.change_network(&network, "connect", &request).await {
-            let _ = engine.remove_container(id).await;
+            engine.discard_container(id).await;
             return Err(error);
         }
     }
@@ -224,7 +224,7 @@ async fn create_attached(
         let mut locked = app.containers.lock_or_add(record).await;
         let created = create_with_pause(&app, &engine, &mut locked, parts, body).await;
         if created.is_err() {
-            let _ = lifecycle::reconcile(&app, &engine, &mut locked).await;
+            lifecycle::reconcile_or_log(&app, &engine, &mut locked).await;
         }
         created
     });
@@ -275,7 +275,7 @@ async fn create_with_pause(
     let created = read_json(engine.forward(json_request(parts, &body)).await?).await?;
     created.text("/Id").clone_into(&mut locked.record.container);
     if let Err(error) = complete(app, engine, locked).await {
-        let _ = engine.remove_container(&locked.record.container).await;
+        engine.discard_container(&locked.record.container).await;
         return Err(error);
     }
     Ok(created)

@@ -5,7 +5,9 @@ use axum::response::Response;
 use serde_json::Value;
 
 use super::catch_up;
-use super::lifecycle::{detach_all, prepare_own_namespace, prepare_start, reconcile, start_pause};
+use super::lifecycle::{
+    detach_all, prepare_own_namespace, prepare_start, reconcile, reconcile_or_log, start_pause,
+};
 use super::resolver_gate::ResolverGate;
 use crate::api::app::AppState;
 use crate::api::app::records::{Locked, Record};
@@ -52,12 +54,12 @@ pub(crate) async fn forward(
     {
         // Auto-remove after a failed start, as Docker does. `docker run --rm` waits for the removal.
         if details.at("/HostConfig/AutoRemove") == true && !is_running(details) {
-            let _ = engine.remove_container(&record.container).await;
+            engine.discard_container(&record.container).await;
         }
         if !is_running(details) {
-            let _ = detach_all(app, &locked.record).await;
+            let _ = detach_all(app, &locked.record).await; // reconciling tries again
         }
-        let _ = reconcile(app, engine, locked).await;
+        reconcile_or_log(app, engine, locked).await;
         return Err(error);
     }
 
@@ -79,7 +81,7 @@ pub(crate) async fn forward(
         if action == "stop" && response.is_ok() {
             locked.record.is_up = false;
         }
-        let _ = reconcile(app, engine, locked).await;
+        reconcile_or_log(app, engine, locked).await;
     }
     response
 }

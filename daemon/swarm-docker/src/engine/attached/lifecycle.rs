@@ -40,6 +40,18 @@ pub(super) async fn reconcile(
     }
 }
 
+/// Like [`reconcile`], for a request whose response is already decided.
+pub(super) async fn reconcile_or_log(app: &AppState, engine: &Engine, locked: &mut Locked<'_>) {
+    if let Err(error) = reconcile(app, engine, locked).await {
+        let container = &locked.record.container;
+        tracing::warn!(
+            container,
+            error = error.message,
+            "cannot update the networks of a container"
+        );
+    }
+}
+
 /// The attachments of a container, in the order of its networks.
 pub(super) fn attachments(app: &AppState, record: &Record) -> Vec<Attachment> {
     let mut all = app.node.attachments();

@@ -97,7 +97,9 @@ impl Accelerator {
             && let Ok(mut control) = TrafficControl::read()
         {
             for link in unused_links {
-                let _ = control.prepare(link);
+                if let Err(error) = control.prepare(link) {
+                    tracing::debug!(%error, "cannot prepare a link for the fast path");
+                }
             }
         }
     }

@@ -135,7 +135,10 @@ impl StaleFlows {
     async fn delete_expired(&self) {
         let state = self.pending().state.clone();
         if let Some(state) = state {
-            let _ = spawn_blocking(move || search::delete_expired(&state.topology)).await;
+            let deleted = spawn_blocking(move || search::delete_expired(&state.topology)).await;
+            if let Ok(Err(error)) = deleted {
+                tracing::debug!(%error, "cannot delete expired conntrack entries");
+            }
         }
     }
 

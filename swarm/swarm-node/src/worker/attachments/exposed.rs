@@ -62,7 +62,7 @@ pub(crate) async fn forget(data_dir: &Path, network: &str) -> Result<(), Request
 
 /// Deletes the list and all routers after the node has left the swarm. Does blocking I/O.
 pub(crate) fn remove_all(data_dir: &Path) {
-    let _ = files::sync::remove(&data_dir.join(LIST));
+    files::sync::discard(&data_dir.join(LIST));
     unmount_except(&data_dir.join(ROUTERS), &BTreeSet::new());
 }
 

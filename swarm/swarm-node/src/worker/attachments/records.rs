@@ -119,9 +119,9 @@ impl Records {
     /// Deletes all records. No worker may be running. Does blocking I/O.
     pub(crate) fn remove_all(&self) {
         self.delete_with_rules(|_| true);
-        let _ = files::sync::remove(&self.dir);
-        let _ = files::sync::remove(&self.backup_dir);
-        let _ = files::sync::remove(&self.void_grants);
+        files::sync::discard(&self.dir);
+        files::sync::discard(&self.backup_dir);
+        files::sync::discard(&self.void_grants);
     }
 
     /// Loads which grants of the `saved` assignment the node may still use.
@@ -206,7 +206,7 @@ impl Records {
             fs::create_dir_all(dir)?;
             if let Err(error) = fs::write(&draft, &content).and_then(|()| fs::rename(&draft, file))
             {
-                let _ = fs::remove_file(&draft);
+                let _ = fs::remove_file(&draft); // the first error is the one to report
                 return Err(error);
             }
         }

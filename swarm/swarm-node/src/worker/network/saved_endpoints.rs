@@ -118,7 +118,7 @@ pub(in crate::worker) async fn save(data_dir: &Path, network: &NodeNetwork) {
 }
 
 pub(in crate::worker) async fn delete(data_dir: &Path) {
-    let _ = files::remove(&file(data_dir)).await;
+    files::discard(&file(data_dir)).await;
 }
 
 /// Skips the fsync, because no connection survives a power failure anyway.

@@ -80,7 +80,7 @@ impl Journal {
 }
 
 pub(in crate::worker) async fn delete(data_dir: &Path) {
-    let _ = files::remove(&data_dir.join(FILE_NAME)).await;
+    files::discard(&data_dir.join(FILE_NAME)).await;
 }
 
 /// Stops at a damaged line, which leaves the content of an earlier revision.

@@ -239,8 +239,8 @@ pub(super) async fn remove_leftovers(config: &NodeConfig) {
 /// Deletes the task records. Only a node with a runtime may do this, because any task still running could
 /// never be stopped afterwards.
 async fn remove_task_dir(config: &NodeConfig) {
-    let _ = swarm_io::files::remove(&config.data_dir.join("tasks")).await;
-    let _ = swarm_io::files::remove(&evacuation::interrupted_file(config)).await;
+    swarm_io::files::discard(&config.data_dir.join("tasks")).await;
+    swarm_io::files::discard(&evacuation::interrupted_file(config)).await;
 }
 
 /// Returns a task's `/etc/hosts` additions and its `/etc/resolv.conf`, or `None` if it is not assigned. Does
