@@ -32,6 +32,7 @@ mod handovers;
 mod hello_privileges;
 mod hostile_text;
 mod key_prompts;
+mod logs;
 mod machine;
 mod metrics;
 mod migration;

@@ -85,6 +85,8 @@ use crate::{
 
 /// A low-level node handle that exposes the internals and takes Docker's requests. Clones
 /// refer to the same node, which stops when the last one is dropped.
+///
+/// Its calls log in the caller's span. Run them in [`NodeConfig::span`] to attribute their events to the node.
 #[derive(Clone, Debug)]
 pub struct RawNode {
     inner: Arc<Inner>,

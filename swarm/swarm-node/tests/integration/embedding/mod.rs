@@ -3,7 +3,9 @@
 mod contracts;
 mod diagnosis;
 mod guide;
+mod host_errors;
 mod life;
+mod logs;
 mod objects;
 mod second_day;
 mod store;
