@@ -436,4 +436,15 @@ mod tests {
         assert_eq!(queue.take(1000, 2, 1).len(), 2);
         assert!(queue.is_empty());
     }
+
+    #[test]
+    fn a_large_datagram_gets_no_more_messages_than_a_compound_can_count() {
+        let mut queue = BroadcastQueue::default();
+        for member in 0..300 {
+            queue.replace(&name(&format!("n{member}")), dead("someone"));
+        }
+
+        assert_eq!(queue.take(65_000, 2, 1).len(), 255);
+        assert_eq!(queue.take(65_000, 2, 1).len(), 45);
+    }
 }

@@ -307,4 +307,18 @@ mod tests {
             (1, 3)
         );
     }
+
+    #[test]
+    fn a_push_pull_repairs_missed_intents() {
+        let mut serf = Serf::new(NodeName::new("a").unwrap(), Options::default());
+
+        let left = b"\x02\x82\xabLeftMembers\x91\xa1b\xacStatusLTimes\x81\xa1b\x05";
+        let effects = serf.merge(Instant::now(), left, false).unwrap();
+        assert!(matches!(&effects[..], [Effect::MemberLeft { name, .. }] if name.as_str() == "b"));
+        assert!(serf.is_leaving("b"));
+
+        let joined_again = b"\x02\x81\xacStatusLTimes\x81\xa1b\x07";
+        serf.merge(Instant::now(), joined_again, false).unwrap();
+        assert!(!serf.is_leaving("b"));
+    }
 }

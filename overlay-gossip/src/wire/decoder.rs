@@ -101,7 +101,6 @@ impl<'d> Iterator for Messages<'d> {
             Err(error) => {
                 // Discard the remaining parts, so that the iterator ends after its first error.
                 self.depth = 0;
-                self.next = None;
                 Some(Err(error))
             }
         }

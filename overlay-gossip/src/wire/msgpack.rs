@@ -390,3 +390,17 @@ impl<'a> Reader<'a> {
 fn unsigned(value: i64) -> Result<u64, WireError> {
     u64::try_from(value).map_err(|_| WireError::Malformed)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_map_of_sixteen_fields_gets_the_long_header() {
+        for (len, header) in [(15, &[0x8f][..]), (16, &[0xde, 0, 16])] {
+            let mut out = Vec::new();
+            Writer(&mut out).map(len);
+            assert_eq!(out, header);
+        }
+    }
+}

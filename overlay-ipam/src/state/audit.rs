@@ -250,3 +250,27 @@ impl Ipam {
         all_are_released && (acked_by_all..=self.release_seq).contains(&self.clock.acked_seq)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gateway_without_its_lease_or_its_subnet_is_reported() {
+        for (net, gateway) in [("10.0.0.0/24", "10.0.0.9"), ("10.0.0.0/25", "10.0.0.1")] {
+            let network = NetworkKey::from("web");
+            let mut ipam = Ipam::default();
+            let create = crate::Command::CreateNetwork {
+                network: network.clone(),
+                subnets: Vec::new(),
+            };
+            ipam.apply(0, &create).unwrap();
+            assert_eq!(ipam.audit(), Ok(()));
+
+            let subnet = &mut ipam.networks[0].as_mut().unwrap().subnets[0];
+            subnet.net = net.parse().unwrap();
+            subnet.gateway = gateway.parse().unwrap();
+            assert_eq!(ipam.audit(), Err(AuditError::Gateway { network }));
+        }
+    }
+}

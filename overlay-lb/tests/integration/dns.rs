@@ -36,6 +36,31 @@ fn a_removed_service_keeps_its_vip_and_the_names_that_nobody_else_has() {
 }
 
 #[test]
+fn a_label_with_an_odd_byte_is_another_name() {
+    let view = View::new([task("web", 1)]);
+    let resolve = |label: &[u8]| {
+        let header = [0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+        let query = Query::parse(&[&header, label, &[0, 0, 1, 0, 1]].concat()).unwrap();
+        answer(&[&view], query.question())
+    };
+
+    assert_eq!(resolve(b"\x03web"), addresses(&["10.0.1.2"], VIP_TTL_S));
+    for label in [b"\x04w eb", b"\x04web.", b"\x04web\0", b"\x04\xffweb"] {
+        assert_eq!(resolve(label), ask(&view, "unknown"), "{label:?}");
+    }
+}
+
+#[test]
+fn the_order_and_repetition_of_aliases_do_not_matter() {
+    let [sorted, shuffled] = ["a b", "b a b"].map(|aliases| {
+        let mut task = task("web", 1);
+        task.aliases = aliases.split(' ').map(Into::into).collect();
+        View::new([task])
+    });
+    assert_eq!(sorted, shuffled);
+}
+
+#[test]
 fn a_service_is_its_virtual_ip() {
     let view = View::new([task("web", 1), task("web", 2)]);
     for name in ["web", "WEB", "web.", "alias-of-web"] {

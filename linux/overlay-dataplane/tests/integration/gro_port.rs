@@ -117,7 +117,8 @@ fn plaintext_cannot_hide_behind_an_encrypted_datagram() {
     for cluster in [Cluster::new(2), Cluster::with_ipv6_underlay(2)] {
         cluster.add_network(2, |network| Kind::UserSpace.configure(network));
         let client = cluster.add_workload(0, 21, &[2], None);
-        serve(&cluster.add_workload(1, 22, &[2], None), "plain");
+        let server = cluster.add_workload(1, 22, &[2], None);
+        serve(&server, "plain");
         let pair = Pair::enabled(cluster);
         pair.wait_until_merged();
         expect("plain 10.0.2.21", || ask(&client, ip("10.0.2.22"), 80));
@@ -125,15 +126,40 @@ fn plaintext_cannot_hide_behind_an_encrypted_datagram() {
         let dropped = || pair.cluster.planes[1].stats().user_plane_drops["invalid_datagram"];
         assert_eq!(dropped(), 0);
 
-        let vxlan_header = [8, 0, 0, 0, 0, 0x10, 2, 0];
-        let batch = [[0x48; 100].as_slice(), &vxlan_header, &[0xff; 92]].concat();
+        let victim = server
+            .run(|| UdpSocket::bind("0.0.0.0:9"))
+            .unwrap()
+            .unwrap();
+        victim.set_read_timeout(Some(scaled(TIMEOUT))).unwrap();
+
+        let batch = [[0x48; 100].as_slice(), &plain_datagram(b"hide")].concat();
         let process = pair.socket_to_port();
         setsockopt(&process, UdpGsoSegment, &100).unwrap();
         wait_until("the plaintext is dropped", TIMEOUT, || {
             process.send(&batch).unwrap();
             dropped() > 0
         });
+
+        // The ordinary port delivers such a datagram, so only its way has kept the earlier ones out.
+        let vtep = process.peer_addr().unwrap().ip();
+        udp_socket(pair.cluster.hosts[0].netns(), vtep, 4789)
+            .send(&plain_datagram(b"open"))
+            .unwrap();
+        let mut first = [0; 4];
+        victim.recv(&mut first).unwrap();
+        assert_eq!(&first, b"open");
+        assert_is_empty(&victim);
     }
+}
+
+/// A VXLAN datagram of network 2, with a UDP packet from 10.0.2.21 to port 9 of 10.0.2.22.
+fn plain_datagram(payload: &[u8; 4]) -> Vec<u8> {
+    let vxlan = [8, 0, 0, 0, 0, 0x10, 2, 0];
+    let ethernet = [2, 0x42, 10, 0, 2, 22, 2, 0x42, 10, 0, 2, 21, 8, 0];
+    let ipv4 = [0x45, 0, 0, 32, 0, 0, 0, 0, 64, 17, 0x62, 0xa3];
+    let addresses = [10, 0, 2, 21, 10, 0, 2, 22];
+    let udp = [0, 9, 0, 9, 0, 12, 0, 0];
+    [&vxlan[..], &ethernet, &ipv4, &addresses, &udp, payload].concat()
 }
 
 /// A connection from host 0 to host 1 in an encrypted network.

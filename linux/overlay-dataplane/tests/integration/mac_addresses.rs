@@ -4,7 +4,7 @@ use overlay_dataplane::{Interface, NetNs};
 
 use crate::{
     cluster::{Cluster, Kind},
-    programs::{ask, expect, ip, serve},
+    programs::{answer_timeout, ask_udp, ip, serve, udp_socket},
 };
 
 #[test(namespaces)]
@@ -68,12 +68,13 @@ fn interface(ipv4: &str, mac: Option<&str>) -> Interface {
     interface
 }
 
+/// Sends a single datagram to each address. A retry would succeed as soon as a stale neighbour entry expires.
 #[track_caller]
 fn expect_server(client: &NetNs, number: u8, server: &Interface, name: &str) {
     for (addr, prefix) in server.addresses.iter().zip(["10.0.1.", "fd00:1::"]) {
-        expect(&format!("{name} {prefix}{number}"), || {
-            ask(client, *addr, 80)
-        });
+        let socket = udp_socket(client, *addr, 80);
+        socket.set_read_timeout(Some(answer_timeout())).unwrap();
+        assert_eq!(ask_udp(&socket), Some(format!("{name} {prefix}{number}")));
     }
 }
 

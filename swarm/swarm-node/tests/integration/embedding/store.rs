@@ -13,7 +13,7 @@ use swarm_node::{
     },
 };
 use test_harness::{scaled, wait_until};
-use tokio::time::timeout;
+use tokio::{task::unconstrained, time::timeout};
 
 use super::{Machine, TIMEOUT, cancel};
 
@@ -152,6 +152,33 @@ fn a_former_leader_cannot_write_and_watches_outlast_role_changes() {
     );
 }
 
+#[test(namespaces)]
+fn abandoned_writes_do_not_get_past_the_throttle() {
+    let mut lab = Lab::new().unwrap();
+    let machine = Machine::new(&mut lab, 1);
+    machine.host.netns().enter().unwrap();
+
+    // On a single thread, no write can finish and make room while the loop runs.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.unwrap().block_on(async {
+        let node = machine.builder().start().await.unwrap();
+        node.init(ClusterOptions::default()).await.unwrap();
+        let store = node.store();
+        store.put("first", "").await.unwrap();
+
+        // With their keys, three of these fit into the throttle's 512 KiB.
+        let value = vec![0; 128 << 10];
+        for number in 0..100 {
+            unconstrained(cancel(store.put(&format!("abandoned/{number}"), &value))).await;
+        }
+        store.put("last", "").await.unwrap();
+        assert_eq!(store.list("abandoned/").await.unwrap().len(), 3);
+        node.shutdown().await;
+    });
+}
+
 #[test(slow, namespaces)]
 fn a_manager_without_a_quorum_stops_leading_and_keeps_its_content() {
     let mut lab = Lab::new().unwrap();
@@ -160,15 +187,7 @@ fn a_manager_without_a_quorum_stops_leading_and_keeps_its_content() {
     let store = node.store();
     first.run(async {
         node.init(ClusterOptions::default()).await.unwrap();
-        store.put("first", "").await.unwrap();
-
-        // Writes that their callers abandon must not get past the throttle, which admits three of these.
-        let value = vec![0; 128 << 10];
-        for number in 0..100 {
-            cancel(store.put(&format!("abandoned/{number}"), &value)).await;
-        }
         store.put("last", "").await.unwrap();
-        assert!(store.list("abandoned/").await.unwrap().len() < 100);
     });
 
     let leadership = first.run(node.leadership()).unwrap();
