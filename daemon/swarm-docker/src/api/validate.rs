@@ -246,7 +246,7 @@ mod tests {
             ),
             (
                 template("ContainerSpec", json!({"Env": ["A={{.Name}}"]})),
-                "expanding \"{{.Name}}\" failed: can't evaluate field Name",
+                "expanding \"A\" failed: can't evaluate field Name",
             ),
             (
                 template(

@@ -95,8 +95,17 @@ impl<'a> Placeholders<'a> {
 
         let evaluator = Evaluator::new(self.context(), BUDGET);
         for variable in &mut spec.env {
-            if let Some((name, value)) = variable.split_once('=') {
-                *variable = format!("{name}={}", fill(&evaluator, value)?);
+            if let Some((name, value)) = variable.split_once('=')
+                && has_actions(value)
+            {
+                // The value may contain a password, and a task's error is logged.
+                let value = evaluator
+                    .evaluate(value)
+                    .map_err(|error| PlaceholderError::Field {
+                        text: shorten(name),
+                        reason: describe(&error),
+                    })?;
+                *variable = format!("{name}={value}");
             }
         }
 

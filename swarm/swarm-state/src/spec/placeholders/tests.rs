@@ -133,6 +133,12 @@ fn invalid_templates_are_rejected() {
 }
 
 #[test]
+fn an_error_does_not_quote_the_value_of_a_variable() {
+    let error = expand("hunter2{{.Name}}").unwrap_err().to_string();
+    assert!(!error.contains("hunter2"), "{error}");
+}
+
+#[test]
 fn hostile_templates_exhaust_neither_time_nor_memory_nor_the_stack() {
     let doubling_calls: String = (0..60)
         .map(|n| {
