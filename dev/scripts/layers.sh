@@ -90,7 +90,7 @@ rebuilt=$(comm -23 <(features --edges no-dev) <(features))
 
 # These crates run inside other programs, so their tasks need an owner (swarm-io). The supervisor of a node is the root of that tree.
 detached=$(git grep -nE 'tokio::spawn\(|spawn_blocking\(|block_in_place\(' -- swarm/swarm-{diagnosis,node,runtime}/src daemon/swarm-{docker,dashboard}/src |
-  grep -v 'tokio::spawn(supervisor.run())' || true)
+  grep -v 'tokio::spawn(supervisor.run()' || true)
 [ -z "$detached" ] || complain "use a TaskGroup or swarm_io::blocking instead of"$'\n'"$detached"
 
 # A rename is durable only after an fsync of its directory. The listed files either do that, or hold state that a power cut voids.

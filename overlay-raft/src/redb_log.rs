@@ -383,6 +383,20 @@ mod tests {
     use crate::{Payload, PersistId};
 
     #[test]
+    fn the_source_of_an_error_is_that_of_the_operating_system() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let error = RedbLog::open(file.path()).unwrap_err();
+        let source = std::error::Error::source(&error).unwrap();
+        assert!(
+            source
+                .downcast_ref::<std::io::Error>()
+                .unwrap()
+                .raw_os_error()
+                .is_some()
+        );
+    }
+
+    #[test]
     fn the_error_for_an_unknown_format_contains_file_and_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::create(dir.path().join("raft.redb")).unwrap();

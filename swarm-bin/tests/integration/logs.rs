@@ -8,7 +8,7 @@ use crate::common::{Cluster, User, is_running, kill_process, terminate_process};
 
 #[test(programs("nsenter"))]
 fn rust_log_applies_unless_it_is_invalid_or_overridden() {
-    let cluster = Cluster::start(User::current(), 1);
+    let cluster = Cluster::start(User::current(), 2);
     cluster
         .swarm_bin(0, "swarm init --advertise-addr eth1")
         .expect_success();

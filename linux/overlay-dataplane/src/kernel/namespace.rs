@@ -108,7 +108,7 @@ pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {
             for setting in INHERITED_SETTINGS {
                 // A kernel without IPv6 lacks some of them.
                 if let Err(error) = fs::write(format!("/proc/sys/net/{setting}"), "0")
-                    && error.kind() != std::io::ErrorKind::NotFound
+                    && error.kind() != io::ErrorKind::NotFound
                 {
                     tracing::warn!(setting, %error, "cannot turn off a sysctl of a workload");
                 }

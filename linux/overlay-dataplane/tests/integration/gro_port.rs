@@ -140,7 +140,9 @@ fn plaintext_cannot_hide_behind_an_encrypted_datagram() {
             dropped() > 0
         });
 
-        // The ordinary port delivers such a datagram, so only its way has kept the earlier ones out.
+        // Show that the datagram is valid by sending it to the ordinary port, which the peer's own rules would forbid.
+        block_on(pair.cluster.planes[0].stop());
+        shell(pair.cluster.hosts[0].netns(), "nft flush ruleset");
         let vtep = process.peer_addr().unwrap().ip();
         udp_socket(pair.cluster.hosts[0].netns(), vtep, 4789)
             .send(&plain_datagram(b"open"))

@@ -9,9 +9,7 @@ use std::{
 use ipnet::IpNet;
 use overlay_dataplane::{HostAccess, LinkName, dns};
 use swarm_io::Spawner;
-use swarm_state::{
-    Assignment, AttachRequest, RequestError, RequestErrorKind, TaskId, worker::Grants,
-};
+use swarm_state::{Assignment, AttachRequest, RequestError, TaskId, worker::Grants};
 use tokio::sync::watch;
 
 use super::{

@@ -23,7 +23,7 @@ fn an_unusable_data_directory_is_a_problem_of_the_host() {
 
     let node = machine.manager();
     fs::write(dir.join("attachments"), "").unwrap();
-    let sandbox = machine.sandbox("web");
+    let sandbox = machine.sandbox("client");
     let error = machine
         .run(node.attach(sandbox.options.clone()))
         .unwrap_err();
