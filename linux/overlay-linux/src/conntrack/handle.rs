@@ -80,25 +80,6 @@ impl Conntrack {
         Ok(entries)
     }
 
-    /// Lists the IPv4 and IPv6 entries for which `is_wanted` returns `true`, without storing the
-    /// others. `is_wanted` must not use this handle.
-    ///
-    /// # Errors
-    /// See [`entries`](Self::entries).
-    pub fn matching(
-        &self,
-        mut is_wanted: impl FnMut(&Entry) -> bool,
-    ) -> Result<Vec<Entry>, ConntrackError> {
-        let mut entries = Vec::new();
-        self.sockets()
-            .for_each_entry(ALL_FAMILIES, &[], |_, entry| {
-                if is_wanted(&entry) {
-                    entries.push(entry);
-                }
-            })?;
-        Ok(entries)
-    }
-
     /// The number of entries, including expired ones. Takes microseconds.
     ///
     /// # Errors

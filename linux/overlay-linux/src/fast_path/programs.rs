@@ -77,8 +77,7 @@ impl Programs {
         }
     }
 
-    /// Ties the programs to a link: they stop forwarding when it is deleted. A program that knows
-    /// nothing of them, such as an older version, thus disables them as it cleans up.
+    /// Ties the programs to a link: they stop forwarding when it is deleted.
     ///
     /// # Errors
     ///

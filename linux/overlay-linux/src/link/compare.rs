@@ -23,7 +23,7 @@ pub(super) fn can_become(observed: &ObservedLink, desired: &Link) -> bool {
                 && observed.local == Some(desired.local)
                 && observed.port == desired.port
                 && observed.proxy == desired.proxy
-                && observed.learning == desired.learning
+                && !observed.learning
                 && observed.checksums
         }
         (

@@ -72,7 +72,7 @@ pub enum LinkKind {
     Existing,
 }
 
-/// The options of a VXLAN device. Changing any of them recreates the device.
+/// The options of a VXLAN device. Changing any of them recreates the device. It never learns FDB entries.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Vxlan {
     /// The network identifier.
@@ -84,15 +84,13 @@ pub struct Vxlan {
     /// Whether the device answers ARP and ND requests from the neighbour table instead of
     /// forwarding them.
     pub proxy: bool,
-    /// Whether the device learns FDB entries from received packets.
-    pub learning: bool,
 }
 
 /// A macvlan in bridge mode. Macvlans on the same lower device exchange frames directly, and all
 /// other frames go through that device.
 ///
-/// Packets traverse two fewer devices than with a veth pair and a bridge. The lower device must not
-/// be a bridge port, and its own namespace cannot reach the macvlans through it.
+/// It connects a virtual machine's TAP device to its router. The lower device must not be a bridge
+/// port or have a smaller MTU, and its own namespace cannot reach the macvlans through it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Macvlan {
     /// The lower device, in this namespace.
@@ -103,9 +101,8 @@ pub struct Macvlan {
 
 /// A link in another network namespace, either a veth peer or a macvlan. It is always brought up.
 ///
-/// New links of one namespace are created in the order of their keys in
-/// [`Desired::links`](super::Desired::links), unless the lower device of a macvlan has to be
-/// changed first. Programs list them in that order.
+/// New veth peers of one namespace are created in the order of their keys in
+/// [`Desired::links`](super::Desired::links). Programs list them in that order.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NetnsLink {
     /// The namespace that the link lives in.
@@ -242,7 +239,7 @@ impl Vxlan {
     /// is far smaller than the kernel's default because each port can occupy a conntrack entry.
     pub const SOURCE_PORTS: std::ops::Range<u16> = 49_152..49_152 + 256;
 
-    /// A device for port 4789, without proxy and learning.
+    /// A device for port 4789, without proxy.
     #[must_use]
     pub const fn new(vni: Vni, local: IpAddr) -> Self {
         Self {
@@ -250,7 +247,6 @@ impl Vxlan {
             local,
             port: VXLAN_PORT,
             proxy: false,
-            learning: false,
         }
     }
 
@@ -259,15 +255,6 @@ impl Vxlan {
     pub const fn with_proxy(self) -> Self {
         Self {
             proxy: true,
-            ..self
-        }
-    }
-
-    /// Learns FDB entries from received packets.
-    #[must_use]
-    pub const fn with_learning(self) -> Self {
-        Self {
-            learning: true,
             ..self
         }
     }

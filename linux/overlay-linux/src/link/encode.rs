@@ -184,7 +184,7 @@ fn vxlan_options(vxlan: &Vxlan) -> Vec<InfoVxlan> {
         },
         InfoVxlan::Port(vxlan.port),
         InfoVxlan::PortRange((Vxlan::SOURCE_PORTS.start, Vxlan::SOURCE_PORTS.end)),
-        InfoVxlan::Learning(vxlan.learning),
+        InfoVxlan::Learning(false),
         InfoVxlan::Proxy(vxlan.proxy),
         InfoVxlan::UDPCsum(true),
         InfoVxlan::Df(VxlanDf::Unset),

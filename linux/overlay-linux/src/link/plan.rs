@@ -264,35 +264,10 @@ impl Plan {
         self.routes(None, &observed.routes, &desired.routes);
         self.rules(observed, desired);
         self.sysctls(observed, desired);
-        self.create_macvlans_early();
 
         // The sort is stable, so the steps of one stage keep their order.
         self.steps.sort_by_key(|(stage, _)| *stage);
         self.steps.into_iter().map(|(_, op)| op).collect()
-    }
-
-    /// Moves a macvlan into the same stage as the veth pairs if its lower device is ready by then,
-    /// so that the links in another namespace are indexed in the order of their keys.
-    fn create_macvlans_early(&mut self) {
-        let mut unready = BTreeSet::new();
-        for (stage, op) in &self.steps {
-            if *stage == Stage::CreateLink
-                && let Change::CreateLink { name, .. } = &op.change
-            {
-                unready.insert(name.clone());
-            } else if *stage == Stage::Settings {
-                unready.extend(op.required_link().cloned());
-            }
-        }
-
-        for (stage, op) in &mut self.steps {
-            if let Change::CreateLink { link, .. } = &op.change
-                && let LinkKind::Macvlan(macvlan) = &link.kind
-                && !unready.contains(&macvlan.lower)
-            {
-                *stage = Stage::CreateLink;
-            }
-        }
     }
 
     fn delete_link(&mut self, stage: Stage, name: &LinkName) {

@@ -9,7 +9,6 @@ pub enum Field {
     IifName,
     OifName,
     Iif,
-    Oif,
     /// The [group](crate::link::LinkGroup) of the incoming device.
     IifGroup,
     /// The group of the outgoing device.
@@ -139,19 +138,15 @@ impl Field {
     /// Value of [`Field::CtDirection`]: from the server.
     pub const REPLY: u32 = 1;
     /// Bit of [`Field::TcpFlags`].
-    pub const FIN: u32 = 1;
-    /// Bit of [`Field::TcpFlags`].
     pub const SYN: u32 = 2;
     /// Bit of [`Field::TcpFlags`].
     pub const RST: u32 = 4;
-    /// Bit of [`Field::TcpFlags`].
-    pub const ACK: u32 = 16;
 
     /// The type of its value.
     pub const fn ty(self) -> Type {
         match self {
             Self::IifName | Self::OifName | Self::IifKind | Self::OifKind => Type::DeviceName,
-            Self::Iif | Self::Oif | Self::ReversePath => Type::Device,
+            Self::Iif | Self::ReversePath => Type::Device,
             Self::IifGroup | Self::OifGroup | Self::Length | Self::Priority => Type::Integer,
             Self::PacketType => Type::PacketType,
             Self::Icmp6Type => Type::Icmp6Type,

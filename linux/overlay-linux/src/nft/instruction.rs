@@ -123,10 +123,6 @@ pub(super) fn compare(source: u32, op: CompareOp, value: &[u8]) -> Instruction {
     let op = match op {
         CompareOp::Eq => NFT_CMP_EQ,
         CompareOp::Ne => NFT_CMP_NEQ,
-        CompareOp::Lt => NFT_CMP_LT,
-        CompareOp::Le => NFT_CMP_LTE,
-        CompareOp::Gt => NFT_CMP_GT,
-        CompareOp::Ge => NFT_CMP_GTE,
     };
     plain("cmp", |a| {
         a.put_u32(NFTA_CMP_SREG, source)
@@ -272,14 +268,6 @@ pub(super) fn nat(kind: u32, family: u8, target: NatRegisters) -> Instruction {
 
 pub(super) fn masquerade() -> Instruction {
     plain("masq", |_| ())
-}
-
-pub(super) fn redirect(port: Option<u32>) -> Instruction {
-    plain("redir", |a| {
-        if let Some(port) = port {
-            a.put_u32(NFTA_REDIR_REG_PROTO_MIN, port);
-        }
-    })
 }
 
 pub(super) fn notrack() -> Instruction {

@@ -37,11 +37,6 @@ impl Observed {
         self.tables.keys()
     }
 
-    /// The tables of other owners.
-    pub fn foreign(&self) -> impl Iterator<Item = &TableKey> {
-        self.foreign.iter()
-    }
-
     pub(super) fn add_table(&mut self, family: u8, message: &[u8]) {
         let Some(family) = Family::from_number(family) else {
             return;

@@ -224,11 +224,6 @@ pub enum Statement {
     SourceNat(NatTarget),
     /// SNAT to the address of the outgoing device.
     Masquerade,
-    /// DNAT to this host.
-    Redirect {
-        /// The new port, or `None` to keep the original.
-        port: Option<u16>,
-    },
     /// Excludes the packet from conntrack.
     NoTrack,
     /// Drops the packet and sends an error to its sender.
@@ -268,14 +263,6 @@ pub enum CompareOp {
     Eq,
     /// Not equal.
     Ne,
-    /// Less.
-    Lt,
-    /// Less or equal.
-    Le,
-    /// Greater.
-    Gt,
-    /// Greater or equal.
-    Ge,
 }
 
 /// The set of a [`Statement::In`].

@@ -270,11 +270,6 @@ pub enum Hook {
         /// The device's name.
         device: String,
     },
-    /// Frames that a device is about to send (family netdev).
-    Egress {
-        /// The device's name.
-        device: String,
-    },
 }
 
 impl Hook {
@@ -288,13 +283,12 @@ impl Hook {
             // The netdev family numbers its hooks separately, whereas inet appends ingress to the five IP hooks.
             Self::Ingress { .. } if family == Family::Inet => 5,
             Self::Ingress { .. } => 0,
-            Self::Egress { .. } => 1,
         }
     }
 
     pub(super) fn device(&self) -> Option<&str> {
         match self {
-            Self::Ingress { device } | Self::Egress { device } => Some(device),
+            Self::Ingress { device } => Some(device),
             Self::Prerouting | Self::Input | Self::Forward | Self::Output | Self::Postrouting => {
                 None
             }

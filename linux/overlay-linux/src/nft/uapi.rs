@@ -282,8 +282,6 @@ pub(crate) const NFTA_TPROXY_FAMILY: u16 = 1;
 pub(crate) const NFTA_TPROXY_REG_ADDR: u16 = 2;
 pub(crate) const NFTA_TPROXY_REG_PORT: u16 = 3;
 
-pub(crate) const NFTA_REDIR_REG_PROTO_MIN: u16 = 1;
-
 pub(crate) const NFTA_FWD_SREG_DEV: u16 = 1;
 pub(crate) const NFTA_FWD_SREG_ADDR: u16 = 2;
 pub(crate) const NFTA_FWD_NFPROTO: u16 = 3;

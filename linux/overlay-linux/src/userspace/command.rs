@@ -10,7 +10,7 @@ use nix::sys::eventfd::EventFd;
 use overlay_core::seal::{KeyError, KeyId, SealKey, Session, SessionError};
 use overlay_core::{Network, NetworkError, PortId, Vni};
 
-use super::device::PortDevice;
+use super::device::PacketSocket;
 use super::error::UserPlaneError;
 use super::stats::UserPlaneStats;
 
@@ -43,7 +43,7 @@ pub(super) enum Command {
     },
     Attach {
         port: PortId,
-        device: PortDevice,
+        device: PacketSocket,
         reply: SyncSender<io::Result<()>>,
     },
     Detach {

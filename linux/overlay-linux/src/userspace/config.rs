@@ -51,12 +51,8 @@ pub struct UserPlaneConfig {
     /// zero disables polling.
     ///
     /// Polling avoids the wake-up latency when a response follows quickly, and backs off when none
-    /// does. It is always disabled with [`Priority::RealTime`].
+    /// does.
     pub busy_poll: Duration,
-    /// The scheduling priority of the thread.
-    pub priority: Priority,
-    /// The CPU to pin the thread to, if any.
-    pub processor: Option<usize>,
     /// How many frames to read from a port at a time, from 1 to 1024. Each needs a 64 KiB buffer.
     /// Defaults to 32.
     pub frame_batch: usize,
@@ -74,23 +70,6 @@ pub struct UserPlaneConfig {
     pub socket_buffer: usize,
 }
 
-/// The scheduling priority of the data plane's thread. If it cannot be set, the thread runs anyway
-/// and reports why in
-/// [`UserPlaneStats::scheduling_error`](super::UserPlaneStats::scheduling_error).
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub enum Priority {
-    /// The priority of the thread that starts the data plane.
-    #[default]
-    Inherited,
-    /// A nice value from -20, the highest priority, to 19. Values below 0 need `CAP_SYS_NICE` in
-    /// the initial user namespace.
-    Nice(i8),
-    /// `SCHED_RR` with a priority from 1 to 99, which preempts all normal threads. Requires
-    /// `CAP_SYS_NICE`.
-    RealTime(u8),
-}
-
 impl Default for UserPlaneConfig {
     fn default() -> Self {
         Self {
@@ -102,8 +81,6 @@ impl Default for UserPlaneConfig {
             verify: VerifiedChecksum::Outer,
             session: new_session(),
             busy_poll: Duration::from_micros(100),
-            priority: Priority::default(),
-            processor: None,
             frame_batch: 32,
             large_frame_batch: 8,
             message_batch: 64,

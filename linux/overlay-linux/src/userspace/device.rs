@@ -7,23 +7,13 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use super::sys;
 use crate::link::{LinkName, Netlink};
 
-/// The device of a port.
-#[derive(Debug)]
-pub enum PortDevice {
-    /// A TAP device.
-    Tap(Tap),
-    /// A packet socket on an interface, such as the host's end of a task's veth pair.
-    Packet(PacketSocket),
-}
-
 /// A TAP device: an interface whose frames this process reads and writes. Needs access to
 /// `/dev/net/tun`.
 ///
 /// The interface may be moved to another namespace. It is deleted when this value is dropped.
 #[derive(Debug)]
 pub struct Tap {
-    pub(super) fd: OwnedFd,
-    udp_segmentation: bool,
+    fd: OwnedFd,
 }
 
 /// A packet socket: reads all frames that an interface receives, and sends frames through it. Needs
@@ -43,17 +33,8 @@ impl Tap {
     /// `EACCES` or `ENOENT` for `/dev/net/tun`; `EPERM` without `CAP_NET_ADMIN`; `EBUSY` if another
     /// program uses the device.
     pub fn open(name: &LinkName) -> io::Result<Self> {
-        let opened = sys::open_tap(name)?;
-        Ok(Self {
-            fd: opened.fd,
-            udp_segmentation: opened.udp_segmentation,
-        })
-    }
-
-    /// Whether the kernel supports UDP segmentation offload on this device (Linux 6.2 and later).
-    #[must_use]
-    pub const fn has_udp_segmentation(&self) -> bool {
-        self.udp_segmentation
+        let fd = sys::open_tap(name)?;
+        Ok(Self { fd })
     }
 }
 

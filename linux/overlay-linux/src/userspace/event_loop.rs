@@ -10,16 +10,15 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sched::{CpuSet, sched_setaffinity, sched_yield};
+use nix::sched::sched_yield;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
-use nix::unistd::Pid;
 use overlay_core::seal::Seal;
 use overlay_core::{PortId, Vtep};
 
 use super::busy_poll::{BusyPoll, WorkSource};
 use super::command::{Command, CommandReceiver};
-use super::config::{Priority, UserPlaneConfig};
-use super::device::PortDevice;
+use super::config::UserPlaneConfig;
+use super::device::PacketSocket;
 use super::gro_port::Leases;
 use super::port::Port;
 use super::stats::{PortStats, UserPlaneStats};
@@ -109,14 +108,12 @@ impl EventLoop {
 
     /// Waits for `Resume`, then forwards packets until `Stop`.
     pub(super) fn run(mut self) {
-        self.stats.scheduling_error = self.set_scheduling().err();
-
         if self.wait_for_resume() {
             return;
         }
 
         let mut events = [EpollEvent::empty(); MAX_EVENTS];
-        let mut busy_poll = BusyPoll::new(self.busy_poll_duration(), now());
+        let mut busy_poll = BusyPoll::new(self.config.busy_poll, now());
 
         // Where a response to the last packet is likely to come from, if it looked like a request.
         let mut expected = None;
@@ -140,14 +137,12 @@ impl EventLoop {
             };
 
             if polling && ready == 0 {
-                self.stats.spins += 1;
                 if expected.is_none() {
                     let _ = sched_yield(); // the programs that will send something need the processor
                 }
                 continue;
             }
 
-            self.stats.sleeps += u64::from(!polling);
             let now = now();
             let sources = events.iter().take(ready).map(Source::of);
             let work = if sources.clone().any(|source| source == Source::Underlay) {
@@ -233,7 +228,6 @@ impl EventLoop {
                 }
                 let _ = sched_yield();
             }
-            self.stats.spins += 1;
         }
         Some(expected)
     }
@@ -254,30 +248,6 @@ impl EventLoop {
             Source::Underlay => self.receiving_ports.first().copied().map(Source::Port),
             Source::Port(_) => Some(Source::Underlay),
         }
-    }
-
-    /// A real-time thread never busy-polls, because it would starve every other thread on its CPU.
-    const fn busy_poll_duration(&self) -> Duration {
-        match self.config.priority {
-            Priority::RealTime(_) => Duration::ZERO,
-            Priority::Inherited | Priority::Nice(_) => self.config.busy_poll,
-        }
-    }
-
-    fn set_scheduling(&self) -> Result<(), Errno> {
-        // Pin the thread even if its priority cannot be set, and report that error afterwards.
-        let prioritised = match self.config.priority {
-            Priority::Inherited => Ok(()),
-            Priority::Nice(value) => sys::set_nice(value),
-            Priority::RealTime(priority) => sys::set_realtime(priority),
-        };
-
-        if let Some(processor) = self.config.processor {
-            let mut set = CpuSet::new();
-            set.set(processor)?;
-            sched_setaffinity(Pid::from_raw(0), &set)?;
-        }
-        prioritised
     }
 
     /// The time until the next deadline.
@@ -346,7 +316,7 @@ impl EventLoop {
         false
     }
 
-    fn attach(&mut self, id: PortId, device: PortDevice) -> io::Result<()> {
+    fn attach(&mut self, id: PortId, device: PacketSocket) -> io::Result<()> {
         let large_frame_batch = self.config.large_frame_batch.clamp(1, MAX_BATCH);
         let needs_check = Rc::clone(&self.ports_need_check);
         let port = Port::new(device, self.config.verify, large_frame_batch, needs_check);

@@ -2,11 +2,11 @@
 //! without VXLAN devices.
 //!
 //! ```text
-//!   task's eth0 ─veth─▶ AF_PACKET ┐                                                ┌─▶ UDP 4789, UDP_SEGMENT
-//!   task's eth0 ──────▶ TAP ──────┴─▶ Vtep::handle_frame ─▶ segment ─▶ Seal::seal ─┘    (several source ports)
+//!   task's eth0 ─veth─▶ AF_PACKET ─▶ Vtep::handle_frame ─▶ segment ─▶ Seal::seal ─▶ UDP 4789, UDP_SEGMENT
+//!                                                                                   (several source ports)
 //!
-//!   task's eth0 ◀────── TAP ──────┬── Coalescer ◀─ Vtep::handle_datagram ◀──────────── UDP 4789, UDP_GRO
-//!   task's eth0 ◀─veth─ AF_PACKET ┘                Vtep::handle_opened ◀─ Seal::open
+//!   task's eth0 ◀─veth─ AF_PACKET ◀─ Coalescer ◀─ Vtep::handle_datagram ◀────────── UDP 4789, UDP_GRO
+//!                                                 Vtep::handle_opened ◀─ Seal::open
 //! ```
 //!
 //! Tasks hand over GSO packets (*super-frames*) of up to 64 KiB. These are segmented only on their
@@ -40,8 +40,8 @@ mod transmit_queue;
 mod underlay;
 mod unsegmented;
 
-pub use config::{GSO_MAX_SIZE, Priority, UserPlaneConfig};
-pub use device::{PacketSocket, PortDevice, Tap};
+pub use config::{GSO_MAX_SIZE, UserPlaneConfig};
+pub use device::{PacketSocket, Tap};
 pub use error::UserPlaneError;
 pub use plane::UserPlane;
 pub use probe_socket::ProbeSocket;

@@ -8,7 +8,7 @@ use overlay_core::{Network, PortId, Vni};
 
 use super::command::{Command, CommandSender, command_channel};
 use super::config::UserPlaneConfig;
-use super::device::PortDevice;
+use super::device::PacketSocket;
 use super::error::UserPlaneError;
 use super::event_loop::EventLoop;
 use super::stats::UserPlaneStats;
@@ -24,13 +24,13 @@ use crate::keeper::SocketKeeper;
 ///
 /// ```no_run
 /// use overlay_core::{Location, MacAddr, Network, PortId, Vni};
-/// use overlay_linux::userspace::{PacketSocket, PortDevice, UserPlane, UserPlaneConfig};
+/// use overlay_linux::userspace::{PacketSocket, UserPlane, UserPlaneConfig};
 ///
 /// let local_task = MacAddr::new([2, 0, 0, 0, 0, 1]);
 /// let remote_task = MacAddr::new([2, 0, 0, 0, 0, 2]);
 ///
 /// let plane = UserPlane::start(UserPlaneConfig::default())?;
-/// plane.attach(PortId::new(7), PortDevice::Packet(PacketSocket::open(12)?))?;
+/// plane.attach(PortId::new(7), PacketSocket::open(12)?)?;
 /// plane.set_network(Vni::new(4097)?, Network {
 ///     forwarding_table: [
 ///         (local_task, Location::Port(PortId::new(7))),
@@ -168,7 +168,7 @@ impl UserPlane {
     ///
     /// # Errors
     /// Fails if the device cannot be polled or the data plane has stopped.
-    pub fn attach(&self, port: PortId, device: PortDevice) -> Result<(), UserPlaneError> {
+    pub fn attach(&self, port: PortId, device: PacketSocket) -> Result<(), UserPlaneError> {
         let attached = self.commands.request(|reply| Command::Attach {
             port,
             device,

@@ -8,20 +8,19 @@ use std::thread;
 
 use nix::errno::Errno;
 use nix::sys::uio::writev;
-use nix::unistd::read;
 use overlay_core::offload::{
     BufferRange, Coalescer, Offload, PushOutcome, SegmentKind, VerifiedChecksum,
 };
 
-use super::device::PortDevice;
+use super::device::PacketSocket;
 use super::stats::PortStats;
 use super::sys::{self, ReceiveBatch};
 
 /// The device of a port, and the packets that are being coalesced for it.
 pub(super) struct Port {
     fd: OwnedFd,
-    /// The interface that a packet socket is bound to, or `None` for a TAP device.
-    interface_index: Option<u32>,
+    /// The interface that the packet socket is bound to.
+    interface_index: u32,
     coalescer: Coalescer,
     verify: VerifiedChecksum,
     /// Whether the kernel accepts UDP super-frames (Linux 6.2 and later).
@@ -40,27 +39,18 @@ pub(super) struct Port {
 
 impl Port {
     pub(super) fn new(
-        device: PortDevice,
+        device: PacketSocket,
         verify: VerifiedChecksum,
         large_frame_batch: usize,
         needs_check: Rc<Cell<bool>>,
     ) -> Self {
-        let (coalesces_udp, big_tcp) = match &device {
-            PortDevice::Tap(tap) => (tap.has_udp_segmentation(), false),
-            PortDevice::Packet(socket) => (true, socket.big_tcp),
-        };
-        let (fd, interface_index) = match device {
-            PortDevice::Tap(tap) => (tap.fd, None),
-            PortDevice::Packet(socket) => (socket.fd, Some(socket.interface_index)),
-        };
-
         let mut port = Self {
-            fd,
-            interface_index,
+            fd: device.fd,
+            interface_index: device.interface_index,
             coalescer: Coalescer::new(verify),
             verify,
-            coalesces_udp,
-            big_tcp_pause: big_tcp.then_some(0),
+            coalesces_udp: true,
+            big_tcp_pause: device.big_tcp.then_some(0),
             receives_large_frames: false,
             large_frame_batch,
             is_down: false,
@@ -72,16 +62,13 @@ impl Port {
     }
 
     /// Closes the device. Closing a packet socket blocks for an RCU grace period, so that is done
-    /// on another thread while forwarding continues. A TAP device is closed synchronously and can
-    /// be reopened right away.
+    /// on another thread while forwarding continues.
     pub(super) fn close(self) {
-        if self.interface_index.is_some() {
-            let fd = self.fd;
+        let fd = self.fd;
 
-            // If spawning fails, dropping the closure closes the socket on this thread.
-            let thread = thread::Builder::new().name("close-port".to_owned());
-            let _ = thread.spawn(move || drop(fd));
-        }
+        // If spawning fails, dropping the closure closes the socket on this thread.
+        let thread = thread::Builder::new().name("close-port".to_owned());
+        let _ = thread.spawn(move || drop(fd));
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
@@ -97,20 +84,9 @@ impl Port {
             frames.capacity()
         };
 
-        // A TAP device is not a socket, so it has no recvmmsg(2).
-        let received = if self.interface_index.is_some() {
-            frames.receive(fd, max_frames)
-        } else {
-            frames.read_each(max_frames, |buffer| match read(fd, buffer) {
-                Err(Errno::EAGAIN | Errno::EINTR) => Ok(0),
-                result => Ok(result?),
-            })
-        };
-
-        match received {
+        match frames.receive(fd, max_frames) {
             Ok(0) => 0,
             Ok(count) => {
-                self.stats.receive_calls += 1;
                 self.is_down = false;
                 self.receives_large_frames = (0..count)
                     .map(|index| frames.get(index))
@@ -257,10 +233,6 @@ impl Port {
 
     /// The number of frames that the kernel dropped because the receive buffer was full.
     pub(super) fn kernel_drops(&self) -> u64 {
-        // Only sockets have this counter.
-        if self.interface_index.is_none() {
-            return 0;
-        }
         sys::drops(self.fd.as_fd()).unwrap_or(0)
     }
 
@@ -282,14 +254,10 @@ impl Port {
         self.stats.last_error = Some(errno);
 
         // A packet socket cannot tell whether its interface is down or deleted; `check` finds out.
-        match (errno, self.interface_index) {
-            (Errno::ENETDOWN | Errno::ENXIO | Errno::ENODEV, Some(_)) => self.is_down = true,
-            (Errno::EBADFD | Errno::ENODEV | Errno::ENXIO, None) => {
-                self.stats.device_removed = true;
-            }
-            _ => return,
+        if matches!(errno, Errno::ENETDOWN | Errno::ENXIO | Errno::ENODEV) {
+            self.is_down = true;
+            self.needs_check.set(true);
         }
-        self.needs_check.set(true);
     }
 
     pub(super) const fn is_down(&self) -> bool {
@@ -298,10 +266,8 @@ impl Port {
 
     /// Checks whether an interface that is down was deleted.
     pub(super) fn check(&mut self) {
-        if self.is_down
-            && let Some(index) = self.interface_index
-        {
-            self.stats.device_removed = !sys::interface_exists(self.fd(), index);
+        if self.is_down {
+            self.stats.device_removed = !sys::interface_exists(self.fd(), self.interface_index);
         }
     }
 }
@@ -322,9 +288,9 @@ mod tests {
     use nix::sys::socket::{
         AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt::SndBuf,
     };
+    use nix::unistd::read;
 
     use super::*;
-    use crate::userspace::PacketSocket;
 
     /// A Unix socket refuses datagrams that are longer than its buffer, which is twice the set
     /// value.
@@ -339,11 +305,11 @@ mod tests {
             )
             .unwrap();
             setsockopt(&fd, SndBuf, &buffer).unwrap();
-            let device = PortDevice::Packet(PacketSocket {
+            let device = PacketSocket {
                 fd,
                 interface_index: 1,
                 big_tcp: true,
-            });
+            };
             let mut port = Port::new(device, VerifiedChecksum::Outer, 1, Rc::default());
 
             let storage: Vec<u8> = (0..100).flat_map(segment).collect();

@@ -5,7 +5,7 @@ use std::io;
 
 use overlay_core::{Location, Network, PortId, Vni};
 
-use super::{PacketSocket, PortDevice, UserPlane, UserPlaneError};
+use super::{PacketSocket, UserPlane, UserPlaneError};
 use crate::keeper::Kept;
 use crate::link::Netlink;
 
@@ -186,7 +186,7 @@ fn ports(network: &Network) -> impl Iterator<Item = PortId> {
 fn attach(plane: &UserPlane, port: PortId) -> Result<Kept, UserPlaneError> {
     let (socket, kept) =
         open_socket(plane, port).map_err(|source| UserPlaneError::Attach { port, source })?;
-    plane.attach(port, PortDevice::Packet(socket))?;
+    plane.attach(port, socket)?;
     Ok(kept)
 }
 

@@ -17,12 +17,6 @@ pub struct UserPlaneStats {
     /// Traffic with tasks. A port whose device was deleted stays in the list until it is detached
     /// or attached again.
     pub ports: BTreeMap<PortId, PortStats>,
-    /// How many times the thread went to sleep.
-    pub sleeps: u64,
-    /// How many times the thread busy-polled and found nothing.
-    pub spins: u64,
-    /// Why the configured priority or CPU affinity could not be applied.
-    pub scheduling_error: Option<Errno>,
 }
 
 /// The traffic with other nodes. A message is one datagram, or several of one flow that the kernel
@@ -30,17 +24,10 @@ pub struct UserPlaneStats {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct UnderlayStats {
-    /// System calls that received messages.
-    pub receive_calls: u64,
-    /// Received messages.
-    pub received_messages: u64,
     /// Received datagrams.
     pub received_datagrams: u64,
     /// Received datagrams that shared their message with others, thanks to GRO.
     pub received_merged: u64,
-    /// Received datagrams that contained an unsegmented super-frame, as a kernel VXLAN device sends
-    /// over a virtual link.
-    pub received_unsegmented: u64,
     /// Bytes of received payloads.
     pub received_bytes: u64,
     /// Messages dropped because they were too long or had no sender address, and plaintext
@@ -50,8 +37,6 @@ pub struct UnderlayStats {
     pub kernel_drops: u64,
     /// Failed receive calls.
     pub receive_errors: u64,
-    /// System calls that sent messages.
-    pub send_calls: u64,
     /// Sent messages.
     pub sent_messages: u64,
     /// Sent datagrams.
@@ -78,10 +63,6 @@ pub struct UnderlayStats {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct PortStats {
-    /// System calls that received frames.
-    pub receive_calls: u64,
-    /// Frames received from the task.
-    pub received_frames: u64,
     /// Bytes received from the task.
     pub received_bytes: u64,
     /// Frames dropped because they were too long or had an invalid offload header.

@@ -341,7 +341,6 @@ impl TransmitQueue {
 
             match result.map_err(|error| errno_of(&error)) {
                 Ok(sent) => {
-                    stats.send_calls += 1;
                     for message in messages.clone().skip(done).take(sent) {
                         stats.count_sent(message);
                     }
@@ -503,7 +502,6 @@ impl Message {
         }
 
         stats.segmented_in_userspace += 1;
-        stats.send_calls += self.count as u64;
         stats.sent_messages += sent;
         stats.sent_datagrams += sent;
     }

@@ -326,7 +326,7 @@ fn create(state: &mut Observed, name: LinkName, link: &Link) -> Result<(), &'sta
                 vni: Some(vxlan.vni),
                 local: Some(vxlan.local),
                 port: vxlan.port,
-                learning: vxlan.learning,
+                learning: false,
                 proxy: vxlan.proxy,
                 checksums: true,
             })
@@ -578,10 +578,9 @@ fn choose_lower_devices(desired: &mut Desired) {
             return false;
         };
         macvlan.lower = lower.clone();
-        macvlan.link.mtu = macvlan
-            .link
-            .mtu
-            .map(|own| mtu.map_or(own, |mtu| own.min(mtu)));
+
+        // A lower device without a desired MTU keeps whichever it has, so no MTU is sure to fit on it.
+        macvlan.link.mtu = macvlan.link.mtu.min(*mtu);
         true
     });
     let lowers: BTreeSet<LinkName> = desired
@@ -608,7 +607,7 @@ fn link() -> impl Strategy<Value = Link> {
         (0..3_u32, 0..2_u8, any::<bool>()).prop_map(|(vni, local, proxy)| {
             LinkKind::Vxlan(Vxlan {
                 proxy,
-                learning: !proxy,
+
                 ..Vxlan::new(Vni::new(vni).unwrap(), addr(local))
             })
         }),

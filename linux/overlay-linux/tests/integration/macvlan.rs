@@ -200,9 +200,7 @@ fn changes_inside_a_task_are_undone() {
     assert!(netlink.delete_link(&name("ov001001")).unwrap());
     assert!(one.eth0().is_none());
     reconcile_fully(&netlink, &desired);
-    let other = Vxlan::new(vni(4098), "192.0.2.1".parse().unwrap())
-        .with_proxy()
-        .with_learning();
+    let other = Vxlan::new(vni(4098), "192.0.2.1".parse().unwrap()).with_proxy();
     desired
         .links
         .insert(name("ov001001"), Link::vxlan(other).with_mtu(1400_u32));

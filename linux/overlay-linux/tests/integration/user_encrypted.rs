@@ -51,10 +51,10 @@ fn an_encrypted_network_carries_everything() {
 }
 
 #[test(namespaces)]
-fn an_encrypted_network_over_ipv6_with_tap_devices() {
+fn an_encrypted_network_over_ipv6() {
     let ends = Plan {
         underlay_v6: true,
-        ..Plan::new(End::Tap, End::Tap)
+        ..Plan::new(End::Packet, End::Packet)
     };
     let plan = Plan {
         sealed: Some(Algorithm::ChaCha20Poly1305),

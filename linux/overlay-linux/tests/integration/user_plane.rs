@@ -55,16 +55,10 @@ fn an_ordinary_user_needs_no_tap_device() {
 }
 
 #[test(namespaces)]
-fn a_tap_device_and_the_kernel() {
-    let world = world(Plan::new(End::Tap, End::Kernel));
-    world.exercise(10 * MEGABYTES);
-}
-
-#[test(namespaces)]
-fn a_tap_device_and_a_packet_socket_over_ipv6() {
+fn packet_sockets_at_both_ends_over_ipv6() {
     let plan = Plan {
         underlay_v6: true,
-        ..Plan::new(End::Tap, End::Packet)
+        ..Plan::new(End::Packet, End::Packet)
     };
     let world = world(plan);
     world.exercise(10 * MEGABYTES);

@@ -10,7 +10,7 @@ use overlay_core::{Location, MacAddr, Network, PortId};
 use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership};
 use overlay_linux::netns::NetNs;
 use overlay_linux::userspace::{
-    PacketSocket, PortDevice, UserPlane, UserPlaneConfig, UserPlaneError, UserPlaneStats,
+    PacketSocket, UserPlane, UserPlaneConfig, UserPlaneError, UserPlaneStats,
 };
 use test_harness::wait_for;
 
@@ -168,9 +168,7 @@ impl Host {
             .run(|| PacketSocket::open(index))
             .unwrap()
             .unwrap();
-        self.plane
-            .attach(port(number), PortDevice::Packet(socket))
-            .unwrap();
+        self.plane.attach(port(number), socket).unwrap();
         allow_ping(&self.tasks[number]);
     }
 }

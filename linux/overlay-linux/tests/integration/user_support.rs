@@ -21,7 +21,7 @@ use overlay_linux::link::{
 };
 use overlay_linux::netns::NetNs;
 use overlay_linux::userspace::{
-    GSO_MAX_SIZE, PacketSocket, PortDevice, Tap, UserPlane, UserPlaneConfig, UserPlaneStats,
+    GSO_MAX_SIZE, PacketSocket, UserPlane, UserPlaneConfig, UserPlaneStats,
 };
 
 use crate::common::{TIMEOUT, name, netns, vni, wire};
@@ -33,7 +33,6 @@ pub const PORT: PortId = PortId::new(7);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum End {
     Packet,
-    Tap,
     Kernel,
 }
 
@@ -83,9 +82,6 @@ pub struct World {
 pub fn world(plan: Plan) -> World {
     let a = netns();
     let b = netns();
-    if plan.ends.contains(&End::Tap) {
-        test_harness::require_tun();
-    }
     let (ip_a, ip_b, len) = if plan.underlay_v6 {
         ("fd77::1", "fd77::2", 64)
     } else {
@@ -144,43 +140,26 @@ fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {
         apply(&own.netlink, &desired);
         return;
     }
-    let device = if end == End::Packet {
-        let peer = peer.with_gso_max_size(GSO_MAX_SIZE);
+
+    let peer = peer.with_gso_max_size(GSO_MAX_SIZE);
+    desired
+        .links
+        .insert(name("ve1"), Link::veth(peer).with_mtu(inner));
+    for value in ["ipv6/conf/ve1/disable_ipv6 1", "ipv4/conf/ve1/arp_ignore 8"] {
+        let (key, value) = value.split_once(' ').unwrap();
         desired
-            .links
-            .insert(name("ve1"), Link::veth(peer).with_mtu(inner));
-        for value in ["ipv6/conf/ve1/disable_ipv6 1", "ipv4/conf/ve1/arp_ignore 8"] {
-            let (key, value) = value.split_once(' ').unwrap();
-            desired
-                .sysctls
-                .insert(format!("net/{key}"), value.to_owned());
-        }
-        apply(&own.netlink, &desired);
-        let index = own.netlink.interface("ve1").unwrap().unwrap().index;
-        PortDevice::Packet(
-            own.host
-                .run(|| PacketSocket::open(index))
-                .unwrap()
-                .unwrap()
-                .with_big_tcp(&own.netlink),
-        )
-    } else {
-        let tap = own.task.run(|| Tap::open(&name("eth0"))).unwrap().unwrap();
-        let mut link = Link::existing()
-            .with_mac(own.mac)
-            .with_mtu(inner)
-            .with_gso_max_size(GSO_MAX_SIZE);
-        link.addresses = peer.addresses;
-        desired.links.insert(name("eth0"), link);
-        let inside = Netlink::open_in(&own.task).unwrap();
-        assert!(
-            inside
-                .reconcile(&Ownership::new("eth"), &desired)
-                .unwrap()
-                .is_ok()
-        );
-        PortDevice::Tap(tap)
-    };
+            .sysctls
+            .insert(format!("net/{key}"), value.to_owned());
+    }
+    apply(&own.netlink, &desired);
+    let index = own.netlink.interface("ve1").unwrap().unwrap().index;
+    let device = own
+        .host
+        .run(|| PacketSocket::open(index))
+        .unwrap()
+        .unwrap()
+        .with_big_tcp(&own.netlink);
+
     let mut config = plan.config.clone();
     let local = match (plan.sealed, plan.underlay_v6) {
         (Some(_), _) => own.ip,

@@ -129,13 +129,6 @@ impl ProgramBuilder<'_> {
             Statement::DestinationNat(target) => self.nat(NFT_NAT_DNAT, target)?,
             Statement::SourceNat(target) => self.nat(NFT_NAT_SNAT, target)?,
             Statement::Masquerade => self.push(instruction::masquerade()),
-            Statement::Redirect { port } => {
-                let port = match port {
-                    Some(port) => Some(self.evaluate(&Expression::from(*port), &[Type::Port])?),
-                    None => None,
-                };
-                self.push(instruction::redirect(port));
-            }
             Statement::NoTrack => self.push(instruction::notrack()),
             Statement::Reject(error) => self.reject(*error)?,
             Statement::Counter => self.push(instruction::counter()),

@@ -51,7 +51,6 @@ impl Protocol {
             Field::IifName
             | Field::OifName
             | Field::Iif
-            | Field::Oif
             | Field::IifGroup
             | Field::OifGroup
             | Field::IifKind
@@ -134,7 +133,6 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::Length => instruction::meta(NFT_META_LEN, dest),
         Field::Mark => instruction::meta(NFT_META_MARK, dest),
         Field::Iif => instruction::meta(NFT_META_IIF, dest),
-        Field::Oif => instruction::meta(NFT_META_OIF, dest),
         Field::IifName => instruction::meta(NFT_META_IIFNAME, dest),
         Field::OifName => instruction::meta(NFT_META_OIFNAME, dest),
         Field::IifGroup => instruction::meta(NFT_META_IIFGROUP, dest),

@@ -34,7 +34,6 @@ impl EventLoop {
             let received = self.frames.get(index);
 
             if let Some(port) = self.ports.get_mut(&id) {
-                port.stats.received_frames += 1;
                 port.stats.received_bytes += received.len.saturating_sub(Offload::LEN) as u64;
                 port.stats.vlan_tagged += u64::from(received.vlan_tagged);
                 port.stats.malformed += u64::from(received.truncated);
@@ -144,13 +143,11 @@ impl EventLoop {
                 return 0;
             }
         };
-        self.stats.underlay.receive_calls += 1;
 
         for index in 0..count {
             let received = self.messages.get(index);
 
             let stats = &mut self.stats.underlay;
-            stats.received_messages += 1;
             stats.received_bytes += received.len as u64;
             let from = match received.from {
                 Some(from) if !received.truncated => from,
@@ -168,7 +165,6 @@ impl EventLoop {
             let message = &self.messages.storage()[start..end];
             if accepts_plaintext && let Some(offload) = unsegmented(message, received.segment_len) {
                 self.stats.underlay.received_datagrams += 1;
-                self.stats.underlay.received_unsegmented += 1;
                 self.deliver_datagram(now, from, received.ecn, start..end, Some(offload));
                 continue;
             }

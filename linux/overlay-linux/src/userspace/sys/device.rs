@@ -8,15 +8,8 @@ use nix::libc;
 
 use crate::link::LinkName;
 
-/// An open TAP device.
-pub(in super::super) struct OpenTap {
-    pub(in super::super) fd: OwnedFd,
-    /// Whether the kernel supports UDP segmentation offload on this device (Linux 6.2 and later).
-    pub(in super::super) udp_segmentation: bool,
-}
-
 /// Creates a TAP device in the namespace of the calling thread, or opens an existing one.
-pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OpenTap> {
+pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OwnedFd> {
     let file = File::options()
         .read(true)
         .write(true)
@@ -44,16 +37,11 @@ pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OpenTap> {
 
     // Kernels before 6.2 reject the whole request if it includes the UDP flags, so retry without them.
     let tcp = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
-    let udp_segmentation =
-        set_offloads(file.as_fd(), tcp | libc::TUN_F_USO4 | libc::TUN_F_USO6).is_ok();
-    if !udp_segmentation {
+    if set_offloads(file.as_fd(), tcp | libc::TUN_F_USO4 | libc::TUN_F_USO6).is_err() {
         set_offloads(file.as_fd(), tcp)?;
     }
 
-    Ok(OpenTap {
-        fd: file.into(),
-        udp_segmentation,
-    })
+    Ok(file.into())
 }
 
 /// Sets which super-frames the kernel may pass to the owner of a TAP device.

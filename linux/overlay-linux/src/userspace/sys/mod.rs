@@ -8,7 +8,6 @@ mod message;
     reason = "glibc and musl use different types for the lengths in `msghdr`, and for flags"
 )]
 mod receive;
-mod schedule;
 #[allow(
     clippy::unnecessary_cast,
     clippy::cast_possible_truncation,
@@ -22,5 +21,4 @@ pub(super) use crate::socket_option::{
 pub(super) use device::{bind_packet_socket, interface_exists, open_tap, set_promiscuous};
 pub(super) use message::RawSocketAddr;
 pub(super) use receive::ReceiveBatch;
-pub(super) use schedule::{set_nice, set_realtime};
 pub(super) use send::{OutgoingMessage, SendBatch};

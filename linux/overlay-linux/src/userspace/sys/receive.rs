@@ -160,41 +160,6 @@ impl ReceiveBatch {
         Ok(received)
     }
 
-    /// Fills up to `max_frames` buffers with `read`, which returns the number of bytes, or 0 if
-    /// there is nothing to read.
-    ///
-    /// An error ends the batch, and is returned only if no frame has been read yet.
-    pub(in super::super) fn read_each(
-        &mut self,
-        max_frames: usize,
-        mut read: impl FnMut(&mut [u8]) -> io::Result<usize>,
-    ) -> io::Result<usize> {
-        let mut count = 0;
-        let storage = &mut self.memory[self.offset..];
-        let buffers = storage
-            .chunks_exact_mut(self.buffer_len)
-            .zip(&mut self.received);
-
-        for (index, (buffer, received)) in buffers.take(max_frames).enumerate() {
-            match read(buffer) {
-                Ok(0) => break,
-                Ok(len) => {
-                    debug_assert!(len <= self.buffer_len);
-                    *received = Received {
-                        start: index * self.buffer_len,
-                        len,
-                        ..Received::default()
-                    };
-                }
-                Err(error) if count == 0 => return Err(error),
-                Err(_) => break,
-            }
-            count += 1;
-        }
-
-        Ok(count)
-    }
-
     /// Fills `received` from the first `count` headers.
     fn parse_headers(&mut self, count: usize) {
         let messages = self

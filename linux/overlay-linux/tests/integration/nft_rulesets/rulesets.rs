@@ -216,19 +216,13 @@ pub(crate) fn everything() -> Ruleset {
     );
     table.chain("input", input_chain());
 
-    let output = Chain::base(BaseChain::nat(Hook::Output, -100))
-        .rule(
-            Rule::new()
-                .when(Field::TcpDestination, 81_u16)
-                .then(Statement::DestinationNat(NatTarget::socket(
-                    "[fd00::2]:80".parse().unwrap(),
-                ))),
-        )
-        .rule(
-            Rule::new()
-                .when(Field::UdpDestination, 53_u16)
-                .then(Statement::Redirect { port: Some(8053) }),
-        );
+    let output = Chain::base(BaseChain::nat(Hook::Output, -100)).rule(
+        Rule::new()
+            .when(Field::TcpDestination, 81_u16)
+            .then(Statement::DestinationNat(NatTarget::socket(
+                "[fd00::2]:80".parse().unwrap(),
+            ))),
+    );
     table.chain("output", output);
 
     let post = Chain::base(BaseChain::nat(Hook::Postrouting, 100))
@@ -337,7 +331,7 @@ fn input_chain() -> Chain {
             Rule::new()
                 .then(Statement::Match {
                     left: Field::Mark.into(),
-                    op: CompareOp::Lt,
+                    op: CompareOp::Ne,
                     right: 5_u32.into(),
                 })
                 .verdict(Verdict::Accept),
