@@ -144,7 +144,7 @@ impl ReadQueue {
 }
 
 /// Makes the tokens of other members unique while the leader's engine has them. The network may
-/// duplicate a request, and older versions retry with the same token.
+/// duplicate a request.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteReads {
     /// This may start over after a restart, because a member never leads the same term again.
@@ -169,19 +169,6 @@ impl RemoteReads {
             token.data = [token.data.as_ref(), self.arrivals.to_be_bytes().as_slice()]
                 .concat()
                 .into();
-        }
-    }
-
-    /// Restores the requester's token, if the message is a read response. Older versions compare
-    /// all of it.
-    pub(crate) fn untag_response(message: &mut Message) {
-        if message.get_msg_type() == MessageType::MsgReadIndexResp
-            && let Some(token) = message.entries.first_mut()
-        {
-            debug_assert!(token.data.len() >= TAG_LEN, "the request had no tag");
-            token
-                .data
-                .truncate(token.data.len().saturating_sub(TAG_LEN));
         }
     }
 }

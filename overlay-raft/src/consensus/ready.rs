@@ -7,7 +7,6 @@ use super::{Consensus, PendingWrite};
 use crate::convert::{decode_snapshot, entry_from_engine, hard_state_from_engine};
 use crate::log::{Entry, HardState, MemberChange, Payload, Snapshot};
 use crate::output::{Action, Event, Output, Persist, PersistId, ProposalId};
-use crate::read_index::RemoteReads;
 use crate::wire::{Header, encode, traffic_of};
 use crate::{MemberId, ProposeError};
 
@@ -412,9 +411,7 @@ impl Consensus {
     }
 
     pub(crate) fn transmit(&mut self, messages: Vec<Message>) {
-        for mut message in messages {
-            RemoteReads::untag_response(&mut message);
-
+        for message in messages {
             let Some(to) = MemberId::from_engine(message.to) else {
                 continue;
             };

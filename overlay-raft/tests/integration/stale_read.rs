@@ -24,10 +24,9 @@ fn a_retried_request_confirms_no_stale_read() {
 
     cluster.assert_late_read_waits_for_the_write();
     assert_eq!(retry[..2], request[..2], "the version and kind of message");
-    assert_ne!(retry, request, "older leaders rely on unique tokens");
+    assert_ne!(retry, request, "each attempt has its own token");
 }
 
-/// The retry of an older version is such a duplicate too.
 #[test]
 fn a_duplicated_request_confirms_no_stale_read() {
     let mut cluster = Cluster::new();
@@ -66,9 +65,8 @@ fn a_response_from_before_a_restart_confirms_no_read() {
     cluster.assert_late_read_waits_for_the_write();
 }
 
-/// Older versions have tokens of 24 bytes, and accept a response only with exactly that token.
 #[test]
-fn the_leader_returns_a_token_unchanged_or_rejects_it() {
+fn the_leader_returns_a_token_with_its_tag_or_rejects_it() {
     for (len, is_answered) in [(0, true), (24, true), (56, true), (57, false)] {
         let mut cluster = Cluster::new();
         cluster.input(
@@ -88,8 +86,10 @@ fn the_leader_returns_a_token_unchanged_or_rejects_it() {
         cluster.deliver(1, 0);
 
         let response = cluster.links[0][1].pop_back();
+        let tag = 1_u64.to_be_bytes().to_vec();
+        let tagged = [vec![0, 0, 0, len + 8], vec![7; len.into()], tag, vec![0; 8]].concat();
         assert_eq!(
-            response.is_some_and(|response| response.ends_with(&tail)),
+            response.is_some_and(|response| response.ends_with(&tagged)),
             is_answered,
             "{len} bytes"
         );
