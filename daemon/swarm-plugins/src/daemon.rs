@@ -73,18 +73,7 @@ impl Daemon {
             options.insert("AliasesAreOptional".to_owned(), json!(true));
         }
 
-        let mut result = self.call_patiently(|| self.client.post("/attachments", &body));
-
-        // During an upgrade the binary is replaced before the daemon restarts, so we may be talking
-        // to an older daemon, which rejects the new fields as a bad request. If the request is bad
-        // for another reason, the retry fails in the same way.
-        if matches!(result, Err(PluginError::Refused { status: 400, .. })) {
-            let mut body = json!(request);
-            if let Some(options) = body.as_object_mut() {
-                options.insert("Ready".to_owned(), json!(true));
-            }
-            result = self.call_patiently(|| self.client.post("/attachments", &body));
-        }
+        let result = self.call_patiently(|| self.client.post("/attachments", &body));
 
         // The daemon may have attached the container anyway. The runtime will see a failure, after
         // which netavark sends no teardown, so we have to arrange the cleanup ourselves.

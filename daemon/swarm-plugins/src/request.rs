@@ -62,8 +62,6 @@ pub(crate) struct AttachmentReply {
     pub(crate) interface: String,
     pub(crate) mac: String,
     pub(crate) addresses: Vec<IpNet>,
-    /// Empty when an older daemon is still running after an upgrade.
-    #[serde(default)]
     pub(crate) subnet_gateways: Vec<IpAddr>,
     pub(crate) mtu: u16,
     pub(crate) dns_server: IpAddr,

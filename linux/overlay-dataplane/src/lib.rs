@@ -42,7 +42,7 @@ mod model;
 mod state;
 mod user_plane;
 
-pub use connections::Connections;
+pub use connections::{Connections, Transport};
 pub use data_plane::{DataPlane, StartError};
 pub use description::*;
 pub use driver::check::{check_kernel, has_privileges};

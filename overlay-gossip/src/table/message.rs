@@ -383,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_messages_of_version_0_2_keep_their_meaning() {
+    fn the_messages_of_version_0_3_keep_their_meaning() {
         let (node, network) = (NodeName::new("a").unwrap(), NetworkId::new("n").unwrap());
 
         let phases = [Phase::Starting, Phase::Ready, Phase::Draining, Phase::Gone];

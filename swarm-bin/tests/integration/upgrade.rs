@@ -1,5 +1,5 @@
 //! Nodes with an earlier version are upgraded one after the other. `dev/scripts/upgrade`
-//! builds that version and runs this test, also in CI.
+//! builds that version and runs this test.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -114,9 +114,8 @@ fn start_earlier_version() -> Cluster {
     cluster
 }
 
-/// Restarts the last older manager, so that it follows, and causes an automatic rollback. It has
-/// the same result as the leader, or stops if it does not know the leader's commands. Returns its
-/// process.
+/// Restarts the last older manager, so that it follows, and causes an automatic rollback. It must reach
+/// the same result as the leader. Returns its process.
 fn follow_a_newer_leader(cluster: &Cluster) -> u32 {
     stop(cluster.nodes[0].daemon_pid);
     cluster
@@ -132,15 +131,9 @@ fn follow_a_newer_leader(cluster: &Cluster) -> u32 {
     wait_until("the rollback is completed", TIMEOUT, || {
         cluster.docker(1, UPDATE_STATE).stdout.trim() == "rollback_completed"
     });
-    let answer = cluster.docker(0, UPDATE_STATE);
-    assert!(
-        answer.stdout.trim() == "rollback_completed" || answer.stderr.contains("stopped"),
-        "{answer:?}"
-    );
-    println!(
-        "the older manager answers: {}{}",
-        answer.stdout.trim(),
-        answer.stderr.trim()
+    assert_eq!(
+        cluster.docker(0, UPDATE_STATE).expect_success().trim(),
+        "rollback_completed"
     );
     daemon.program_pid()
 }

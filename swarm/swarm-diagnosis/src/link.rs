@@ -20,8 +20,7 @@ pub struct LinkReport {
     /// The counter outlives a restart of the daemon. `None` until the kernel has it.
     pub sent_bytes: Option<u64>,
     /// Whether the latest test packets that look like real traffic all arrived. `None` if the tunnel
-    /// has not been tested that way yet, or either node runs an older version.
-    #[serde(default)]
+    /// has not been tested that way yet.
     pub passes_traffic: Option<bool>,
 }
 

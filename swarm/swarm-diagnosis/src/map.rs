@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use overlay_dataplane::{
-    AccessPolicy, AccessRule, AllowList, Connections, Peer, Permission, PortRange, Protocol,
+    AccessPolicy, AccessRule, AllowList, Connections, Peer, Permission, PortRange, Transport,
 };
 use serde::{Deserialize, Serialize};
 use swarm_state::{
@@ -39,7 +39,6 @@ pub struct MapEntry {
     pub port: String,
     /// Whether `server` is an address of no endpoint, which the client has used in an overlay network as
     /// a destination or as its own source. Any `allow-to` rules that out, whatever it lists.
-    #[serde(default)]
     pub is_routed: bool,
     /// The label that governs these connections.
     pub rule: AccessRule,
@@ -50,8 +49,7 @@ pub struct MapEntry {
     /// The attempts that were refused.
     pub denied: u64,
     /// When the last connection or attempt was counted, which is up to a minute after it was made.
-    /// `None` if only nodes with an older version have seen any.
-    pub last_seen: Option<Timestamp>,
+    pub last_seen: Timestamp,
 }
 
 /// One end of a connection.
@@ -88,9 +86,7 @@ type Edge = (MapPeer, MapPeer, Traffic, AccessRule);
 /// What a client has sent to a server, as in [`Connections`].
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct Traffic {
-    portless_protocol: Option<u8>,
-    protocol: Protocol,
-    port: u16,
+    transport: Transport,
     is_routed: bool,
 }
 
@@ -100,7 +96,7 @@ struct Counts {
     opened: u64,
     audited: u64,
     denied: u64,
-    last_seen: Option<Timestamp>,
+    last_seen: Timestamp,
 }
 
 impl ConnectionMap {
@@ -151,10 +147,8 @@ impl Counts {
         self.denied = self.denied.saturating_add(seen.denied);
 
         // Nodes report an age rather than a time, because their clocks may be wrong.
-        let last_seen = seen
-            .idle_time
-            .and_then(|age| i64::try_from(age.as_nanos()).ok())
-            .map(|age| Timestamp::from_nanos(now.as_nanos().saturating_sub(age)));
+        let age = i64::try_from(seen.idle_time.as_nanos()).unwrap_or(i64::MAX);
+        let last_seen = Timestamp::from_nanos(now.as_nanos().saturating_sub(age));
         self.last_seen = self.last_seen.max(last_seen);
     }
 }
@@ -178,37 +172,34 @@ impl MapEntry {
 impl Traffic {
     const fn of(seen: &Connections) -> Self {
         Self {
-            portless_protocol: seen.portless_protocol,
-            protocol: seen.protocol,
-            port: seen.port,
+            transport: seen.transport,
             is_routed: seen.is_routed,
         }
     }
 
     fn name(self) -> String {
-        match (self.portless_protocol, self.port) {
+        match self.transport {
             _ if self.is_icmp() => "icmp".to_owned(),
-            (Some(number), _) => format!("protocol-{number}"),
-            (None, 0) => format!("other/{}", self.protocol),
-            (None, port) => format!("{port}/{}", self.protocol),
+            Transport::Portless(number) => format!("protocol-{number}"),
+            Transport::OtherPorts(protocol) => format!("other/{protocol}"),
+            Transport::Port(protocol, port) => format!("{port}/{protocol}"),
         }
     }
 
     const fn is_icmp(self) -> bool {
-        matches!(self.portless_protocol, Some(1 | 58))
+        matches!(self.transport, Transport::Portless(1 | 58))
     }
 
     /// The ports of the narrowest entry that allows it.
     const fn ports(self) -> Option<PortRange> {
-        match (self.portless_protocol, self.port) {
-            (Some(_), _) => None,
-            // Port 0 stands for all the ports that were not counted individually.
-            (None, 0) => Some(PortRange {
-                protocol: self.protocol,
+        match self.transport {
+            Transport::Portless(_) => None,
+            Transport::OtherPorts(protocol) => Some(PortRange {
+                protocol,
                 first: 1,
                 last: u16::MAX,
             }),
-            (None, port) => Some(PortRange::single(self.protocol, port)),
+            Transport::Port(protocol, port) => Some(PortRange::single(protocol, port)),
         }
     }
 }
@@ -356,6 +347,8 @@ fn subnets(mut list: AllowList<IpNet>, needs: &Needs<'_>) -> AllowList<IpNet> {
 
 #[cfg(test)]
 mod tests {
+    use overlay_dataplane::Protocol;
+
     use super::*;
 
     #[test]

@@ -29,9 +29,9 @@ impl NodeConfig {
             resources: ResourceLimits {
                 nano_cpus,
                 memory_bytes: total_memory().unwrap_or(0),
+                generic_resources: self.generic_resources(),
                 ..ResourceLimits::default()
-            }
-            .with_generic_resources(&self.generic_resources()),
+            },
             engine: EngineDescription {
                 engine_version: self.version.clone(),
                 labels: self.engine_labels(),
@@ -41,8 +41,6 @@ impl NodeConfig {
             },
             container_engine: self.container_engine(),
             has_no_runtime: !self.has_runtime(),
-            supports_reservations: true,
-            supports_store: true,
             ..NodeDescription::default()
         }
     }

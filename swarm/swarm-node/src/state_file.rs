@@ -31,7 +31,6 @@ use crate::{
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct StateFile {
     /// The version that used the data directory last.
-    #[serde(default = "InstalledVersion::unstated")]
     pub(crate) installed: InstalledVersion,
     pub(crate) addresses: NodeAddresses,
     /// The interface that held the local control address when the node joined. If the address disappears, the
@@ -40,7 +39,6 @@ pub(crate) struct StateFile {
     /// Like `interface`, but for the data path address.
     pub(crate) data_path_interface: String,
     /// The previous advertised address. If the node is still running there, this host is a clone.
-    #[serde(default)]
     pub(crate) moved_from: Option<IpAddr>,
     /// Whether this very process ran at `moved_from`, which rules out a clone.
     #[serde(skip)]
@@ -50,10 +48,9 @@ pub(crate) struct StateFile {
     /// Id in the Raft group, if the node is a manager.
     pub(crate) raft_id: Option<u64>,
     /// The epoch of that Raft group. A group never changes its epoch.
-    #[serde(default)]
     pub(crate) epoch: Epoch,
-    /// Managers known when the node joined, as `address:port`.
-    pub(crate) managers: Vec<String>,
+    /// Managers known when the node joined.
+    pub(crate) managers: Vec<SocketAddr>,
 }
 
 impl StateFile {
@@ -96,19 +93,12 @@ impl StateFile {
         self.save(data_dir).await
     }
 
-    pub(crate) fn manager_addresses(&self) -> Vec<SocketAddr> {
-        self.managers
-            .iter()
-            .filter_map(|addr| addr.parse().ok())
-            .collect()
-    }
-
     /// Whether the file names a manager other than this node.
     #[cfg(feature = "manager")]
     pub(crate) fn has_other_managers(&self) -> bool {
-        self.manager_addresses()
-            .into_iter()
-            .any(|addr| addr != self.manager_addr())
+        self.managers
+            .iter()
+            .any(|addr| *addr != self.manager_addr())
     }
 
     /// The advertised address of this node's manager.
@@ -142,13 +132,15 @@ impl StateFile {
 /// The only part of a [`StateFile`] that every version is sure to understand.
 #[derive(Deserialize)]
 pub(crate) struct VersionStamp {
-    #[serde(default = "InstalledVersion::unstated")]
-    installed: InstalledVersion,
+    installed: Option<InstalledVersion>,
 }
 
 impl VersionStamp {
     pub(crate) fn check(&self) -> Result<(), VersionError> {
-        Version::current().check_files(self.installed.version)
+        let files = self
+            .installed
+            .map_or(Version::unknown(), |installed| installed.version);
+        Version::current().check_files(files)
     }
 }
 

@@ -63,6 +63,9 @@ pub(crate) fn clean_task_status(status: &mut TaskStatus) {
     if let Some(container) = &mut status.container {
         container.id = clean(&container.id);
     }
+    for volume in &mut status.new_volumes {
+        *volume = printable(volume, MAX_STATUS_LEN);
+    }
     for port in &mut status.port_status {
         port.name = clean(&port.name);
     }

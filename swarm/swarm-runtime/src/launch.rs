@@ -9,7 +9,7 @@ use swarm_state::spec::{HealthCheck, NetworkSpec, PortConfig, RegistryAuth, Task
 ///
 /// A runtime stores this for [`adopt`](crate::TaskRuntime::adopt); the serialised form contains no
 /// secrets. Missing fields take their defaults and unknown ones are ignored, so that a task
-/// survives both upgrades and downgrades of the daemon.
+/// survives an upgrade of the daemon.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub struct LaunchSpec {

@@ -21,6 +21,9 @@ pub struct PreparedTask {
     /// A note for the user, such as that a stand-in replaces the image. It becomes the running
     /// task's status message.
     pub note: Option<String>,
+    /// The volumes that do not exist on this node yet: named ones by name, and those that only the image
+    /// declares by path. They tell the managers when a task has left its data behind, or would.
+    pub new_volumes: Vec<String>,
     /// Whether the task will be a container, to which [`TaskRuntime::name_defaults`] apply.
     pub is_container: bool,
 }

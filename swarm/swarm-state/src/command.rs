@@ -94,7 +94,7 @@ impl Command {
             return Ok(command);
         }
 
-        // The bytes also differ if an older version has left out a new field. That is harmless.
+        // The bytes also differ if the writer has left out a field that has a default. That is harmless.
         if let Ok(written) = serde_json::from_slice::<Value>(bytes)
             && let Ok(known) = serde_json::from_slice::<Value>(&known)
             && let Some(part) = lost_part("", &written, &known)
@@ -174,10 +174,8 @@ fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
 
 /// A change to the cluster state.
 ///
-/// Managers of different versions can work together until one of them uses a new operation or field, at
-/// which point the older ones stop (see [`Command::from_json`]). That safeguard does not cover
-/// specifications, which preserve whatever unknown fields Docker's clients send. So if applying an
-/// operation comes to depend on a new field of a specification, add a field to the operation as well.
+/// Every manager must compute the same result, so a new operation, field or rule has to wait for the
+/// [`ClusterVersion`](crate::ClusterVersion) of the release that adds it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are named as those of the objects")]
 pub enum Operation {
@@ -258,7 +256,7 @@ pub enum Operation {
     SetManager {
         node: NodeId,
         raft_id: u64,
-        addr: String,
+        addr: SocketAddr,
     },
     /// The node has left the Raft group.
     UnsetManager {
@@ -282,7 +280,7 @@ pub enum Operation {
         id: NetworkId,
         subnet: Box<IpamConfig>,
     },
-    /// Closes or opens a network. Propose it only after [`State::check_labels`](crate::State::check_labels).
+    /// Closes or opens a network.
     SetPolicyDefault {
         id: NetworkId,
         default: PolicyDefault,
@@ -367,8 +365,7 @@ pub enum Operation {
     RemoveConfig {
         id: ConfigId,
     },
-    /// Changes the embedding program's store. Propose it only after
-    /// [`State::check_store_support`](crate::State::check_store_support).
+    /// Changes the embedding program's store.
     WriteStore {
         batch: Batch,
     },
@@ -417,7 +414,6 @@ pub struct NewNode {
     /// The node's address, if known.
     pub addr: Option<IpAddr>,
     /// The networks that the node's host uses outside the swarm, as far as they are known.
-    #[serde(default)]
     pub networks: Box<HostNetworks>,
 }
 
@@ -430,6 +426,8 @@ pub struct NodeStatusUpdate {
     pub state: NodeState,
     /// The reason.
     pub message: String,
+    /// Whether the node is down because it has left the swarm.
+    pub has_left: bool,
 }
 
 /// A node's report about one task.

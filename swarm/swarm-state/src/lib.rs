@@ -44,7 +44,6 @@ mod label_check;
 pub mod leader;
 pub mod logs;
 pub mod object;
-mod policy_support;
 mod quarantine;
 mod query;
 mod recent_changes;
@@ -79,7 +78,7 @@ pub use state::State;
 pub use table::Table;
 pub use time::{Timestamp, TimestampError};
 pub use usage::SubnetUsage;
-pub use version::{InstalledVersion, Version, VersionError};
+pub use version::{ClusterVersion, InstalledVersion, Version, VersionError};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

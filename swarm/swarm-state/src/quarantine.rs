@@ -37,7 +37,7 @@ pub struct DetachedNetwork {
 pub(crate) struct PendingReleases {
     pub(crate) addresses: Vec<QuarantinedAddress>,
     pub(crate) networks: Vec<DetachedNetwork>,
-    pub(crate) release_seq: u64,
+    pub(crate) release_seq: Option<u64>,
 }
 
 impl PendingReleases {
@@ -106,7 +106,7 @@ impl PendingReleases {
         // the truncated lists.
         let last_address = self.addresses.last().map(|released| released.release_seq);
         let last_network = self.networks.last().map(|detached| detached.release_seq);
-        self.release_seq = last_address.max(last_network).unwrap_or(0);
+        self.release_seq = last_address.max(last_network);
     }
 }
 

@@ -27,9 +27,7 @@ pub(crate) enum Key {
     Published,
     /// Services with the label `task-addresses`.
     FixedTaskAddresses,
-    /// Services in a stack whose `allow-from` would mean a service with this name. A leading `/` marks
-    /// the name as it is listed, without the prefix of the stack. A leading `./` marks an entry
-    /// that names its own stack explicitly.
+    /// Services whose `allow-from` lists the service of their own stack that has this full name.
     Client(String),
     /// Services and attachments in this network that have an `allow-from` list.
     ProtectedIn(NetworkId),
@@ -417,13 +415,7 @@ impl Indexed for Service {
         let policy = self.spec.access();
         for clients in policy.allow_from.iter().chain(&policy.audit_allow_from) {
             for client in clients.entries() {
-                keys.extend(self.spec.name_in_stack(&client.peer).map(Key::Client));
-                if let Some(stack) = self.spec.stack() {
-                    keys.push(Key::Client(match client.peer.strip_prefix("./") {
-                        Some(own) => format!("./{stack}_{own}"),
-                        None => format!("/{}", client.peer),
-                    }));
-                }
+                keys.extend(self.spec.client_in_stack(&client.peer).map(Key::Client));
             }
         }
         if policy.allow_from.is_some() {

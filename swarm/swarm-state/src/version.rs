@@ -1,7 +1,8 @@
 //! The version policy: which releases may share a swarm, and which may open a data directory.
 //!
 //! A release cannot know what later ones will support, so each one announces the oldest release that it
-//! works with. That lets either side decide. `docs/handbook/upgrades.md` explains the policy to operators.
+//! works with. That lets either side decide. What a mixed swarm may do depends on its [`ClusterVersion`].
+//! `docs/handbook/upgrades.md` explains the policy to operators.
 
 use std::fmt;
 
@@ -11,7 +12,10 @@ use crate::time::Timestamp;
 
 /// The oldest release that this one works with, and this release. Every minor release moves the lower
 /// bound to the minor release before it.
-const SUPPORTED: &str = concat!("0.2.0..=", env!("CARGO_PKG_VERSION"));
+const SUPPORTED: &str = concat!("0.3.0..=", env!("CARGO_PKG_VERSION"));
+
+/// Compatibility begins here. No upgrade leads from an earlier version to this one.
+const FIRST_RELEASE: Release = Release(0, 3, 0);
 
 /// A release, together with the oldest release whose nodes and files it understands.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -29,6 +33,14 @@ pub struct InstalledVersion {
     pub since: Timestamp,
 }
 
+/// The major and minor version that all nodes of a swarm have reached. It is replicated, and only rises.
+///
+/// A release that adds an operation, a message or a rule to [`State::apply`](crate::State::apply) enables it by
+/// comparing [`Cluster::version`](crate::object::Cluster::version) with its own number. It must not look at the
+/// nodes' descriptions instead, or the feature would turn off again whenever a node joins.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub struct ClusterVersion(u16, u16);
+
 /// Why a node cannot run with its version.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
@@ -38,19 +50,27 @@ pub enum VersionError {
     /// The node is too far behind another member.
     #[error(
         "this node is too old: it runs version {node}, but the swarm has a node with version {member}, \
-         which requires at least {}; upgrade this node, one minor version at a time", .member.oldest
+         which requires at least {}; {}", .member.oldest, .node.remedy()
     )]
     NodeTooOld { node: Version, member: Version },
     /// The node is too far ahead of another member.
     #[error(
-        "this node is too new: it runs version {node}, but the swarm has a node with version {member}; \
-         upgrade all other nodes to at least {} first", .node.oldest
+        "this node is too new: it runs version {node}, but the swarm has a node with version {member}, \
+         and needs at least {} on all nodes; {}", .node.oldest, .member.remedy()
     )]
     NodeTooNew { node: Version, member: Version },
+    /// The swarm may be using features that the node lacks.
+    #[error(
+        "this node is too old: it runs version {node}, but the cluster version is {cluster}; \
+         upgrade this node to {cluster}"
+    )]
+    BehindCluster {
+        node: Version,
+        cluster: ClusterVersion,
+    },
     /// An upgrade skipped a release.
     #[error(
-        "its files are from version {files}, which is too old for version {node}; upgrade one minor \
-         version at a time, and start the node with each"
+        "its files are from version {files}, which is too old for version {node}; {}", .files.remedy()
     )]
     FilesTooOld { node: Version, files: Version },
     /// A downgrade went back to an earlier minor release.
@@ -71,11 +91,11 @@ impl Version {
         Self::parse(SUPPORTED).expect("the constant holds two version numbers")
     }
 
-    /// The version to assume for a message or file that has none. Only early builds of 0.2.0 left it out.
-    pub const fn unstated() -> Self {
+    /// Stands for a peer or a file that states no version, which every check refuses as too old.
+    pub const fn unknown() -> Self {
         Self {
-            release: Release(0, 2, 0),
-            oldest: Release(0, 2, 0),
+            release: Release(0, 0, 0),
+            oldest: Release(0, 0, 0),
         }
     }
 
@@ -109,6 +129,30 @@ impl Version {
         Ok(())
     }
 
+    /// Checks that a node with this version has all the features that its swarm may use.
+    ///
+    /// # Errors
+    /// The node is older than the cluster version.
+    pub fn check_cluster(self, cluster: ClusterVersion) -> Result<(), VersionError> {
+        if ClusterVersion::from(self) < cluster {
+            return Err(VersionError::BehindCluster {
+                node: self,
+                cluster,
+            });
+        }
+        Ok(())
+    }
+
+    /// What to do about a node or files with this version, which is too old.
+    fn remedy(self) -> &'static str {
+        if self.release < FIRST_RELEASE {
+            "there is no upgrade from versions before 0.3, so either keep using the old version, or \
+             leave the swarm with it and start afresh with the new one"
+        } else {
+            "upgrade one minor version at a time, and start the node with each"
+        }
+    }
+
     fn parse(range: &str) -> Option<Self> {
         let (oldest, release) = range.split_once("..=")?;
         Some(Self {
@@ -126,7 +170,22 @@ impl Default for Version {
 
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::unknown() {
+            return f.write_str("0.2 or earlier");
+        }
         self.release.fmt(f)
+    }
+}
+
+impl From<Version> for ClusterVersion {
+    fn from(version: Version) -> Self {
+        Self(version.release.0, version.release.1)
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0, self.1)
     }
 }
 
@@ -135,14 +194,6 @@ impl InstalledVersion {
     pub fn current(since: Timestamp) -> Self {
         let version = Version::current();
         Self { version, since }
-    }
-
-    /// What to assume about a node that [states no version](Version::unstated).
-    pub fn unstated() -> Self {
-        Self {
-            version: Version::unstated(),
-            since: Timestamp::default(),
-        }
     }
 }
 
@@ -174,7 +225,7 @@ mod tests {
     fn this_release_supports_the_previous_minor_release() {
         let Version { release, oldest } = Version::current();
         match release {
-            Release(0, 2, _) => assert_eq!(oldest, Release(0, 2, 0)),
+            Release(0, 3, _) => assert_eq!(oldest, FIRST_RELEASE),
             Release(major, 0, _) => assert_eq!((oldest.0, oldest.2), (major - 1, 0)),
             Release(major, minor, _) => assert_eq!(oldest, Release(major, minor - 1, 0)),
         }

@@ -203,21 +203,16 @@ impl AddArgs {
         }))
     }
 
-    /// Leaves out the lists that are not set, because an older daemon rejects those that it does not know.
     fn access(&self) -> Value {
-        let lists = [
-            ("allow_from", &self.allow_from),
-            ("allow_to", &self.allow_to),
-            ("publish_from", &self.publish_from),
-            ("audit_allow_from", &self.audit_allow_from),
-            ("audit_allow_to", &self.audit_allow_to),
-            ("audit_publish_from", &self.audit_publish_from),
-        ];
-        lists
-            .into_iter()
-            .filter_map(|(key, list)| Some((key, Value::from(list.as_deref()?))))
-            .chain([("is_audit", Value::from(self.audit))])
-            .collect()
+        json!({
+            "allow_from": self.allow_from,
+            "allow_to": self.allow_to,
+            "publish_from": self.publish_from,
+            "audit_allow_from": self.audit_allow_from,
+            "audit_allow_to": self.audit_allow_to,
+            "audit_publish_from": self.audit_publish_from,
+            "is_audit": self.audit,
+        })
     }
 }
 

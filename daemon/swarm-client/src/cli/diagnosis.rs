@@ -299,7 +299,7 @@ fn is_no_node(error: &ApiError) -> bool {
         return *host == DaemonAddress::default() && source.kind() == io::ErrorKind::NotFound;
     }
 
-    // An older daemon does not have this endpoint.
+    // Docker's own daemon does not have this endpoint.
     error.is_not_found()
 }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use swarm_state::spec::NodeDescription;
-use swarm_state::{NodeId, Operation};
+use swarm_state::{InstalledVersion, NodeId, Operation, Timestamp};
 use swarm_state::{
     leader::{AddressHints, Admission, Claim, Input, SessionId, SessionOutput},
     worker::session_timeout,
@@ -271,6 +271,7 @@ impl Manager {
 
         let description = Box::new(NodeDescription {
             hostname: from.to_string(),
+            installed: Some(InstalledVersion::current(Timestamp::default())),
             ..NodeDescription::default()
         });
         let register = Operation::RegisterNode {

@@ -156,7 +156,7 @@ impl Worker {
 
     /// The release sequence that the node has to acknowledge, if any.
     pub(crate) fn pending_release_seq(&self) -> Option<u64> {
-        let release_seq = self.assignment()?.release_seq;
+        let release_seq = self.assignment()?.release_seq?;
         (release_seq > self.release_seq).then_some(release_seq)
     }
 

@@ -210,7 +210,7 @@ impl World {
         self.request(Operation::SetManager {
             node: node.node_id(),
             raft_id,
-            addr: node.manager_addr(),
+            addr: node.first_manager_addr(),
         });
     }
 

@@ -19,18 +19,8 @@ pub struct Connections {
     pub client: Peer,
     /// The side that they were addressed to.
     pub server: Peer,
-    /// The transport protocol.
-    pub protocol: Protocol,
-    /// The port that the list refers to. Once a client and a server have 32 ports, any further ones are counted
-    /// together as port 0.
-    pub port: u16,
-    /// The IP protocol number if the protocol has no ports, such as 1 for ICMP. `protocol` and `port`
-    /// are then placeholders.
-    #[cfg_attr(
-        feature = "serde",
-        serde(default, skip_serializing_if = "Option::is_none")
-    )]
-    pub portless_protocol: Option<u8>,
+    /// The protocol, and the port that the list refers to.
+    pub transport: Transport,
     /// Whether `server` is an address of no endpoint, which the client has used in an overlay network as
     /// a destination or as its own source. Any `allow_to` rules that out, whatever it lists.
     #[cfg_attr(
@@ -46,8 +36,24 @@ pub struct Connections {
     /// connection is still in use.
     pub audited: u64,
     /// The time since one of the counts last grew. The counters are read once a minute, so the
-    /// connection may be that much older. `None` in the entries of an older version.
-    pub idle_time: Option<Duration>,
+    /// connection may be that much older.
+    pub idle_time: Duration,
+}
+
+/// The protocol and the server's port of some [`Connections`].
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
+pub enum Transport {
+    /// One port.
+    Port(Protocol, u16),
+    /// All further ports, once a client and a server have 32.
+    OtherPorts(Protocol),
+    /// The number of an IP protocol without ports, such as 1 for ICMP.
+    Portless(u8),
 }
 
 /// Identifies one total.
@@ -81,6 +87,16 @@ struct Total {
     denied: u64,
     audited: u64,
     last_seen: Instant,
+}
+
+impl Traffic {
+    fn transport(self) -> Transport {
+        match Protocol::try_from(self.protocol) {
+            Ok(protocol) if self.port == 0 => Transport::OtherPorts(protocol),
+            Ok(protocol) => Transport::Port(protocol, self.port),
+            Err(_) => Transport::Portless(self.protocol),
+        }
+    }
 }
 
 impl Ledger {
@@ -185,23 +201,16 @@ impl Ledger {
                     AccessRule::AllowFrom | AccessRule::PublishFrom => (other, owner),
                 };
 
-                all.extend(ports.iter().map(|(traffic, total)| {
-                    Connections {
-                        rule: *rule,
-                        client: client.clone(),
-                        server: server.clone(),
-                        // Readers that predate `portless_protocol` need one of the three, and SCTP misleads least.
-                        protocol: Protocol::try_from(traffic.protocol).unwrap_or(Protocol::Sctp),
-                        port: traffic.port,
-                        portless_protocol: Protocol::try_from(traffic.protocol)
-                            .is_err()
-                            .then_some(traffic.protocol),
-                        is_routed: traffic.is_routed,
-                        opened: total.opened,
-                        denied: total.denied,
-                        audited: total.audited,
-                        idle_time: Some(total.last_seen.elapsed()),
-                    }
+                all.extend(ports.iter().map(|(traffic, total)| Connections {
+                    rule: *rule,
+                    client: client.clone(),
+                    server: server.clone(),
+                    transport: traffic.transport(),
+                    is_routed: traffic.is_routed,
+                    opened: total.opened,
+                    denied: total.denied,
+                    audited: total.audited,
+                    idle_time: total.last_seen.elapsed(),
                 }));
             }
         }
@@ -275,12 +284,8 @@ mod tests {
             traffic: tcp(443),
         };
         ledger.add(edge, Outcome::Opened, 1);
-        assert!(
-            ledger
-                .totals()
-                .iter()
-                .any(|total| total.client == office && total.port == 443)
-        );
+        assert!(ledger.totals().iter().any(|total| total.client == office
+            && total.transport == Transport::Port(Protocol::Tcp, 443)));
     }
 
     fn tcp(port: u16) -> Traffic {

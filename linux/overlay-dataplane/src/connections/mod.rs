@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 use overlay_linux::nft::{Nft, NftError};
 
 pub(crate) use self::departures::Departures;
-pub use self::ledger::Connections;
+pub use self::ledger::{Connections, Transport};
 use self::ledger::{Edge, Ledger, Traffic};
 use crate::{
     AccessRule, NetworkId, Peer, State,

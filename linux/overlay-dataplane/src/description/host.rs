@@ -49,16 +49,10 @@ pub struct HostProfile {
     pub(crate) has_ipv6_address: bool,
     /// Whether the host may be forwarding the ingress network in user space, where echoes go
     /// unanswered.
-    #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) lacks_kernel_vxlan: bool,
-    /// Whether the host accepts mesh requests at MAC addresses that identify their workload.
-    #[cfg_attr(feature = "serde", serde(default))]
-    pub(crate) has_request_macs: bool,
     /// The number of the host's [`GroPort`].
-    #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) gro_port: Option<u16>,
     /// The addresses at which other machines may reach it, up to [`Self::MAX_ADDRESSES`].
-    #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) addresses: BTreeSet<IpAddr>,
 }
 

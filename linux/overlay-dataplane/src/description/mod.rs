@@ -30,6 +30,9 @@ pub use overlay_lb::{
         PolicyClient, PortKey, PortRange, PublishedPort, ServicePolicy,
     },
 };
-pub use overlay_linux::{link::LinkName, netns::NetNs};
+pub use overlay_linux::{
+    link::{LinkName, LinkNameError},
+    netns::NetNs,
+};
 pub use service::{PublishOn, Service};
 pub use workload::{HostAccess, Workload, WorkloadKind, WorkloadSettings};

@@ -1,6 +1,6 @@
 //! Finds faults that affect only the fast path, by sending the same probe both ways.
 //!
-//! Both twins are [path MTU probes](super::path_mtu), which every version answers. A peer is enabled once the
+//! Both twins are [path MTU probes](super::path_mtu), which every host answers. A peer is enabled once the
 //! fast twin is answered, and falls back when only the ordinary one is, several times in a row. If neither
 //! is, the peer's daemon may just be restarting, so nothing changes.
 //!

@@ -8,7 +8,7 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use nix::{errno::Errno, net::if_::if_nametoindex};
-use overlay_linux::link::{Interface, LinkError, LinkName, Route};
+use overlay_linux::link::{Interface, LinkName, Route};
 
 pub use crate::kernel::routing_mesh::uplinks::uplink_mark;
 pub use crate::model::link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE};
@@ -61,10 +61,10 @@ pub fn gateway_candidates() -> impl Iterator<Item = Ipv4Net> {
 /// # Errors
 ///
 /// The kernel's links or routes cannot be read.
-pub fn networks_in_use(dns_servers: &[IpAddr]) -> Result<NetworksInUse, LinkError> {
-    let netlink = netlink::open_netlink()?;
-    let interfaces = netlink.interfaces()?;
-    let routes = netlink.routes_of_all_tables()?;
+pub fn networks_in_use(dns_servers: &[IpAddr]) -> io::Result<NetworksInUse> {
+    let netlink = netlink::open_netlink().map_err(io::Error::other)?;
+    let interfaces = netlink.interfaces().map_err(io::Error::other)?;
+    let routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
     Ok(networks_of_others(&interfaces, &routes, dns_servers))
 }
 

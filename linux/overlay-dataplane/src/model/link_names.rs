@@ -11,8 +11,7 @@ pub const INGRESS_DEVICE: &str = "swarm-ingress";
 pub(crate) const INGRESS_PORT: &str = "swarm-ingress-u";
 /// The bridge that connects workloads to networks outside the cluster.
 pub const GATEWAY_BRIDGE: &str = "swarm-gateway";
-/// An unused link without which the fast path stops. A version that has no fast path deletes it like any
-/// other stale link, so outdated maps do not survive a downgrade.
+/// An unused link without which the fast path stops. The next data plane finds the maps through it.
 pub(crate) const FAST_PATH_ANCHOR: &str = "swarm-fast-path";
 /// The lane of the [finisher](crate::kernel::boundary::Finisher) that finishes checksums.
 pub(crate) const CHECKSUM_LANE: Lane = Lane {

@@ -113,7 +113,7 @@ pub(crate) struct IngressNetwork {
 pub(crate) struct IngressEndpoint {
     pub(crate) address: Ipv4Addr,
     pub(crate) mac: MacAddr,
-    /// Where hosts send requests once they know this host's profile. Until then they use `mac`.
+    /// Where other hosts send requests.
     pub(crate) request_mac: MacAddr,
 }
 
@@ -288,7 +288,7 @@ impl Topology {
             .filter(|_| self.has_encrypted_network())
     }
 
-    /// The VTEPs of the peers that have the same GRO port. Older versions have none.
+    /// The VTEPs of the peers that have the same GRO port.
     pub(crate) fn gro_peers(&self) -> BTreeSet<IpAddr> {
         let Some(port) = self.gro_port() else {
             return BTreeSet::new();

@@ -149,7 +149,6 @@ impl Underlay {
             ipv6: self.ipv6.is_enabled(),
             has_ipv6_address: self.reachable().any(|(ip, _)| ip.is_ipv6()),
             lacks_kernel_vxlan: !self.kernel_vxlan,
-            has_request_macs: true,
             gro_port: self.gro_port.map(GroPort::number),
         }
     }

@@ -218,7 +218,7 @@ impl State {
         };
 
         let Interface { addresses, mac, .. } = &endpoint.interface;
-        let mac = if network.network.is_ingress() && host.profile.has_request_macs {
+        let mac = if network.network.is_ingress() {
             routing_mesh::request_mac(workload, *mac)
         } else {
             *mac

@@ -158,11 +158,7 @@ impl State {
         }
 
         // FDB entries contain the VTEP, so a host's endpoints have to be reinserted when it moves.
-        // Their MAC addresses change when it is upgraded.
-        let has_moved = present.is_some_and(|present| {
-            present.vtep != host.vtep
-                || present.profile.has_request_macs != host.profile.has_request_macs
-        });
+        let has_moved = present.is_some_and(|present| present.vtep != host.vtep);
         let mut moved = Vec::new();
         if has_moved {
             moved = self.take_endpoints(self.endpoints_of_host(&id));

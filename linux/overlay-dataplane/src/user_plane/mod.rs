@@ -341,7 +341,6 @@ fn add_hosts_of_mesh(table: &mut Network, topology: &Topology, ingress: &Ingress
         .values()
         .filter_map(|workload| workload.ingress)
     {
-        table.add_local(port, endpoint.mac, []);
         table.add_local(port, endpoint.request_mac, []);
     }
 

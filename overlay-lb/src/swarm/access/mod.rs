@@ -125,8 +125,7 @@ impl AccessPolicy {
     }
 
     /// Undoes [`with_audit`](Self::with_audit), and returns its two arguments.
-    #[must_use]
-    pub fn split_audit(mut self) -> (Self, Self) {
+    fn split_audit(mut self) -> (Self, Self) {
         let stricter = Self {
             allow_from: self.audit_allow_from.take(),
             allow_to: self.audit_allow_to.take(),

@@ -49,7 +49,7 @@ fn the_guide_moves_a_swarm_with_its_data_and_back() {
     assert_eq!(hosts.observe(), before);
     an_empty_volume_is_a_finding(manager);
 
-    manager.sh("swarm-bin service update -d --label-add allow-from=shop_web shop_db");
+    manager.sh("swarm-bin service update -d --label-add allow-from=web shop_db");
     hosts.follow(export_back);
     kill_imports(manager, IMPORT_BACK);
     hosts.follow(import_back);

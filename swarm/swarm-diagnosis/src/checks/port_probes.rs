@@ -315,7 +315,7 @@ fn peers(assignment: &Assignment) -> impl Iterator<Item = &AssignedNode> {
 
 fn manager_addr(assignment: &Assignment, node: NodeId) -> Option<SocketAddr> {
     let (_, addr) = assignment.managers.iter().find(|(id, _)| *id == node)?;
-    addr.parse().ok()
+    Some(*addr)
 }
 
 fn tunnel_to(tunnels: &BTreeMap<HostId, Tunnel>, node: NodeId) -> Tunnel {

@@ -1,6 +1,6 @@
 //! The findings of the data plane, and what it has failed to configure.
 
-use std::{collections::BTreeSet, net::SocketAddr};
+use std::collections::BTreeSet;
 
 use overlay_dataplane::{
     DataPlane, DataPlaneFailure, FailedObject, HostId, NetworkId, PortKey, Protocol, WorkloadId,
@@ -76,8 +76,7 @@ impl ClusterView for SwarmView<'_> {
             .flat_map(|assignment| &assignment.managers);
         managers
             .filter(|(id, _)| id.as_str() == host.as_str())
-            .filter_map(|(_, addr)| addr.parse::<SocketAddr>().ok())
-            .any(|addr| port == PortKey::new(Protocol::Tcp, addr.port()))
+            .any(|(_, addr)| port == PortKey::new(Protocol::Tcp, addr.port()))
     }
 
     fn has_kept_running(&self, host: &HostId) -> Option<bool> {

@@ -85,16 +85,9 @@ pub enum Progress {
     Failed,
     /// It has not answered.
     Unreachable,
-    /// Its version cannot answer.
-    TooOld,
 }
 
 impl PolicyStatus {
-    /// Whether a node understands the question. An older one would end its session.
-    pub const fn can_ask(node: &Node) -> bool {
-        node.description.supports_store
-    }
-
     /// Compares the nodes' answers with the managers' state.
     pub fn new(state: &State, answers: &BTreeMap<NodeId, AppliedPolicies>) -> Self {
         let mut nodes: Vec<NodeStatus> = state
@@ -162,10 +155,7 @@ impl NodeStatus {
                 Progress::Failed,
                 Some(format!("its data plane cannot apply changes: {reason}")),
             ),
-            None if PolicyStatus::can_ask(node) || !node.may_be_running() => {
-                (Progress::Unreachable, Some(UNREACHABLE.to_owned()))
-            }
-            None => (Progress::TooOld, Some(TOO_OLD.to_owned())),
+            None => (Progress::Unreachable, Some(UNREACHABLE.to_owned())),
         };
 
         Self {
@@ -233,7 +223,6 @@ fn lists(policy: &AccessPolicy) -> Labels {
 
 const BEHIND: &str = "it has not applied the latest change yet; if this lasts, read its log";
 const UNREACHABLE: &str = "it is stopped or cut off, and keeps the last policies that it received; bring it back, or shut its host down and remove it";
-const TOO_OLD: &str = "it or the leader runs a version that cannot confirm policies, and may ignore parts of them; upgrade both";
 
 #[cfg(test)]
 mod tests {

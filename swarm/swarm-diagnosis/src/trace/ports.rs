@@ -12,9 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Every `step`th port of a range.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct ClientPorts {
-    #[serde(rename = "client_ports")]
     pub(crate) range: RangeInclusive<u16>,
-    step: Option<NonZeroU16>,
+    pub(crate) step: NonZeroU16,
 }
 
 impl ClientPorts {
@@ -24,34 +23,31 @@ impl ClientPorts {
         static TURN: AtomicU16 = AtomicU16::new(0);
         let turn = TURN.fetch_add(1, Ordering::Relaxed);
 
-        // An older node reports no range, and can only use consecutive ports.
-        let block = 61_100 + turn % 17 * 256;
-        let (first, last) = ephemeral.map_or((block, block + 255), RangeInclusive::into_inner);
+        let (first, last) = ephemeral.unwrap_or(LINUX_DEFAULT).into_inner();
 
         // An odd step yields both even and odd ports.
         let step = (last.saturating_sub(first) / 256 + 1) | 1;
         Self {
             range: first + turn % step..=last,
-            step: NonZeroU16::new(step),
+            step: NonZeroU16::new(step).expect("the step is odd"),
         }
     }
 
-    pub(crate) fn step(&self) -> NonZeroU16 {
-        self.step.unwrap_or(NonZeroU16::MIN)
-    }
-
     pub(crate) fn contains(&self, port: u16) -> bool {
-        self.range.contains(&port) && (port - self.range.start()) % self.step() == 0
+        self.range.contains(&port) && (port - self.range.start()) % self.step == 0
     }
 
     /// Jumps by the golden ratio of 256, so that even the first few ports cover the range.
     pub(crate) fn scattered(&self) -> impl Iterator<Item = u16> {
         (0..=u8::MAX).filter_map(|turn| {
-            let mut ports = self.range.clone().step_by(self.step().get().into());
+            let mut ports = self.range.clone().step_by(self.step.get().into());
             ports.nth(turn.wrapping_mul(159).into())
         })
     }
 }
+
+/// Assumed if a node cannot read its range of ephemeral ports.
+const LINUX_DEFAULT: RangeInclusive<u16> = 32_768..=60_999;
 
 #[cfg(test)]
 mod tests {

@@ -16,23 +16,6 @@ use super::{Direction, cause::LossCause, ports::ClientPorts};
 /// The maximum number of flows from one source.
 pub(crate) const MAX_FLOWS: usize = 256;
 
-/// The wire format of a [`Probe`].
-///
-/// A node closes its session on a request it cannot parse. To nodes that predate packet captures,
-/// this looks like a request for zero connections, whose result reads as [`ProbeResult::Unknown`].
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the types of the fields describe them")]
-pub enum Envelope {
-    Connect {
-        protocol: Protocol,
-        targets: [(); 0],
-        probe: Box<Probe>,
-    },
-    #[serde(untagged)]
-    Unknown(serde_json::Value),
-}
-
 /// The rounds of a trace, in order. A namespace of `None` is the host's.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -76,9 +59,6 @@ pub enum ProbeResult {
     Examination(Examination),
     /// The probe could not be run, for this reason.
     Impossible(String),
-    /// The result of a node with a different version.
-    #[serde(untagged)]
-    Unknown(serde_json::Value),
 }
 
 /// Asks a node to resolve a name as a workload would.
@@ -118,20 +98,17 @@ pub struct Flows {
     pub(crate) id: u64,
     pub(crate) protocol: Protocol,
     /// Each flow has its own client port, which is the one field that NAT normally preserves.
-    #[serde(flatten)]
     pub(crate) client_ports: ClientPorts,
     /// The address that an ordinary client connects to.
     pub(crate) to: SocketAddr,
-    /// The port in the backends. Older managers do not send it.
-    pub(crate) target_port: Option<u16>,
+    /// The port in the backends.
+    pub(crate) target_port: u16,
     pub(crate) vxlan_port: u16,
     /// Whether the destination is a workload, whose node can answer echoes.
     pub(crate) has_echoes: bool,
     /// Whether the node sends in place of an outside client, so that `publish-from` must not apply to it.
-    #[serde(default)]
     pub(crate) is_stand_in: bool,
     /// Whether the hosts have to decrypt the tunnel packets to recognise them.
-    #[serde(default)]
     pub(crate) is_encrypted: bool,
 }
 
@@ -203,7 +180,6 @@ pub(crate) struct Recording {
     /// Whether an echo went unanswered for a reason that would not affect the server's own replies.
     pub(crate) cannot_echo: bool,
     /// Whether the sightings cover the packets inside encrypted tunnels.
-    #[serde(default)]
     pub(crate) has_decrypted: bool,
 }
 
@@ -301,19 +277,9 @@ pub struct Examination {
     pub(crate) clue: Option<String>,
 }
 
-impl From<Probe> for Envelope {
-    fn from(probe: Probe) -> Self {
-        Self::Connect {
-            protocol: Protocol::Tcp,
-            targets: [],
-            probe: Box::new(probe),
-        }
-    }
-}
-
 impl Flows {
     pub(crate) fn is_server_port(&self, port: u16) -> bool {
-        port == self.to.port() || Some(port) == self.target_port
+        port == self.to.port() || port == self.target_port
     }
 
     /// Server ports are left out, or a port number would no longer tell requests from replies.
@@ -378,38 +344,5 @@ impl fmt::Display for Filter {
             &self.family
         };
         write!(f, "chain {} of table {kind} {}", self.chain, self.table)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn consecutive_ports_keep_their_wire_format() {
-        let old = serde_json::json!({
-            "id": 1, "protocol": Protocol::Tcp, "client_ports": {"start": 61100, "end": 61103},
-            "to": "10.0.0.1:80", "vxlan_port": 4789, "has_echoes": true,
-        });
-        let flows = Flows::deserialize(&old).unwrap();
-        assert_eq!(flows.client_ports.scattered().count(), 4);
-
-        let new = serde_json::to_value(flows).unwrap();
-        assert_eq!(new.get("client_ports"), old.get("client_ports"));
-    }
-
-    #[test]
-    fn the_messages_of_other_versions_are_parsed_as_unknown() {
-        let request = r#"{"resolve":{"from":null,"name":"web"}}"#;
-        assert!(matches!(
-            serde_json::from_str(request),
-            Ok(Envelope::Unknown(_))
-        ));
-
-        let result = r#"{"connected":[]}"#;
-        assert!(matches!(
-            serde_json::from_str(result),
-            Ok(ProbeResult::Unknown(_))
-        ));
     }
 }

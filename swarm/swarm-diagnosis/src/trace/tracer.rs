@@ -140,7 +140,7 @@ impl<S: Swarm> Tracer<'_, S> {
             protocol: destination.protocol,
             client_ports: ClientPorts::allocate(lookup.ephemeral_ports.clone()),
             to: path.addr,
-            target_port: Some(path.target_port),
+            target_port: path.target_port,
             vxlan_port: path.vxlan_port,
             has_echoes: !path.backends.is_empty(),
             is_stand_in: source.client.is_some() && !path.backends.is_empty(),
@@ -357,11 +357,6 @@ fn cannot_probe(source: &Source, result: Option<ProbeResult>) -> Step {
     let (observed, remedy) = if let Some(ProbeResult::Impossible(reason)) = result {
         let advice = "Try again, or trace from another workload of the same network";
         (reason, Remedy::advice(advice))
-    } else if let Some(ProbeResult::Unknown(_)) = result {
-        (
-            format!("{node} or the leader runs a different version"),
-            Remedy::advice("Finish upgrading the swarm"),
-        )
     } else if result.is_some() {
         (
             format!("{node} sent no probes"),

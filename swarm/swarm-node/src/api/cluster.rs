@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Error, ErrorKind, Node, Ticket};
+use super::{Error, Node, Ticket};
 use crate::{
     clock,
     model::{Id, Role, Workload},
@@ -39,7 +39,7 @@ impl Cluster<'_> {
     /// - **Needs:** a leader.
     ///
     /// # Errors
-    /// `FailedPrecondition` if the leader's version is too old.
+    /// Only those that are listed for [`Node`].
     pub async fn workloads(self) -> Result<Vec<Workload>, Error> {
         let catalog = self
             .node
@@ -47,10 +47,7 @@ impl Cluster<'_> {
             .call("workloads", self.node.raw.catalog())
             .await
             .map_err(Error::from_request)?;
-        let Some(mut workloads) = catalog.workloads else {
-            let message = "the leader's version cannot list workloads; upgrade the managers";
-            return Err(Error::new(ErrorKind::FailedPrecondition, message));
-        };
+        let mut workloads = catalog.workloads;
 
         if let Some(node) = self.node.raw.active() {
             node.worker.refresh_readiness(&mut workloads);
@@ -90,8 +87,7 @@ impl Cluster<'_> {
     /// - **Needs:** a manager and a leader.
     ///
     /// # Errors
-    /// `NotFound`; `InvalidArgument` if the key is empty, or the peer's keys and values would exceed 4,096 bytes;
-    /// `FailedPrecondition` while a manager's version is too old.
+    /// `NotFound`; `InvalidArgument` if the key is empty, or the peer's keys and values would exceed 4,096 bytes.
     pub async fn set_label(self, peer: Id, key: &str, value: &str) -> Result<(), Error> {
         let changed = self
             .node
@@ -111,7 +107,7 @@ impl Cluster<'_> {
     /// - **Needs:** a manager and a leader.
     ///
     /// # Errors
-    /// `NotFound` if there is no such peer; `FailedPrecondition` while a manager's version is too old.
+    /// `NotFound` if there is no such peer.
     pub async fn remove_label(self, peer: Id, key: &str) -> Result<(), Error> {
         let changed = self.node.raw.set_label(peer, key.to_owned(), None);
         self.node
@@ -131,14 +127,9 @@ impl Cluster<'_> {
     /// - **Needs:** a manager, but no leader.
     ///
     /// # Errors
-    /// `FailedPrecondition` while a manager's version is too old, because it would reject the ticket.
+    /// As [`Node::ticket`].
     pub async fn expiring_ticket(self, role: Role, lifetime: Duration) -> Result<Ticket, Error> {
         let mut ticket = self.node.ticket(role).await?;
-        self.node
-            .raw
-            .require_upgraded_managers("tickets that expire")
-            .map_err(Error::from_request)?;
-
         ticket.token = ticket
             .token
             .expiring_at(clock::now().plus(lifetime).as_millis());

@@ -42,7 +42,7 @@ pub struct Observations {
     pub findings: Vec<Finding>,
     /// Its tunnels to the other nodes.
     pub links: Vec<Link>,
-    /// Whether its [fast path](Node::fast_path) is active or why not, in words. `None` for older versions.
+    /// Whether its [fast path](Node::fast_path) is active or why not, in words. `None` if it is turned off.
     pub fast_path: Option<String>,
 }
 
@@ -62,7 +62,7 @@ pub struct Link {
     /// The counter outlives a restart of the node. `None` until the kernel has it.
     pub sent_bytes: Option<u64>,
     /// Whether the latest test packets that look like real traffic all arrived. `None` if the tunnel
-    /// has not been tested that way yet, or either node runs an older version.
+    /// has not been tested that way yet.
     pub passes_traffic: Option<bool>,
 }
 

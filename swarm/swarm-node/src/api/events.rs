@@ -354,7 +354,7 @@ impl Snapshot {
                 .map(|service| (service.id, service.clone()));
             snapshot.services.extend(services);
 
-            let mut workloads = catalog.workloads.clone().unwrap_or_default();
+            let mut workloads = catalog.workloads.clone();
             worker.refresh_readiness(&mut workloads);
             for workload in workloads {
                 snapshot

@@ -1,7 +1,7 @@
 //! Backup and restore. A backup holds enough state to bring the swarm back with one manager, on any machine.
 //!
 //! ```text
-//!   one line of JSON: format, time, node, addresses, digest of the rest
+//!   one line of JSON: time, node, version, addresses, digest of the rest
 //!   the snapshot of the Raft log: the state with all keys and secrets, and the members of the group
 //! ```
 //!
@@ -27,7 +27,6 @@ use crate::{
 /// The first line of a backup.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct BackupHeader {
-    format: u32,
     created_at: Timestamp,
     pub(crate) node: NodeId,
     /// The contents of the node's `node.json`.
@@ -42,8 +41,6 @@ struct HeaderStamp {
     membership: VersionStamp,
 }
 
-const FORMAT: u32 = 1;
-
 /// Returns a backup of everything that this manager has applied.
 pub(crate) async fn create(manager: &Manager, data_dir: &Path) -> Result<Vec<u8>, RequestError> {
     let snapshot = manager
@@ -53,7 +50,6 @@ pub(crate) async fn create(manager: &Manager, data_dir: &Path) -> Result<Vec<u8>
         .map_err(|error| manager.request_error(&error))?
         .to_bytes();
     let header = BackupHeader {
-        format: FORMAT,
         created_at: clock::now(),
         node: manager.node,
         membership: StateFile::load_existing(data_dir).await?,
@@ -89,12 +85,6 @@ pub(crate) fn parse(backup: &[u8]) -> Result<(BackupHeader, Snapshot), RequestEr
 
     let header: BackupHeader = serde_json::from_slice(first_line).map_err(|_| not_a_backup())?;
 
-    if header.format != FORMAT {
-        let format = header.format;
-        return Err(invalid_argument(format!(
-            "the backup has format {format}, but this version requires format {FORMAT}"
-        )));
-    }
     if header.sha256 != sha256(snapshot) {
         return Err(invalid_argument(
             "the backup is damaged: its digest is wrong",
@@ -169,7 +159,7 @@ mod tests {
             "version": {"release": [99, 1, 0], "oldest": [99, 0, 0]},
             "since": "2030-01-01T00:00:00Z",
         });
-        let header = serde_json::json!({"format": 2, "membership": {"installed": installed}});
+        let header = serde_json::json!({"membership": {"installed": installed}});
 
         let error = parse(format!("{header}\nsnapshot").as_bytes()).unwrap_err();
         assert!(

@@ -63,7 +63,7 @@ pub(crate) async fn create_swarm(
     state.raft_id = Some(member.id.get());
     let context = MemberContext {
         node,
-        addr: member.addr.to_string(),
+        addr: member.addr,
     };
     let start = Start::Bootstrap {
         context: context.to_bytes(),

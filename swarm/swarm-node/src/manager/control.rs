@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_raft::{MemberId, ProposeError};
-use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind, State};
+use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind};
 use tokio::time::timeout;
 
 use super::{
@@ -44,29 +44,11 @@ pub(super) async fn serve(
                 LeaderReply::NotSent | LeaderReply::Unknown => ControlReply::NotLeader,
             }
         }
-        // Such a member would count towards the quorum, and then stop at the first write to the store.
-        ControlRequest::JoinRaft {
-            supports_store: false,
-            ..
-        } if manager.read(State::uses_store) => {
-            let text = "this node is too old to be a manager, because the cluster uses the store; upgrade it";
-            ControlReply::Rejected(RequestError::rpc(
-                RequestErrorKind::FailedPrecondition,
-                text,
-            ))
-        }
         ControlRequest::JoinRaft {
             node,
             raft_id,
             addr,
-            supports_store,
-        } => {
-            if !supports_store && let Err(error) = manager.read(State::check_older_node) {
-                ControlReply::Rejected(error)
-            } else {
-                reply_to(add_member(&manager, node, raft_id, addr).await)
-            }
-        }
+        } => reply_to(add_member(&manager, node, raft_id, addr).await),
         ControlRequest::LeaveRaft { node } => reply_to(remove_member(&manager, node).await),
     };
 
@@ -87,21 +69,18 @@ async fn add_member(
     manager: &ManagerCore,
     node: NodeId,
     raft_id: u64,
-    addr: String,
+    addr: SocketAddr,
 ) -> Result<(), ControlReply> {
     let raft_id = MemberId::new(raft_id).map_err(|error| unavailable(error.to_string()))?;
 
     // Check before changing the group, so that a blocked port fails right away and with a useful message.
-    if !is_port_open(manager, &addr).await {
+    if !is_port_open(manager, addr).await {
         return Err(unavailable(format!(
             "the leader cannot reach the new manager at {addr}; is its port open?"
         )));
     }
 
-    let context = MemberContext {
-        node,
-        addr: addr.clone(),
-    };
+    let context = MemberContext { node, addr };
     match raft_id_of(manager, node) {
         // The reply to an earlier request was lost.
         Some(known) if known == raft_id && manager.members().contains(&context) => return Ok(()),
@@ -130,11 +109,7 @@ fn unavailable(reason: String) -> ControlReply {
 }
 
 /// Whether `addr` accepts TCP connections. This does not verify who is listening.
-async fn is_port_open(manager: &ManagerCore, addr: &str) -> bool {
-    let Ok(addr) = addr.parse::<SocketAddr>() else {
-        return false;
-    };
-
+async fn is_port_open(manager: &ManagerCore, addr: SocketAddr) -> bool {
     let target = manager.credentials().addresses.target(addr);
     let connected = timeout(DIAL_TIMEOUT, target.connect()).await;
     matches!(connected, Ok(Ok(_)))

@@ -73,22 +73,12 @@ impl ManagerCore {
 
     #[cfg(feature = "unstable")]
     pub(crate) async fn policies(&self) -> Result<PolicyStatus, RequestError> {
-        let nodes: Vec<NodeId> = self.read(|state| {
-            state
-                .nodes()
-                .values()
-                .filter(|node| PolicyStatus::can_ask(node))
-                .map(|node| node.id)
-                .collect()
-        });
+        let nodes = self.read(|state| state.nodes().keys().copied().collect());
 
-        // Under an older leader, which could not pass the question on, no node is known to support it.
         let mut applied = BTreeMap::new();
-        if !nodes.is_empty() {
-            for (node, answer) in self.ask_nodes(nodes, Question::Policies).await? {
-                if let Answer::Policies(policies) = answer {
-                    applied.insert(node, policies);
-                }
+        for (node, answer) in self.ask_nodes(nodes, Question::Policies).await? {
+            if let Answer::Policies(policies) = answer {
+                applied.insert(node, policies);
             }
         }
         Ok(self.read(|state| PolicyStatus::new(state, &applied)))
@@ -140,7 +130,7 @@ impl Swarm for ManagerCore {
 
     async fn probe(&self, node: NodeId, probe: Probe) -> Result<Option<ProbeResult>, RequestError> {
         let mut answers = self
-            .ask_nodes(vec![node], Question::Trace(probe.into()))
+            .ask_nodes(vec![node], Question::Trace(Box::new(probe)))
             .await?;
         let Some(Answer::Trace(result)) = answers.remove(&node) else {
             return Ok(None);

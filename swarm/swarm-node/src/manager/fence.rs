@@ -107,8 +107,11 @@ pub(super) fn check_version(
     let own = Version::current();
     version.check_member(own)?;
 
-    // Connections between managers must not depend on the state: it may be stale, and they are the only
-    // way to update it.
+    // The cluster version only rises, so a stale state never refuses a node wrongly.
+    manager.read(|state| state.check_cluster_version(version))?;
+
+    // Connections between managers must not depend on the other nodes' versions: those may be stale, and
+    // these connections are the only way to update them.
     if version == own || role == Some(CertRole::Manager) {
         return Ok(());
     }

@@ -170,7 +170,7 @@ async fn execute(manager: &Arc<ManagerCore>, output: Output) -> Result<(), Faile
 async fn propose(manager: &ManagerCore, operation: Operation) -> Result<Reply, FailedCommand> {
     if let Operation::SetNodeStatus { nodes } = &operation {
         for node in nodes {
-            if node.message == swarm_diagnosis::findings::swarm::LEFT {
+            if node.has_left {
                 tracing::info!(node = %node.id, "node has left");
             } else {
                 tracing::warn!(node = %node.id, error = %node.message, "node is down");

@@ -24,11 +24,7 @@ const FORMER_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
 impl ManagerCore {
     /// Returns our best guess at a manager's current address.
     pub(crate) fn locate(&self, member: &MemberContext) -> Option<SocketAddr> {
-        let managers: Vec<SocketAddr> = self
-            .members()
-            .iter()
-            .filter_map(|member| member.addr.parse().ok())
-            .collect();
+        let managers: Vec<SocketAddr> = self.members().iter().map(|member| member.addr).collect();
 
         let members = self
             .gossip
@@ -40,7 +36,7 @@ impl ManagerCore {
             .find(|peer| peer.state.is_up() && peer.name.as_str() == member.node.as_str());
 
         let hints = AddressHints {
-            recorded: member.addr.parse().ok()?,
+            recorded: member.addr,
             gossip: alive.map(|peer| peer.addr.ip()),
             managers: &managers,
         };
@@ -89,7 +85,7 @@ impl ManagerCore {
 
         // Ask at every other address that we have for this manager.
         let mut known = BTreeSet::from_iter(self.locate(&member));
-        known.extend(member.addr.parse::<SocketAddr>().ok());
+        known.insert(member.addr);
         known.remove(&addr);
 
         let credentials = self.credentials();

@@ -123,7 +123,7 @@ impl RaftMember {
         Operation::SetManager {
             node,
             raft_id: self.id.get(),
-            addr: self.addr.to_string(),
+            addr: self.addr,
         }
     }
 
@@ -132,8 +132,7 @@ impl RaftMember {
         ControlRequest::JoinRaft {
             node,
             raft_id: self.id.get(),
-            addr: self.addr.to_string(),
-            supports_store: true,
+            addr: self.addr,
         }
     }
 }
@@ -265,7 +264,6 @@ async fn announce_address(manager: Arc<ManagerCore>, member: RaftMember) {
 
 /// Whether the Raft configuration lists this manager under a different address.
 fn has_outdated_address(manager: &ManagerCore, addr: SocketAddr) -> bool {
-    let addr = addr.to_string();
     manager
         .members()
         .iter()
@@ -297,7 +295,7 @@ fn is_announced(state: &State, node: NodeId, member: RaftMember) -> bool {
         return true;
     };
     match &node.manager {
-        Some(stored) => stored.raft_id == member.id.get() && stored.addr == member.addr.to_string(),
+        Some(stored) => stored.raft_id == member.id.get() && stored.addr == member.addr,
         None => node.spec.role == NodeRole::Worker,
     }
 }

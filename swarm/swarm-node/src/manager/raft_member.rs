@@ -133,7 +133,7 @@ impl ManagerCore {
     ) -> Result<(Arc<Self>, UnboundedReceiver<Transmit>, Listener), StartError> {
         let context = MemberContext {
             node: config.node,
-            addr: config.addr.to_string(),
+            addr: config.addr,
         };
         let raft_config = Config {
             tick: config.tick,
@@ -282,7 +282,7 @@ impl ManagerCore {
             MemberContext::from_bytes(status.members.get(&status.leader?)?)?
         };
 
-        let addr = self.locate(&leader)?.to_string();
+        let addr = self.locate(&leader)?;
         Some(MemberContext { addr, ..leader })
     }
 

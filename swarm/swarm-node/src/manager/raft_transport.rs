@@ -1,7 +1,7 @@
 //! Sends Raft messages to the other managers, over one connection per peer, and another one for
 //! snapshots.
 
-use std::{collections::BTreeMap, io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use overlay_raft::{MemberId, Transmit};
@@ -71,10 +71,8 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut outgoing: UnboundedReceiv
             let Some(member) = MemberContext::from_bytes(&context) else {
                 continue;
             };
-            if peers.contains_key(&route)
-                && let Ok(addr) = member.addr.parse()
-            {
-                manager.record_address(member.node, addr);
+            if peers.contains_key(&route) {
+                manager.record_address(member.node, member.addr);
             }
 
             let (queue, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
@@ -99,13 +97,11 @@ pub(super) async fn check_process(manager: &ManagerCore, node: NodeId) {
     let Some(leader) = manager.leader().filter(|leader| leader.node == node) else {
         return;
     };
-    let Ok(addr) = leader.addr.parse::<SocketAddr>() else {
-        return;
-    };
     let Some(id) = manager.raft.status().borrow().leader else {
         return;
     };
 
+    let addr = leader.addr;
     let target = manager.credentials().addresses.target(addr);
     for pause in CHECK_PAUSES {
         sleep(pause).await;

@@ -92,11 +92,7 @@ pub(crate) async fn prepare_new_role(
     confirm(worker, manager, &credentials, peer).await?;
 
     if let Some(assignment) = worker.assignment() {
-        state.managers = assignment
-            .managers
-            .iter()
-            .map(|(_, addr)| addr.clone())
-            .collect();
+        state.managers = assignment.managers.iter().map(|(_, addr)| *addr).collect();
     }
 
     // Keep running in the old role until the new one is on disk.

@@ -12,8 +12,8 @@ use overlay_dataplane::host::gateway_candidates;
 use ring::digest;
 use swarm_diagnosis::wording::wording;
 use swarm_state::{
-    NewNode, NodeId, Operation, RequestError, RequestErrorKind, State, Timestamp, object::Cluster,
-    spec::NodeRole,
+    NewNode, NodeId, Operation, RequestError, RequestErrorKind, State, Timestamp, Version,
+    object::Cluster, spec::NodeRole,
 };
 use tracing::Instrument;
 
@@ -202,6 +202,7 @@ fn locate(manager: &ManagerCore, connection: &Connection) -> Location {
 
     let addresses = manager.credentials().addresses;
     Location {
+        version: Version::current(),
         manager: addresses.manager_addr(),
         data_path: addresses.data_path.advertised,
         client: connection.remote_addr().ip().to_canonical(),

@@ -112,13 +112,6 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         return;
     }
 
-    if !description.supports_store
-        && let Err(error) = manager.read(State::check_older_node)
-    {
-        tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
-        return;
-    }
-
     // A cloned host has the same certificate as the original, so the certificate alone does not prove that
     // this is the node.
     let session = match open(&manager, Claim { node, addr, moved }) {
@@ -345,6 +338,7 @@ async fn report_findings(
         id: node,
         state: NodeState::Ready,
         message,
+        has_left: false,
     }];
     manager
         .propose_for(node, Operation::SetNodeStatus { nodes })
@@ -385,12 +379,7 @@ async fn write_loop(
 ) -> Result<Infallible, SessionEnd> {
     // The state's time never goes backwards, so it can be ahead of this manager's clock.
     let time = manager.read(State::now).max(clock::now());
-    writer
-        .send(&LeaderMessage::Registered {
-            time,
-            has_store: true,
-        })
-        .await?;
+    writer.send(&LeaderMessage::Registered { time }).await?;
 
     let mut status = manager.raft.status();
     let mut pacer = Pacer::default();

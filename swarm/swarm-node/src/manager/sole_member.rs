@@ -34,12 +34,12 @@ pub(crate) async fn in_next_epoch(
 /// Describes a Raft group with this node as its only member. Its first command removes the other managers
 /// from the cluster state.
 pub(crate) fn sole_member(node: NodeId, state: &StateFile) -> Result<SoleMember, RequestError> {
-    let addr = state.manager_addr().to_string();
+    let addr = state.manager_addr();
     let raft_id = state.raft_id.unwrap_or_default();
     let operation = Operation::ForceNewCluster {
         node,
         raft_id,
-        addr: state.manager_addr(),
+        addr,
         epoch: state.epoch,
     };
     let command = operation.at(clock::now());

@@ -1,11 +1,13 @@
 //! The swarm's state as the state machine of the Raft log.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use lz4_flex::block::DecompressError;
 use overlay_raft::{ApplyError, RestoreError, StateMachine};
 use serde::{Deserialize, Serialize};
 use swarm_state::{
-    Change, Command, NodeId, Reply, ReplyValue, RequestError, RequestErrorKind, State,
+    Change, Command, NodeId, Reply, ReplyValue, RequestError, RequestErrorKind, State, Version,
 };
 use tokio::sync::broadcast;
 
@@ -16,7 +18,7 @@ use crate::{clock, kind::kind_of};
 pub(crate) struct MemberContext {
     pub(crate) node: NodeId,
     /// The manager's advertised `address:port`.
-    pub(crate) addr: String,
+    pub(crate) addr: SocketAddr,
 }
 
 impl MemberContext {
@@ -143,6 +145,11 @@ impl StateMachine for ReplicatedState {
             )
         })?;
 
+        // The other managers may follow rules that this version does not have.
+        self.state
+            .check_cluster_version(Version::current())
+            .map_err(|error| ApplyError::new(index, error.to_string()))?;
+
         let result: Result<Reply, RequestError> = self.state.apply(index, &command);
         log_outcome(index, &command, &result);
         if let Ok(reply) = &result {
@@ -164,8 +171,13 @@ impl StateMachine for ReplicatedState {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let json = decompress(snapshot)?;
-        self.state =
+        let state =
             State::from_json(&json).map_err(|error| RestoreError::new(error.to_string()))?;
+        state
+            .check_cluster_version(Version::current())
+            .map_err(|error| RestoreError::new(error.to_string()))?;
+
+        self.state = state;
         Ok(())
     }
 }
@@ -182,6 +194,26 @@ mod tests {
             restored.restore(&snapshot).unwrap();
             assert_eq!(restored.state, state.state);
         }
+    }
+
+    #[test]
+    fn a_manager_behind_the_cluster_version_takes_no_entry_and_no_snapshot() {
+        let cluster =
+            swarm_state::object::Cluster::new(swarm_state::ClusterId::from_random([1; 16]));
+        let mut json = serde_json::json!(State::new());
+        json["cluster"] = serde_json::json!(cluster);
+        json["cluster"]["version"] = serde_json::json!([99, 1]);
+
+        let mut ahead = ReplicatedState::detached();
+        ahead.state = State::from_json(json.to_string().as_bytes()).unwrap();
+        let tick = swarm_state::Operation::Tick {}.at(clock::now());
+        let error = ahead.apply(1, &tick.to_entry().unwrap()).unwrap_err();
+        assert!(error.to_string().contains("this node to 99.1"), "{error}");
+
+        let mut behind = ReplicatedState::detached();
+        let error = behind.restore(&ahead.snapshot()).unwrap_err();
+        assert!(error.to_string().contains("this node to 99.1"), "{error}");
+        assert_eq!(behind.state, State::new());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use overlay_raft::{ProposeError, Role, Status};
 use swarm_state::{
-    NodeId, Operation, Reply, ReplyValue, RequestError, State,
+    NodeId, Operation, Reply, ReplyValue, RequestError,
     store::{Batch, Store},
 };
 use tokio::{sync::watch, time::timeout};
@@ -40,9 +40,6 @@ impl ManagerCore {
     /// Catches up with all acknowledged writes, and returns the revision.
     pub(crate) async fn sync_store(&self) -> Result<u64, RequestError> {
         self.read_barrier().await?;
-        if !self.read(State::uses_store) {
-            self.check_first_use().await?;
-        }
         Ok(self.read(|state| state.store().revision()))
     }
 
@@ -54,7 +51,6 @@ impl ManagerCore {
     ) -> Result<u64, RequestError> {
         batch.check()?;
         self.check_leading(leader)?;
-        self.prepare_write().await?;
         let permit = self.store_throttle.admit(&batch).await?;
 
         // A proposal cannot be withdrawn, so it keeps its permit even if the caller gives up. Otherwise
@@ -80,7 +76,6 @@ impl ManagerCore {
     ) -> Result<u64, RequestError> {
         batch.check_for_worker(worker)?;
         self.store_throttle.pace(worker, &batch).await;
-        self.prepare_write().await?;
 
         let _permit = self.store_throttle.admit(&batch).await?;
         self.commit_batch(batch, None).await
@@ -105,44 +100,6 @@ impl ManagerCore {
     /// Changes with every applied entry and every election.
     pub(crate) fn watch_raft(&self) -> watch::Receiver<Status> {
         self.raft.status()
-    }
-
-    /// The first write would stop a manager that is too old, so don't judge that from stale state.
-    async fn prepare_write(&self) -> Result<(), RequestError> {
-        if !self.read(State::uses_store) {
-            self.sync_store().await?;
-        }
-        Ok(())
-    }
-
-    /// Checks that all managers support the store, once they have said which version they run.
-    async fn check_first_use(&self) -> Result<(), RequestError> {
-        let mut status = self.raft.status();
-        let registered = timeout(START_TIMEOUT, async {
-            while !self.knows_all_versions() && status.changed().await.is_ok() {}
-        });
-        if registered.await.is_err() {
-            return Err(unavailable(
-                "a manager is still starting or joining; try again",
-            ));
-        }
-        self.read(State::check_store_support)
-    }
-
-    /// A new member is in the Raft group before it registers. And right after an upgrade, the state still
-    /// describes our own previous version.
-    fn knows_all_versions(&self) -> bool {
-        let members = self.members();
-        self.read(|state| {
-            members
-                .iter()
-                .filter_map(|member| state.node(member.node))
-                .all(|node| {
-                    let is_known_as_old =
-                        node.id != self.node && node.description.installed.is_some();
-                    node.description.supports_store || is_known_as_old
-                })
-        })
     }
 
     fn check_leading(&self, required: Option<Term>) -> Result<(), RequestError> {

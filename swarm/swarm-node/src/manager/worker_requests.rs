@@ -92,7 +92,7 @@ async fn update_attachments(
     manager: &ManagerCore,
     node: NodeId,
     detach: Vec<TaskId>,
-    mut attach: Vec<AttachRequest>,
+    attach: Vec<AttachRequest>,
 ) -> Result<Response, RequestError> {
     // `State::apply` would reject these too, but only after they had been written to the log.
     if detach.len().max(attach.len()) > AttachRequest::MAX_PER_OPERATION {
@@ -100,24 +100,8 @@ async fn update_attachments(
         return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
     }
 
-    let (allows_reservations, uses_reservations) =
-        manager.read(|state| (state.allows_reservations(), state.uses_reservations()));
-
-    // These two flags came with reservations, so clear them while any manager is too old to apply them.
-    for request in &mut attach {
+    for request in &attach {
         request.check()?;
-        request.is_running &= allows_reservations;
-        request.aliases_are_optional &= allows_reservations;
-    }
-
-    // Attachment names are only protected once the swarm has made a reservation, so make an empty one.
-    if allows_reservations && !uses_reservations {
-        let first = Operation::Reserve {
-            node,
-            dormant: Vec::new(),
-            spares: Vec::new(),
-        };
-        manager.propose_for(node, first).await?;
     }
 
     let update = Operation::UpdateAttachments {
@@ -137,11 +121,6 @@ async fn reserve(
     mut dormant: Vec<TaskId>,
     mut spares: Vec<(TaskId, NetworkId)>,
 ) -> Result<Response, RequestError> {
-    if !manager.read(|state| state.allows_reservations()) {
-        let text = "a manager has a version without reservations; update it first";
-        return Err(RequestError::new(RequestErrorKind::Unavailable, text));
-    }
-
     // Nodes keep asking for spares in a network that is nearly full, which must not fill the log.
     dormant.truncate(AttachRequest::MAX_PER_OPERATION);
     spares.truncate(AttachRequest::MAX_PER_OPERATION);
@@ -171,18 +150,16 @@ async fn report_attachments(
     }
 
     // Drop reports that change nothing, since a node repeats them until they show up in its assignment.
-    // Nothing is proposed while any manager is too old to apply it.
-    let is_allowed = manager.read(|state| {
+    manager.read(|state| {
         reports.retain(|(id, report)| {
             let attachment = state.attachments().get(id);
             attachment.is_some_and(|attachment| {
                 attachment.node_id == node && attachment.report != *report
             })
         });
-        state.allows_reservations()
     });
 
-    if is_allowed && !reports.is_empty() {
+    if !reports.is_empty() {
         let report = Operation::ReportAttachments { node, reports };
         manager.propose_for(node, report).await?;
     }

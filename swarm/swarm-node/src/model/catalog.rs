@@ -12,9 +12,7 @@ pub(crate) struct AttachableObjects {
     pub(crate) index: u64,
     pub(crate) networks: Vec<Network>,
     pub(crate) services: Vec<Service>,
-    /// `None` from a leader that is too old to list them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) workloads: Option<Vec<Workload>>,
+    pub(crate) workloads: Vec<Workload>,
 }
 
 impl AttachableObjects {
@@ -35,7 +33,7 @@ impl AttachableObjects {
             index: state.index(),
             networks,
             services,
-            workloads: Some(Workload::all_in(state)),
+            workloads: Workload::all_in(state),
         }
     }
 

@@ -74,7 +74,7 @@ impl ActiveNode {
     ) -> Result<Self, RequestError> {
         // The worker tries the node's own manager first.
         let mut managers = Vec::from_iter(manager.as_ref().map(|_| state.manager_addr()));
-        managers.extend(state.manager_addresses());
+        managers.extend(state.managers.clone());
 
         let role = Role::of(manager.is_some());
         let identity = Arc::clone(&credentials.identity);
@@ -141,7 +141,7 @@ impl ActiveNode {
     pub(crate) fn manager_addresses(&self) -> Vec<SocketAddr> {
         match self.assignment() {
             Some(assignment) => worker::manager_addresses(&assignment),
-            None => self.state.manager_addresses(),
+            None => self.state.managers.clone(),
         }
     }
 

@@ -82,7 +82,7 @@ mod tests {
     use crate::rpc::samples::assert_gossip_is_kept;
 
     #[test]
-    fn the_metadata_of_version_0_2_loses_no_field() {
+    fn the_metadata_of_version_0_3_loses_no_field() {
         assert_gossip_is_kept::<Epoch>("Epoch");
     }
 }

@@ -290,6 +290,9 @@ impl Enrollment<'_> {
             .await
             .map_err(failed)?;
         let location = enrollment::locate(addr, &ca_pem).await.map_err(failed)?;
+        Version::current()
+            .check_member(location.version)
+            .map_err(|error| RequestError::rpc(RequestErrorKind::FailedPrecondition, error))?;
 
         let state = self.select_addresses(addr, &location, &ca_pem).await?;
 
@@ -482,7 +485,7 @@ async fn start_node(launch: &Launch, enrolled: Enrolled) -> Result<ActiveNode, R
         manager: peer,
     } = enrolled;
 
-    state.managers = vec![peer.to_string()];
+    state.managers = vec![peer];
     let role = identity.subject().role;
     tracing::debug!(node = %identity.subject().node_id, %role, "received a certificate");
     let credentials = state.credentials(&launch.config, identity).await?;

@@ -43,12 +43,14 @@ impl RawNode {
     }
 
     async fn start_in_span(config: NodeConfig) -> Result<Self, StartError> {
-        let stage = watch::Sender::new(Stage::Running);
-        let data_dir = DataDirLock::acquire(&config.data_dir, stage.subscribe()).await?;
+        // This comes first, because even locking the directory changes its mode.
         if let Err(source) = check_version(&config.data_dir).await {
             let path = config.data_dir;
             return Err(StartError::Version { path, source });
         }
+
+        let stage = watch::Sender::new(Stage::Running);
+        let data_dir = DataDirLock::acquire(&config.data_dir, stage.subscribe()).await?;
 
         let reading = config.clone();
         let gateway = files::with(&config.data_dir, move |_| reading.configured_gateway()).await;

@@ -130,7 +130,7 @@ impl RawNode {
             let leader = worker.leader();
             timeout(START_AGAIN_TIMEOUT, async move {
                 // Retry, because the task's exit takes a moment to reach the managers. Don't retry if the
-                // session closes, since that is how an older leader reacts to this request.
+                // session closes, since the leader may have carried out the request.
                 loop {
                     let session = leader.session().await;
                     match session.ask(Request::StartAgain(task)).await {
@@ -156,7 +156,6 @@ fn with_service(state: &State, task: &Task) -> AssignedTask {
         task: task.clone(),
         service_name: spec.map(|spec| spec.name.clone()).unwrap_or_default(),
         service_labels: spec.map(|spec| spec.labels.clone()).unwrap_or_default(),
-        is_service_unknown: spec.is_none(),
         registry_auth: None,
         access: AccessPolicy::default(),
     }

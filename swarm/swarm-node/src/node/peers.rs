@@ -142,7 +142,6 @@ impl RawNode {
                 )));
             }
 
-            node.require_upgraded_managers("labels")?;
             let update = Operation::UpdateNode { id, version: peer.meta.version, spec: peer.spec };
             node.propose(update).await?;
 
@@ -202,18 +201,6 @@ impl RawNode {
             Ok(())
         })
         .await
-    }
-
-    /// Fails while a manager is too old for `what`, which came in the same version as the store.
-    pub(crate) fn require_upgraded_managers(&self, what: &str) -> Result<(), RequestError> {
-        match self.read(State::check_store_support)? {
-            Err(error) if error.kind != RequestErrorKind::Unavailable => {
-                let text =
-                    format!("a manager's version does not support {what}; upgrade or demote it");
-                Err(RequestError::new(error.kind, text))
-            }
-            checked => checked,
-        }
     }
 
     async fn latest_peer(&self, id: NodeId) -> Result<Node, RequestError> {

@@ -1,6 +1,6 @@
 //! Types that describe a node and its peers.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use swarm_state::{ClusterId, NodeId};
 
@@ -38,7 +38,7 @@ pub struct LocalStatus {
     /// [`RawNode::propose`](crate::node::RawNode::propose) work.
     pub is_manager: bool,
     /// The known managers, as `(id, address:port)`.
-    pub managers: Vec<(NodeId, String)>,
+    pub managers: Vec<(NodeId, SocketAddr)>,
 }
 
 /// A node that takes part in a network.

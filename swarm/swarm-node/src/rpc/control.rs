@@ -1,6 +1,6 @@
 //! Requests that managers forward to the leader.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use swarm_state::{NodeId, RequestError};
@@ -16,10 +16,7 @@ pub(crate) enum ControlRequest {
     JoinRaft {
         node: NodeId,
         raft_id: u64,
-        addr: String,
-        /// Whether the sender can apply writes to the store.
-        #[serde(default)]
-        supports_store: bool,
+        addr: SocketAddr,
     },
     /// Removes a node from the Raft group.
     LeaveRaft { node: NodeId },

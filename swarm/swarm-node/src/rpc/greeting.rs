@@ -27,7 +27,7 @@ pub(crate) struct Greeting {
     pub(crate) epoch: ProvenEpoch,
     /// The advertised address, at which the node listens if it is a manager.
     pub(crate) addr: SocketAddr,
-    #[serde(default = "Version::unstated")]
+    #[serde(default = "Version::unknown")]
     pub(crate) version: Version,
 }
 

@@ -92,14 +92,13 @@ pub struct IssueRequest {
     /// Whether the scheduler may assign tasks to the node.
     pub availability: Availability,
     /// The node's addresses and gateway bridge subnet. The request is rejected if they conflict with the swarm.
-    #[serde(default)]
     pub networks: Box<HostNetworks>,
     /// A TCP port on which a node behind NAT is listening. The manager connects to it at the node's
     /// public address, and rejects the node if that fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback_port: Option<u16>,
     /// The version of the node.
-    #[serde(default = "Version::unstated")]
+    #[serde(default = "Version::unknown")]
     pub version: Version,
 }
 
@@ -128,6 +127,9 @@ pub struct RootCaReply {
 /// Answer to [`Hello::Locate`].
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Location {
+    /// The version of the manager.
+    #[serde(default = "Version::unknown")]
+    pub version: Version,
     /// The address that the manager advertises.
     pub manager: SocketAddr,
     /// The manager's advertised data path address.

@@ -5,16 +5,15 @@ use serde::{Deserialize, Serialize};
 use swarm_diagnosis::{
     NodeReport,
     policies::AppliedPolicies,
-    trace::probe::{Envelope, ProbeResult},
+    trace::probe::{Probe, ProbeResult},
 };
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
     Report,
-    Trace(Envelope),
+    Trace(Box<Probe>),
     Connections,
-    /// Only for nodes that pass `PolicyStatus::can_ask`.
     Policies,
 }
 

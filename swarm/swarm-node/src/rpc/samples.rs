@@ -2,12 +2,15 @@
 //!
 //! The types of the gossip payloads are private, so their tests are next to them. A record's sample is
 //! filed under the name of its table, which pins that name too.
+//!
+//! `swarm-bin/tests/fixtures/README.md` says how to record the samples again.
 
-use std::fs;
+use std::{env, fs};
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use swarm_state::{Command, State};
+use swarm_io::files;
+use swarm_state::{Assignment, Command, State};
 
 use super::{
     control::{ControlReply, ControlRequest},
@@ -18,14 +21,15 @@ use super::{
 };
 
 #[test]
-fn the_messages_of_version_0_2_lose_no_field() {
+fn the_messages_of_version_0_3_lose_no_field() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/fixtures/0.2/messages.txt"
+        "/tests/fixtures/0.3/messages.txt"
     );
     let samples = fs::read_to_string(path).unwrap();
     assert!(samples.lines().count() > 50);
 
+    let mut recording = String::new();
     for line in samples.lines() {
         let (kind, json) = line.split_once(' ').unwrap();
         let written = match kind {
@@ -43,9 +47,42 @@ fn the_messages_of_version_0_2_lose_no_field() {
             _ => panic!("unknown kind of sample: {kind}"),
         };
 
-        let written = serde_json::from_slice(&written).unwrap();
-        assert_contains(kind, &written, &serde_json::from_str(json).unwrap());
+        let written: Value = serde_json::from_slice(&written).unwrap();
+        if is_recording() {
+            recording += &format!("{kind} {written}\n");
+        } else {
+            assert_contains(kind, &written, &serde_json::from_str(json).unwrap());
+        }
     }
+
+    if is_recording() {
+        fs::write(path, recording).unwrap();
+    }
+}
+
+#[test]
+fn the_assignment_of_version_0_3_loses_no_field() {
+    assert_file_is_kept::<Assignment>("assignment.json");
+}
+
+/// Checks that `T` reads this file of a data directory, and loses none of its fields.
+pub(crate) fn assert_file_is_kept<T: DeserializeOwned + Serialize>(name: &str) {
+    let path = format!("{}/tests/fixtures/0.3/{name}", env!("CARGO_MANIFEST_DIR"));
+    let json = fs::read_to_string(&path).unwrap();
+    let written: Value = serde_json::from_slice(&rewrite::<T>(&json)).unwrap();
+
+    if is_recording() {
+        // Other tests may be reading the file.
+        let draft = format!("{path}.draft");
+        fs::write(&draft, format!("{written}\n")).unwrap();
+        files::sync::rename(draft.as_ref(), path.as_ref()).unwrap();
+    } else {
+        assert_contains(name, &written, &serde_json::from_str(&json).unwrap());
+    }
+}
+
+fn is_recording() -> bool {
+    env::var_os("RECORD_FIXTURES").is_some()
 }
 
 /// Checks that `T` reads the JSON samples of this kind of gossip payload, and loses none of their fields.
@@ -68,7 +105,7 @@ pub(crate) fn binary_gossip(table: &str) -> Vec<Vec<u8>> {
 }
 
 fn gossip_samples(kind: &str) -> Vec<&'static str> {
-    let samples: Vec<_> = include_str!("../../tests/fixtures/0.2/gossip.txt")
+    let samples: Vec<_> = include_str!("../../tests/fixtures/0.3/gossip.txt")
         .lines()
         .map(|line| line.split_once(' ').unwrap_or((line, "")))
         .filter_map(|(name, sample)| (name == kind).then_some(sample))

@@ -1,6 +1,6 @@
 //! The session protocol, over which a worker reports to the leader and receives its assignment.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use swarm_diagnosis::ClusterReport;
@@ -108,15 +108,12 @@ impl WorkerMessage {
 pub(crate) enum LeaderMessage {
     /// This manager is not the leader. Includes the leader's address, if known.
     Redirect {
-        leader: Option<String>,
+        leader: Option<SocketAddr>,
     },
     /// Acknowledges [`WorkerMessage::Register`].
     Registered {
         /// The cluster time, which does not go backwards when the leader changes.
         time: Timestamp,
-        /// Whether the leader understands messages about the store. An older one would close the session.
-        #[serde(default)]
-        has_store: bool,
     },
     /// The complete assignment of the node.
     Assignment(Box<Assignment>),

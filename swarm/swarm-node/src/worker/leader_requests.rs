@@ -16,8 +16,6 @@ pub(crate) struct LeaderRequests(watch::Sender<Option<LeaderSession>>);
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderSession {
     queue: mpsc::Sender<Queued>,
-    /// Whether the leader understands requests about the store.
-    pub(super) has_store: bool,
 }
 
 #[derive(Debug)]
@@ -47,15 +45,11 @@ impl LeaderRequests {
     /// next request.
     pub(super) async fn serve(
         self,
-        has_store: bool,
         messages: mpsc::Sender<WorkerMessage>,
         mut responses: mpsc::Receiver<Result<Response, RequestError>>,
     ) {
         let (sender, mut queue) = mpsc::channel(1);
-        self.0.send_replace(Some(LeaderSession {
-            queue: sender,
-            has_store,
-        }));
+        self.0.send_replace(Some(LeaderSession { queue: sender }));
 
         while let Some(Queued { request, reply }) = queue.recv().await {
             if messages

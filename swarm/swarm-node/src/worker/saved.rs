@@ -190,8 +190,8 @@ mod tests {
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
-    async fn the_files_of_version_0_2_are_loaded() {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2");
+    async fn the_files_of_version_0_3_are_loaded() {
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
         let assignment = load_any(&fixtures).await.unwrap().unwrap();
         assert_eq!(assignment.tasks[0].service_name, "job");
         assert_eq!(assignment.own_attachments().next().unwrap().name, "db");
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_file_that_lacks_a_workload_or_a_policy_is_made_unusable() {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2");
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
         let load = files::sync::load::<Assignment>;
         let current = load(&assignment_file(&fixtures)).unwrap().unwrap();
         let dir = tempfile::tempdir().unwrap();

@@ -111,7 +111,7 @@ fn user_space_data_plane_carries_tcp_and_udp_over_both_ip_versions() {
 
 #[test(namespaces)]
 fn kernel_data_plane_carries_tcp_and_udp_over_both_ip_versions() {
-    let setup = Setup::new(&json!({"plane": "kernel", "layout": "bridge"}));
+    let setup = Setup::new(&json!({"plane": "kernel"}));
     setup.check();
     for node in 0..3 {
         let links = setup.cluster.links(node);

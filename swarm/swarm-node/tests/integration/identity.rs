@@ -53,7 +53,7 @@ fn managers_with_new_addresses_find_each_other_through_a_worker() {
 
         wait_until("all nodes know the new addresses", TIMEOUT, || {
             let knows = |node: usize, manager: usize| {
-                let addr = format!("{}:2377", cluster.nodes[manager].addr);
+                let addr = (cluster.nodes[manager].addr, 2377).into();
                 let known = cluster.nodes[node].handle.local_status().managers;
                 known.contains(&(id(&cluster, manager), addr))
             };

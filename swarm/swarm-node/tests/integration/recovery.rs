@@ -117,7 +117,7 @@ fn nodes_continue_with_new_addresses_of_their_hosts() {
     cluster.restart_daemon(0);
     let elapsed = wait_for_address(&cluster, 0);
     println!("the restarted manager has its new address after {elapsed:?}");
-    let addr = SocketAddr::new(cluster.nodes[0].addr, 2377).to_string();
+    let addr = SocketAddr::new(cluster.nodes[0].addr, 2377);
     for node in [1, 2] {
         wait_until(
             "the workers know the manager's address",
@@ -161,7 +161,7 @@ fn managers_keep_their_votes_with_new_addresses() {
     for (node, addr) in [(2, "192.168.99.152"), (0, "192.168.99.150")] {
         change_address(&mut cluster, node, addr);
         let other = 1;
-        let addr = SocketAddr::new(cluster.nodes[node].addr, 2377).to_string();
+        let addr = SocketAddr::new(cluster.nodes[node].addr, 2377);
         let elapsed = wait_until(
             "the others know the manager's address",
             Duration::from_secs(20),

@@ -44,10 +44,8 @@ pub(super) struct Instructions {
     pub(super) owners: Vec<FileOwner>,
     pub(super) api: Option<ApiRelay>,
     /// Just copy the engine's `resolv.conf` and `hosts` to [`DIR`] and exit.
-    #[serde(default)]
     pub(super) is_probe: bool,
     /// Stay in the namespace that the engine created instead of entering the one from the daemon.
-    #[serde(default)]
     pub(super) keeps_netns: bool,
 }
 

@@ -221,7 +221,7 @@ impl EngineRuntime {
             }
         }
 
-        prepared.note = mounts::note_new_volumes(&new_volumes);
+        prepared.new_volumes = new_volumes;
         prepared.is_container = true;
         lock(&self.prepared).insert(launch.task.clone(), images);
         Ok(prepared)

@@ -57,12 +57,9 @@ pub(super) struct Container {
     /// The PID of the container's main process, in the engine's PID namespace.
     pub(super) pid: u32,
     /// The same process, if the daemon shares that namespace.
-    #[serde(default)]
     pub(super) process: Option<Process>,
     /// The service's or the image's stop signal, or empty if neither has one.
-    #[serde(default)]
     pub(super) stop_signal: String,
-    #[serde(default)]
     pub(super) has_tty: bool,
 }
 
@@ -192,8 +189,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_of_version_0_2_is_loaded() {
-        let dir = TaskDir::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.2"));
+    fn the_record_of_version_0_3_is_loaded() {
+        let dir = TaskDir::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3"));
         let container: Container = dir.load(CONTAINER_FILE).unwrap().unwrap();
 
         assert_eq!(container.stop_signal, "SIGQUIT");

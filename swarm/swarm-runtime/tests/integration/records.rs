@@ -13,8 +13,8 @@ use tokio::{
 };
 
 #[tokio::test]
-async fn the_files_of_version_0_2_are_loaded() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2/tasks");
+async fn the_files_of_version_0_3_are_loaded() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3/tasks");
     let task = "6s0v70ddw3p5iu0y8kkbc7qsa";
     let runtime = ProcessRuntime::new(root.clone());
     assert_eq!(runtime.ended().await, [task]);

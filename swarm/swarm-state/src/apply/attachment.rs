@@ -263,11 +263,6 @@ impl State {
             let text = "the ingress network cannot be exposed; use its published ports";
             return Err(RequestError::new(refusal.kind, text));
         }
-        // An older manager would reject this log entry, and the managers' states would diverge.
-        if !self.uses_reservations() {
-            let text = "a manager's version cannot expose a network that is not attachable; update it first";
-            return Err(RequestError::new(refusal.kind, text));
-        }
 
         if self
             .node(node)

@@ -6,7 +6,6 @@ use super::network::subnet_request;
 use super::{failed_precondition, invalid_argument, not_found};
 use crate::object::{EngineNetwork, Meta, Service};
 use crate::spec::{BuiltInImage, NetworkSpec, ServiceSpec};
-use crate::state::STORE_FORMAT;
 use crate::table::Key;
 use crate::{Change, NetworkId, ObjectKind, ReplyValue, RequestError, ServiceId, State};
 
@@ -61,8 +60,6 @@ impl State {
             return Err(invalid_argument("only overlay networks can be encrypted"));
         }
 
-        // An older manager would drop the network from its snapshots, so none may join from now on.
-        self.format = self.format.max(STORE_FORMAT);
         self.engine_networks.push(Arc::new(EngineNetwork {
             id,
             meta: Meta::new(self.index, self.now),

@@ -13,9 +13,8 @@ impl State {
         task: &Task,
         node: &Node,
     ) -> Option<Vec<GenericResource>> {
-        // Older managers grant nothing, and all must agree. The node then rejects the task.
         let wanted = task.spec.reservations().generic_counts();
-        if wanted.is_empty() || self.check_store_support().is_err() {
+        if wanted.is_empty() {
             return Some(Vec::new());
         }
 

@@ -157,16 +157,6 @@ pub(super) fn data_plane_and_cipher(
         })?,
     };
 
-    // `bridge` is accepted for compatibility. Every network now has a veth pair per task, as in Docker.
-    match spec.options.get("layout").map(String::as_str) {
-        None | Some("bridge") => {}
-        Some(other) => {
-            return Err(invalid_option(format!(
-                "invalid layout {other:?}: leave the option out; every task has a veth pair, on which its host checks what it sends"
-            )));
-        }
-    }
-
     // As in Docker, any value enables encryption, even `false`.
     let cipher = spec
         .options

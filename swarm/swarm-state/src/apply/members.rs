@@ -74,10 +74,6 @@ impl State {
     /// Checks that a new or changed service takes no name from an attachment. Its own members may
     /// have its names, because those still lead to them.
     pub(super) fn check_names_are_free(&self, service: &Service) -> Result<(), RequestError> {
-        if !self.protects_attachment_names() {
-            return Ok(());
-        }
-
         for attachment in self.attachments.values() {
             let network = attachment.interface.network_id;
             if attachment.service_name.as_ref() == Some(&service.spec.name)
@@ -100,12 +96,6 @@ impl State {
             }
         }
         Ok(())
-    }
-
-    /// Older managers let a service take an attachment's name. Every manager must reach the same
-    /// result, even when replaying an old log, so the stricter rule is switched on by a log entry.
-    const fn protects_attachment_names(&self) -> bool {
-        self.uses_reservations()
     }
 
     /// Tells the user where to find an attachment that is in the way.
@@ -159,8 +149,8 @@ impl State {
             attachment.former_access = None;
         } else if attachment.service_id.is_some() {
             // A workload that loses its membership keeps the service's policy, rather than becoming open to
-            // everyone. Older managers know no lists to audit, and must reach the same state.
-            let (policy, _) = self.access_of(service).split_audit();
+            // everyone.
+            let policy = self.access_of(service);
             attachment.former_access = (!policy.is_open()).then(|| Box::new(policy));
         }
         attachment.service_id = is_member.then_some(service.id);
@@ -193,15 +183,10 @@ impl State {
     /// Names that the service gives up are not handed to attachments. Otherwise a bystander would
     /// receive the traffic of a service that is being redeployed, and would then block its name.
     pub(super) fn update_attachment_names(&mut self, versions: &[Arc<Service>]) {
-        let inherits_names = !self.protects_attachment_names();
         let mut changed: Vec<(TaskId, Vec<String>)> = Vec::new();
         for attachment in self.attachments.values() {
             let network = attachment.interface.network_id;
-            let requested = if inherits_names {
-                attachment.requested_names.iter()
-            } else {
-                attachment.interface.aliases.iter()
-            };
+            let requested = attachment.interface.aliases.iter();
             let is_concerned = requested.clone().any(|name| {
                 versions
                     .iter()

@@ -4,6 +4,7 @@ mod acks;
 mod address;
 mod attachment;
 mod cluster;
+mod cluster_version;
 mod engine_networks;
 mod expected_ports;
 mod fixed_addresses;
@@ -27,6 +28,7 @@ mod task;
 
 use std::fmt;
 
+use crate::label_check::check_labels;
 use crate::object::Meta;
 use crate::{
     Change, Command, ObjectKind, Operation, Reply, ReplyValue, RequestError, RequestErrorKind,
@@ -58,6 +60,8 @@ impl State {
         if needs_cluster && self.cluster.is_none() {
             return Err(no_swarm());
         }
+
+        check_labels(&command.operation)?;
 
         let mut changes = Vec::new();
         let release_seq_before = self.ipam.release_seq();
@@ -127,7 +131,7 @@ impl State {
                 node,
                 raft_id,
                 addr,
-            } => self.set_manager(changes, *node, *raft_id, addr),
+            } => self.set_manager(changes, *node, *raft_id, *addr),
             UnsetManager { node } => self.unset_manager(changes, *node),
             ForceNewCluster {
                 node,

@@ -135,15 +135,24 @@ impl State {
         addr: IpAddr,
         data_path_addr: Option<IpAddr>,
     ) -> Result<ReplyValue, RequestError> {
+        // The cluster version may have risen since the leader accepted the node's connection.
+        if let Some(installed) = description.installed {
+            self.check_cluster_version(installed.version)
+                .map_err(failed_precondition)?;
+        }
+
         let change = self.nodes.update(&id, |node| {
             node.description = description.clone();
             node.status.addr = Some(addr);
+            node.status.has_left = false;
+            node.status.is_unconfirmed = false;
             node.data_path_addr = data_path_addr.or(Some(addr));
             node.meta.update(self.index, self.now);
             set_state(node, NodeState::Ready, "", self.now)
         });
 
         changes.push(change.ok_or_else(|| not_found(ObjectKind::Node, id))?);
+        self.raise_cluster_version();
 
         // A node that registers has learned of the current epoch, so it no longer needs to be told.
         if let Some(cluster) = &mut self.cluster {
@@ -167,14 +176,14 @@ impl State {
                 continue;
             }
 
-            // Keep the `UNCONFIRMED` marker when the node goes down, because only a registration may clear
-            // it.
+            // For a node that is still missing after a restore, that says more than a heartbeat failure.
             let message = if node.is_unconfirmed() && update.state == NodeState::Down {
-                NodeStatus::UNCONFIRMED
+                UNCONFIRMED
             } else {
                 &update.message
             };
             changes.push(set_state(node, update.state, message, self.now));
+            node.status.has_left = update.has_left;
             node.meta.update(self.index, self.now);
         }
 
@@ -193,10 +202,6 @@ impl State {
             .get(&id)
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
         check_version(version, node.meta)?;
-
-        if node.spec.role == NodeRole::Worker && spec.role == NodeRole::Manager {
-            self.check_promotion(node)?;
-        }
 
         let is_demoted = node.spec.role == NodeRole::Manager && spec.role == NodeRole::Worker;
         if is_demoted && !self.has_other_manager(id) {
@@ -254,6 +259,7 @@ impl State {
         self.detached_networks.remove(&id);
         self.store.remove_area(id);
         self.nodes.remove(&id);
+        self.raise_cluster_version();
 
         // Lock the node out, since its certificate is still valid and it has the current keys.
         self.removed_nodes.insert(id);
@@ -281,12 +287,9 @@ impl State {
         changes: &mut Vec<Change>,
         id: NodeId,
         raft_id: u64,
-        addr: &str,
+        addr: SocketAddr,
     ) -> Result<ReplyValue, RequestError> {
-        let manager = ManagerStatus {
-            raft_id,
-            addr: addr.to_owned(),
-        };
+        let manager = ManagerStatus { raft_id, addr };
         self.change_role(changes, id, NodeRole::Manager, Some(manager))
     }
 
@@ -317,10 +320,7 @@ impl State {
             node.status.addr = Some(addr.ip());
         }
 
-        let manager = ManagerStatus {
-            raft_id,
-            addr: addr.to_string(),
-        };
+        let manager = ManagerStatus { raft_id, addr };
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in nodes {
             let (role, manager) = if node == id {
@@ -349,7 +349,7 @@ impl State {
                 .nodes
                 .values()
                 .filter_map(|node| node.manager.as_ref())
-                .filter_map(|manager| manager.addr.parse::<SocketAddr>().ok());
+                .map(|manager| manager.addr);
             cluster.replaced_managers.extend(replaced);
             cluster.replaced_managers.remove(&manager);
             cluster.epoch = epoch;
@@ -360,12 +360,8 @@ impl State {
         // counts as ready.
         for node in self.nodes.values_mut() {
             if node.status.state == NodeState::Ready {
-                changes.push(set_state(
-                    node,
-                    NodeState::Unknown,
-                    NodeStatus::UNCONFIRMED,
-                    self.now,
-                ));
+                node.status.is_unconfirmed = true;
+                changes.push(set_state(node, NodeState::Unknown, UNCONFIRMED, self.now));
                 node.meta.update(self.index, self.now);
             }
         }
@@ -450,3 +446,5 @@ fn set_state(node: &mut Node, state: NodeState, message: &str, now: Timestamp) -
 
     change
 }
+
+const UNCONFIRMED: &str = "not seen since the swarm was restored or forced to continue";

@@ -2,7 +2,6 @@
 
 use super::{invalid_argument, not_found};
 use crate::spec::{PolicyDefault, ServiceSpec};
-use crate::state::STORE_FORMAT;
 use crate::table::Key;
 use crate::{Change, NetworkId, ObjectKind, ReplyValue, RequestError, State};
 
@@ -13,9 +12,6 @@ impl State {
         id: NetworkId,
         default: PolicyDefault,
     ) -> Result<ReplyValue, RequestError> {
-        // Like a write to the store, this entry would stop an older manager, so none may join from now on.
-        self.format = self.format.max(STORE_FORMAT);
-
         let network = self
             .network(id)
             .ok_or_else(|| not_found(ObjectKind::Network, id))?;

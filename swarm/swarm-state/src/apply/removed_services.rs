@@ -12,12 +12,6 @@ use crate::{NetworkId, ServiceId, State};
 impl State {
     /// Call this while the service still exists, so that its policy resolves as before.
     pub(super) fn retire_service(&mut self, service: &Service) {
-        // Managers that predate the store release the VIPs immediately, and all must reach the same state.
-        if self.check_store_support().is_err() {
-            self.release_all(vip_owner(service.id));
-            return;
-        }
-
         let removed = RemovedService {
             name: service.spec.name.clone(),
             labels: service.spec.labels.clone(),

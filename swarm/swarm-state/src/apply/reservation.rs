@@ -10,8 +10,6 @@ use overlay_ipam::{AddressRequest, AddressState, Usage};
 
 use super::address::{network_attachment, network_key, request, task_owner};
 use crate::object::{AttachmentGrant, AttachmentReport, Meta, Node, Reservation, Service};
-use crate::spec::NodeRole;
-use crate::state::RESERVATIONS_FORMAT;
 use crate::table::Key;
 use crate::{
     AttachRequest, Change, NetworkId, NodeId, ObjectKind, ReplyValue, RequestError,
@@ -19,25 +17,6 @@ use crate::{
 };
 
 impl State {
-    /// Whether the log has contained a [`Reserve`](crate::Operation::Reserve), which older managers
-    /// cannot apply. Unlike node descriptions, this is guaranteed to be the same on all managers.
-    pub const fn uses_reservations(&self) -> bool {
-        self.format >= RESERVATIONS_FORMAT
-    }
-
-    /// Whether all managers can apply commands about reservations. An older one would stop.
-    pub fn allows_reservations(&self) -> bool {
-        // A manager that is joining has no description yet, which must not undo the reservations.
-        if self.uses_reservations() {
-            return true;
-        }
-
-        self.nodes
-            .values()
-            .filter(|node| node.role == NodeRole::Manager || node.spec.role == NodeRole::Manager)
-            .all(|node| node.description.supports_reservations)
-    }
-
     /// Whether the node would get another spare in this network.
     pub fn has_room_for_spare(&self, node: NodeId, network: NetworkId) -> bool {
         let grants = self.grants(&Key::Node(node));
@@ -91,10 +70,6 @@ impl State {
         if !self.nodes.contains_key(&node) {
             return Err(super::not_found(ObjectKind::Node, node));
         }
-
-        // Older managers cannot apply this command, so from here on all managers are known to support
-        // reservations.
-        self.format = self.format.max(RESERVATIONS_FORMAT);
 
         for &id in dormant {
             let Some(mut attachment) = self.attachment_of(node, id).cloned() else {

@@ -1,6 +1,5 @@
 //! Creates, updates and removes services.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use overlay_ipam::{AddressRequest, IpamError, Lease};
@@ -35,11 +34,6 @@ impl State {
             return Err(RequestError::rpc(RequestErrorKind::AlreadyExists, text));
         }
 
-        // The check before the proposal misses concurrent requests, but older managers do not repeat it.
-        if self.check_store_support().is_ok() {
-            self.check_takeover(spec)?;
-        }
-
         let service = Service {
             id,
             meta: Meta::new(self.index, self.now),
@@ -48,7 +42,6 @@ impl State {
             previous_spec: None,
             endpoint: ServiceEndpoint::default(),
             update_status: None,
-            removed_clients: BTreeSet::new(),
             job_status: spec.mode.is_job().then_some(JobStatus {
                 iteration: 0,
                 last_execution: self.now,
@@ -92,7 +85,6 @@ impl State {
             None
         };
         service.previous_spec = Some(known.spec.clone());
-        service.removed_clients = self.clients_to_remember(known, &new_spec, rollback);
 
         self.change_service(changes, service, &new_spec)?;
         let warning = changes
@@ -114,12 +106,10 @@ impl State {
         self.retire_service(&service);
         self.services.remove(&id);
 
-        self.remember_client(&service.spec);
         self.release_ports(&service.endpoint);
         self.release_members(&service);
         self.touch_policies_naming(&service.spec.name);
         self.update_dormant(&[Arc::clone(&service)]);
-        self.update_attachment_names(&[Arc::clone(&service)]);
 
         // The tasks stay in the state until their nodes have stopped them.
         let tasks: Vec<TaskId> = self.tasks_of(id).map(|task| task.id).collect();
@@ -203,11 +193,7 @@ impl State {
 
         let id = service.id;
         let policy_before = self.policy_summary(id);
-        let in_former_stack = (service.spec.stack() != spec.stack()).then(|| service.spec.clone());
         self.allocate_and_store(service, spec)?;
-        if let Some(former) = in_former_stack {
-            self.remember_client(&former);
-        }
 
         change.add_policy(policy_before, self.policy_summary(id));
         changes.push(change);
@@ -301,11 +287,10 @@ impl State {
         leases
     }
 
-    /// Marks the services as changed whose `allow-from` could refer to `name`. Whether a stack has that
-    /// service determines what the entry resolves to, so their assignments have to be rebuilt.
+    /// Marks the services as changed whose `allow-from` means `name` in their own stack. Such an entry is
+    /// void while another stack has that name, so their assignments have to be rebuilt.
     pub(super) fn touch_policies_naming(&mut self, name: &str) {
-        let keys = [name.to_owned(), format!("./{name}")].map(Key::Client);
-        let servers = keys.iter().flat_map(|key| self.services.find(key));
+        let servers = self.services.find(&Key::Client(name.to_owned()));
         for id in servers.map(|server| server.id).collect::<Vec<_>>() {
             self.services.get_mut(&id); // marks the service as changed
         }

@@ -7,7 +7,6 @@ use super::address::{attachments, task_networks, task_owner};
 use super::{task_and_node_requests, task_requests};
 use crate::object::{ContainerStatus, Meta, Service, Task, TaskState, TaskStatus};
 use crate::spec::{NodeState, has_actions};
-use crate::state::STORE_FORMAT;
 use crate::table::Key;
 use crate::{
     Change, CreateTask, NodeId, ObjectKind, ReplyValue, State, TaskId, TaskStatusUpdate, Timestamp,
@@ -150,7 +149,7 @@ impl State {
 
         // A task of a global service has its node from the beginning.
         let is_for_other_node = task.node_id.is_some_and(|preset| preset != node);
-        if is_for_other_node || !target.accepts_tasks() {
+        if is_for_other_node || !target.is_schedulable() {
             return false;
         }
 
@@ -171,11 +170,6 @@ impl State {
                 let err = format!("no address for node {node}: {}", self.describe(&error));
                 return self.set_status_text(changes, id, "pending task scheduling", &err);
             }
-        }
-
-        // An older manager would forget who holds what, so none may join from now on.
-        if !generic_resources.is_empty() {
-            self.format = self.format.max(STORE_FORMAT);
         }
 
         let now = self.now;
@@ -203,7 +197,7 @@ impl State {
 
     /// Expands the host name template of an assigned task. Returns `None` if there is no template or it
     /// is invalid; in the latter case the node rejects the task and reports why.
-    pub(crate) fn fill_hostname(&self, task: &Task) -> Option<String> {
+    fn fill_hostname(&self, task: &Task) -> Option<String> {
         let template = task.specified_hostname();
         if !has_actions(template) {
             return None;
@@ -493,8 +487,23 @@ fn truncated(status: &TaskStatus) -> TaskStatus {
         }),
         port_status: status.port_status.iter().take(MAX_PORTS).cloned().collect(),
         listening: listening.take(MAX_LISTENING_PORTS).collect(),
+        new_volumes: truncated_list(&status.new_volumes),
         ..status.clone()
     }
+}
+
+/// Keeps the leading names until they are as long as one text together.
+fn truncated_list(names: &[String]) -> Vec<String> {
+    let mut kept = Vec::new();
+    let mut total = 0;
+    for name in names {
+        kept.push(truncated_text(name));
+        total += name.len() + 1;
+        if total >= MAX_TEXT {
+            break;
+        }
+    }
+    kept
 }
 
 fn truncated_text(text: &str) -> String {

@@ -39,7 +39,6 @@ pub(super) fn without_nodes(
 
     let nodes = shared.nodes(state);
     assignment.managers.clone_from(&nodes.managers);
-    assignment.allows_reservations = nodes.allows_reservations;
     Some(assignment)
 }
 
@@ -71,11 +70,10 @@ pub(super) fn settings(state: &State, node: NodeId) -> Option<Assignment> {
         has_long_heartbeat: heartbeat_period > Dispatcher::DEFAULT_PERIOD.duration(),
         quarantined: Vec::new(),
         detached_networks: Vec::new(),
-        release_seq: 0,
-        worker_at: if is_promoted { target.meta.version } else { 0 },
+        release_seq: None,
+        worker_at: is_promoted.then_some(target.meta.version),
         epoch: cluster.epoch,
         replaced_managers: cluster.replaced_managers.clone(),
-        allows_reservations: false,
         engine_networks: state.engine_networks.clone(),
     })
 }

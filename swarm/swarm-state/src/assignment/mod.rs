@@ -3,7 +3,6 @@
 mod build;
 mod changes;
 mod nodes;
-mod policy_fields;
 mod sent;
 mod services;
 mod shared;

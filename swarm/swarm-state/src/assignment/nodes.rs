@@ -1,14 +1,16 @@
 //! What every node learns about the others.
 
+use std::net::SocketAddr;
+
 use super::types::AssignedNode;
 use crate::spec::NodeState;
 use crate::{NodeId, State};
 
-pub(super) fn managers(state: &State) -> Vec<(NodeId, String)> {
+pub(super) fn managers(state: &State) -> Vec<(NodeId, SocketAddr)> {
     state
         .nodes()
         .values()
-        .filter_map(|node| Some((node.id, node.manager.as_ref()?.addr.clone())))
+        .filter_map(|node| Some((node.id, node.manager.as_ref()?.addr)))
         .collect()
 }
 

@@ -158,7 +158,6 @@ impl SentAssignment {
         let mut next = settings(state, current.node)?;
         let nodes = shared.nodes(state);
         next.managers.clone_from(&nodes.managers);
-        next.allows_reservations = nodes.allows_reservations;
 
         if with_releases {
             set_releases(&mut next, state);

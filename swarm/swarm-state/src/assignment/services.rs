@@ -3,13 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::tasks::service_name_of;
 use super::types::{AssignedService, ServiceTask};
 use crate::object::{NetworkAttachment, Task};
-use crate::spec::{
-    AccessPolicy, EndpointMode, LbPolicy, MAX_HOSTNAME_LEN, NetworkTarget, PublishOn, ServiceSpec,
-    has_actions,
-};
+use crate::spec::{LbPolicy, MAX_HOSTNAME_LEN, NetworkTarget, PublishOn, ServiceSpec, has_actions};
 use crate::{NetworkId, ServiceId, State};
 
 /// `None` if the service does not concern nodes in these networks.
@@ -20,7 +16,7 @@ pub(super) fn assigned_service(
 ) -> Option<Arc<AssignedService>> {
     let tasks = tasks_of_service(state, id, networks);
     let Some(service) = state.service(id) else {
-        return removed_service(state, tasks, networks).map(Arc::new);
+        return removed_service(state, id, tasks, networks).map(Arc::new);
     };
 
     let aliases = aliases(service.spec.task_networks(), networks);
@@ -44,38 +40,32 @@ pub(super) fn assigned_service(
     }))
 }
 
-/// Describes a removed service; `None` if it has no tasks left in these networks. With older managers, only
-/// what its tasks know is available.
+/// Describes a removed service; `None` if it has no tasks left in these networks.
 fn removed_service(
     state: &State,
+    id: ServiceId,
     tasks: Vec<ServiceTask>,
     networks: &BTreeSet<NetworkId>,
 ) -> Option<AssignedService> {
-    let task = state.tasks.get(&tasks.first()?.id)?;
-    let container = task.spec.container_spec.as_ref();
-    let stack = container.and_then(|container| container.labels.get(ServiceSpec::STACK_LABEL));
+    if tasks.is_empty() {
+        return None;
+    }
 
-    let mut service = AssignedService {
-        id: task.service_id,
-        name: service_name_of(task).to_owned(),
-        mode: EndpointMode::Vip,
-        virtual_ips: state.remaining_vips(task.service_id).cloned().collect(),
+    let removed = state.removed_services.get(&id)?;
+    Some(AssignedService {
+        id,
+        name: removed.name.clone(),
+        mode: removed.mode,
+        virtual_ips: state.remaining_vips(id).cloned().collect(),
         ports: Vec::new(),
-        aliases: BTreeMap::new(),
+        aliases: aliases(&removed.networks, networks),
         publish_on: PublishOn::default(),
         lb_policy: LbPolicy::default(),
         tasks,
-        stack: stack.cloned(),
-        access: AccessPolicy::default(),
+        stack: removed.labels.get(ServiceSpec::STACK_LABEL).cloned(),
+        access: removed.access.clone(),
         is_removed: true,
-    };
-    if let Some(kept) = state.removed_services.get(&service.id) {
-        service.mode = kept.mode;
-        service.aliases = aliases(&kept.networks, networks);
-        service.stack = kept.labels.get(ServiceSpec::STACK_LABEL).cloned();
-        service.access.clone_from(&kept.access);
-    }
-    Some(service)
+    })
 }
 
 /// The tasks of a service that have not ended, with their attachments to `networks`.
@@ -96,7 +86,7 @@ fn tasks_of_service(
             tasks.push(ServiceTask {
                 id: task.id,
                 container_name: task.container_name(),
-                hostname: hostname(state, task),
+                hostname: hostname(task),
                 node,
                 networks,
             });
@@ -105,12 +95,10 @@ fn tasks_of_service(
     tasks
 }
 
-fn hostname(state: &State, task: &Task) -> Option<String> {
+fn hostname(task: &Task) -> Option<String> {
     let specified = task.specified_hostname();
     let hostname = if has_actions(specified) {
-        // Managers of version 0.2 did not store the result.
-        let stored = task.filled_hostname.clone();
-        stored.or_else(|| state.fill_hostname(task))?
+        task.filled_hostname.clone()?
     } else {
         specified.to_owned()
     };

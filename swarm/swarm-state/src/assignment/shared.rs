@@ -4,6 +4,7 @@
 //! nodes. Instead each part is built once, and sessions compare pointers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::nodes::{managers, nodes};
@@ -25,8 +26,7 @@ pub(super) struct NodeParts {
     /// The version of the table of nodes.
     version: u64,
     pub(super) all: Arc<[AssignedNode]>,
-    pub(super) managers: Vec<(NodeId, String)>,
-    pub(super) allows_reservations: bool,
+    pub(super) managers: Vec<(NodeId, SocketAddr)>,
 }
 
 /// The views of one service. A node sees a service only in the networks that they have in common.
@@ -88,7 +88,6 @@ impl SharedParts {
                     version,
                     all: unchanged.unwrap_or(all),
                     managers: managers(state),
-                    allows_reservations: state.allows_reservations(),
                 }
             }
         };

@@ -15,7 +15,13 @@ pub(super) fn tasks(state: &State, node: NodeId) -> Vec<AssignedTask> {
             continue;
         }
 
-        let mut assigned = assigned_task(state, task);
+        let Some(mut assigned) = assigned_task(state, task) else {
+            debug_assert!(
+                false,
+                "a removed service is kept until its tasks have ended"
+            );
+            continue;
+        };
 
         // The rollout depends on the service's other tasks. Leaving it out once this task is running means
         // that their changes do not cause it to be sent again.
@@ -46,41 +52,32 @@ fn rollout(state: &State, id: ServiceId) -> Rollout {
     }
 }
 
-fn assigned_task(state: &State, task: &Task) -> AssignedTask {
+fn assigned_task(state: &State, task: &Task) -> Option<AssignedTask> {
     let Some(service) = state.service(task.service_id) else {
         return task_of_removed_service(state, task);
     };
 
-    AssignedTask {
+    Some(AssignedTask {
         task: task.clone(),
         service_name: service.spec.name.clone(),
         access: state.access_of(service),
-        is_service_unknown: false,
         rollout: Rollout::default(),
         registry_auth: service.spec.registry_auth.clone(),
         service_labels: service.spec.labels.clone(),
-    }
+    })
 }
 
-fn task_of_removed_service(state: &State, task: &Task) -> AssignedTask {
-    let kept = state.removed_services.get(&task.service_id);
+fn task_of_removed_service(state: &State, task: &Task) -> Option<AssignedTask> {
+    let removed = state.removed_services.get(&task.service_id)?;
 
-    AssignedTask {
+    Some(AssignedTask {
         task: task.clone(),
-        service_name: service_name_of(task).to_owned(),
-        access: kept.map(|kept| kept.access.clone()).unwrap_or_default(),
-        is_service_unknown: kept.is_none(),
+        service_name: removed.name.clone(),
+        access: removed.access.clone(),
         rollout: Rollout::default(),
         registry_auth: None,
-        service_labels: kept.map(|kept| kept.labels.clone()).unwrap_or_default(),
-    }
-}
-
-/// A task's name is `SERVICE.SLOT`, so it still tells the name of a service that was removed.
-pub(super) fn service_name_of(task: &Task) -> &str {
-    task.name
-        .rsplit_once('.')
-        .map_or("", |(service, _)| service)
+        service_labels: removed.labels.clone(),
+    })
 }
 
 pub(super) fn secrets(state: &State, tasks: &[AssignedTask]) -> Vec<Secret> {

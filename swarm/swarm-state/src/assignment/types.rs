@@ -48,8 +48,8 @@ pub struct Assignment {
     pub secrets: Vec<Secret>,
     /// The configs that those tasks may read.
     pub configs: Vec<Config>,
-    /// The addresses of the managers: `address:port`.
-    pub managers: Vec<(NodeId, String)>,
+    /// The addresses of the managers.
+    pub managers: Vec<(NodeId, SocketAddr)>,
     /// All nodes, this one included.
     pub nodes: Vec<AssignedNode>,
     /// The certificate authority that the node trusts, in PEM.
@@ -70,20 +70,17 @@ pub struct Assignment {
     /// Networks that were detached from the node and that it has not acknowledged.
     pub detached_networks: Vec<DetachedNetwork>,
     /// The release sequence to acknowledge once the node's tables contain nothing from `quarantined`
-    /// and `detached_networks`, or 0 if nothing is pending.
-    pub release_seq: u64,
-    /// While the node is being promoted, a log index at which it was not a manager. Otherwise 0.
+    /// and `detached_networks`, if anything is pending.
+    pub release_seq: Option<u64>,
+    /// While the node is being promoted, a log index at which it was not a manager.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub worker_at: u64,
+    pub worker_at: Option<u64>,
     /// The epoch of the managers that have made this assignment.
     #[serde(default, skip_serializing_if = "is_default")]
     pub epoch: Epoch,
     /// The addresses of managers from previous epochs that may not have heard of the current one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub replaced_managers: BTreeSet<SocketAddr>,
-    /// See [`State::allows_reservations`].
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub allows_reservations: bool,
     /// See [`State::engine_networks`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub engine_networks: Vec<Arc<EngineNetwork>>,
@@ -96,12 +93,16 @@ impl Assignment {
     /// A manager that was demoted and promoted again while it was off has to find out this way, because
     /// it may not know any current member that could tell it.
     pub fn excludes_member(&self, own_state: &State, raft_id: u64) -> bool {
+        let Some(worker_at) = self.worker_at else {
+            return false;
+        };
+
         // The indexes of two epochs cannot be compared.
         let own_epoch = own_state.cluster().map(|cluster| cluster.epoch);
-        let is_replaced = own_epoch.is_some_and(|epoch| epoch < self.epoch) && self.worker_at > 0;
+        let is_replaced = own_epoch.is_some_and(|epoch| epoch < self.epoch);
 
         // The member's state may already contain the entry at which the node was a worker.
-        if self.worker_at <= own_state.index() && !is_replaced {
+        if worker_at <= own_state.index() && !is_replaced {
             return false;
         }
 
@@ -219,7 +220,6 @@ impl Assignment {
             worker_at,
             epoch,
             replaced_managers,
-            allows_reservations,
             engine_networks,
         } = self;
 
@@ -247,7 +247,6 @@ impl Assignment {
             && *worker_at == other.worker_at
             && *epoch == other.epoch
             && *replaced_managers == other.replaced_managers
-            && *allows_reservations == other.allows_reservations
             && *engine_networks == other.engine_networks
     }
 }
@@ -262,11 +261,8 @@ pub struct AssignedTask {
     /// The service's labels.
     pub service_labels: Labels,
     /// The service's policy, as [`State::access_of`] returns it.
-    #[serde(flatten, with = "super::policy_fields")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub access: AccessPolicy,
-    /// Set if the service was removed and its labels and policy were not kept, as with older managers.
-    #[serde(rename = "is_service_removed")]
-    pub is_service_unknown: bool,
     /// The service's credentials for the registry.
     pub registry_auth: Option<RegistryAuth>,
     /// The context in which the task starts. Reset to the default once it is running.
@@ -304,7 +300,6 @@ pub struct AssignedNetwork {
     /// The network's name.
     pub name: String,
     /// When the network was created.
-    #[serde(default)]
     pub created_at: Timestamp,
     /// The network's labels.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -353,7 +348,7 @@ pub struct AssignedService {
     /// The stack that it belongs to.
     pub stack: Option<String>,
     /// The service's policy, as [`State::access_of`] returns it.
-    #[serde(flatten, with = "super::policy_fields")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub access: AccessPolicy,
     /// Set if the service no longer exists, and is listed only so that its tasks keep their networks,
     /// names and permissions while they stop. It publishes no ports.

@@ -2,7 +2,7 @@
 //! just like a node that has moved, except that the original still responds.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -108,10 +108,9 @@ impl Claim {
     fn continues(&self, node: &Node) -> bool {
         // A manager's address is trusted too, because the Raft group has already checked it.
         let manager = node.manager.as_ref();
-        let manager_addr = manager.and_then(|manager| manager.addr.parse::<SocketAddr>().ok());
 
         node.status.addr.is_none_or(|addr| self.is_host_of(addr))
-            || manager_addr.is_some_and(|addr| addr.ip() == self.addr)
+            || manager.is_some_and(|manager| manager.addr.ip() == self.addr)
     }
 
     /// Whether the claim comes from the host that has this address, or had it until just now.

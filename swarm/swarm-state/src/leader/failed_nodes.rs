@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use super::Leader;
-use crate::object::NodeStatus;
 use crate::spec::{Dispatcher, NodeState};
 use crate::worker::{AbsentMembers, queueing_time};
 use crate::{NodeId, NodeStatusUpdate, State};
@@ -39,34 +38,36 @@ impl Leader {
                 self.lost_connections.push_back(node);
             }
 
-            if let Some(message) = self.failure(now, state, node, members) {
-                failed.push(NodeStatusUpdate {
-                    id: node,
-                    state: NodeState::Down,
-                    message: message.to_owned(),
-                });
-            }
+            let has_left = members.left.contains(&node)
+                && self
+                    .sessions
+                    .get(&node)
+                    .is_none_or(|session| !session.is_connected);
+            let message = if has_left {
+                "the node has left"
+            } else if self.has_failed(now, state, node, members) {
+                "heartbeat failure"
+            } else {
+                continue;
+            };
+            failed.push(NodeStatusUpdate {
+                id: node,
+                state: NodeState::Down,
+                message: message.to_owned(),
+                has_left,
+            });
         }
 
         failed
     }
 
-    /// Returns the reason for declaring a ready node down, if there is one.
-    fn failure(
+    fn has_failed(
         &self,
         now: Instant,
         state: &State,
         node: NodeId,
         members: &AbsentMembers,
-    ) -> Option<&'static str> {
-        let is_connected = self
-            .sessions
-            .get(&node)
-            .is_some_and(|session| session.is_connected);
-        if members.left.contains(&node) && !is_connected {
-            return Some(NodeStatus::LEFT);
-        }
-
+    ) -> bool {
         let silence = self.silence(now, node);
         let period = heartbeat_period(state);
 
@@ -82,11 +83,7 @@ impl Leader {
             !self.sessions.contains_key(&node) && now < self.last_arrival + MIN_SILENCE + queueing;
         let has_timed_out = silence > self.timeout(node, period, queueing) && !may_be_waiting;
 
-        if has_crashed || has_timed_out {
-            Some("heartbeat failure")
-        } else {
-            None
-        }
+        has_crashed || has_timed_out
     }
 
     /// How long a node may stay quiet before it is declared down, even if its host still responds.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Epoch, KeyBytes, Meta};
 use crate::spec::{SwarmSpec, is_default};
-use crate::{ClusterId, NodeId};
+use crate::{ClusterId, ClusterVersion, NodeId, Version};
 
 /// The cluster object, of which each state has one.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -18,6 +18,8 @@ pub struct Cluster {
     pub id: ClusterId,
     /// Version and timestamps.
     pub meta: Meta,
+    /// The version whose features the swarm may use. It starts as that of the first manager.
+    pub version: ClusterVersion,
     /// The cluster's specification, with defaults.
     pub spec: SwarmSpec,
     /// The certificate authority of its nodes.
@@ -54,6 +56,7 @@ impl Cluster {
         Self {
             id,
             meta: Meta::default(),
+            version: Version::current().into(),
             spec: SwarmSpec::default().with_defaults(),
             root_ca: StoredCa::default(),
             tokens: JoinTokens::default(),

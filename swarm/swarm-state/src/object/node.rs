@@ -1,13 +1,13 @@
 //! A node of the cluster.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
-use crate::spec::{Availability, NodeDescription, NodeRole, NodeSpec, NodeState};
+use crate::spec::{Availability, NodeDescription, NodeRole, NodeSpec, NodeState, is_default};
 use crate::{InstalledVersion, NetworkId, NodeId, Timestamp};
 
 /// A node of the cluster. Its id doubles as its member name in gossip.
@@ -38,31 +38,24 @@ pub struct Node {
 impl Node {
     /// Whether the scheduler can assign tasks to it.
     pub fn is_schedulable(&self) -> bool {
-        self.accepts_tasks() && !self.description.is_shutting_down
+        self.status.state == NodeState::Ready
+            && self.spec.availability == Availability::Active
+            && !self.description.has_no_runtime
+            && !self.description.is_shutting_down
     }
 
     /// The version that the node runs, or `None` unless it is ready. A node that is down may come back
     /// with any version.
     pub fn running_version(&self) -> Option<InstalledVersion> {
-        let installed = self.description.installed;
-        (self.status.state == NodeState::Ready)
-            .then(|| installed.unwrap_or_else(InstalledVersion::unstated))
-    }
-
-    /// Whether a committed assignment to this node takes effect. Managers of all versions must agree on
-    /// that, so new conditions belong in [`Self::is_schedulable`], which only the leader evaluates.
-    pub(crate) fn accepts_tasks(&self) -> bool {
-        self.status.state == NodeState::Ready
-            && self.spec.availability == Availability::Active
-            && !self.description.has_no_runtime
+        if self.status.state != NodeState::Ready {
+            return None;
+        }
+        self.description.installed
     }
 
     /// The address that the node connects from or, if that is unknown, its manager address.
     pub fn host_address(&self) -> Option<IpAddr> {
-        let of_manager = self.manager.as_ref().and_then(|manager| {
-            let (host, _) = manager.addr.rsplit_once(':')?;
-            host.trim_matches(['[', ']']).parse().ok()
-        });
+        let of_manager = self.manager.as_ref().map(|manager| manager.addr.ip());
 
         match self.status.addr {
             Some(addr) if !addr.is_unspecified() => Some(addr),
@@ -73,7 +66,7 @@ impl Node {
     /// Whether the node was ready before the current epoch began and has not registered since. After a
     /// restore, its last reports may be days old.
     pub fn is_unconfirmed(&self) -> bool {
-        self.status.message == NodeStatus::UNCONFIRMED && self.status.state != NodeState::Ready
+        self.status.is_unconfirmed && self.status.state != NodeState::Ready
     }
 
     /// Whether the node keeps its tasks, because it is either ready, or
@@ -107,7 +100,6 @@ impl Node {
 
 /// The addresses and networks that a node's host uses outside the swarm.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct HostNetworks {
     /// The host's control plane and tunnel addresses, both public and private if it is behind NAT. A
     /// node cannot join while one of them lies in a subnet of the swarm.
@@ -146,13 +138,12 @@ pub struct NodeStatus {
     pub addr: Option<IpAddr>,
     /// When the state last changed.
     pub since: Timestamp,
-}
-
-impl NodeStatus {
-    /// The message of a node that is down because it has left the swarm.
-    pub(crate) const LEFT: &str = "the node has left";
-    /// The message of an [unconfirmed](Node::is_unconfirmed) node.
-    pub const UNCONFIRMED: &str = "not seen since the swarm was restored or forced to continue";
+    /// Whether the node is down because it has left the swarm.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_left: bool,
+    /// See [`Node::is_unconfirmed`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_unconfirmed: bool,
 }
 
 /// A manager's membership in the Raft group. The leader is not stored, since Raft determines it.
@@ -160,6 +151,6 @@ impl NodeStatus {
 pub struct ManagerStatus {
     /// The manager's Raft id, which is never reused.
     pub raft_id: u64,
-    /// The `address:port` at which other nodes reach the manager.
-    pub addr: String,
+    /// The address at which other nodes reach the manager.
+    pub addr: SocketAddr,
 }

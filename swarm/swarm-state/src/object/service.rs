@@ -1,6 +1,5 @@
 //! A service.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -29,11 +28,6 @@ pub struct Service {
     pub update_status: Option<UpdateStatus>,
     /// The last run, if the service is a job.
     pub job_status: Option<JobStatus>,
-    /// The full names of clients that were removed while its `allow-from` listed them, or that the last update
-    /// took off that list, with a leading `/` for those outside its stack. The entries go on referring to them,
-    /// and never pass to a namesake.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub removed_clients: BTreeSet<String>,
 }
 
 impl Service {

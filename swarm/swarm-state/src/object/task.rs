@@ -75,33 +75,14 @@ pub struct Task {
 }
 
 impl Task {
-    // Docker's task status has no field for who caused a failure, so these messages double as markers.
-    // Nodes of other versions send them too, so they must not change.
-    pub(crate) const NODE_RESTARTED: &str = "the node restarted";
-    pub(crate) const ENGINE_FAILED: &str =
-        "the container engine has stopped, or has lost the container";
-
-    /// Begins the status message of a running task whose node lacked some of its volumes. Their names
-    /// follow, separated by spaces. This is not a field, because older managers stop at one they do not know.
-    pub const NEW_VOLUMES: &str = "started with new volumes: ";
-
-    /// The volumes that were created for this task: named ones by name, and those that only its image
-    /// declares by path. Known only while it is running.
-    pub fn new_volumes(&self) -> impl Iterator<Item = &str> {
-        let names = self.status.message.strip_prefix(Self::NEW_VOLUMES);
-        names.unwrap_or_default().split_whitespace()
-    }
-
     /// Whether the task may have data that another node lacks.
     pub(crate) fn has_local_data(&self) -> bool {
-        self.spec.has_local_data() || self.new_volumes().next().is_some()
+        self.spec.has_local_data() || !self.status.new_volumes.is_empty()
     }
 
     /// Whether the task failed because of its host or container engine, through no fault of its own.
     pub fn was_failed_by_node(&self) -> bool {
-        let error = &self.status.err;
-        self.status.state == TaskState::Failed
-            && (error == Self::NODE_RESTARTED || error.ends_with(Self::ENGINE_FAILED))
+        self.status.state == TaskState::Failed && self.status.is_node_at_fault
     }
 
     /// The task's slot within a service of this mode.
@@ -227,6 +208,9 @@ pub struct TaskStatus {
     pub message: String,
     /// Why the task failed or is delayed. Empty otherwise.
     pub err: String,
+    /// Whether the cause of a failure lies with the task's host or container engine.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_node_at_fault: bool,
     /// The task's container.
     pub container: Option<ContainerStatus>,
     /// The task's host-mode ports, with the numbers that its node assigned.
@@ -234,6 +218,10 @@ pub struct TaskStatus {
     /// The ports on which its program listens, while it runs.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub listening: BTreeSet<TaskPort>,
+    /// The volumes that were created for this task: named ones by name, and those that only its image
+    /// declares by path. Known only while it is running.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub new_volumes: Vec<String>,
 }
 
 /// A port inside a task.
@@ -292,7 +280,6 @@ pub struct TaskExit {
     /// The exit code or, as in shells, 128 plus the number of the signal that killed the process.
     pub code: i32,
     /// What caused the exit.
-    #[serde(default)]
     pub cause: ExitCause,
 }
 

@@ -16,7 +16,7 @@ use super::dirty::is_dirty;
 use super::reap::orphaned_at;
 use super::relocate::{is_unwanted_on, must_move};
 use super::service_tasks::ServiceWithTasks;
-use crate::object::{Node, NodeStatus, Service, Task, TaskSlot, TaskState};
+use crate::object::{Node, Service, Task, TaskSlot, TaskState};
 use crate::{State, Timestamp};
 
 /// A task that stays although its node is down.
@@ -38,9 +38,7 @@ impl<'a> KeptTask<'a> {
         let node = state.node(task.node_id?)?;
 
         let has_started = matches!(task.status.state, TaskState::Starting | TaskState::Running);
-        let may_return = state.is_absent(task)
-            && node.status.message != NodeStatus::LEFT
-            && now < orphaned_at(node);
+        let may_return = state.is_absent(task) && !node.status.has_left && now < orphaned_at(node);
         if !has_started || !may_return || is_unwanted_on(node, service, task) {
             return None;
         }

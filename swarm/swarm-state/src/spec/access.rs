@@ -44,15 +44,6 @@ pub enum AccessLabelError {
     /// The mode is unknown.
     #[error("label policy-mode: {0}")]
     Mode(KeywordError),
-    /// A key looks like a misspelled policy label. Ignoring it would leave the service open.
-    #[error("label {key:?} would have no effect; did you mean {}?", rule.label())]
-    Misspelled { key: String, rule: AccessRule },
-    /// A policy label is on the containers, as happens when a stack file has it under `labels` instead
-    /// of `deploy.labels`.
-    #[error(
-        "{key} must be a label of the service, not of its containers; use --label, or deploy.labels in a stack file"
-    )]
-    OnContainers { key: String },
     /// The tasks use the host's network, where policies cannot tell them from other processes.
     #[error("a service on the host network cannot have an access policy; use the host's firewall")]
     HostNetwork,
@@ -83,33 +74,15 @@ impl PolicyDefault {
 /// Parses the policy in these labels.
 ///
 /// # Errors
-/// A label's value is malformed, or its key looks like a typo.
+/// A label's value is malformed. [`LabelPlace::check`](super::LabelPlace::check) finds misspelled keys.
 pub fn parse_access(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
-    Ok(parse_without_audit(labels)?.with_audit(parse_audit(labels)?))
-}
-
-fn parse_audit(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
-    let mut lists = AccessPolicy::default();
-    lists.allow_from = audit_list(labels, AccessRule::AllowFrom).transpose()?;
-    lists.allow_to = audit_list(labels, AccessRule::AllowTo).transpose()?;
-    lists.publish_from = audit_list(labels, AccessRule::PublishFrom).transpose()?;
-    check_relative_names(labels, &lists)?;
-    Ok(lists)
-}
-
-/// Parses the labels that managers of all versions know, which alone may decide whether a log entry is applied.
-fn parse_without_audit(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
-    for key in labels.keys() {
-        if let Some(rule) = meant_rule(key).filter(|rule| rule.label() != key) {
-            let key = key.clone();
-            return Err(AccessLabelError::Misspelled { key, rule });
-        }
-    }
-
     let mut policy = AccessPolicy::default();
     policy.allow_from = list(labels, AccessRule::AllowFrom).transpose()?;
     policy.allow_to = list(labels, AccessRule::AllowTo).transpose()?;
     policy.publish_from = list(labels, AccessRule::PublishFrom).transpose()?;
+    policy.audit_allow_from = audit_list(labels, AccessRule::AllowFrom).transpose()?;
+    policy.audit_allow_to = audit_list(labels, AccessRule::AllowTo).transpose()?;
+    policy.audit_publish_from = audit_list(labels, AccessRule::PublishFrom).transpose()?;
     policy.is_audit = mode(labels).map_err(AccessLabelError::Mode)? == PolicyMode::Audit;
 
     check_relative_names(labels, &policy)?;
@@ -180,23 +153,9 @@ pub fn set_access(labels: &mut Labels, policy: &AccessPolicy) {
 impl ServiceSpec {
     /// The policy in the service's labels, with client names as written there.
     ///
-    /// An older manager may have stored a label without validating it, so a malformed list allows
-    /// nothing.
+    /// Malformed labels, which no stored service has, allow nothing.
     pub fn access(&self) -> AccessPolicy {
-        let labels = &self.labels;
-
-        let mut policy = AccessPolicy::default();
-        policy.allow_from = list(labels, AccessRule::AllowFrom).map(Result::unwrap_or_default);
-        policy.allow_to = list(labels, AccessRule::AllowTo).map(Result::unwrap_or_default);
-        policy.publish_from = list(labels, AccessRule::PublishFrom).map(Result::unwrap_or_default);
-        policy.audit_allow_from =
-            audit_list(labels, AccessRule::AllowFrom).map(Result::unwrap_or_default);
-        policy.audit_allow_to =
-            audit_list(labels, AccessRule::AllowTo).map(Result::unwrap_or_default);
-        policy.audit_publish_from =
-            audit_list(labels, AccessRule::PublishFrom).map(Result::unwrap_or_default);
-        policy.is_audit = mode(labels) == Ok(PolicyMode::Audit);
-        policy
+        parse_access(&self.labels).unwrap_or_else(|_| AccessPolicy::closed())
     }
 
     /// The name of the stack that the service belongs to.
@@ -220,52 +179,36 @@ impl ServiceSpec {
     /// The label in which `docker stack deploy` stores the name of the stack.
     pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-    /// The full name of the service `name` in this service's stack, or `None` outside a stack.
-    pub(crate) fn name_in_stack(&self, name: &str) -> Option<String> {
+    /// The full name that an entry of this service's `allow-from` stands for.
+    pub(crate) fn client_name(&self, entry: &str) -> String {
+        if let Some(stack) = self.stack()
+            && entry == "./*"
+        {
+            return format!("{stack}/*");
+        }
+
+        self.client_in_stack(entry)
+            .unwrap_or_else(|| entry.trim_start_matches('/').to_owned())
+    }
+
+    /// Like [`client_name`](Self::client_name), but `None` unless the entry is one service of this service's stack.
+    pub(crate) fn client_in_stack(&self, entry: &str) -> Option<String> {
+        if entry.starts_with('/')
+            || PolicyClient::is_group(entry)
+            || PolicyClient::Host.matches(entry)
+        {
+            return None;
+        }
+
+        let name = entry.trim_start_matches("./");
         Some(format!("{}_{name}", self.stack()?))
     }
 
-    /// Returns the name to use for `client` in this service's `allow-from`. A client in the same stack is named without
-    /// the prefix, so that the stack file can be deployed under any name.
-    pub(crate) fn name_for_policy<'n>(&self, client: &'n str) -> &'n str {
-        let short = self
-            .name_in_stack("")
-            .and_then(|prefix| client.strip_prefix(&prefix));
-
-        // Without its prefix, the name might no longer parse as a single entry. Keep the full name in that case.
-        let is_name = |text: &&str| {
-            text.parse::<AllowList<String>>()
-                .is_ok_and(|list| list.entries().len() == 1)
-        };
-        short.filter(is_name).unwrap_or(client)
-    }
-
-    /// Checks the `audit-` labels, before the proposal.
-    pub(crate) fn check_audit(&self) -> Result<(), AccessLabelError> {
-        let lists = parse_audit(&self.labels)?;
-        if !lists.is_open() && self.uses_host_network() {
+    pub(crate) fn check_access(&self) -> Result<(), AccessLabelError> {
+        if !parse_access(&self.labels)?.is_open() && self.uses_host_network() {
             return Err(AccessLabelError::HostNetwork);
         }
         Ok(())
-    }
-
-    pub(crate) fn check_access(&self) -> Result<(), AccessLabelError> {
-        let policy = parse_without_audit(&self.labels)?;
-        if !policy.is_open() && self.uses_host_network() {
-            return Err(AccessLabelError::HostNetwork);
-        }
-
-        // Policy labels have no effect on containers, so reject them there unless the service has them too.
-        match self
-            .task_template
-            .container_spec
-            .iter()
-            .flat_map(|container| container.labels.keys())
-            .find(|key| meant_rule(key).is_some() && !self.labels.contains_key(*key))
-        {
-            Some(key) => Err(AccessLabelError::OnContainers { key: key.clone() }),
-            None => Ok(()),
-        }
     }
 }
 
@@ -294,21 +237,3 @@ fn mode(labels: &Labels) -> Result<PolicyMode, KeywordError> {
         .map_or("", String::as_str)
         .parse()
 }
-
-/// Returns the rule whose label is at most one typo away from this key, ignoring case.
-///
-/// This decides whether a log entry is applied, so it must stay as older managers have it. Further
-/// spellings belong in [`LabelPlace::check`](super::LabelPlace::check).
-fn meant_rule(key: &str) -> Option<AccessRule> {
-    let key = key.trim().to_ascii_lowercase();
-
-    // Compare the lengths first, which avoids computing the edit distance for very long keys.
-    AccessRule::ALL.into_iter().find(|rule| {
-        key.len().abs_diff(rule.label().len()) <= MAX_CHARACTER_LEN
-            && strsim::osa_distance(&key, rule.label()) <= 1
-    })
-}
-
-/// The longest UTF-8 character. A single typo can add several bytes, as when a word processor turns a
-/// hyphen into a dash.
-const MAX_CHARACTER_LEN: usize = 4;

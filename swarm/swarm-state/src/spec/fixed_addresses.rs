@@ -133,8 +133,7 @@ impl FixedAddresses {
 }
 
 impl ServiceSpec {
-    /// The addresses in the service's labels. Malformed labels, which an older manager may have stored,
-    /// yield none.
+    /// The addresses in the service's labels. Malformed labels, which no stored service has, yield none.
     pub fn fixed_addresses(&self) -> FixedAddresses {
         FixedAddresses::of_service(self).unwrap_or_default()
     }

@@ -1,13 +1,11 @@
 //! Resources that an operator defines, such as GPUs.
-//!
-//! They stay among the unknown fields of [`ResourceLimits`], where older managers preserve them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
+use serde_json::Value;
 
-use super::ResourceLimits;
+use super::lenient::nullable;
 
 /// Something that a node offers, a service asks for, or a task has been given.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -66,67 +64,16 @@ impl GenericResource {
     }
 }
 
-impl ResourceLimits {
-    /// Sets what a node offers.
-    #[must_use]
-    pub fn with_generic_resources(mut self, resources: &[GenericResource]) -> Self {
-        if !resources.is_empty() {
-            self.extra.insert(FIELD.to_owned(), json!(resources));
-        }
-        self
-    }
-
-    /// Checks the generic resources that a service asks for.
-    ///
-    /// # Errors
-    /// Returns a message for the user unless each is a kind and a count.
-    pub fn check_generic_request(&self) -> Result<(), &'static str> {
-        let is_count = |entry: &Value| {
-            matches!(GenericResource::from_json(entry),
-                Some(GenericResource::Discrete { kind, .. }) if !kind.is_empty() && !kind.contains(['=', '\0']))
-        };
-        match self.extra.get(FIELD) {
-            None | Some(Value::Null) => Ok(()),
-            Some(Value::Array(entries)) if entries.iter().all(is_count) => Ok(()),
-            Some(_) => Err("invalid generic resource: ask for a kind and a count, such as GPU=1"),
-        }
-    }
-
-    /// The number of units of each kind that has any. If a kind has named units, only those count.
-    pub(crate) fn generic_counts(&self) -> BTreeMap<String, u64> {
-        let mut named: BTreeMap<String, u64> = BTreeMap::new();
-        for unit in self.named_units() {
-            *named.entry(unit.kind().to_owned()).or_default() += 1;
-        }
-
-        let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-        for resource in self.generic_resources() {
-            if let GenericResource::Discrete {
-                kind,
-                value: value @ 1..,
-            } = resource
-            {
-                let count = counts.entry(kind).or_default();
-                *count = count.saturating_add(value);
-            }
-        }
-        counts.append(&mut named);
-        counts
-    }
-
-    pub(crate) fn named_units(&self) -> BTreeSet<GenericResource> {
-        self.generic_resources()
-            .filter(|resource| matches!(resource, GenericResource::Named { .. }))
-            .collect()
-    }
-
-    fn generic_resources(&self) -> impl Iterator<Item = GenericResource> {
-        let entries = self.extra.get(FIELD).and_then(Value::as_array);
-        entries
-            .into_iter()
-            .flatten()
-            .filter_map(GenericResource::from_json)
-    }
+/// Reads `GenericResources`, with `null` wherever Docker's clients send it.
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<GenericResource>, D::Error> {
+    let entries: Vec<Value> = nullable(deserializer)?;
+    entries
+        .iter()
+        .map(|entry| GenericResource::from_json(entry).ok_or_else(|| D::Error::custom(INVALID)))
+        .collect()
 }
 
-const FIELD: &str = "GenericResources";
+pub(super) const INVALID: &str =
+    "invalid generic resource: ask for a kind and a count, such as GPU=1";

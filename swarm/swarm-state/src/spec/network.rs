@@ -86,7 +86,7 @@ pub fn max_mtu(options: &Labels) -> Result<Option<u16>, String> {
 }
 
 /// The options of overlay networks.
-pub const NETWORK_OPTIONS: [&str; 5] = ["encrypted", "plane", "layout", MTU_OPTION, VXLAN_ID_LIST];
+pub const NETWORK_OPTIONS: [&str; 4] = ["encrypted", "plane", MTU_OPTION, VXLAN_ID_LIST];
 
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 

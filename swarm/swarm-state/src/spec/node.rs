@@ -53,13 +53,6 @@ pub struct NodeDescription {
     /// Whether the node only connects attachments, and so gets no tasks. Docker has no such field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_no_runtime: bool,
-    /// Whether the node's version can apply [`Operation::Reserve`](crate::Operation::Reserve). Docker has no
-    /// such field.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub supports_reservations: bool,
-    /// The same for [`Operation::WriteStore`](crate::Operation::WriteStore).
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub supports_store: bool,
     /// The version of the node's formats and protocols. Docker has no such field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub installed: Option<InstalledVersion>,

@@ -67,7 +67,10 @@ impl LabelPlace {
         if is_compound(&word, DENY, FROM) || is_compound(&word, DENY, TO) {
             return Err(IgnoredLabelError::DenyRule { key });
         }
-        let Some(meant) = meant_label(&word, value) else {
+
+        // In `allow:from`, the colon is a typing error and not the start of a value.
+        let whole = letters_of(&key.replace([':', '='], "-"));
+        let Some(meant) = meant_label(&word, value).or_else(|| meant_label(&whole, value)) else {
             return Ok(());
         };
 

@@ -24,7 +24,7 @@ pub fn parse_duration(mut text: &str) -> Option<Duration> {
     text.is_empty().then_some(Duration::from_secs(seconds))
 }
 
-/// The delay of a service with these labels. Older managers accepted any value, so an invalid one means none.
+/// The delay of a service with these labels.
 pub(crate) fn shutdown_delay(labels: &Labels) -> Duration {
     labels
         .get(SHUTDOWN_DELAY_LABEL)

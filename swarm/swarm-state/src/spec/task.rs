@@ -1,7 +1,10 @@
 //! The specification of a service's tasks.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
+use super::generic_resources::{self, GenericResource};
 use super::keyword::keywords;
 use super::lenient::{is_default, nullable};
 use super::platform::Platform;
@@ -119,9 +122,62 @@ pub struct ResourceLimits {
     /// Bytes of memory.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub memory_bytes: i64,
+    /// What a node offers or a task reserves besides those, such as GPUs.
+    #[serde(
+        deserialize_with = "generic_resources::deserialize",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    pub generic_resources: Vec<GenericResource>,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
+}
+
+impl ResourceLimits {
+    /// Checks the generic resources that a service asks for.
+    ///
+    /// # Errors
+    /// Returns a message for the user unless each is a kind and a count.
+    pub fn check_generic_request(&self) -> Result<(), &'static str> {
+        for resource in &self.generic_resources {
+            let kind = resource.kind();
+            let is_count = matches!(resource, GenericResource::Discrete { .. });
+            if !is_count || kind.is_empty() || kind.contains(['=', '\0']) {
+                return Err(generic_resources::INVALID);
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of units of each kind that has any. If a kind has named units, only those count.
+    pub(crate) fn generic_counts(&self) -> BTreeMap<String, u64> {
+        let mut named: BTreeMap<String, u64> = BTreeMap::new();
+        for unit in self.named_units() {
+            *named.entry(unit.kind().to_owned()).or_default() += 1;
+        }
+
+        let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+        for resource in &self.generic_resources {
+            if let GenericResource::Discrete {
+                kind,
+                value: value @ 1..,
+            } = resource
+            {
+                let count = counts.entry(kind.clone()).or_default();
+                *count = count.saturating_add(*value);
+            }
+        }
+        counts.append(&mut named);
+        counts
+    }
+
+    pub(crate) fn named_units(&self) -> BTreeSet<GenericResource> {
+        self.generic_resources
+            .iter()
+            .filter(|resource| matches!(resource, GenericResource::Named { .. }))
+            .cloned()
+            .collect()
+    }
 }
 
 /// When an ended task is replaced.

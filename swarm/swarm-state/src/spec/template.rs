@@ -220,10 +220,7 @@ fn meter_pipeline(pipe: &mut PipeNode) -> usize {
 
 fn meter_expression(expression: &mut Expr) -> usize {
     let cost = match expression {
-        Expr::Field(_, path) => {
-            join_label_key(path);
-            names_len(path)
-        }
+        Expr::Field(_, path) => names_len(path),
         Expr::Variable(_, name, path) => name.len() + names_len(path),
         Expr::Pipe(_, pipe) => meter_pipeline(pipe),
         Expr::Chain(_, inner, path) => meter_expression(inner) + names_len(path),
@@ -235,18 +232,6 @@ fn meter_expression(expression: &mut Expr) -> usize {
 
 fn names_len(names: &[SmolStr]) -> usize {
     names.iter().map(|name| name.len() + 1).sum()
-}
-
-/// Go reads `.Service.Labels.a.b` as a field of the label `a`, which is an error. Our version 0.2
-/// read it as the label `a.b`, and stored services may rely on that.
-fn join_label_key(path: &mut Vec<SmolStr>) {
-    if let [service, labels, _, _, ..] = path.as_slice()
-        && service == "Service"
-        && labels == "Labels"
-    {
-        let key = path.split_off(2).join(".");
-        path.push(key.into());
-    }
 }
 
 /// The library has maps instead of structs, but Go prints `{{.Node.Platform}}` as `{x86_64 linux}`.

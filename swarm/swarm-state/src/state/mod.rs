@@ -43,9 +43,6 @@ use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp}
 /// ```
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct State {
-    /// The oldest format that can hold this state, at most [`SNAPSHOT_FORMAT`].
-    #[serde(deserialize_with = "check_format")]
-    pub(crate) format: u32,
     pub(crate) index: u64,
     pub(crate) now: Timestamp,
     /// The leader's clock when it proposed the last entry.
@@ -105,7 +102,6 @@ impl State {
     /// Creates an empty state, without a cluster.
     pub fn new() -> Self {
         Self {
-            format: FIRST_FORMAT,
             index: 0,
             now: Timestamp::default(),
             leader_clock: None,
@@ -175,15 +171,9 @@ impl State {
     ///
     /// # Errors
     ///
-    /// The input is not a snapshot, or its format is too new.
+    /// The input is not a snapshot.
     pub fn from_json(snapshot: &[u8]) -> Result<Self, serde_json::Error> {
-        let mut state: Self = serde_json::from_slice(snapshot)?;
-
-        // A version without the store may have begun the epoch and written this snapshot.
-        if let Some(cluster) = &state.cluster {
-            state.store.enter(cluster.epoch);
-        }
-        Ok(state)
+        serde_json::from_slice(snapshot)
     }
 
     /// Index of the last entry that was applied.
@@ -275,24 +265,6 @@ impl State {
     /// Whether the node was removed, in which case its certificate is no longer accepted.
     pub fn was_removed(&self, node: NodeId) -> bool {
         self.removed_nodes.contains(&node)
-    }
-}
-
-/// Increase this whenever the state gains a field that older managers must not ignore. They stop when
-/// they receive a snapshot in a newer format.
-const SNAPSHOT_FORMAT: u32 = STORE_FORMAT;
-const FIRST_FORMAT: u32 = 1;
-/// Only used once the first reservation exists, so that older managers can keep up during an upgrade.
-pub(crate) const RESERVATIONS_FORMAT: u32 = 2;
-/// Likewise, only used after the first write to the store.
-pub(crate) const STORE_FORMAT: u32 = 3;
-
-fn check_format<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
-    match u32::deserialize(deserializer)? {
-        known @ ..=SNAPSHOT_FORMAT => Ok(known.max(FIRST_FORMAT)),
-        newer => Err(serde::de::Error::custom(format!(
-            "the snapshot has the newer format {newer}; update this manager"
-        ))),
     }
 }
 

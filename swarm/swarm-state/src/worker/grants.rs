@@ -105,11 +105,6 @@ impl Grants {
         request: &AttachRequest,
         is_in_use: impl Fn(TaskId) -> bool,
     ) -> Option<TaskId> {
-        // Older managers could not record another owner or other names later.
-        if !assignment.allows_reservations {
-            return self.previous(assignment, request, is_in_use);
-        }
-
         self.usable(assignment, request, is_in_use)
             .filter(|grant| is_spare(grant) || has_same_role(grant, request))
             .max_by_key(|grant| {
@@ -206,7 +201,6 @@ impl Grants {
         let mut spares: BTreeMap<NetworkId, usize> =
             running.iter().map(|(network, _)| (*network, 0)).collect();
 
-        let may_reserve = assignment.allows_reservations && !self.is_leaving;
         let mut dormant = 0;
         let mut namesakes: BTreeMap<(NetworkId, &str), usize> = BTreeMap::new();
         let mut changes = Vec::new();
@@ -227,7 +221,7 @@ impl Grants {
                 }
             };
 
-            if !is_wanted || !may_reserve || self.void.contains(grant) {
+            if !is_wanted || self.is_leaving || self.void.contains(grant) {
                 // A released grant can never be used again, so every future version of it is void too.
                 self.void.insert(grant.id, u64::MAX);
                 changes.push(GrantChange::Release(grant.id));
@@ -249,7 +243,7 @@ impl Grants {
         // not give it any elsewhere.
         for (network, count) in spares {
             let missing = Reservation::SPARES_PER_NETWORK.saturating_sub(count);
-            if may_reserve
+            if !self.is_leaving
                 && missing > 0
                 && assignment
                     .own_attachments()

@@ -575,11 +575,9 @@ impl Established {
 }
 
 fn assigned_managers(assignment: &Assignment) -> impl Iterator<Item = Manager> {
-    assignment.managers.iter().filter_map(|(node, addr)| {
-        Some(Manager {
-            node: Some(*node),
-            addr: addr.parse().ok()?,
-        })
+    assignment.managers.iter().map(|&(node, addr)| Manager {
+        node: Some(node),
+        addr,
     })
 }
 

@@ -206,8 +206,11 @@ impl TaskSupervisor {
             // The task was started before, but the runtime has no trace of it. A task runs at most once, so
             // fail it and leave the replacement to the managers.
             (TaskHistory::Unknown, Some(state)) if state >= TaskState::Starting => {
-                let error = Task::NODE_RESTARTED.to_owned();
-                supervisor.finish(error_status(TaskState::Failed, "started", error));
+                let error = "the node restarted".to_owned();
+                supervisor.finish(TaskStatus {
+                    is_node_at_fault: true,
+                    ..error_status(TaskState::Failed, "started", error)
+                });
             }
             (TaskHistory::Unknown, Some(_)) => {
                 supervisor.report(status(TaskState::Preparing, "preparing"));
@@ -622,7 +625,10 @@ fn exit_status(TaskExit { code, cause }: TaskExit) -> TaskStatus {
         Some(cause) if code == 0 => format!("task: {cause}"),
         Some(cause) => format!("task: non-zero exit ({code}): {cause}"),
     };
-    error_status(TaskState::Failed, "started", error)
+    TaskStatus {
+        is_node_at_fault: cause == ExitCause::Engine,
+        ..error_status(TaskState::Failed, "started", error)
+    }
 }
 
 const fn explain(cause: ExitCause) -> Option<&'static str> {
@@ -632,7 +638,7 @@ const fn explain(cause: ExitCause) -> Option<&'static str> {
         ExitCause::StopTimeout => {
             Some("killed because it did not stop within its grace period; see --stop-grace-period")
         }
-        ExitCause::Engine => Some(Task::ENGINE_FAILED),
+        ExitCause::Engine => Some("the container engine has stopped, or has lost the container"),
     }
 }
 

@@ -4,16 +4,16 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
 use swarm_state::object::{AttachmentReport, NetworkAttachment};
-use swarm_state::spec::PolicyDefault;
-use swarm_state::{Operation, ServiceId, assignment};
+use swarm_state::spec::{NodeRole, PolicyDefault};
+use swarm_state::{Operation, ServiceId, Version, assignment};
 
 use crate::support::{World, web};
 
 #[test]
-fn a_label_that_looks_like_ours_works_or_is_rejected_before_the_proposal() {
-    let ours = "allow-from=api policy-mode=audit publish-on=lo virtual-ip=10.0.0.9 loopback-only= \
+fn a_label_that_looks_like_ours_works_or_is_rejected() {
+    let ours = "allow-from=api policy-mode=audit publish-on=lo virtual-ip=10.5.0.9 loopback-only= \
         audit-allow-from=api audit-allow-to=none audit-publish-from=none";
-    let misspelled = "publish_on=lo Publish-On=lo published-on=lo allowed-from=api allowFrom=api \
+    let misspelled = "publish_on=lo Publish-On=lo published-on=lo allowed-from=api allowFrom=api allow:from=api \
         published-from=none deny-from=api swarm.allow-from=api com.docker.swarm.allow_to=none \
         policy.allow-to=none allow-from:api= allow-from.2=api virtual_ip=x task-address=10.0.0.9 \
         lb_policy=x lb-polcy=prefer-local policy_mode=audit policy=audit \
@@ -26,8 +26,9 @@ fn a_label_that_looks_like_ours_works_or_is_rejected_before_the_proposal() {
         audit=true audit-to=ops@example.com";
 
     let mut world = World::new(1);
-    upgrade(&mut world);
-    let id = world.create_service(service("db", &json!({"LB-Policy": "old"}), &[]));
+    world.create_network(json!({"Name": "net", "IPAM": {"Config": [{"Subnet": "10.5.0.0/24"}]}}));
+    let id = world.create_service(service("db", &json!({}), &["net"]));
+    let version = world.state.service(id).unwrap().meta.version;
     for (labels, expected) in [
         (ours, [true, false, false]),
         (
@@ -40,23 +41,24 @@ fn a_label_that_looks_like_ours_works_or_is_rejected_before_the_proposal() {
         for label in labels.split(' ') {
             let (key, value) = label.split_once('=').unwrap();
             let update = |pointer| {
-                let mut spec = service("db", &json!({"LB-Policy": "old"}), &[]);
+                let mut spec = service("db", &json!({}), &["net"]);
                 spec.pointer_mut(pointer).unwrap()["Labels"][key] = json!(value);
                 let spec = serde_json::from_value(spec).unwrap();
                 Operation::UpdateService {
                     id,
-                    version: 0,
+                    version,
                     spec,
                     rollback: false,
                 }
             };
             let network = Operation::CreateNetwork {
                 id: swarm_state::NetworkId::from_random(world.bits()),
-                spec: serde_json::from_value(json!({"Labels": {key: value}})).unwrap(),
+                spec: serde_json::from_value(json!({"Name": "new", "Labels": {key: value}}))
+                    .unwrap(),
             };
 
             let operations = [update(""), update("/TaskTemplate/ContainerSpec"), network];
-            let accepted = operations.map(|operation| world.state.check_labels(&operation).is_ok());
+            let accepted = operations.map(|operation| world.clone().apply(operation).is_ok());
             assert_eq!(accepted, expected, "{label}");
         }
     }
@@ -130,70 +132,70 @@ fn a_label_that_would_leave_a_service_open_is_rejected() {
 }
 
 #[test]
-fn a_name_means_the_service_of_the_own_stack_even_after_its_removal() {
+fn the_policy_stays_closed_when_a_client_is_removed_while_a_manager_is_joining() {
     let mut world = World::new(1);
     world.create_network(json!({"Name": "net"}));
-    let labels = json!({"allow-from": "api:80", "com.docker.stack.namespace": "shop"});
+    let mut labels = json!({"com.docker.stack.namespace": "shop"});
+    let own = world.create_service(service("shop_api", &labels, &["net"]));
+    world.create_service(web("api", 1, 0, &["net"]));
+    labels["allow-from"] = json!("api:80");
     let db = world.create_service(service("shop_db", &labels, &["net"]));
     world.settle();
-    let task = world.running(db)[0].id;
 
-    let clients = |world: &World| {
-        let assignment = assignment(&world.state, world.nodes[0]).unwrap();
-        let policy = &assignment.task(task).unwrap().access;
-        assert_eq!(*policy, assignment.service(db).unwrap().access);
-        policy.allow_from.as_ref().unwrap().to_string()
-    };
-    assert_eq!(clients(&world), "api:80/tcp");
-    assert_eq!(
-        world
-            .state
-            .unknown_clients(world.state.service(db).unwrap()),
-        ["api"]
-    );
+    let manager = world.begin_join(NodeRole::Manager);
+    world.ok(Operation::RemoveService { id: own });
+    assert_eq!(assigned_clients(&world, db), "shop_api:80/tcp");
 
-    let id = world.create_service(web("shop_api", 1, 0, &[]));
-    assert_eq!(clients(&world), "shop_api:80/tcp");
+    let stopping = assignment(&world.state, world.nodes[0]).unwrap();
+    assert_eq!(stopping.service(own).unwrap().virtual_ips.len(), 1);
 
-    // While a manager is old, the state must be the one that it arrives at.
-    world.ok(Operation::RemoveService { id });
-    assert_eq!(clients(&world), "api:80/tcp");
-
-    upgrade(&mut world);
-    let id = world.create_service(web("shop_api", 1, 0, &[]));
-    world.create_service(web("api", 1, 0, &["net"]));
-    world.ok(Operation::RemoveService { id });
-    world.scale(db, 1);
-    assert_eq!(clients(&world), "shop_api:80/tcp");
-
-    world.update_service(db, |spec| {
-        drop(spec.labels.insert("allow-from".into(), "none".into()))
-    });
+    world.register(manager, Version::current()).unwrap();
     world.settle();
-    assert_eq!(world.running(db)[0].id, task);
-    assert_eq!(clients(&world), "none");
+    assert_eq!(assigned_clients(&world, db), "shop_api:80/tcp");
 }
 
 #[test]
-fn lists_to_audit_reach_new_nodes_and_change_nothing_for_old_ones() {
-    let mut world = World::new(1);
-    world.create_service(web("shop_api", 0, 0, &[]));
+fn a_name_means_the_same_whichever_services_come_and_go() {
+    for order in [["api", "shop_api"], ["shop_api", "api"]] {
+        let mut world = World::new(1);
+        world.create_network(json!({"Name": "net"}));
+        let labels = json!({"allow-from": "api:80, /api:81", "com.docker.stack.namespace": "shop"});
+        let db = world.create_service(service("shop_db", &labels, &["net"]));
+        world.settle();
+        let task = world.running(db)[0].id;
 
-    // Old managers apply a malformed list, so new ones have to as well.
+        let meaning = "shop_api:80/tcp, api:81/tcp";
+        assert_eq!(assigned_clients(&world, db), meaning);
+
+        let mut clients = Vec::new();
+        for name in order {
+            clients.push(world.create_service(web(name, 1, 0, &["net"])));
+            world.settle();
+            assert_eq!(assigned_clients(&world, db), meaning);
+        }
+
+        for id in clients {
+            assert_eq!(clients_after(&mut world, db, "none", false), "none");
+            world.ok(Operation::RemoveService { id });
+            assert_eq!(clients_after(&mut world, db, "none", true), meaning);
+        }
+        assert_eq!(world.running(db)[0].id, task);
+    }
+}
+
+#[test]
+fn lists_to_audit_reach_the_nodes_with_full_names() {
+    let mut world = World::new(1);
     let labels = json!({
-        "com.docker.stack.namespace": "shop",
-        "allow-from": "api", "audit-allow-from": "api:80", "audit-allow-to": "?",
+        "com.docker.stack.namespace": "shop", "allow-from": "api", "audit-allow-from": "api:80",
     });
     world.create_service(service("shop_db", &labels, &[]));
     world.settle();
 
     let task = assignment(&world.state, world.nodes[0]).unwrap().tasks[0].clone();
     let sent = serde_json::to_value(&task).unwrap();
-    assert_eq!(
-        sent["access"],
-        json!({"allow_from": "shop_api", "allow_to": null, "publish_from": null, "is_audit": false})
-    );
-    assert_eq!(sent["audit"]["allow_from"], "shop_api:80/tcp");
+    assert_eq!(sent["access"]["allow_from"], "shop_api");
+    assert_eq!(sent["access"]["audit_allow_from"], "shop_api:80/tcp");
     assert_eq!(serde_json::from_value(sent).ok(), Some(task));
 }
 
@@ -237,7 +239,8 @@ fn the_tasks_of_a_removed_service_stay_known_until_they_have_exited() {
         let assignment = assignment(&world.state, *node).unwrap();
         let api = assignment.service(id).unwrap();
         assert_eq!((api.name.as_str(), api.tasks.len()), ("api", 1));
-        assert!(api.is_removed && api.ports.is_empty() && api.virtual_ips.is_empty());
+        assert!(api.is_removed && api.ports.is_empty());
+        assert!(!api.virtual_ips.is_empty());
     }
 
     world.settle();
@@ -250,30 +253,34 @@ fn the_tasks_of_a_removed_service_stay_known_until_they_have_exited() {
 }
 
 #[test]
-fn a_stack_hides_a_plain_name_but_not_the_name_of_another_stacks_service() {
+fn a_suggested_name_admits_exactly_the_client_that_was_observed() {
     let mut world = World::new(1);
+    world.create_network(json!({"Name": "net"}));
     let in_stack = |stack| json!({"com.docker.stack.namespace": stack});
-    let mut labels = in_stack("shop");
-    labels["allow-from"] = json!("api, edge_proxy");
-
-    let db = world.create_service(service("shop_db", &labels, &[]));
-    world.create_service(service("api", &json!({}), &[]));
+    let db = world.create_service(service("shop_db", &in_stack("shop"), &["net"]));
+    let plain = world.create_service(service("api", &json!({}), &[]));
     for (name, stack) in [
         ("shop_api", "shop"),
+        ("shop_none", "shop"),
         ("edge_proxy", "edge"),
         ("shop_edge_proxy", "shop_edge"),
     ] {
         world.create_service(service(name, &in_stack(stack), &[]));
     }
 
-    let db = world.state.service(db).unwrap();
-    let clients = world.state.access_of(db).allow_from.unwrap();
-    assert_eq!(clients.to_string(), "shop_api, edge_proxy");
-
-    // A suggested label must never allow a different service than the one that was observed.
-    let names =
-        ["shop_api", "api", "shop_edge_proxy"].map(|name| world.state.name_for_policy(db, name));
-    assert_eq!(names, ["api", "/api", "shop_edge_proxy"]);
+    for (client, entry) in [
+        ("shop_api", "api"),
+        ("api", "/api"),
+        ("shop_none", "/shop_none"),
+        ("edge_proxy", "/edge_proxy"),
+        ("shop_edge_proxy", "/shop_edge_proxy"),
+        ("swarm.host", "swarm.host"),
+    ] {
+        let state = &world.state;
+        let suggested = [db, plain].map(|id| state.name_for_policy(&state.services()[&id], client));
+        assert_eq!(suggested, [entry, client]);
+        assert_eq!(clients_after(&mut world, db, entry, false), client);
+    }
 }
 
 #[test]
@@ -281,7 +288,6 @@ fn a_name_in_the_own_stack_never_admits_another_stacks_service() {
     let in_stack = |stack| json!({"com.docker.stack.namespace": stack});
     for entry in ["edge_proxy", "./edge_proxy"] {
         let mut world = World::new(1);
-        upgrade(&mut world);
         let mut labels = in_stack("shop");
         labels["allow-from"] = json!(entry);
         let db = world.create_service(service("shop_db", &labels, &[]));
@@ -446,34 +452,12 @@ fn mac_addresses_also_protect_the_policy_of_an_attachment() {
 }
 
 #[test]
-fn a_stacks_new_service_cannot_take_over_the_name_of_an_outside_client() {
+fn groups_and_the_host_get_no_prefix_in_a_stack() {
     let mut world = World::new(1);
-    upgrade(&mut world);
-    world.create_network(json!({"Name": "net"}));
-    let labels = json!({"allow-from": "api", "com.docker.stack.namespace": "shop"});
-    let db = world.create_service(service("shop_db", &labels, &["net"]));
-    let outside = world.create_service(web("api", 1, 0, &["net"]));
-
-    let create = Operation::CreateService {
-        id: ServiceId::from_random(world.bits()),
-        spec: serde_json::from_str(&web("shop_api", 1, 0, &["net"])).unwrap(),
-    };
-
-    // In a first deployment, the server may come first. It has admitted nobody until it runs.
-    world.state.check_labels(&create).unwrap();
-    world.settle();
-    assert!(world.state.check_labels(&create).is_err());
-    assert!(world.refused(create.clone()).contains("write ./api"));
-
-    world.ok(Operation::RemoveService { id: outside });
-    world.scale(db, 2);
-    assert!(world.refused(create.clone()).contains("write ./api"));
-
-    let explicit = "/api, ./api, ./*, edge/*, swarm.host, *";
-    world.update_service(db, |spec| {
-        drop(spec.labels.insert("allow-from".into(), explicit.into()))
-    });
-    world.ok(create);
+    let list = "/api, ./api, ./*, edge/*, swarm.host, *";
+    let labels = json!({"allow-from": list, "com.docker.stack.namespace": "shop"});
+    let db = world.create_service(service("shop_db", &labels, &[]));
+    world.create_service(web("shop_api", 1, 0, &[]));
 
     let db = world.state.service(db).unwrap();
     let clients = world.state.access_of(db).allow_from.unwrap();
@@ -482,38 +466,6 @@ fn a_stacks_new_service_cannot_take_over_the_name_of_an_outside_client() {
         "api, shop_api, shop/*, edge/*, swarm.host, *"
     );
     assert_eq!(world.state.unknown_clients(db), ["api", "edge/*"]);
-}
-
-#[test]
-fn a_rollback_restores_what_a_name_meant() {
-    for meant in ["shop_api", "api"] {
-        let mut world = World::new(1);
-        upgrade(&mut world);
-        world.create_network(json!({"Name": "net"}));
-        world.create_service(web("api", 1, 0, &["net"]));
-        let own = web("shop_api", 1, 0, &["net"]);
-        let existing = (meant == "shop_api").then(|| world.create_service(&own));
-
-        let labels = json!({"allow-from": "api", "com.docker.stack.namespace": "shop"});
-        let db = world.create_service(service("shop_db", &labels, &["net"]));
-        world.settle();
-        world.update_service(db, |spec| {
-            spec.labels.insert("allow-from".into(), "none".into());
-        });
-
-        if let Some(id) = existing {
-            world.ok(Operation::RemoveService { id });
-        } else {
-            world.create_service(&own);
-        }
-
-        // The name survives rollbacks and unrelated updates. Written anew, it means the stack's own service.
-        for (rollback, expected) in [(true, meant), (true, "none"), (true, meant), (false, meant)] {
-            assert_eq!(clients_after(&mut world, db, "api", rollback), expected);
-        }
-        clients_after(&mut world, db, "none", false);
-        assert_eq!(clients_after(&mut world, db, "api", false), "shop_api");
-    }
 }
 
 fn clients_after(world: &mut World, id: ServiceId, list: &str, rollback: bool) -> String {
@@ -526,9 +478,16 @@ fn clients_after(world: &mut World, id: ServiceId, list: &str, rollback: bool) -
         spec,
         rollback,
     });
+    world.settle();
+    assigned_clients(world, id)
+}
 
-    let policy = world.state.access_of(world.state.service(id).unwrap());
-    policy.allow_from.unwrap().to_string()
+/// The `allow-from` that the first node enforces for a service.
+fn assigned_clients(world: &World, id: ServiceId) -> String {
+    let assignment = assignment(&world.state, world.nodes[0]).unwrap();
+    let policy = &assignment.task(world.running(id)[0].id).unwrap().access;
+    assert_eq!(*policy, assignment.service(id).unwrap().access);
+    policy.allow_from.as_ref().unwrap().to_string()
 }
 
 #[test]
@@ -561,7 +520,6 @@ fn a_closed_network_closes_its_services_and_says_when_that_ends() {
         world.create_network(json!({"Name": "net", "Labels": {"policy-default": "closed"}}));
     world.create_network(json!({"Name": "other"}));
     let id = world.create_service(service("db", &json!({}), &["net", "other"]));
-    assert!(world.state.check_older_node().is_err());
 
     let neighbour = world.create_service(web("neighbour", 1, 0, &["other"]));
     world.settle();
@@ -598,60 +556,6 @@ fn a_closed_network_closes_its_services_and_says_when_that_ends() {
         default: PolicyDefault::Open,
     });
     assert!(reply.changes[1].policy_warning().is_some());
-    assert!(world.state.check_older_node().is_ok());
-}
-
-#[test]
-fn newer_policies_and_older_nodes_exclude_each_other() {
-    for labels in [
-        json!({"allow-to": "internet"}),
-        json!({"allow-from": "shop/*"}),
-        json!({"allow-from": "swarm.host"}),
-    ] {
-        let mut world = World::new(2);
-        let create = Operation::CreateService {
-            id: ServiceId::from_random(world.bits()),
-            spec: serde_json::from_value(service("db", &labels, &[])).unwrap(),
-        };
-        assert!(world.state.check_labels(&create).is_err());
-
-        upgrade(&mut world);
-        world.state.check_labels(&create).unwrap();
-        world.ok(create);
-        assert!(world.state.check_older_node().is_err());
-    }
-}
-
-#[test]
-fn labels_that_older_nodes_would_ignore_wait_for_the_upgrade() {
-    for labels in [
-        json!({"migrated": "true", "migrated.nodes": "1=node01"}),
-        json!({"shutdown-delay": "20s"}),
-    ] {
-        let mut world = World::new(2);
-        let create = Operation::CreateService {
-            id: ServiceId::from_random(world.bits()),
-            spec: serde_json::from_value(service("db", &labels, &[])).unwrap(),
-        };
-        assert!(world.state.check_labels(&create).is_err());
-
-        upgrade(&mut world);
-        world.state.check_labels(&create).unwrap();
-    }
-}
-
-fn upgrade(world: &mut World) {
-    for id in world.nodes.clone() {
-        let node = world.state.node(id).unwrap().clone();
-        let mut description = Box::new(node.description);
-        description.supports_store = true;
-        world.ok(Operation::RegisterNode {
-            id,
-            description,
-            addr: node.status.addr.unwrap(),
-            data_path_addr: None,
-        });
-    }
 }
 
 fn service(name: &str, labels: &Value, networks: &[&str]) -> Value {

@@ -242,27 +242,8 @@ fn members_follow_the_changes_of_their_service() {
 }
 
 #[test]
-fn with_older_managers_a_service_takes_its_name_from_attachments_while_it_exists() {
-    let (mut world, _) = swarm();
-    let id = attach(&mut world, 0, "web", |request| {
-        request.aliases = vec!["mine".into()]
-    })
-    .id;
-
-    let service = create_web(&mut world);
-    assert_eq!(world.state.attachments()[&id].interface.aliases, ["mine"]);
-
-    world.ok(Operation::RemoveService { id: service });
-    assert_eq!(
-        world.state.attachments()[&id].interface.aliases,
-        ["web", "mine"]
-    );
-}
-
-#[test]
 fn an_attachment_keeps_the_names_that_it_had_first() {
     let (mut world, _) = swarm();
-    update_manager(&mut world);
     world.create_network(json!({"Name": "back"}));
     let ledger = attach(&mut world, 1, "ledger", |request| {
         request.aliases = vec!["DB".into()]
@@ -282,7 +263,6 @@ fn an_attachment_keeps_the_names_that_it_had_first() {
 #[test]
 fn an_optional_alias_never_gets_the_name_or_the_membership_of_a_service() {
     let (mut world, _) = swarm();
-    update_manager(&mut world);
     let service = create_web(&mut world);
 
     let wiki = attach(&mut world, 1, "wiki", |request| {
@@ -430,15 +410,6 @@ fn swarm() -> (World, NetworkId) {
     let spec = json!({"Name": "app", "Attachable": true, "EnableIPv6": true, "IPAM": ipam});
     let app = world.create_network(spec);
     (world, app)
-}
-
-/// Writes the entry with which a leader announces that all managers have the current version.
-fn update_manager(world: &mut World) {
-    world.ok(Operation::Reserve {
-        node: world.nodes[0],
-        dormant: Vec::new(),
-        spares: Vec::new(),
-    });
 }
 
 fn report(world: &mut World, node: usize, id: TaskId, report: AttachmentReport) {

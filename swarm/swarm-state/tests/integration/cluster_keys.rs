@@ -84,7 +84,7 @@ fn former_managers_are_known_until_the_key_is_replaced() {
         world.ok(Operation::SetManager {
             node,
             raft_id,
-            addr: "192.168.99.101:2377".to_owned(),
+            addr: "192.168.99.101:2377".parse().unwrap(),
         });
     }
     world.ok(Operation::UnsetManager { node: second });
@@ -104,7 +104,7 @@ fn former_managers_are_known_until_the_key_is_replaced() {
     world.ok(Operation::SetManager {
         node: third,
         raft_id: 4,
-        addr: "192.168.99.102:2377".to_owned(),
+        addr: "192.168.99.102:2377".parse().unwrap(),
     });
     assert_eq!(former(&world), (1, 0), "it is a manager again");
     let tokens = JoinTokens::default();

@@ -53,7 +53,6 @@ fn world() -> World {
     let mut world = World::new(2);
     let node = world.state.node(world.nodes[0]).unwrap().clone();
     let mut description = Box::new(node.description);
-    description.supports_store = true;
     description.container_engine = Some(ContainerEngine::default());
     description.resources = serde_json::from_value(json!({"GenericResources": offered})).unwrap();
     world.ok(Operation::RegisterNode {

@@ -61,14 +61,6 @@ fn commands_of_newer_managers_are_refused_if_a_part_is_unknown() {
 }
 
 #[test]
-fn a_snapshot_of_a_newer_format_is_refused() {
-    let mut snapshot: Value = serde_json::from_slice(&swarm_state::State::new().to_json()).unwrap();
-    snapshot["format"] = 1000.into();
-    let error = swarm_state::State::from_json(snapshot.to_string().as_bytes()).unwrap_err();
-    assert!(error.to_string().contains("update this manager"), "{error}");
-}
-
-#[test]
 fn null_absent_and_empty_are_the_same() {
     let absent: ServiceSpec = serde_json::from_str("{}").unwrap();
     let null = r#"{"Name":null,"Labels":null,"TaskTemplate":null,"Mode":null,"EndpointSpec":null,"Networks":null}"#;

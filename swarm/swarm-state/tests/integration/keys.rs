@@ -93,10 +93,6 @@ fn unsupported_options_are_refused() {
     let mut world = World::new(1);
     for (options, text) in [
         (
-            json!({"layout": "macvlan"}),
-            "invalid layout \"macvlan\": leave the option out; every task has a veth pair, on which its host checks what it sends",
-        ),
-        (
             json!({"plane": "ebpf"}),
             "invalid plane \"ebpf\": use auto, kernel or user",
         ),

@@ -294,7 +294,7 @@ fn a_demoted_manager_is_removed_from_the_raft_group() {
     test.world.ok(Operation::SetManager {
         node,
         raft_id: 2,
-        addr: "192.168.99.101:2377".to_owned(),
+        addr: "192.168.99.101:2377".parse().unwrap(),
     });
     test.run(200);
     assert!(test.removals.is_empty());
@@ -315,7 +315,7 @@ fn demoted_managers_are_removed_in_turn() {
         test.world.ok(Operation::SetManager {
             node,
             raft_id,
-            addr: format!("192.168.99.{raft_id}:2377"),
+            addr: format!("192.168.99.{raft_id}:2377").parse().unwrap(),
         });
     }
     test.run(350);

@@ -119,8 +119,8 @@ proptest! {
         // all releases are acknowledged, or their quarantine is over
         world.now = world.now.plus(Duration::from_secs(61));
         world.ok(Operation::Tick {});
-        let marks = world.state.nodes().keys().map(|node| assignment(&world.state, *node).unwrap().release_seq);
-        prop_assert_eq!(marks.sum::<u64>(), 0);
+        let marks = world.state.nodes().keys().filter_map(|node| assignment(&world.state, *node).unwrap().release_seq);
+        prop_assert_eq!(marks.count(), 0);
         replay(&world);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use swarm_state::object::{Task, TaskState, TaskStatus};
+use swarm_state::object::{TaskState, TaskStatus};
 use swarm_state::spec::{Availability, NodeState};
 use swarm_state::{Operation, ServiceId, TaskId, TaskStatusUpdate};
 
@@ -84,7 +84,7 @@ fn a_volume_that_only_the_image_declares_counts_as_data() {
     let (mut world, service, task) = outage(json!({}));
     let status = TaskStatus {
         state: TaskState::Running,
-        message: format!("{}/data", Task::NEW_VOLUMES),
+        new_volumes: vec!["/data".to_owned()],
         ..TaskStatus::default()
     };
     world.ok(Operation::UpdateTaskStatuses {
@@ -109,7 +109,7 @@ fn a_task_that_a_reboot_took_is_replaced_at_once_whatever_its_restart_policy() {
 
     let status = TaskStatus {
         state: TaskState::Failed,
-        err: "the node restarted".to_owned(),
+        is_node_at_fault: true,
         ..TaskStatus::default()
     };
     world.ok(Operation::UpdateTaskStatuses {

@@ -44,13 +44,13 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
         );
         assert_eq!(
             (assigned.release_seq, assigned.detached_networks.len()),
-            (assigned.quarantined[0].release_seq, 0)
+            (Some(assigned.quarantined[0].release_seq), 0)
         );
     }
     let assigned = assignment(&world.state, stranger).unwrap();
     assert_eq!(
         (assigned.release_seq, assigned.quarantined.len()),
-        (0, 0),
+        (None, 0),
         "it is not in the network"
     );
 
@@ -76,11 +76,11 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
     assert!(
         !assigned.addresses.contains_key(&network)
             && assigned.quarantined.len() == 2
-            && assigned.release_seq > 0
+            && assigned.release_seq.is_some()
     );
     assert!(assigned.detached_networks[0].vnis.is_empty());
     assert_eq!(world.acknowledge(), 2);
-    assert_eq!(assignment(&world.state, second).unwrap().release_seq, 0);
+    assert_eq!(assignment(&world.state, second).unwrap().release_seq, None);
     assert_eq!(
         world.state.ipam().quarantine_clock().acked_seq,
         world.state.ipam().release_seq()
@@ -101,7 +101,7 @@ fn acknowledgements_of_nodes_that_are_down_are_not_needed() {
     world.set_node(second, NodeState::Down);
     assert_eq!(
         assignment(&world.state, second).unwrap().release_seq,
-        0,
+        None,
         "nobody waits for it"
     );
     assert_eq!(world.acknowledge_by(&[first]), 1);
@@ -151,10 +151,10 @@ fn an_assignment_contains_only_the_oldest_releases() {
                 .is_sorted_by_key(|released| released.release_seq)
     );
     assert_eq!(
-        assigned.release_seq,
+        assigned.release_seq.unwrap(),
         assigned.quarantined.last().unwrap().release_seq
     );
-    assert!(assigned.release_seq < world.state.ipam().release_seq());
+    assert!(assigned.release_seq.unwrap() < world.state.ipam().release_seq());
     assert_eq!(world.acknowledge(), 1);
     let assigned = assignment(&world.state, world.nodes[0]).unwrap();
     assert!(assigned.quarantined.len() < 100 && assigned.quarantined.len() > 50);

@@ -498,7 +498,7 @@ fn an_assignment_contains_everything_that_a_worker_needs() {
     assert_eq!(vnis, BTreeMap::from([("app", 4097), ("ingress", 4096)]));
     assert!(work.addresses.contains_key(&network));
     assert_eq!((work.nodes.len(), work.managers.len()), (3, 1));
-    assert_eq!(work.managers[0].1, "192.168.99.100:2377");
+    assert_eq!(work.managers[0].1.to_string(), "192.168.99.100:2377");
     let other = world
         .nodes
         .iter()

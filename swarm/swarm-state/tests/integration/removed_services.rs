@@ -17,7 +17,6 @@ fn a_removed_service_keeps_its_vip_and_policy_until_its_tasks_have_exited() {
     expected.is_removed = true;
     assert_eq!(after.service(id), Some(&expected));
     assert_eq!(after.tasks[0].access, before.tasks[0].access);
-    assert!(!after.tasks[0].is_service_unknown);
     assert_eq!(world.state.audit(), [""; 0]);
 
     world.settle();
@@ -45,16 +44,6 @@ fn a_redeployed_service_takes_over_its_fixed_vip_immediately() {
 
 fn world_with_database() -> (World, ServiceId) {
     let mut world = World::new(1);
-    let manager = world.state.node(world.nodes[0]).unwrap().clone();
-    let mut description = Box::new(manager.description);
-    description.supports_store = true;
-    world.ok(Operation::RegisterNode {
-        id: manager.id,
-        description,
-        addr: manager.status.addr.unwrap(),
-        data_path_addr: None,
-    });
-
     world.create_network(json!({"Name": "net", "IPAM": {"Config": [{"Subnet": "10.5.0.0/24"}]}}));
     let id = world.create_service(database());
     world.settle();

@@ -9,7 +9,7 @@ use swarm_state::store::{
     Area, Batch, Condition, KEY_OVERHEAD, MAX_KEY_LEN, MAX_PRIVATE_SIZE, MAX_SHARED_SIZE,
     MAX_VALUE_LEN, Store, WriteBudget,
 };
-use swarm_state::{InstalledVersion, Operation, RequestErrorKind as Kind, State};
+use swarm_state::{Operation, RequestErrorKind as Kind, State};
 
 use crate::support::World;
 
@@ -205,27 +205,6 @@ fn a_copy_that_is_further_behind_than_the_history_gets_everything_in_pages() {
             .flat_map(|page| page.keys)
             .eq(changes.keys)
     );
-}
-
-#[test]
-fn the_store_waits_for_the_last_manager_to_be_upgraded() {
-    let mut world = World::new(2);
-    let manager = world.state.node(world.nodes[0]).unwrap().clone();
-
-    for (supports_store, expected) in [(false, Err(Kind::FailedPrecondition)), (true, Ok(()))] {
-        let mut description = Box::new(manager.description.clone());
-        description.installed = Some(InstalledVersion::current(world.now));
-        description.supports_store = supports_store;
-        world.ok(Operation::RegisterNode {
-            id: manager.id,
-            description,
-            addr: manager.status.addr.unwrap(),
-            data_path_addr: None,
-        });
-
-        let support = world.state.check_store_support();
-        assert_eq!(support.map_err(|error| error.kind), expected);
-    }
 }
 
 fn put(keys: impl IntoIterator<Item: ToString>, len: usize) -> Batch {

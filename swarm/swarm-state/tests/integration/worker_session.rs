@@ -233,10 +233,7 @@ impl SessionTest {
         let (world, now) = (World::new(1), Instant::now());
         let mut assignment = assignment(&world.state, world.nodes[0]).unwrap();
         let ids = (0..managers).map(|i| NodeId::from_random([u8::try_from(i).unwrap(); 16]));
-        assignment.managers = ids
-            .enumerate()
-            .map(|(i, id)| (id, addr(i).to_string()))
-            .collect();
+        assignment.managers = ids.enumerate().map(|(i, id)| (id, addr(i))).collect();
         let session = WorkerSession::new(now, Vec::new(), Some(&assignment));
         Self {
             session,

@@ -2,6 +2,7 @@
 //! of `swarm-docker` use it too.
 #![allow(dead_code, unreachable_pub, reason = "each test uses a part")]
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -13,9 +14,9 @@ use swarm_state::spec::{
     ResourceLimits, ServiceSpec,
 };
 use swarm_state::{
-    AttachRequest, ClusterId, Command, NetworkId, NewNode, NodeId, NodeStatusUpdate, Operation,
-    PlanStep, Reply, ReplyValue, RequestError, ServiceId, State, TaskId, TaskStatusUpdate,
-    Timestamp, assignment, reconcile,
+    AttachRequest, ClusterId, Command, InstalledVersion, NetworkId, NewNode, NodeId,
+    NodeStatusUpdate, Operation, PlanStep, Reply, ReplyValue, RequestError, ServiceId, State,
+    TaskId, TaskStatusUpdate, Timestamp, Version, assignment, reconcile,
 };
 
 #[derive(Clone)]
@@ -78,7 +79,7 @@ impl World {
         hostname: String,
         cluster: Option<Box<Cluster>>,
     ) -> NodeId {
-        let addr = [192, 168, 99, 100 + number].into();
+        let addr = IpAddr::from([192, 168, 99, 100 + number]);
         let role = if number == 0 {
             NodeRole::Manager
         } else {
@@ -102,13 +103,14 @@ impl World {
             self.ok(Operation::SetManager {
                 node: id,
                 raft_id: 1,
-                addr: format!("{addr}:2377"),
+                addr: (addr, 2377).into(),
             });
         } else {
             self.ok(Operation::JoinNode { node: node.clone() });
         }
         let description = NodeDescription {
             hostname: node.hostname,
+            installed: Some(InstalledVersion::current(self.now)),
             platform: Platform {
                 architecture: "x86_64".to_owned(),
                 os: "linux".to_owned(),
@@ -129,6 +131,45 @@ impl World {
         });
         self.nodes.push(id);
         id
+    }
+
+    /// Lets a node join without registering. A manager is in the Raft group by then.
+    pub fn begin_join(&mut self, role: NodeRole) -> NodeId {
+        let id = NodeId::from_random(self.bits());
+        let node = NewNode {
+            id,
+            role,
+            availability: Default::default(),
+            hostname: String::new(),
+            addr: None,
+            networks: Box::default(),
+        };
+        self.ok(Operation::JoinNode { node });
+
+        if role == NodeRole::Manager {
+            self.ok(Operation::SetManager {
+                node: id,
+                raft_id: 99,
+                addr: ([192, 168, 99, 99], 2377).into(),
+            });
+        }
+        id
+    }
+
+    /// Registers a node with this version.
+    pub fn register(&mut self, id: NodeId, version: Version) -> Result<Reply, RequestError> {
+        let node = self.state.node(id).unwrap().clone();
+        let mut description = Box::new(node.description);
+        description.installed = Some(InstalledVersion {
+            version,
+            since: self.now,
+        });
+        self.apply(Operation::RegisterNode {
+            id,
+            description,
+            addr: node.status.addr.unwrap_or([192, 168, 99, 99].into()),
+            data_path_addr: None,
+        })
     }
 
     /// Different for each call.
@@ -235,7 +276,12 @@ impl World {
     pub fn set_node(&mut self, id: NodeId, state: NodeState) {
         let message = String::new();
         self.ok(Operation::SetNodeStatus {
-            nodes: vec![NodeStatusUpdate { id, state, message }],
+            nodes: vec![NodeStatusUpdate {
+                id,
+                state,
+                message,
+                has_left: false,
+            }],
         });
     }
 
@@ -330,7 +376,7 @@ impl World {
             .iter()
             .filter_map(|node| assignment(&self.state, *node));
         let sent = assignments
-            .map(|assignment| (assignment.node, assignment.release_seq))
+            .filter_map(|assignment| Some((assignment.node, assignment.release_seq?)))
             .collect();
         let acks = self.state.acks_to_commit(&sent);
         let count = acks.len();

@@ -103,7 +103,6 @@ pub(super) fn for_docker(snapshot: &Snapshot, report: &mut Report) {
                 "Docker encrypts with IPsec, so the firewalls must admit ESP",
             ),
             ("/Options/plane", "Docker has no option plane"),
-            ("/Options/layout", "Docker has no option layout"),
             (
                 "/ConfigFrom",
                 "Docker needs its configuration-only network on the manager too",

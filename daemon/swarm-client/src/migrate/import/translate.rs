@@ -15,7 +15,7 @@ use crate::migrate::snapshot::{Service, Snapshot};
 pub(super) fn network(spec: &Value, for_docker: bool) -> Value {
     let mut spec = spec.clone();
     if for_docker && let Some(Value::Object(options)) = spec.get_mut("Options") {
-        options.retain(|key, _| key != "plane" && key != "layout");
+        options.remove("plane");
     }
     spec
 }

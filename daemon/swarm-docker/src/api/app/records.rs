@@ -400,7 +400,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_record_of_version_0_2_is_loaded() {
+    async fn the_record_of_version_0_3_is_loaded() {
         let records = Records::new(Path::new(FIXTURES));
         assert!(records.load().await);
 
@@ -426,7 +426,6 @@ mod tests {
         assert_eq!(records.all(), []);
         assert!(records.check_loaded(KEY).is_err());
 
-        // An older version has fewer fields.
         fs::write(&file, format!(r#"{{"container":"{CONTAINER}"}}"#)).unwrap();
         assert!(records.load().await);
         assert_eq!(records.of(CONTAINER).unwrap().key, KEY);
@@ -459,7 +458,7 @@ mod tests {
         }
     }
 
-    const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.2");
+    const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3");
     const KEY: &str = "3f9c1e7a52b4";
     const CONTAINER: &str = "8d1b6f0c4e2a97355c0de7a1b3f49c6e2d8a70b15f3e9c4d6a2b8e0f7c1d5a93";
 }

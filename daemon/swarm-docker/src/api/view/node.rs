@@ -55,7 +55,7 @@ impl NodeView {
                     Some(health) if health.reachable => "reachable",
                     Some(_) => "unreachable",
                 },
-                addr: manager.addr.clone(),
+                addr: manager.addr.to_string(),
             }
         });
 
@@ -63,9 +63,7 @@ impl NodeView {
             meta: MetaView::new(&node.id, node.meta),
             spec: node.spec.clone(),
             description: NodeDescription {
-                supports_reservations: false, // only of interest to the managers
-                supports_store: false,
-                installed: None,
+                installed: None, // only of interest to the managers
                 ..node.description.clone()
             },
             status: NodeStatusView {

@@ -108,11 +108,7 @@ impl TaskView {
             status: TaskStatusView {
                 timestamp: task.status.timestamp,
                 state: state.known_state(task).as_str(),
-                // Clients expect Docker's message, and a new volume is usually no news.
-                message: match task.new_volumes().next() {
-                    Some(_) => "started".to_owned(),
-                    None => task.status.message.clone(),
-                },
+                message: task.status.message.clone(),
                 err: task.status.err.clone(),
                 container_status: container_status(task),
                 port_status: PortStatusView {

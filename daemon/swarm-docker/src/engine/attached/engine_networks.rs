@@ -46,7 +46,7 @@ pub(super) fn check_possible(record: &Record, network: &str) -> Result<(), ApiEr
     }
     let text = format!(
         "this container cannot be in overlay networks and in the network {network} of the container \
-         engine, because an older daemon created it, or because this daemon cannot see the \
+         engine, because the daemon that created it could not see the \
          engine's processes, as in the demo. Use only overlay networks for it"
     );
     Err(ApiError::new(StatusCode::CONFLICT, text))

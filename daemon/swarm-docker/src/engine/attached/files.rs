@@ -37,12 +37,8 @@ pub(super) async fn write_own(
     let hostname = format!("{}\n", record.setting("/Hostname").text(""));
     let contents = [resolv_conf, hosts(record, attachments, defaults), hostname];
     let written = files::with(dir, |dir| {
-        // Containers created by version 0.2 have the files directly in the record's directory.
-        let mut dir = dir.to_owned();
-        if !dir.join("hosts").exists() {
-            dir = EtcDir::new(&dir).path();
-            fs::create_dir_all(&dir)?;
-        }
+        let dir = EtcDir::new(dir).path();
+        fs::create_dir_all(&dir)?;
 
         for (name, content) in EtcDir::FILES.into_iter().zip(contents) {
             let path = dir.join(name);

@@ -28,7 +28,7 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
             managers = state
                 .nodes()
                 .values()
-                .filter_map(|node| Some((node.id, node.manager.as_ref()?.addr.clone())))
+                .filter_map(|node| Some((node.id, node.manager.as_ref()?.addr)))
                 .collect();
         });
     }
@@ -38,7 +38,7 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
         .into_iter()
         .map(|(id, addr)| RemoteManagerView {
             node_id: id.to_string(),
-            addr,
+            addr: addr.to_string(),
         })
         .collect();
 

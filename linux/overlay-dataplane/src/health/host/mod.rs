@@ -160,13 +160,14 @@ impl HostProblems {
 }
 
 /// Checks right now whether the host forwards packets between its workloads and the device `uplink`,
-/// according to `firewall` and the sysctls of the calling thread's namespace.
+/// according to the firewall and the sysctls of the calling thread's namespace.
 ///
 /// [`DataPlane::findings`](crate::DataPlane::findings) reports the same, but some seconds later and
 /// only for the device that leads to the other hosts.
 #[must_use]
-pub fn check_forwarding(firewall: &Firewall, uplink: &str, version: IpVersion) -> Option<Finding> {
-    let of_rules = firewall::examine_forwarded(firewall, &Device::named(uplink), version);
+pub fn check_forwarding(uplink: &str, version: IpVersion) -> Option<Finding> {
+    let rules = Firewall::read().ok()?;
+    let of_rules = firewall::examine_forwarded(&rules, &Device::named(uplink), version);
     of_rules.or_else(|| examine_sysctl(uplink))
 }
 

@@ -21,7 +21,7 @@ pub struct Tunnel {
     /// Whether real traffic, or test packets that look like it, are repeatedly lost on the way to the other host.
     pub is_lossy: bool,
     /// Whether all of the latest test packets arrived. `None` if the other host has not reported on
-    /// them, for example because it has not had its turn yet or runs an older version.
+    /// them, for example because it has not had its turn yet.
     pub passes_traffic: Option<bool>,
     pub(crate) loss: Option<Loss>,
     /// When the other host's last probe or ack arrived, which proves that its data plane was running then.

@@ -1,7 +1,6 @@
 //! The control messages of a survey.
 //!
-//! They share their first byte with the path MTU probes, so the same rules admit them. Older versions
-//! ignore them because of the unknown kind.
+//! They share their first byte with the path MTU probes, so the same rules admit them.
 //!
 //! ```text
 //!   0x01 │ kind │ flag │ 5 zero bytes │ survey id (4 bytes) │ body

@@ -13,8 +13,8 @@
 //!          ◀─────────────────────────── Report   which samples arrived, and how much traffic
 //! ```
 //!
-//! A sample is only considered lost if the peer says so. A peer that is slow, restarting or too old
-//! to take part sends no report, and so cannot cause a false alarm.
+//! A sample is only considered lost if the peer says so. A peer that is slow or restarting
+//! sends no report, and so cannot cause a false alarm.
 //!
 //! Samples cannot imitate everything: they have no application's payload, and do not pass through a
 //! VXLAN device, so a network card's tunnel offloads never touch them. Each report therefore also says

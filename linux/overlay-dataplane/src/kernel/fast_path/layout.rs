@@ -188,11 +188,8 @@ impl Builder<'_> {
                 .sources
                 .insert(replies, Source { vni, mtu, mesh });
 
-            for mac in [endpoint.mac, endpoint.request_mac] {
-                self.layout
-                    .destinations
-                    .insert(Key::in_network(vni, mac, any), destination);
-            }
+            let requests = Key::in_network(vni, endpoint.request_mac, any);
+            self.layout.destinations.insert(requests, destination);
         }
         Some(())
     }

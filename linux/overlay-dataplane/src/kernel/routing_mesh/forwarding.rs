@@ -73,9 +73,7 @@ pub(super) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
                 name.clone(),
                 requests(topology, endpoint, &workload.access, link_index),
             );
-            for mac in [endpoint.mac, endpoint.request_mac] {
-                by_mac = by_mac.verdict(mac, Verdict::Goto(name.clone()));
-            }
+            by_mac = by_mac.verdict(endpoint.request_mac, Verdict::Goto(name));
             let rules = replies(topology, endpoint, ingress_device);
             from_workload.rules.extend(rules);
         }

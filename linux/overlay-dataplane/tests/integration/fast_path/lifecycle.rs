@@ -99,7 +99,7 @@ fn by_default_it_is_off_and_leaves_nothing_behind() {
     assert_ne!(counted_in_switch(&pair), 0);
 }
 
-/// This is how a version without a fast path disables it.
+/// This is how an operator stops the fast path without a daemon.
 #[test(root, programs("ip"))]
 fn it_stops_when_its_link_is_deleted() {
     let pair = Pair::new();

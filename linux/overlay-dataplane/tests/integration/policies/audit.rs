@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use overlay_dataplane::{AccessPolicy, Connections, NetNs, Peer};
+use overlay_dataplane::{AccessPolicy, Connections, NetNs, Peer, Transport};
 use socket2::{Domain, Socket, Type};
 
 use super::{
@@ -202,9 +202,10 @@ fn describe(row: &Connections) -> String {
         Peer::Address(subnet) => subnet.addr().to_string(),
     });
     let suffix = if row.is_routed { " routed" } else { "" };
-    match row.portless_protocol {
-        Some(number) => format!("{client} > {server} protocol {number}{suffix}"),
-        None => format!("{client} > {server} port {}{suffix}", row.port),
+    match row.transport {
+        Transport::Portless(number) => format!("{client} > {server} protocol {number}{suffix}"),
+        Transport::Port(_, port) => format!("{client} > {server} port {port}{suffix}"),
+        Transport::OtherPorts(_) => format!("{client} > {server} other ports{suffix}"),
     }
 }
 

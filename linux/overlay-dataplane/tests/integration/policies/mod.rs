@@ -15,7 +15,7 @@ use std::{
 };
 
 use overlay_dataplane::{
-    AccessPolicy, AccessRule, Interface, NetNs, Peer, Protocol, PublishedPort, Workload,
+    AccessPolicy, AccessRule, Interface, NetNs, Peer, Protocol, PublishedPort, Transport, Workload,
 };
 use test_harness::wait_until;
 
@@ -365,8 +365,9 @@ fn the_counters_of_closed_ports_and_removed_workloads_leave_the_kernel_but_not_t
     let counted = plane
         .connections()
         .into_iter()
-        .map(|connection| (connection.port, connection.opened));
-    assert_eq!(counted.collect::<Vec<_>>(), [(81, 1), (8380, 1)]);
+        .map(|connection| (connection.transport, connection.opened));
+    let expected = [81, 8380].map(|port| (Transport::Port(Protocol::Tcp, port), 1));
+    assert_eq!(counted.collect::<Vec<_>>(), expected);
 }
 
 #[test(namespaces)]
@@ -477,11 +478,14 @@ fn connections_are_counted_by_service_and_outcome() {
     for _ in 0..2 {
         let counted = swarm.cluster.planes[0].connections().into_iter();
         let counted = counted.map(|count| {
+            let Transport::Port(Protocol::Tcp, port) = count.transport else {
+                panic!("{count:?}");
+            };
             (
                 count.rule,
                 count.client,
                 count.server,
-                count.port,
+                port,
                 [count.opened, count.audited, count.denied],
             )
         });

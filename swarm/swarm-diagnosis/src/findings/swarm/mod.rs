@@ -17,7 +17,7 @@ use super::{Cause, Finding};
 use crate::wording::wording;
 
 pub use ingress::unencrypted_ingress;
-pub use nodes::{LEFT, nodes_with_findings, silent_nodes};
+pub use nodes::{nodes_with_findings, silent_nodes};
 
 /// Checks the cluster state. `running` lists the nodes that gossip considers alive. `public_key` extracts
 /// the key of a PEM certificate, in the form in which nodes report their issuer.

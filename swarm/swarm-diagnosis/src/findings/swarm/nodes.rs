@@ -81,7 +81,7 @@ fn is_down(node: &Node) -> bool {
 }
 
 fn absence(node: &Node, running: &BTreeSet<NodeId>) -> Absence {
-    if node.status.message == LEFT || node.spec.availability == Availability::Drain {
+    if node.status.has_left || node.spec.availability == Availability::Drain {
         Absence::Intended
     } else if running.contains(&node.id) {
         Absence::CutOff
@@ -185,6 +185,3 @@ fn quorum_at_risk(state: &State) -> Option<Finding> {
 
 /// Matches the number of names that a finding lists.
 const MAX_ARGUMENTS: usize = 4;
-
-/// The status message of a node that has left the swarm.
-pub const LEFT: &str = "the node has left";

@@ -18,10 +18,13 @@ pub(super) fn unknown_clients(state: &State) -> impl Iterator<Item = Finding> {
         }
 
         let name = &service.spec.name;
+let hint = if service.spec.stack().is_some() {
+"; in a stack, NAME means the stack's own service and /NAME any other"
+} else { "" };
         let finding = Finding::new(
             Cause::UnknownClient,
             format!(
-                "the label allow-from of service {name} names {}, but there is no such service",
+                "the label allow-from of service {name} names {}, but there is no such service{hint}",
                 list_names(unknown)
             ),
             wording().correct_policy(name),

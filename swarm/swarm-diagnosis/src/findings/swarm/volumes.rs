@@ -53,7 +53,7 @@ fn left_behind(state: &State, service: &Service, history: &[&Task]) -> Option<Fi
     // Only a running task reports which volumes were new. One that has exited may have done so for
     // lack of its data, so assume the worst unless the replica has been on this node before.
     let kind = if !first.has_ended() {
-        volumes.retain(|name| first.new_volumes().any(|new| new == name));
+        volumes.retain(|name| first.status.new_volumes.iter().any(|new| new == name));
         "a new, empty"
     } else if before.iter().all(|task| task.node_id != node) {
         "a different, probably empty"

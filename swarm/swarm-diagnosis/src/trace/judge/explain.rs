@@ -224,9 +224,7 @@ pub(super) fn clues(evidence: &Evidence, gap: &[Stop<'_>]) -> Vec<String> {
                     .first()
                     .map(|finding| format!("{node} reports: {finding}")),
             ),
-            None => clues.push(format!(
-                "{node} does not answer the managers, or runs another version"
-            )),
+            None => clues.push(format!("{node} does not answer the managers")),
         }
 
         match stop.recording {

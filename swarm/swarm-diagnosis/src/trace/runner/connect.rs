@@ -52,12 +52,8 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
 
     let version = IpVersion::of(flows.to.ip());
     let ports = &flows.client_ports;
-    let mut capture = Capture::at_sockets(
-        &ports.range,
-        ports.step(),
-        version,
-        transport(flows.protocol),
-    )?;
+    let mut capture =
+        Capture::at_sockets(&ports.range, ports.step, version, transport(flows.protocol))?;
 
     // Like the kernel, pass over the ports that other sockets have.
     let mut waiting = ports

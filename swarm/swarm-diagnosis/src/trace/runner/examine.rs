@@ -173,11 +173,7 @@ fn route_clue(
 }
 
 fn no_forwarding(uplink: &str, peer: IpAddr) -> Option<LossCause> {
-    let finding = from_data_plane(check_forwarding(
-        &Firewall::read().ok()?,
-        uplink,
-        IpVersion::of(peer),
-    )?);
+    let finding = from_data_plane(check_forwarding(uplink, IpVersion::of(peer))?);
     Some(LossCause::NoForwarding {
         problem: finding.problem,
         remedy: finding.remedy,

@@ -49,8 +49,7 @@ pub(super) async fn run(
             .data_plane
             .read(|state| state.workload(id.as_str())?.access.clone())
         {
-            // An older manager could not parse the lists to audit.
-            inspection.policies.insert(id, policy.split_audit().0);
+            inspection.policies.insert(id, policy);
         }
     }
 

@@ -23,7 +23,7 @@ use swarm_io::blocking;
 use swarm_state::{TaskId, spec::Protocol};
 
 use self::{decrypt::TunnelKeys, process::Process, watch::Watches};
-use super::probe::{Envelope, Probe, ProbeResult};
+use super::probe::{Probe, ProbeResult};
 use crate::{Diagnostics, LocalNode};
 
 /// The files that a workload's processes use to resolve names.
@@ -40,16 +40,10 @@ pub async fn run(
     diagnostics: &Diagnostics,
     watches: Arc<Watches>,
     name_files: impl FnOnce(TaskId) -> NameFiles + Send + 'static,
-    envelope: Envelope,
+    probe: Probe,
 ) -> ProbeResult {
-    let Envelope::Connect { probe, .. } = envelope else {
-        return ProbeResult::Impossible(
-            "the node and the managers run different versions".to_owned(),
-        );
-    };
-
     let node = &diagnostics.node;
-    let result = match *probe {
+    let result = match probe {
         Probe::Resolve(request) => resolve::run(node, name_files, request).await,
         Probe::HasAddress(addr) => {
             run_in(node, None, move || {

@@ -68,7 +68,7 @@ impl Watches {
         keys: Option<TunnelKeys>,
     ) -> io::Result<()> {
         let ports = &flows.client_ports.range;
-        let step = flows.client_ports.step();
+        let step = flows.client_ports.step;
         let mut watches = self.lock();
         watches.retain(|watch| !watch.thread.is_finished());
         if watches.len() >= MAX_WATCHES || ports.len() > MAX_FLOWS * usize::from(step.get()) {
@@ -263,7 +263,7 @@ impl Recorder {
             }
             Direction::Reply => self.flows.is_server_port(packet.from.port()),
         };
-        if !is_ours && id.kind == PacketKind::Opening && self.flows.target_port.is_some() {
+        if !is_ours && id.kind == PacketKind::Opening {
             return None;
         }
 

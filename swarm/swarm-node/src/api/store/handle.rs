@@ -13,8 +13,7 @@ use crate::{Error, ErrorKind, model::Id, node::RawNode};
 /// node running.
 ///
 /// All calls need a cluster, and all `async` ones a leader, with the errors listed for
-/// [`Node`](crate::Node). During an upgrade from a version without the store, they fail with
-/// `FailedPrecondition` until all managers support it.
+/// [`Node`](crate::Node).
 #[derive(Clone, Debug)]
 pub struct Store {
     node: RawNode,

@@ -170,7 +170,7 @@ impl Records {
             return Ok(None);
         };
 
-        // This repairs a corrupt file, and adds the backup that earlier versions did not write.
+        // This repairs a corrupt record or backup.
         if let Err(error) = self.write(&record) {
             tracing::warn!(attachment, %error, "cannot rewrite the record of an attachment");
         }
@@ -259,12 +259,12 @@ fn file(dir: &Path, id: TaskId) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AttachOptions, HostPort};
+    use crate::{AttachOptions, HostPort, rpc::samples::assert_file_is_kept};
 
     #[test]
     fn a_failed_write_leaves_no_draft() {
         let samples =
-            Records::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2"));
+            Records::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3"));
         let id = samples.ids().unwrap()[0];
         let record = samples.load(id).unwrap().unwrap();
 
@@ -278,11 +278,12 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_version_0_2_is_loaded() {
+    fn a_record_of_version_0_3_is_loaded() {
         let records =
-            Records::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2"));
+            Records::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3"));
         let id = records.ids().unwrap()[0];
         let status = records.load(id).unwrap().unwrap().status;
+        assert_file_is_kept::<Record>(&format!("attachments/{id}.json"));
 
         let mut options = AttachOptions::namespace("db", "/run/netns/db", "app")
             .alias("postgres")

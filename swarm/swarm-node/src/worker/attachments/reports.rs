@@ -61,8 +61,7 @@ pub(super) async fn wait_until_reported(attachments: &Attachments, entry: &Entry
 
     let is_reported = |assignment: &Assignment| {
         let grant = assignment.attachment(entry.id);
-        !assignment.allows_reservations
-            || grant.is_none_or(|grant| has_same_options(&grant.report, &report(entry)))
+        grant.is_none_or(|grant| has_same_options(&grant.report, &report(entry)))
     };
     let mut assignments = attachments.cluster.assignment.subscribe();
     let _ = assignments
@@ -72,10 +71,6 @@ pub(super) async fn wait_until_reported(attachments: &Attachments, entry: &Entry
 
 /// Returns the reports that differ from the managers' copy.
 fn outdated(attachments: &Attachments, assignment: &Assignment) -> Vec<(TaskId, AttachmentReport)> {
-    if !assignment.allows_reservations {
-        return Vec::new();
-    }
-
     let entries = attachments.all();
     let reports = entries.iter().filter_map(|entry| {
         let grant = assignment

@@ -205,7 +205,7 @@ mod tests {
     use crate::rpc::samples::binary_gossip;
 
     #[test]
-    fn the_records_of_version_0_2_keep_their_meaning() {
+    fn the_records_of_version_0_3_keep_their_meaning() {
         let ports = [
             (80, Protocol::Tcp),
             (8080, Protocol::Tcp),

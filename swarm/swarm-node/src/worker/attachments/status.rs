@@ -32,13 +32,10 @@ pub struct AttachmentStatus {
     pub addresses: Vec<IpNet>,
     /// The gateway address that the network reserves in the subnet of each address, as
     /// `network inspect` shows it. Container runtimes report it, but routes use `gateways`.
-    #[serde(default)]
     pub subnet_gateways: Vec<IpAddr>,
     /// The next hops of the default routes. Empty in an internal network.
-    #[serde(default)]
     pub gateways: Vec<IpAddr>,
     /// The interface's MTU in bytes. Just after the node restarts, this can briefly be 0 and `gateways` empty.
-    #[serde(default)]
     pub mtu: u16,
     /// The DNS server that resolves the swarm's names.
     pub dns_server: IpAddr,

@@ -213,16 +213,12 @@ async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = 
         return;
     };
 
-    // Older nodes discard a whole message if it mentions `Starting`, so phases are sent separately.
-    let mut by_node: BTreeMap<(NodeId, PhaseChange), Vec<Change>> = BTreeMap::new();
-    for (node, (task, phase)) in tasks {
-        by_node
-            .entry((node, phase))
-            .or_default()
-            .push((task, phase));
+    let mut by_node: BTreeMap<NodeId, Vec<Change>> = BTreeMap::new();
+    for (node, change) in tasks {
+        by_node.entry(node).or_default().push(change);
     }
 
-    for ((node, _), tasks) in by_node {
+    for (node, tasks) in by_node {
         for tasks in tasks.chunks(MAX_TASKS_PER_MESSAGE) {
             let message = serde_json::to_vec(&Message {
                 kind,
@@ -244,7 +240,7 @@ mod tests {
     use crate::rpc::samples::assert_gossip_is_kept;
 
     #[test]
-    fn the_messages_of_version_0_2_lose_no_field() {
+    fn the_messages_of_version_0_3_lose_no_field() {
         assert_gossip_is_kept::<Message>("PhaseMessage");
     }
 }

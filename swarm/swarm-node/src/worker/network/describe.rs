@@ -1,6 +1,6 @@
 //! Translates an assignment into the data plane's desired state.
 
-use std::{collections::BTreeSet, net::SocketAddr};
+use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 use overlay_dataplane::{
@@ -26,9 +26,7 @@ pub(super) fn set_ports(state: &mut State, assignment: &Assignment, config: &Wor
 
     // Other managers may listen on a different port than this node would.
     for (_, addr) in &assignment.managers {
-        if let Ok(addr) = addr.parse::<SocketAddr>() {
-            ports.push(PortKey::new(Protocol::Tcp, addr.port()));
-        }
+        ports.push(PortKey::new(Protocol::Tcp, addr.port()));
     }
 
     state.set_control_ports(ports);

@@ -1,7 +1,7 @@
 //! The value of an endpoint record: what DNS needs to know about a task beyond its assignment.
 //!
 //! Gossip has no phase for a task that is in DNS but not serving yet, so such a task is published as
-//! starting, with a value that older daemons ignore.
+//! starting, with a value that says so.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// Whether a workload is in DNS even if it is not ready.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(in crate::worker) enum Discovery {
-    /// Encoded as an empty value, which is all that older daemons publish.
+    /// Encoded as an empty value.
     #[default]
     Hidden,
     /// The byte 1, followed by the first 6 bytes of the container's id if there is a container.

@@ -32,7 +32,6 @@ pub(in crate::worker) struct SavedEndpoint {
     pub(in crate::worker) workload: TaskId,
     pub(in crate::worker) network: NetworkId,
     pub(in crate::worker) is_ready: bool,
-    #[serde(default)]
     pub(in crate::worker) discovery: Discovery,
 }
 
@@ -565,7 +564,7 @@ mod tests {
     use crate::rpc::samples::binary_gossip;
 
     #[test]
-    fn the_records_of_version_0_2_keep_their_meaning() {
+    fn the_records_of_version_0_3_keep_their_meaning() {
         let meanings = [
             Discovery::Hidden,
             Discovery::of_container(None),

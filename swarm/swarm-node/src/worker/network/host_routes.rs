@@ -1,11 +1,11 @@
 //! Reports the networks that the host already has routes to, so that the managers don't allocate overlapping
 //! subnets.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, host};
-use overlay_linux::{link::LinkError, notifications::Notifications};
+use overlay_linux::notifications::Notifications;
 use swarm_io::blocking;
 use swarm_state::{Assignment, object::HostNetworks};
 use tokio::{sync::watch, time::sleep};
@@ -68,7 +68,7 @@ pub(in crate::worker) async fn update(
 ///
 /// # Errors
 /// The kernel's routes cannot be read.
-pub(crate) fn read(config: &WorkerConfig, gateway: Ipv4Net) -> Result<HostNetworks, LinkError> {
+pub(crate) fn read(config: &WorkerConfig, gateway: Ipv4Net) -> io::Result<HostNetworks> {
     let in_use = host::networks_in_use(&dns_servers(config))?;
     Ok(HostNetworks {
         addresses: config.addresses.all(),

@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn a_client_waits_for_the_node_of_an_attachment_with_its_own_policy() {
         let saved =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2/assignment.json");
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3/assignment.json");
         let mut assignment: Assignment = files::sync::load(&saved).unwrap().unwrap();
         let networks: Vec<NetworkId> = assignment
             .networks

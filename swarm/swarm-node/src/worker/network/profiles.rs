@@ -122,7 +122,7 @@ mod tests {
     use crate::rpc::samples::assert_gossip_is_kept;
 
     #[test]
-    fn the_profiles_of_version_0_2_lose_no_field() {
+    fn the_profiles_of_version_0_3_lose_no_field() {
         assert_gossip_is_kept::<HostProfile>(TABLE);
     }
 }

@@ -29,7 +29,8 @@ pub(in crate::worker) async fn run(
         let mut usage = Usage::InUse;
         if let Some(assignment) = assignment
             && assignment.epoch == epoch.epoch()
-            && assignment.release_seq > *release_seq.borrow()
+            && let Some(pending) = assignment.release_seq
+            && pending > *release_seq.borrow()
         {
             usage = check(
                 || data_plane.read(|state| uses_released(state, &assignment)),
@@ -38,7 +39,7 @@ pub(in crate::worker) async fn run(
             .await;
 
             if usage == Usage::Unused {
-                release_seq.send_replace(assignment.release_seq);
+                release_seq.send_replace(pending);
             }
         }
 

@@ -31,10 +31,8 @@ use crate::{
 struct Saved {
     endpoints: Vec<SavedEndpoint>,
     /// Saved so that failed nodes don't receive connections again until the next daemon has probed them.
-    #[serde(default)]
     silent_nodes: BTreeSet<NodeId>,
     /// Saved because access policies would otherwise mistake peers for external hosts.
-    #[serde(default)]
     profiles: BTreeMap<NodeId, HostProfile>,
 }
 
@@ -146,10 +144,13 @@ const RECORDS_TIMEOUT: Duration = Duration::from_secs(2);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rpc::samples::assert_file_is_kept;
 
     #[test]
-    fn the_file_of_version_0_2_is_loaded() {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2");
+    fn the_file_of_version_0_3_is_loaded() {
+        assert_file_is_kept::<Saved>("endpoints.json");
+
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
         let saved: Saved = files::sync::load(&file(&fixtures)).unwrap().unwrap();
         assert_eq!(
             saved

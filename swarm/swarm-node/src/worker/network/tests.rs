@@ -139,7 +139,7 @@ fn a_saved_profile_gives_the_boundary_the_addresses_of_a_node_without_gossip() {
     assignment.nodes.sort_by_key(|node| node.id);
     swarm.network.set_assignment(&Arc::new(assignment));
 
-    let profile = json!({"ipv6": true, "has_ipv6_address": true, "addresses": ["2001:db8::2"]});
+    let profile = json!({"ipv6": true, "has_ipv6_address": true, "lacks_kernel_vxlan": false, "addresses": ["2001:db8::2"]});
     let profile: HostProfile = serde_json::from_value(profile).unwrap();
     swarm
         .network
@@ -169,7 +169,7 @@ impl Swarm {
         let node = NodeId::from_random([1; 16]);
         let addr = MappedAddr::own([192, 0, 2, 1].into());
         let config = WorkerConfig {
-            installed: swarm_state::InstalledVersion::unstated(),
+            installed: swarm_state::InstalledVersion::current(swarm_state::Timestamp::default()),
             moved: None,
             node: NodeConfig::new(dir.path()),
             addresses: NodeAddresses {
@@ -245,7 +245,7 @@ fn assignment(web: TaskId, owner: NodeId, networks: [NetworkId; 2]) -> Arc<Assig
     let networks = networks.map(|id| {
         json!({
             "id": id, "name": id, "vni": if id == ingress { "4096" } else { "4097" }, "subnets": [{"net": "10.0.0.0/24", "gateway": "10.0.0.1"}], "options": {}, "ingress": id == ingress,
-            "internal": false, "attachable": false, "data_plane": "auto",
+            "internal": false, "attachable": false, "data_plane": "auto", "created_at": "2026-09-21T14:13:20Z",
         })
     });
     let assignment = json!({
@@ -253,7 +253,7 @@ fn assignment(web: TaskId, owner: NodeId, networks: [NetworkId; 2]) -> Arc<Assig
         "tasks": [], "networks": networks, "services": [service], "secrets": [], "configs": [], "managers": [],
         "nodes": [{"id": owner, "hostname": "a", "down": false}], "gossip_keys": [], "data_path_port": 4789,
         "attachments": [], "trust_root": "", "certificate_issuer": "",
-        "quarantined": [], "detached_networks": [], "release_seq": 0,
+        "quarantined": [], "detached_networks": [],
     });
     Arc::new(serde_json::from_value(assignment).unwrap())
 }

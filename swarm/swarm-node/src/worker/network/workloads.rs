@@ -229,8 +229,8 @@ impl AttachmentSettings {
 /// A task keeps its last policy while it stops. If even that is not known, it gets the strictest one.
 fn access_of_task(id: TaskId, assignment: Option<&Assignment>, state: &State) -> AccessPolicy {
     match assignment.and_then(|assignment| assignment.task(id)) {
-        Some(assigned) if !assigned.is_service_unknown => assigned.access.clone(),
-        Some(_) | None => present_access(id, state).unwrap_or_else(AccessPolicy::closed),
+        Some(assigned) => assigned.access.clone(),
+        None => present_access(id, state).unwrap_or_else(AccessPolicy::closed),
     }
 }
 
@@ -270,11 +270,6 @@ fn add_task(workload: &mut Workload, assigned: &AssignedTask) {
 
 /// Where the host ports of a task are open; `None` means at all addresses.
 fn limit_of(assigned: &AssignedTask) -> Option<PublishOn> {
-    // Older managers forget a removed service's restrictions, so fail closed.
-    if assigned.is_service_unknown {
-        return Some(PublishOn::default());
-    }
-
     let label = assigned.service_labels.get(spec::PublishOn::LABEL)?;
     publish_on(&label.parse().unwrap_or_default())
 }

@@ -104,11 +104,7 @@ async fn send_findings(
 }
 
 pub(crate) fn manager_addresses(assignment: &Assignment) -> Vec<SocketAddr> {
-    assignment
-        .managers
-        .iter()
-        .filter_map(|(_, addr)| addr.parse().ok())
-        .collect()
+    assignment.managers.iter().map(|(_, addr)| *addr).collect()
 }
 
 impl Session {
@@ -324,9 +320,9 @@ impl Session {
                     assignment.update(*changes);
                     self.set_assignment(assignment).await;
                 }
-                LeaderMessage::Registered { time, has_store } => {
+                LeaderMessage::Registered { time } => {
                     if let Some(inboxes) = inboxes.take() {
-                        self.start_senders(&end, &messages, inboxes, has_store);
+                        self.start_senders(&end, &messages, inboxes);
                     }
                     self.handle_registration(time).await;
                 }
@@ -335,7 +331,7 @@ impl Session {
                 LeaderMessage::Heartbeat => {}
                 LeaderMessage::Redirect { leader } => {
                     self.record_failure(manager, SessionFailure::NotLeader);
-                    return WorkerInput::Redirected(leader.and_then(|addr| addr.parse().ok()));
+                    return WorkerInput::Redirected(leader);
                 }
                 LeaderMessage::Removed => return WorkerInput::Removed,
                 LeaderMessage::Undecided => return WorkerInput::Undecided,
@@ -358,21 +354,18 @@ impl Session {
         end: &CancellationToken,
         messages: &mpsc::Sender<WorkerMessage>,
         inboxes: Inboxes,
-        has_store: bool,
     ) {
         let requests = self
             .leader
             .clone()
-            .serve(has_store, messages.clone(), inboxes.responses);
+            .serve(messages.clone(), inboxes.responses);
         self.spawn_until(end, "leader requests", requests);
 
         let findings = send_findings(self.diagnostics.findings.subscribe(), messages.clone());
         self.spawn_until(end, "finding reports", findings);
 
-        if has_store {
-            let updates = Arc::clone(&self.store).follow(messages.clone(), inboxes.pages);
-            self.spawn_until(end, "store updates", updates);
-        }
+        let updates = Arc::clone(&self.store).follow(messages.clone(), inboxes.pages);
+        self.spawn_until(end, "store updates", updates);
     }
 
     /// Returns the queue for the leader's log requests, which are served until `end`.

@@ -29,7 +29,7 @@ pub(super) async fn answer(
         Question::Policies => Answer::Policies(AppliedPolicies::read(&network.data_plane).await),
         Question::Trace(probe) => {
             let files = move |id| name_files(&cluster, &network, id);
-            Answer::Trace(runner::run(&diagnostics, watches, files, probe).await)
+            Answer::Trace(runner::run(&diagnostics, watches, files, *probe).await)
         }
     }
 }

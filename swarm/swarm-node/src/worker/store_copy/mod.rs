@@ -11,7 +11,7 @@ mod journal;
 use std::{convert::Infallible, path::Path, pin::pin, sync::Arc, time::Duration};
 
 use swarm_state::{
-    NodeId, RequestError, RequestErrorKind,
+    NodeId, RequestError,
     store::{Batch, Changes, Store},
 };
 use tokio::{
@@ -172,18 +172,9 @@ impl StoreCopy {
     }
 
     async fn session(&self) -> Result<LeaderSession, RequestError> {
-        let Ok(session) = timeout(LEADER_TIMEOUT, self.leader.session()).await else {
-            return Err(no_leader());
-        };
-
-        if !session.has_store {
-            let text = "the store is unavailable until all managers support it; upgrade the leader";
-            return Err(RequestError::new(
-                RequestErrorKind::FailedPrecondition,
-                text,
-            ));
-        }
-        Ok(session)
+        timeout(LEADER_TIMEOUT, self.leader.session())
+            .await
+            .map_err(|_| no_leader())
     }
 }
 

@@ -104,6 +104,7 @@ struct Driver {
     launch: Option<Box<LaunchSpec>>,
     /// A remark from the runtime, shown as the task's status message.
     note: Option<String>,
+    new_volumes: Vec<String>,
     host_ports: Vec<PortConfig>,
     action: Option<Pending<Event>>,
     exit: Option<Pending<TaskExit>>,
@@ -140,10 +141,10 @@ impl Driver {
         let was_healthy = state.is_none_or(|state| state >= TaskState::Running);
 
         // Only the daemon that started the task could see which volumes were new.
-        let volume_note = assigned
+        let new_volumes = assigned
             .as_ref()
-            .filter(|assigned| assigned.task.new_volumes().next().is_some())
-            .map(|assigned| assigned.task.status.message.clone());
+            .map(|assigned| assigned.task.status.new_volumes.clone())
+            .unwrap_or_default();
 
         let history = match &adopted {
             Some(adopted) if adopted.launch.health_check.is_some() && !was_healthy => {
@@ -162,6 +163,7 @@ impl Driver {
             endpoint,
             launch: None,
             note: None,
+            new_volumes,
             host_ports: Vec::new(),
             action: None,
             exit: None,
@@ -176,8 +178,7 @@ impl Driver {
         if let Some(adopted) = adopted {
             driver.note = adopted
                 .launch_error
-                .map(|error| format!("adopted without its health check: {error}"))
-                .or(volume_note);
+                .map(|error| format!("adopted without its health check: {error}"));
             driver.watch_program(&adopted.launch, &adopted.running, was_healthy);
         }
         driver
@@ -194,6 +195,7 @@ impl Driver {
             Event::Prepared(prepared) => {
                 self.launch = Some(Box::new(prepared.launch));
                 self.note = prepared.note;
+                self.new_volumes = prepared.new_volumes;
                 TaskInput::Prepared(Ok(()))
             }
             Event::Started(launch, running) => {
@@ -276,6 +278,7 @@ impl Driver {
 
         if status.state == TaskState::Running {
             status.port_status.clone_from(&self.host_ports);
+            status.new_volumes.clone_from(&self.new_volumes);
             if let Some(note) = &self.note {
                 status.message.clone_from(note);
             }

@@ -31,6 +31,7 @@ pub(super) struct Prepared {
     pub(super) launch: LaunchSpec,
     /// A remark from the runtime, shown as the task's status message.
     pub(super) note: Option<String>,
+    pub(super) new_volumes: Vec<String>,
 }
 
 /// Validates the task, builds its files and pulls its image. An error is the reason for rejecting the task.
@@ -39,9 +40,6 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
     let Some(container) = &spec.container_spec else {
         return Err("the task has no container specification".to_owned());
     };
-    if spec.has_generic_resources() && assigned.task.generic_resources.is_empty() {
-        return Err("the managers assigned no generic resources; upgrade all of them".to_owned());
-    }
 
     let config = tasks.network.config.node.clone();
     let task = assigned.clone();
@@ -91,6 +89,7 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
     Ok(Prepared {
         launch,
         note: prepared.note,
+        new_volumes: prepared.new_volumes,
     })
 }
 

@@ -9,7 +9,6 @@ mod logs;
 mod objects;
 mod second_day;
 mod store;
-mod upgrade;
 mod wording;
 
 use std::{path::PathBuf, time::Duration};

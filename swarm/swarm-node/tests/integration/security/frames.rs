@@ -51,21 +51,21 @@ fn the_first_frame_has_explicit_tags() {
     let request = IssueRequest {
         csr_pem: "C".into(),
         token: "T".into(),
-        version: swarm_state::Version::unstated(),
+        version: swarm_state::Version::unknown(),
         ..IssueRequest::default()
     };
     let hello = Hello::IssueCertificate(request);
     let expected = concat!(
         r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","availability":"active","#,
         r#""networks":{"addresses":[],"gateway":null,"attached":[],"routed":[]},"#,
-        r#""version":{"release":[0,2,0],"oldest":[0,2,0]}}"#,
+        r#""version":{"release":[0,0,0],"oldest":[0,0,0]}}"#,
     );
     assert_eq!(json(&hello), expected);
     assert!(
         !format!("{hello:?}").contains('T'),
         "the token is not printed: {hello:?}"
     );
-    let later = r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","availability":"active","of_a_later_version":1}"#;
+    let later = r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","availability":"active","networks":{"addresses":[],"attached":[],"routed":[]},"of_a_later_version":1}"#;
     assert!(serde_json::from_str::<Hello>(later).is_ok());
     assert_eq!(
         serde_json::to_string(&IssueReply::Refused {

@@ -9,7 +9,6 @@ use std::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 use swarm_io::{blocking, engine::ApiVersion, socket_paths::cleaned};
-use swarm_state::object::Task;
 
 use crate::engine::{
     create_request::CreateRequest,
@@ -266,11 +265,6 @@ pub(in crate::engine) fn image_volumes(image: &Image, mounts: &[Mount]) -> Vec<S
     let mut paths = image.volumes();
     paths.retain(|path| !targets.contains(&cleaned(path)));
     paths
-}
-
-/// Lists a task's new volumes, so that the managers can tell when it has left its data behind, or would.
-pub(in crate::engine) fn note_new_volumes(names: &[String]) -> Option<String> {
-    (!names.is_empty()).then(|| format!("{}{}", Task::NEW_VOLUMES, names.join(" ")))
 }
 
 /// Creates a volume, or checks that an existing one matches. Docker would silently reuse a volume

@@ -24,10 +24,7 @@ fn values_are_printed_as_in_go() {
             "%   a 00b c  |",
         ),
         ("{{.Service.Labels}}", "map[com.example.zone:a rack:7]"),
-        (
-            "{{.Service.Labels.rack}}{{.Service.Labels.com.example.zone}}",
-            "7a",
-        ),
+        ("{{.Service.Labels.rack}}", "7"),
         (r#"{{index .Service.Labels "com.example.zone"}}"#, "a"),
         (r#"{{index .Service.Labels "absent"}}!"#, "!"),
         (r#"{{or (index .Service.Labels `absent`) "none"}}"#, "none"),

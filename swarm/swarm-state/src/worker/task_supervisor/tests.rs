@@ -467,7 +467,6 @@ fn assigned_task() -> AssignedTask {
         task,
         service_name: "web".to_owned(),
         service_labels: Labels::default(),
-        is_service_unknown: false,
         registry_auth: None,
         rollout: Rollout::default(),
         access: Default::default(),

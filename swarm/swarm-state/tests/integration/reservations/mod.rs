@@ -172,16 +172,6 @@ fn a_node_gets_few_spares_and_only_in_its_own_networks() {
 }
 
 #[test]
-fn nothing_is_reserved_while_a_manager_has_an_older_version() {
-    let mut world = World::new(2);
-    world.create_network(json!({"Name": "app", "Attachable": true}));
-    let id = attach(&mut world, 1, "box").id;
-
-    let changes = Grants::default().plan(world.now, &known(&world, 1), &[]);
-    assert_eq!(changes, [GrantChange::Release(id)]);
-}
-
-#[test]
 fn reservations_stay_while_a_new_manager_has_not_described_itself() {
     let (mut world, _) = swarm("10.9.0.0/24");
     attach(&mut world, 1, "stopped");
@@ -225,19 +215,9 @@ fn dormant_grants_make_room_for_spares() {
     assert!(world.state.has_room_for_spare(world.nodes[2], app));
 }
 
-/// Three nodes whose manager supports reservations, and the network `app`.
+/// Three nodes and the network `app`.
 fn swarm(subnet: &str) -> (World, NetworkId) {
     let mut world = World::new(3);
-    let manager = world.state.node(world.nodes[0]).unwrap().clone();
-    let mut description = Box::new(manager.description);
-    description.supports_reservations = true;
-    world.ok(Operation::RegisterNode {
-        id: manager.id,
-        description,
-        addr: manager.status.addr.unwrap(),
-        data_path_addr: None,
-    });
-
     let ipam = json!({"Config": [{"Subnet": subnet}]});
     let app = world.create_network(json!({"Name": "app", "Attachable": true, "IPAM": ipam}));
     (world, app)

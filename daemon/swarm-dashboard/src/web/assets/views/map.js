@@ -146,7 +146,7 @@ function counts(entries) {
       count(it.allowed),
       it.audited > 0 ? badge("warning", count(it.audited)) : "0",
       it.denied > 0 ? badge("bad", count(it.denied)) : "0",
-      it.last_seen ? h("time", null, time(Date.parse(it.last_seen))) : "–",
+      h("time", null, time(Date.parse(it.last_seen))),
     ),
   );
 
