@@ -14,14 +14,15 @@ declare -A may=(
 
   [swarm-io]=""
   [swarm-state]="overlay-core overlay-ipam overlay-lb"
+  [swarm-api]="overlay-core overlay-ipam swarm-state"
   [swarm-diagnosis]="overlay-core overlay-gossip overlay-linux overlay-dataplane swarm-io swarm-state"
-  [swarm-runtime]="overlay-linux swarm-io swarm-state"
+  [swarm-runtime]="overlay-linux swarm-io swarm-state swarm-api"
   [swarm-node]="overlay-core overlay-gossip overlay-ipam overlay-raft overlay-linux overlay-dataplane swarm-io swarm-state swarm-runtime swarm-diagnosis"
   [swarm-dashboard]="swarm-io swarm-state swarm-node"
-  [swarm-docker]="overlay-core overlay-ipam overlay-linux swarm-dashboard swarm-io swarm-state swarm-runtime swarm-node"
-  [swarm-client]=""
-  [swarm-plugins]="swarm-client"
-  [swarm-demo]="overlay-linux overlay-dataplane overlay-lab swarm-runtime swarm-node swarm-dashboard swarm-docker swarm-client"
+  [swarm-docker]="overlay-core overlay-ipam overlay-linux swarm-dashboard swarm-io swarm-state swarm-api swarm-runtime swarm-node"
+  [swarm-client]="swarm-state swarm-api swarm-node"
+  [swarm-plugins]="swarm-node swarm-client"
+  [swarm-demo]="overlay-linux overlay-dataplane overlay-lab swarm-state swarm-api swarm-runtime swarm-node swarm-dashboard swarm-docker swarm-client"
 
   [swarm-bin]="overlay-linux swarm-io swarm-runtime swarm-node swarm-dashboard swarm-docker swarm-client swarm-plugins swarm-demo"
 )

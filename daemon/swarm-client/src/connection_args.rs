@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use serde_json::Value;
+use swarm_state::api_objects;
 
-use crate::api::text;
 use crate::daemon_address::{DaemonAddress, DaemonAddressError, TlsFiles};
 
 /// The options that a daemon and its clients share. They have Docker's names.
@@ -118,16 +117,16 @@ fn host_of_context(name: String) -> Result<DaemonAddress, ConnectionArgsError> {
         .flatten();
     let Some((id, context)) = entries
         .filter_map(|entry| Some((entry.file_name(), read_context(&entry.path())?)))
-        .find(|(_, context)| text(context, "/Name") == name)
+        .find(|(_, context)| context.name == name)
     else {
         return Err(ConnectionArgsError::NoContext { name });
     };
 
-    if context.pointer("/Endpoints/docker/SkipTLSVerify") == Some(&Value::Bool(true)) {
+    if context.endpoints.docker.skip_tls_verify {
         return Err(ConnectionArgsError::UnverifiedContext { name });
     }
 
-    let host = parse_host("DOCKER_CONTEXT", text(&context, "/Endpoints/docker/Host"))?;
+    let host = parse_host("DOCKER_CONTEXT", &context.endpoints.docker.host)?;
     let tls_directory = contexts.join("tls").join(id).join("docker");
     if let DaemonAddress::Tcp(address) = &host
         && tls_directory.exists()
@@ -138,7 +137,7 @@ fn host_of_context(name: String) -> Result<DaemonAddress, ConnectionArgsError> {
     Ok(host)
 }
 
-fn read_context(directory: &Path) -> Option<Value> {
+fn read_context(directory: &Path) -> Option<Context> {
     serde_json::from_slice(&fs::read(directory.join("meta.json")).ok()?).ok()
 }
 
@@ -163,6 +162,25 @@ fn config_directory() -> PathBuf {
 /// Reads an environment variable, treating an empty one as unset, as Docker does.
 fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+api_objects! {
+    /// A context's `meta.json`.
+    struct Context {
+        name: String = "Name",
+        endpoints: ContextEndpoints = "Endpoints",
+    }
+
+    /// The servers of a context.
+    struct ContextEndpoints {
+        docker: ContextEndpoint = "docker",
+    }
+
+    /// The daemon of a context.
+    struct ContextEndpoint {
+        host: String = "Host",
+        skip_tls_verify: bool = "SkipTLSVerify",
+    }
 }
 
 const TLS: &str = "TLS options";

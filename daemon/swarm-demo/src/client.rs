@@ -5,9 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, UNIX_EPOCH};
 
 use overlay_lab::HttpClient;
-use serde::Serialize;
-use serde_json::Value;
-use swarm_client::api::text;
+use serde::{Deserialize, Serialize};
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
 
@@ -80,8 +78,8 @@ impl From<overlay_lab::Outcome> for Outcome {
 
         match request.body.and_then(|body| parse_answer(&body)) {
             Ok(answer) => Self {
-                task: text(&answer, "/task").to_owned(),
-                client: text(&answer, "/client").to_owned(),
+                task: answer.task,
+                client: answer.client,
                 ..outcome
             },
             Err(error) => Self {
@@ -97,11 +95,21 @@ pub(crate) fn hello_client(timeout: Duration) -> HttpClient {
     HttpClient::new("/json", timeout)
 }
 
-fn parse_answer(body: &str) -> io::Result<Value> {
-    let answer: Value = serde_json::from_str(body)?;
-    let is_incomplete = ["/task", "/node", "/address"]
+/// What `hello` says about a request.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Answer {
+    task: String,
+    node: String,
+    address: String,
+    client: String,
+}
+
+fn parse_answer(body: &str) -> io::Result<Answer> {
+    let answer: Answer = serde_json::from_str(body)?;
+    let is_incomplete = [&answer.task, &answer.node, &answer.address]
         .iter()
-        .any(|field| text(&answer, field).is_empty());
+        .any(|field| field.is_empty());
     if is_incomplete {
         return Err(io::Error::other(format!(
             "the answer does not name its task: {body}"

@@ -9,7 +9,8 @@ use nix::unistd::geteuid;
 use overlay_linux::userns::{self, Namespaces, unshare};
 use overlay_linux::{mount, process};
 use serde::{Deserialize, Serialize};
-use swarm_client::api::{ApiError, Client, items, text, with_own_commands};
+use swarm_api::SystemInfo;
+use swarm_client::api::{ApiError, Client, with_own_commands};
 use swarm_client::cli::{SwarmCheck, describe_engine};
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::out;
@@ -205,7 +206,8 @@ fn check_daemon(address: DaemonAddress) -> Option<Vec<CheckResult>> {
     let name = format!("daemon at {address}");
     let client = Client::verified(address);
 
-    let answer = runtime()?.block_on(async { timeout(DAEMON_TIMEOUT, client.get("/info")).await });
+    let answer = runtime()?
+        .block_on(async { timeout(DAEMON_TIMEOUT, client.get_as::<SystemInfo>("/info")).await });
     let Ok(info) = answer else {
         let note = format!("no answer within {DAEMON_TIMEOUT:?}; see its log");
         return Some(vec![CheckResult::optional(name, false, note)]);
@@ -219,16 +221,15 @@ fn check_daemon(address: DaemonAddress) -> Option<Vec<CheckResult>> {
         return Some(vec![CheckResult::optional(name, false, note)]);
     };
 
-    let warnings = items(&info, "/Warnings")
-        .iter()
-        .map(|warning| text(warning, ""));
+    let warnings = info.warnings.iter().map(String::as_str);
     let problems: Vec<&str> = warnings
-        .chain([text(&info, "/Swarm/Error")])
+        .chain([info.swarm.error.as_str()])
         .filter(|text| !text.is_empty())
         .collect();
     let has_engine = info
-        .pointer("/ContainerEngine/Error")
-        .is_some_and(|error| error == "");
+        .container_engine
+        .as_ref()
+        .is_some_and(|engine| engine.error.is_empty());
 
     Some(vec![
         CheckResult::optional(

@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use serde_json::{Value, json};
-use swarm_client::api::{items, number, text};
+use serde_json::json;
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
 use swarm_node::runtime::EngineChoice;
@@ -16,6 +15,7 @@ use crate::forwarder::PORTS_FILE;
 use crate::processes::Processes;
 use crate::sandbox::{Sandbox, Supervisor};
 use crate::scenario::DEFAULT_TIMEOUT;
+use crate::supervisor::RunningDemo;
 use crate::topology::MAX_NODES;
 
 /// Runs a complete swarm on this machine, without root, and cleans up afterwards
@@ -91,14 +91,14 @@ impl DemoArgs {
 
         // A supervisor that keeps running has printed a description of its nodes.
         if self.keep
-            && let Ok(demo) = serde_json::from_str::<Value>(&output)
+            && let Ok(demo) = serde_json::from_str(&output)
         {
             demo_dir::write_process_id(sandbox.dir(), process.id())?;
             if let Some(guard) = guard {
                 guard.watch(sandbox.dir()).context("start the guard")?;
             }
 
-            self.print_running_demo(&sandbox, process.id(), &demo, &engine);
+            self.print_running_demo(&sandbox, process.id(), demo, &engine);
             sandbox.keep();
             return Ok(ExitCode::SUCCESS);
         }
@@ -137,7 +137,7 @@ impl DemoArgs {
         &self,
         sandbox: &Sandbox,
         supervisor_pid: u32,
-        demo: &Value,
+        demo: RunningDemo,
         engine: &DemoEngine,
     ) {
         let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("swarm-bin"));
@@ -148,14 +148,11 @@ impl DemoArgs {
         let mut demo = with_outer_pids(demo, &stop_command, |pid| {
             processes.outer_pid(supervisor_pid, pid)
         });
-        if let Some(fields) = demo.as_object_mut() {
-            let ports_file = sandbox.dir().join(PORTS_FILE);
-            fields.insert("engine".to_owned(), engine.json());
-            fields.insert("ports_file".to_owned(), ports_file.to_string_lossy().into());
-        }
+        demo.engine = engine.json();
+        demo.ports_file = sandbox.dir().join(PORTS_FILE).display().to_string();
 
         if self.json {
-            out::line(demo);
+            out::line(json!(demo));
             return;
         }
 
@@ -172,34 +169,22 @@ impl DemoArgs {
 
 /// Translates the PIDs in the supervisor's description into our PID namespace, and adds the stop command.
 fn with_outer_pids(
-    demo: &Value,
+    mut demo: RunningDemo,
     stop_command: &str,
     outer_pid: impl Fn(u32) -> Option<u32>,
-) -> Value {
-    let nodes = items(demo, "/nodes").iter().map(|node| {
-        json!({
-            "name": text(node, "/name"),
-            "docker_host": text(node, "/docker_host"),
-            "pid": pid_at(node, "/pid").and_then(&outer_pid),
-            "daemon_pid": pid_at(node, "/daemon_pid").and_then(&outer_pid),
-        })
-    });
-    json!({
-        "nodes": nodes.collect::<Vec<_>>(),
-        "client": {"pid": pid_at(demo, "/client/pid").and_then(&outer_pid)},
-        "url": text(demo, "/url"),
-        "web_url": text(demo, "/web_url"),
-        "stop": stop_command,
-    })
-}
-
-fn pid_at(value: &Value, pointer: &str) -> Option<u32> {
-    u32::try_from(number(value, pointer)).ok()
+) -> RunningDemo {
+    for node in &mut demo.nodes {
+        node.pid = node.pid.and_then(&outer_pid);
+        node.daemon_pid = node.daemon_pid.and_then(&outer_pid);
+    }
+    demo.client.pid = demo.client.pid.and_then(&outer_pid);
+    stop_command.clone_into(&mut demo.stop);
+    demo
 }
 
 /// Returns the text that explains how to use a running demo.
 fn instructions(
-    demo: &Value,
+    demo: &RunningDemo,
     engine: &DemoEngine,
     in_user_namespace: bool,
     kill_command: Option<&str>,
@@ -210,43 +195,39 @@ fn instructions(
         "nsenter"
     };
 
-    let nodes = items(demo, "/nodes");
+    let nodes = &demo.nodes;
 
     let mut lines = vec!["\nThe demo is now running in the background.".to_owned()];
     lines.push("\nPoint docker or swarm-bin at one of its nodes:".to_owned());
     for node in nodes {
-        lines.push(format!(
-            "  export DOCKER_HOST={}",
-            text(node, "/docker_host")
-        ));
+        lines.push(format!("  export DOCKER_HOST={}", node.docker_host));
     }
 
     lines.push("\nOpen a shell on a node, or on the client outside the swarm:".to_owned());
-    let shells = nodes
-        .iter()
-        .map(|node| (text(node, "/name"), number(node, "/pid")));
-    for (name, pid) in shells.chain([("client", number(demo, "/client/pid"))]) {
+    let shells = nodes.iter().map(|node| (node.name.as_str(), node.pid));
+    for (name, pid) in shells.chain([("client", demo.client.pid)]) {
+        let pid = pid.unwrap_or(0);
         lines.push(format!("  {nsenter} -t {pid} -n -m -u -p    # {name}"));
     }
 
     lines.push(format!("\n{}", engine.explain()));
     lines.push(format!(
         "Published ports are forwarded to localhost, as listed in {}",
-        shell_quoted(Path::new(text(demo, "/ports_file")))
+        shell_quoted(Path::new(&demo.ports_file))
     ));
 
     if let Some(kill_command) = kill_command {
         lines.push(format!(
             "\nThe service is at {} and stays up when you power off a node:\n  {kill_command}",
-            text(demo, "/url")
+            demo.url
         ));
     }
-    lines.push(format!("\nWhen you are done:\n  {}", text(demo, "/stop")));
+    lines.push(format!("\nWhen you are done:\n  {}", demo.stop));
 
     // The web page is the best place to start, so it comes last, where it cannot scroll off the screen.
     lines.push(format!(
         "\nWatch the swarm, and try to break it, in your browser:\n\n  {}\n",
-        text(demo, "/web_url")
+        demo.web_url
     ));
     lines.join("\n")
 }
@@ -266,6 +247,8 @@ fn shell_quoted(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::from_value;
+
     use super::*;
 
     #[test]
@@ -274,11 +257,13 @@ mod tests {
             "nodes": [{"name": "master", "docker_host": "unix:///t/master/docker.sock", "pid": 7, "daemon_pid": 9}],
             "client": {"pid": 8},
         });
-        let demo = with_outer_pids(&demo, "swarm-bin demo-stop /t", |pid| Some(pid + 500));
-        assert_eq!(demo["nodes"][0]["pid"], 507);
-        assert_eq!(demo["nodes"][0]["daemon_pid"], 509);
+        let demo = from_value(demo).unwrap();
+        let demo = with_outer_pids(demo, "swarm-bin demo-stop /t", |pid| Some(pid + 500));
+        let printed = json!(demo);
+        assert_eq!(printed["nodes"][0]["pid"], 507);
+        assert_eq!(printed["nodes"][0]["daemon_pid"], 509);
         assert_eq!(
-            (&demo["client"]["pid"], &demo["stop"]),
+            (&printed["client"]["pid"], &printed["stop"]),
             (&json!(508), &json!("swarm-bin demo-stop /t"))
         );
         let text = instructions(&demo, &DemoEngine::Absent(String::new()), true, None);

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-use swarm_client::api::{ApiError, Client, filters, items, number, text};
-use swarm_client::cli::default_spec;
+use serde::de::DeserializeOwned;
+use swarm_api::{InitBody, JoinBody, NetworkView, NodeView, SwarmView, TaskView};
+use swarm_client::api::{ApiError, Client, filters};
 use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
+use swarm_state::object::TaskState;
+use swarm_state::spec::{ContainerSpec, NodeRole, NodeState, PortConfig, ServiceMode, ServiceSpec};
 
 use crate::client::{Outcome, hello_client};
 use crate::cluster::{Cluster, RunningNode};
@@ -98,7 +100,7 @@ impl Scenario {
         for node in &cluster.nodes {
             let client = Client::new(node.node.docker_host());
             wait_until("the daemons answer", self.step_timeout(15), async || {
-                poll(&client, "/_ping").await
+                poll::<()>(&client, "/_ping").await
             })
             .await?;
         }
@@ -194,11 +196,11 @@ impl Scenario {
     async fn wait_until_down(&self, manager: &Client, node_id: &str) -> Result<(), DemoError> {
         let step = "the manager reports the node as down";
         wait_until(step, self.step_timeout(30), async || {
-            let node = poll(manager, &format!("/nodes/{node_id}")).await?;
-            match text(&node, "/Status/State") {
-                "down" => Ok(()),
-                state => Err(format!("its state is {state}")),
+            let node: NodeView = poll(manager, &format!("/nodes/{node_id}")).await?;
+            if node.status.state != NodeState::Down {
+                return Err(format!("its state is {}", node.status.state));
             }
+            Ok(())
         })
         .await?;
         Ok(())
@@ -270,16 +272,16 @@ impl Scenario {
         }
 
         let begin = clock::now();
-        let body = json!({
-            "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "eth1", "DataPathAddr": "", "DataPathPort": 0,
-            "ForceNewCluster": false, "AutoLockManagers": false, "Availability": "", "DefaultAddrPool": [],
-            "SubnetSize": prefix_len, "Spec": default_spec(),
-        });
-        let answer = manager
-            .post("/swarm/init", &body)
+        let body = InitBody {
+            listen_addr: "0.0.0.0:2377".to_owned(),
+            advertise_addr: "eth1".to_owned(),
+            subnet_size: prefix_len.into(),
+            ..InitBody::default()
+        };
+        let id: String = manager
+            .post_as("/swarm/init", &body)
             .await
             .map_err(api_error(step))?;
-        let id = answer.as_str().unwrap_or_default();
 
         // The Docker CLI follows up with these two requests, so include them in the timing.
         manager
@@ -297,11 +299,11 @@ impl Scenario {
     async fn join_workers(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
         let step = "swarm join";
         let manager = manager(cluster);
-        let swarm = manager
-            .get("/swarm")
+        let swarm: SwarmView = manager
+            .get_as("/swarm")
             .await
             .map_err(api_error("swarm join-token worker"))?;
-        let token = text(&swarm, "/JoinTokens/Worker");
+        let token = &swarm.join_tokens.worker;
         let Some(first) = cluster.nodes.first() else {
             return Ok(());
         };
@@ -310,10 +312,12 @@ impl Scenario {
         for node in cluster.nodes.iter().skip(1) {
             let client = Client::new(node.node.docker_host());
             let begin = clock::now();
-            let body = json!({
-                "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "", "DataPathAddr": "", "RemoteAddrs": [remote],
-                "JoinToken": token, "Availability": "",
-            });
+            let body = JoinBody {
+                listen_addr: "0.0.0.0:2377".to_owned(),
+                remote_addrs: vec![remote.clone()],
+                join_token: token.clone(),
+                ..JoinBody::default()
+            };
             client
                 .post("/swarm/join", &body)
                 .await
@@ -327,10 +331,10 @@ impl Scenario {
 
         let count = cluster.nodes.len();
         let (_, duration) = wait_until("all nodes are Ready", self.step_timeout(15), async || {
-            let nodes = poll(&manager, "/nodes").await?;
-            let ready = items(&nodes, "")
+            let nodes: Vec<NodeView> = poll(&manager, "/nodes").await?;
+            let ready = nodes
                 .iter()
-                .filter(|node| text(node, "/Status/State") == "ready")
+                .filter(|node| node.status.state == NodeState::Ready)
                 .count();
             if ready == count {
                 Ok(())
@@ -363,10 +367,11 @@ impl Scenario {
 
         let manager = manager(cluster);
         wait_until("every node is a peer of ingress", timeout, async || {
-            let ingress = poll(&manager, "/networks/ingress").await?;
-            let peers: Vec<String> = items(&ingress, "/Peers")
+            let ingress: NetworkView = poll(&manager, "/networks/ingress").await?;
+            let peers: Vec<String> = ingress
+                .peers
                 .iter()
-                .map(|peer| format!("{{{} {}}}", text(peer, "/Name"), text(peer, "/IP")))
+                .map(|peer| format!("{{{} {}}}", peer.name, peer.ip))
                 .collect();
             if peers.len() != cluster.nodes.len() {
                 return Err(format!("its peers are {peers:?}"));
@@ -382,16 +387,21 @@ impl Scenario {
         let step = "service create helloworld";
         let manager = manager(cluster);
 
-        let body = json!({
-            "Name": SERVICE, "Labels": {},
-            "TaskTemplate": {
-                "ContainerSpec": {"Image": "huyinghuan/helloworld:latest", "Init": false, "DNSConfig": {}},
-                "Resources": {"Limits": {}, "Reservations": {}}, "Placement": {}, "ForceUpdate": 0,
-            },
-            "Mode": {"Replicated": {"Replicas": REPLICAS}},
-            "EndpointSpec": {"Mode": "vip", "Ports": [{
-                "Protocol": "tcp", "TargetPort": 8080, "PublishedPort": SERVICE_PORT, "PublishMode": "ingress",
-            }]},
+        let port = PortConfig {
+            target_port: 8080,
+            published_port: SERVICE_PORT,
+            ..PortConfig::default()
+        };
+        let mut body = ServiceSpec {
+            name: SERVICE.to_owned(),
+            mode: ServiceMode::replicated(REPLICAS.into()),
+            ..ServiceSpec::default()
+        };
+        body.endpoint_spec.get_or_insert_default().ports.push(port);
+        body.task_template.container_spec = Some(ContainerSpec {
+            image: "huyinghuan/helloworld:latest".to_owned(),
+            init: Some(false),
+            ..ContainerSpec::default()
         });
 
         let begin = clock::now();
@@ -475,8 +485,8 @@ fn manager(cluster: &Cluster) -> Client {
 }
 
 /// Sends a GET request, converting any error into the string that [`wait_until`] expects.
-async fn poll(client: &Client, path: &str) -> Result<Value, String> {
-    client.get(path).await.map_err(|error| error.to_string())
+async fn poll<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, String> {
+    client.get_as(path).await.map_err(|error| error.to_string())
 }
 
 fn api_error(step: &'static str) -> impl Fn(ApiError) -> DemoError {
@@ -557,10 +567,10 @@ async fn expect_answers(
 
 /// The names of a node's networks.
 async fn network_names(client: &Client) -> Result<BTreeSet<String>, ApiError> {
-    let networks = client.get("/networks").await?;
-    Ok(items(&networks, "")
+    let networks: Vec<NetworkView> = client.get_as("/networks").await?;
+    Ok(networks
         .iter()
-        .map(|network| text(network, "/Name").to_owned())
+        .map(|network| network.name.clone())
         .collect())
 }
 
@@ -568,26 +578,19 @@ async fn network_names(client: &Client) -> Result<BTreeSet<String>, ApiError> {
 /// [`REPLICAS`] tasks run.
 async fn nodes_with_tasks(manager: &Client) -> Result<Vec<String>, String> {
     let path = format!("/tasks?{}", filters(&[("service", SERVICE)]));
-    let answer = poll(manager, &path).await?;
-    let tasks = items(&answer, "");
+    let tasks: Vec<TaskView> = poll(manager, &path).await?;
 
     let running = tasks.iter().filter(|task| {
-        text(task, "/Status/State") == "running" && text(task, "/DesiredState") == "running"
+        task.status.state == TaskState::Running && task.desired_state == TaskState::Running
     });
-    let nodes = running
-        .map(|task| text(task, "/NodeID").to_owned())
-        .collect::<Vec<_>>();
+    let nodes = running.map(|task| task.node_id.clone()).collect::<Vec<_>>();
     if nodes.len() == usize::from(REPLICAS) {
         return Ok(nodes);
     }
 
     let states = tasks.iter().map(|task| {
-        let error = text(task, "/Status/Err");
-        format!(
-            "slot {} is {} {error}",
-            number(task, "/Slot"),
-            text(task, "/Status/State")
-        )
+        let error = &task.status.err;
+        format!("slot {} is {} {error}", task.slot, task.status.state)
     });
     Err(states.collect::<Vec<_>>().join(", "))
 }
@@ -595,8 +598,8 @@ async fn nodes_with_tasks(manager: &Client) -> Result<Vec<String>, String> {
 async fn node_names(manager: &Client, ids: &[String]) -> Result<String, ApiError> {
     let mut names = Vec::new();
     for id in ids {
-        let node = manager.get(&format!("/nodes/{id}")).await?;
-        names.push(text(&node, "/Description/Hostname").to_owned());
+        let node: NodeView = manager.get_as(&format!("/nodes/{id}")).await?;
+        names.push(node.description.hostname.clone());
     }
     names.sort();
     Ok(names.join(" and "))
@@ -607,9 +610,9 @@ pub(crate) async fn worker_with_task(
     manager: &Client,
 ) -> Result<Option<(String, String)>, ApiError> {
     for id in nodes_with_tasks(manager).await.unwrap_or_default() {
-        let node = manager.get(&format!("/nodes/{id}")).await?;
-        if text(&node, "/Spec/Role") == "worker" {
-            return Ok(Some((text(&node, "/Description/Hostname").to_owned(), id)));
+        let node: NodeView = manager.get_as(&format!("/nodes/{id}")).await?;
+        if node.spec.role == NodeRole::Worker {
+            return Ok(Some((node.description.hostname.clone(), id)));
         }
     }
     Ok(None)

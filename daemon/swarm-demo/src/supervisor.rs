@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
@@ -52,6 +53,33 @@ pub struct SupervisorArgs {
     /// Socket of the nodes' container engine
     #[arg(long)]
     engine: Option<PathBuf>,
+}
+
+/// How to reach a running demo, as `demo --keep --json` prints it.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct RunningDemo {
+    pub(crate) nodes: Vec<NodeAccess>,
+    pub(crate) client: ClientAccess,
+    pub(crate) url: String,
+    pub(crate) web_url: String,
+    /// The launching process adds this command and the fields below.
+    pub(crate) stop: String,
+    pub(crate) ports_file: String,
+    pub(crate) engine: Value,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct NodeAccess {
+    pub(crate) name: String,
+    pub(crate) docker_host: String,
+    pub(crate) pid: Option<u32>,
+    pub(crate) daemon_pid: Option<u32>,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(crate) struct ClientAccess {
+    pub(crate) pid: Option<u32>,
 }
 
 /// The ports that `demo --keep` opens on the user's machine.
@@ -160,7 +188,7 @@ impl SupervisorArgs {
         if let Some(UserPorts { forwarder, web }) = ports {
             let nodes = DemoNode::nodes(&self.dir, self.nodes);
             let web_url = web.start(&self.dir, &nodes).context("serve the web page")?;
-            out::line(describe(cluster, &forwarder.url(), &web_url));
+            out::line(json!(describe(cluster, forwarder.url(), web_url)));
             forwarder.start(Demo {
                 client: cluster.client.host().clone(),
                 nodes,
@@ -192,22 +220,23 @@ impl SupervisorArgs {
 }
 
 /// Describes how to reach the nodes, using PIDs from the supervisor's namespace.
-fn describe(cluster: &Cluster, url: &str, web_url: &str) -> Value {
+fn describe(cluster: &Cluster, url: String, web_url: String) -> RunningDemo {
     let processes = Processes::read();
-    let nodes = cluster.nodes.iter().map(|node| {
-        json!({
-            "name": node.node.name,
-            "docker_host": node.node.docker_host().to_string(),
-            "pid": node.pid(),
-            "daemon_pid": node.daemon(&processes).map(|daemon| daemon.pid),
-        })
+    let nodes = cluster.nodes.iter().map(|node| NodeAccess {
+        name: node.node.name.clone(),
+        docker_host: node.node.docker_host().to_string(),
+        pid: Some(node.pid()),
+        daemon_pid: node.daemon(&processes).map(|daemon| daemon.pid),
     });
-    json!({
-        "nodes": nodes.collect::<Vec<_>>(),
-        "client": {"pid": cluster.client.pid()},
-        "url": url,
-        "web_url": web_url,
-    })
+    RunningDemo {
+        nodes: nodes.collect(),
+        client: ClientAccess {
+            pid: Some(cluster.client.pid()),
+        },
+        url,
+        web_url,
+        ..RunningDemo::default()
+    }
 }
 
 /// Detaches from the terminal by redirecting the standard streams.

@@ -25,7 +25,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde_json::{Value, json};
-use swarm_client::api::{ApiError, Client, text};
+use swarm_client::api::{ApiError, Client};
 use swarm_dashboard::web::Token;
 use swarm_docker::WebServer;
 use tokio::time::timeout;
@@ -103,7 +103,10 @@ async fn overview(State(demo): State<Arc<Demo>>, uri: Uri) -> Response {
         };
 
         // An empty response means "unchanged", which only a manager can say.
-        let is_manager = overview.is_null() || text(&overview, "/membership") == "manager";
+        let is_manager = overview.is_null()
+            || overview
+                .get("membership")
+                .is_some_and(|role| role == "manager");
         if is_manager || best.is_none() {
             best = Some((index, overview));
         }

@@ -16,6 +16,7 @@ use axum::extract::{FromRequest as _, FromRequestParts as _, Request};
 use futures_util::FutureExt as _;
 use serde::Serialize;
 use serde_json::{Value, from_value};
+use swarm_api::{NetworkView, ServiceView, TaskView};
 use swarm_state::object::Service;
 use swarm_state::spec::{Placeholders, ServiceSpec, TemplateData};
 use swarm_state::{
@@ -26,7 +27,7 @@ use self::cluster::World;
 use crate::api::extract::{Params, Spec};
 use crate::api::schema::{Specification, with_newer_fields};
 use crate::api::version::ApiVersion;
-use crate::api::view::{self, NetworkView, NodeView, ServiceView, TaskView};
+use crate::api::view::node_view;
 use crate::engine::attached::check_port_bindings;
 
 /// The first byte of the input selects the parser.
@@ -202,11 +203,11 @@ fn parse<T: Specification>(body: &Value) -> Option<T> {
 
 /// Mirrors `services::normalise`, which needs a running node.
 fn normalise(state: &State, spec: ServiceSpec) -> Option<Box<ServiceSpec>> {
-    let mut spec = view::without_fixed_values(spec);
+    let mut spec = swarm_api::without_fixed_values(spec);
     crate::api::validate::remove_built_in_digest(&mut spec);
     crate::api::validate::check_service(&spec).ok()?;
 
-    view::move_networks_into_template(&mut spec);
+    swarm_api::move_networks_into_template(&mut spec);
     for network in &mut spec.task_template.networks {
         network.target = state.find_network(&network.target).ok()?.id.to_string();
     }
@@ -243,13 +244,13 @@ fn render_views(state: &State) {
     }
     for network in state.networks().values() {
         render(&NetworkView::new(network));
-        render(&view::network_services(state, network));
+        render(&swarm_api::network_services(state, network));
     }
     for node in state.nodes().values() {
-        render(&NodeView::new(node, &BTreeMap::new()));
+        render(&node_view(node, &BTreeMap::new()));
         render(&assignment(state, node.id));
     }
-    render(&view::AuditView::new(state));
+    render(&swarm_api::AuditView::new(state));
 }
 
 fn render(view: &impl Serialize) {

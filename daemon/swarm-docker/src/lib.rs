@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `server` | accepts connections and routes requests; [`WebServer`] shows the swarm in a browser |
 //! | `engine` | forwards requests to the node's container engine, and adds the overlay networks |
-//! | `api` | converts a request into an operation, or into a query whose result [`view`] turns into JSON |
+//! | `api` | converts a request into an operation, or into a query whose result [`swarm_api`] turns into JSON |
 //! | `wording` | gives the node Docker's error messages, and the commands that its findings advise |
 //!
 //! Each folder imports only from those below it.

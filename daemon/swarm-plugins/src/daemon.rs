@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use swarm_client::api::{ApiError, Client, encode};
 use swarm_client::daemon_address::{DEFAULT_SOCKET, DaemonAddress};
 use swarm_client::out;
+use swarm_node::{Network, NetworkOptions};
 use tokio::runtime::Runtime;
 
 use crate::error::PluginError;
@@ -108,14 +109,14 @@ impl Daemon {
     }
 
     /// Returns the properties of an attachable network.
-    pub(crate) fn network(&self, name: &str) -> Result<Value, PluginError> {
+    pub(crate) fn network(&self, name: &str) -> Result<Network, PluginError> {
         let path = format!("/attachments/networks/{}", encode(name));
-        self.call(LEADER_TIMEOUT, self.client.get(&path))
+        self.call(LEADER_TIMEOUT, self.client.get_as(&path))
     }
 
     /// Creates an attachable network unless it exists, and returns it like [`Self::network`].
-    pub(crate) fn ensure_network(&self, options: &Value) -> Result<Value, PluginError> {
-        let request = self.client.post("/attachments/networks", options);
+    pub(crate) fn ensure_network(&self, options: &NetworkOptions) -> Result<Network, PluginError> {
+        let request = self.client.post_as("/attachments/networks", options);
         self.call(LEADER_TIMEOUT, request)
     }
 

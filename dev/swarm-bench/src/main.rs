@@ -31,6 +31,7 @@ mod daemon;
 mod error;
 mod faults;
 mod goals;
+mod json;
 mod launch;
 mod layout;
 mod load;

@@ -8,13 +8,14 @@ use std::time::Duration;
 use overlay_lab::{Host, Lab};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
-use swarm_client::api::{Client, number};
+use swarm_client::api::Client;
 use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::DemoError;
 use tokio::time::sleep;
 
 use crate::error::BenchError;
+use crate::json::number;
 use crate::managers::host::{ManagerHost, START_TIMEOUT, api_error};
 use crate::nodes::services::{create_network, run_service};
 use crate::rows::Row;
@@ -111,10 +112,7 @@ async fn set_policy(api: &Client, is_open: bool) -> Result<(), BenchError> {
     );
 
     let updated = api
-        .post(
-            &format!("/services/web/update?version={version}"),
-            &spec.into(),
-        )
+        .post(&format!("/services/web/update?version={version}"), &spec)
         .await;
     updated.map(drop).map_err(api_error("service update"))
 }

@@ -36,7 +36,7 @@ pub use enter::WorkloadNetwork;
 pub use link::{LinkReport, LinkState};
 pub use local_node::LocalNode;
 pub use map::{ConnectionMap, MapEntry, MapPeer, MapService};
-pub use report::{ClusterReport, NodeAnswer, NodeReport};
+pub use report::{ClusterReport, LocalReport, NodeAnswer, NodeReport};
 pub use trace::{Checkpoint, Loss, Outcome, Step, StepKind, Trace, TraceRequest};
 
 #[cfg(test)]

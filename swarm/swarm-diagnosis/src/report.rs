@@ -64,6 +64,16 @@ impl NodeReport {
     }
 }
 
+/// A node's report about itself, as its own clients get it.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct LocalReport {
+    /// Whether the node is in a swarm, such as `active`. Other requests for that wait for a leader.
+    pub state: String,
+    /// What the node observes.
+    #[serde(flatten)]
+    pub report: NodeReport,
+}
+
 /// The maximum number of findings accepted from one node.
 const MAX_FINDINGS: usize = 50;
 const MAX_STATUS_LEN: usize = 500;

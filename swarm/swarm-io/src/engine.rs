@@ -12,8 +12,7 @@ use hyper::{
     header,
 };
 use hyper_util::rt::TokioIo;
-use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::Value;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     net::UnixStream,
     time::{sleep, timeout},
@@ -185,8 +184,9 @@ impl Request<'_> {
     }
 
     /// Sets a JSON body.
-    pub fn json(self, body: &Value) -> Self {
-        self.body("application/json", body.to_string().into_bytes())
+    pub fn json(self, body: &impl Serialize) -> Self {
+        let body = serde_json::to_vec(body).expect("the API's objects have only strings as keys");
+        self.body("application/json", body)
     }
 
     /// Sets the body and its type.

@@ -48,7 +48,7 @@ mod user;
 pub use catalog::{Catalog, Program};
 pub use cleanup::remove_task_files;
 pub use engine::{
-    EngineChoice, EngineConfig, EngineRuntime, EtcDir, HeldNamespace, check_spec,
+    EngineChoice, EngineConfig, EngineRuntime, EtcDir, HeldNamespace, InitialNetwork, check_spec,
     network_holder_name, remove_default_route, requested_mount_source,
 };
 pub use functions::FunctionRuntime;

@@ -3,8 +3,11 @@
 //! Import them from here, where they follow semver. The crate that defines them is internal.
 
 pub use swarm_state::spec::{
-    ConfigReference, ContainerSpec, DnsConfig, Extra, FileTarget, GenericResource, HealthCheck,
-    IpamConfig, IpamSpec, KeywordError, Labels, Nanos, NetworkSpec, NetworkTarget, Placement,
-    Platform, PortConfig, Preference, Protocol, PublishMode, RegistryAuth, ResourceLimits,
-    Resources, RestartCondition, RestartPolicy, SecretReference, Spread, TaskSpec,
+    BindOptions, ConfigFrom, ConfigReference, ContainerSpec, CredentialSpec, DnsConfig, Driver,
+    Extra, FileTarget, GenericResource, HealthCheck, ImageOptions, IpamConfig, IpamSpec,
+    KeywordError, Labels, Mount, MountKind, Nanos, NetworkAttachmentSpec, NetworkSpec,
+    NetworkTarget, Placement, Platform, PortConfig, Preference, Privileges, Protocol, PublishMode,
+    RegistryAuth, ResourceLimits, Resources, Rest, RestartCondition, RestartPolicy,
+    SecretReference, SecurityProfile, SelinuxContext, Spread, TaskSpec, TmpfsOptions, Ulimit,
+    VolumeOptions,
 };

@@ -48,13 +48,10 @@ fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
 /// The labels of the volumes that a service's tasks create.
 fn on_volumes(spec: &ServiceSpec) -> Labels {
     spec.task_template
-        .container_spec
+        .mounts()
         .iter()
-        .filter_map(|container| container.extra.get("Mounts")?.as_array())
-        .flatten()
-        .filter_map(|mount| mount.pointer("/VolumeOptions/Labels")?.as_object())
-        .flatten()
-        .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
+        .flat_map(|mount| &mount.volume_options)
+        .flat_map(|volume| volume.labels.clone())
         .collect()
 }
 

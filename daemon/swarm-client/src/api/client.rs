@@ -9,6 +9,8 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
@@ -48,7 +50,31 @@ impl Client {
         }
     }
 
-    /// Sends a GET request and returns its JSON body, or `Null` if the body is empty or not JSON.
+    /// Sends a GET request and parses the response.
+    ///
+    /// # Errors
+    ///
+    /// The request failed, or the response is not a `T`.
+    pub async fn get_as<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
+        T::deserialize(&self.get(path).await?)
+            .map_err(|error| self.malformed(&Method::GET, path, error))
+    }
+
+    /// Sends a POST request with a JSON body, and parses the response.
+    ///
+    /// # Errors
+    ///
+    /// The request failed, or the response is not a `T`.
+    pub async fn post_as<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, ApiError> {
+        T::deserialize(&self.post(path, body).await?)
+            .map_err(|error| self.malformed(&Method::POST, path, error))
+    }
+
+    /// Sends a GET request whose response is only passed on. Returns its body, or `Null` if the body is empty or not JSON.
     ///
     /// # Errors
     ///
@@ -62,8 +88,8 @@ impl Client {
     /// # Errors
     ///
     /// The request failed.
-    pub async fn post(&self, path: &str, body: &Value) -> Result<Value, ApiError> {
-        self.request(Method::POST, path, Some(body.to_string().into()))
+    pub async fn post(&self, path: &str, body: &impl Serialize) -> Result<Value, ApiError> {
+        self.request(Method::POST, path, Some(self.json_body(path, body)?))
             .await
     }
 
@@ -104,8 +130,12 @@ impl Client {
     }
 
     /// Like [`post`](Self::post), for a response that is not JSON.
-    pub(crate) async fn post_for_bytes(&self, path: &str, body: &Value) -> Result<Bytes, ApiError> {
-        let body = Some(body.to_string().into());
+    pub(crate) async fn post_for_bytes(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<Bytes, ApiError> {
+        let body = Some(self.json_body(path, body)?);
         let stream = self.request_stream(Method::POST, path, body).await?;
         match stream.collect().await {
             Ok(collected) => Ok(collected.to_bytes()),
@@ -242,6 +272,12 @@ impl Client {
             status: status.as_u16(),
             message,
         })
+    }
+
+    fn json_body(&self, path: &str, body: &impl Serialize) -> Result<Bytes, ApiError> {
+        serde_json::to_vec(body)
+            .map(Bytes::from)
+            .map_err(|error| self.malformed(&Method::POST, path, error))
     }
 
     fn unreachable(&self, source: std::io::Error) -> ApiError {

@@ -3,8 +3,6 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::{fs, io};
 
-use serde_json::Value;
-
 use crate::daemon_address::{DEFAULT_SOCKET, DaemonAddress};
 
 /// Why a request to a daemon failed.
@@ -112,24 +110,6 @@ pub fn with_own_commands(message: &str) -> String {
     result
 }
 
-/// Applies [`with_own_commands`] to all fields named `remedy` in a diagnosis or a trace.
-pub(crate) fn with_own_remedies(mut response: Value) -> Value {
-    let mut pending = vec![&mut response];
-    while let Some(value) = pending.pop() {
-        match value {
-            Value::Array(items) => pending.extend(items),
-            Value::Object(fields) => {
-                if let Some(Value::String(remedy)) = fields.get_mut("remedy") {
-                    *remedy = with_own_commands(remedy);
-                }
-                pending.extend(fields.values_mut());
-            }
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-        }
-    }
-    response
-}
-
 impl ApiError {
     /// Whether the requested object does not exist.
     pub const fn is_not_found(&self) -> bool {
@@ -143,14 +123,13 @@ mod tests {
 
     #[test]
     fn remedies_name_our_commands_wherever_a_command_starts() {
-        let trace = |program: &str| {
-            let remedy = format!(
+        let remedy = |program: &str| {
+            format!(
                 "Connect docker service to `{program} info`, not `docker stack ls`:\n\
                  {program} network create a && {program} service update --network-add a docker"
-            );
-            serde_json::json!({"steps": [{"remedy": remedy, "observed": "docker info"}]})
+            )
         };
-        assert_eq!(with_own_remedies(trace("docker")), trace("swarm-bin"));
+        assert_eq!(with_own_commands(&remedy("docker")), remedy("swarm-bin"));
     }
 
     #[test]

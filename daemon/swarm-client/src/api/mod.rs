@@ -1,11 +1,10 @@
-//! A small, untyped Engine API client whose requests and responses are JSON values.
+//! A small Engine API client. The types of its requests and responses are in [`swarm_api`].
 
 mod client;
 mod error;
+mod query;
 mod transport;
-mod value;
 
 pub use client::Client;
-pub(crate) use error::with_own_remedies;
 pub use error::{ApiError, with_own_commands};
-pub use value::{encode, filters, items, number, text};
+pub use query::{encode, filters};

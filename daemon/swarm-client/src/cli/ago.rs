@@ -1,14 +1,10 @@
 //! Formats ages the way the Docker CLI does.
 
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use swarm_state::Timestamp;
 
-/// Formats an RFC 3339 time as, for example, `4 minutes ago`. Returns an empty string if `time` is invalid.
-pub(super) fn ago(time: &str, now: u64) -> String {
-    let Some(then) = parse_unix_seconds(time) else {
-        return String::new();
-    };
-
-    let seconds = now.saturating_sub(then);
+/// Formats a time as, for example, `4 minutes ago`.
+pub(super) fn ago(time: Timestamp, now: u64) -> String {
+    let seconds = now.saturating_sub(time.as_millis() / 1000);
     let minutes = seconds / 60;
     let hours = (seconds + 1800) / 3600; // rounded, as Docker does
     match seconds {
@@ -23,32 +19,13 @@ pub(super) fn ago(time: &str, now: u64) -> String {
     }
 }
 
-/// Parses `2026-11-22T03:02:15.56Z` into seconds since 1970.
-fn parse_unix_seconds(time: &str) -> Option<u64> {
-    OffsetDateTime::parse(time, &Rfc3339)
-        .ok()?
-        .unix_timestamp()
-        .try_into()
-        .ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn times_are_parsed_and_shown_as_ages() {
-        assert_eq!(parse_unix_seconds("1970-01-01T00:00:00Z"), Some(0));
-        assert_eq!(
-            parse_unix_seconds("2026-11-22T03:02:15.562321551Z"),
-            Some(1_795_316_535)
-        );
-        assert_eq!(
-            parse_unix_seconds("2024-02-29T23:59:59Z"),
-            Some(1_709_251_199)
-        );
-        assert_eq!(parse_unix_seconds("0001-01-01T00:00:00Z"), None);
-        assert_eq!(parse_unix_seconds("soon"), None);
+    fn times_are_shown_as_ages() {
+        let time = "2026-11-22T03:02:15.56Z".parse().unwrap();
         for (seconds, text) in [
             (16, "16 seconds ago"),
             (61, "about a minute ago"),
@@ -56,7 +33,7 @@ mod tests {
             (7200, "2 hours ago"),
             (3 * 86_400, "3 days ago"),
         ] {
-            assert_eq!(ago("2026-11-22T03:02:15Z", 1_795_316_535 + seconds), text);
+            assert_eq!(ago(time, 1_795_316_535 + seconds), text);
         }
     }
 }

@@ -3,11 +3,13 @@
 use std::net::IpAddr;
 use std::path::{self, PathBuf};
 
-use serde_json::{Value, json};
+use ipnet::IpNet;
+use serde_json::json;
+use swarm_node::{AccessPolicy, AllowList, AttachOptions, AttachmentStatus, Device, MacAddr};
 
 use super::spec::parse_host_port;
 use super::{ClientError, OutputArgs};
-use crate::api::{Client, encode, items, number, text};
+use crate::api::{Client, encode};
 use crate::out;
 use crate::table::Table;
 
@@ -81,7 +83,7 @@ pub struct AddArgs {
     addresses: Vec<IpAddr>,
     /// MAC address
     #[arg(long)]
-    mac: Option<String>,
+    mac: Option<MacAddr>,
     /// Joins this attachable service
     #[arg(long)]
     service: Option<String>,
@@ -96,25 +98,25 @@ pub struct AddArgs {
     dns_servers: Vec<IpAddr>,
     /// Accepts connections only from these services, such as "api:5432/tcp, STACK/*, swarm.host"
     #[arg(long, value_name = "SERVICES", conflicts_with = "service")]
-    allow_from: Option<String>,
+    allow_from: Option<AllowList<String>>,
     /// Limits connections leaving the swarm to these destinations, such as "192.0.2.0/24:443/tcp", "internet" or "none"
     #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
-    allow_to: Option<String>,
+    allow_to: Option<AllowList<IpNet>>,
     /// Limits the published ports to these external clients
     #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
-    publish_from: Option<String>,
+    publish_from: Option<AllowList<IpNet>>,
     /// Counts the connections that the access policy would deny, but lets them through
     #[arg(long, conflicts_with = "service")]
     audit: bool,
     /// Counts what this list would deny in place of --allow-from, which stays enforced
     #[arg(long, value_name = "SERVICES", conflicts_with = "service")]
-    audit_allow_from: Option<String>,
+    audit_allow_from: Option<AllowList<String>>,
     /// Counts what this list would deny in place of --allow-to, which stays enforced
     #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
-    audit_allow_to: Option<String>,
+    audit_allow_to: Option<AllowList<IpNet>>,
     /// Counts what this list would deny in place of --publish-from, which stays enforced
     #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
-    audit_publish_from: Option<String>,
+    audit_publish_from: Option<AllowList<IpNet>>,
     /// Identifies the attachment in its network on this node [default: the name]
     #[arg(long)]
     owner: Option<String>,
@@ -147,9 +149,14 @@ impl AttachmentCommand {
     /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
-            Self::Ls { output } => output.print(&client.get("/attachments").await?, table),
+            Self::Ls { output } => {
+                let all: Vec<AttachmentStatus> = client.get_as("/attachments").await?;
+                output.print(all.as_slice(), table);
+            }
             Self::Add(args) => {
-                let attachment = client.post("/attachments", &args.body()?).await?;
+                let attachment = client
+                    .post_as("/attachments", &args.clone().into_options()?)
+                    .await?;
                 args.output.print(&attachment, settings);
             }
             Self::Rm { selection } => {
@@ -178,78 +185,71 @@ impl AttachmentCommand {
 }
 
 impl AddArgs {
-    fn body(&self) -> Result<Value, ClientError> {
+    fn into_options(self) -> Result<AttachOptions, ClientError> {
         // Send an absolute path, because the daemon has a different working directory.
         let device = match &self.netns {
             Some(netns) => {
-                let path = path::absolute(netns).unwrap_or_else(|_| netns.clone());
-                json!({"Namespace": path.to_string_lossy()})
+                Device::Namespace(path::absolute(netns).unwrap_or_else(|_| netns.clone()))
             }
-            None => json!({"Tap": self.tap}),
+            None => Device::Tap(self.tap.unwrap_or_default()),
         };
 
-        let host_ports = self
-            .publish
-            .iter()
-            .map(|text| parse_host_port(text))
-            .collect::<Result<Vec<_>, _>>()?;
+        let mut access = AccessPolicy::default();
+        access.allow_from = self.allow_from;
+        access.allow_to = self.allow_to;
+        access.publish_from = self.publish_from;
+        access.audit_allow_from = self.audit_allow_from;
+        access.audit_allow_to = self.audit_allow_to;
+        access.audit_publish_from = self.audit_publish_from;
+        access.is_audit = self.audit;
 
-        Ok(json!({
-            "Name": self.name, "Device": device, "Network": self.network, "Owner": self.owner,
-            "Interface": self.interface, "Aliases": self.aliases, "Addresses": self.addresses, "Mac": self.mac,
-            "Service": self.service, "HostPorts": host_ports, "DnsServers": self.dns_servers,
-            "Ready": !self.not_ready, "FollowsSockets": self.netns.is_some(),
-            "Access": self.access(),
-        }))
-    }
-
-    fn access(&self) -> Value {
-        json!({
-            "allow_from": self.allow_from,
-            "allow_to": self.allow_to,
-            "publish_from": self.publish_from,
-            "audit_allow_from": self.audit_allow_from,
-            "audit_allow_to": self.audit_allow_to,
-            "audit_publish_from": self.audit_publish_from,
-            "is_audit": self.audit,
-        })
+        let mut options = AttachOptions::new(self.name, device, self.network).access(access);
+        options.owner = self.owner;
+        options.interface = self.interface;
+        options.aliases = self.aliases;
+        options.addresses = self.addresses;
+        options.mac = self.mac;
+        options.service = self.service;
+        options.dns_servers = self.dns_servers;
+        options.ready = Some(!self.not_ready);
+        options.follows_sockets = self.netns.is_some();
+        for port in &self.publish {
+            options.host_ports.push(parse_host_port(port)?);
+        }
+        Ok(options)
     }
 }
 
 impl Selection {
     /// Returns the selected attachments. Fails if any argument matches nothing, so that a mistyped command changes
     /// nothing.
-    async fn find(&self, client: &Client) -> Result<Vec<Value>, ClientError> {
-        let all = client.get("/attachments").await?;
-        let mut candidates = items(&all, "").to_vec();
+    async fn find(&self, client: &Client) -> Result<Vec<AttachmentStatus>, ClientError> {
+        let mut candidates: Vec<AttachmentStatus> = client.get_as("/attachments").await?;
         if let Some(network) = &self.network {
-            candidates.retain(|found| has_value(found, &["/Network", "/NetworkId"], network));
+            candidates.retain(|found| {
+                found.network == *network || found.network_id().as_str() == network
+            });
         }
 
         for term in &self.attachments {
-            if !candidates.iter().any(|found| has_value(found, KEYS, term)) {
+            if !candidates.iter().any(|found| is_called(found, term)) {
                 return Err(ClientError::NoSuchAttachment {
                     attachment: term.clone(),
                 });
             }
         }
 
-        candidates.retain(|found| {
-            self.all
-                || self
-                    .attachments
-                    .iter()
-                    .any(|term| has_value(found, KEYS, term))
-        });
+        candidates
+            .retain(|found| self.all || self.attachments.iter().any(|term| is_called(found, term)));
         Ok(candidates)
     }
 
-    fn print(&self, selected: Vec<Value>) {
+    fn print(&self, selected: Vec<AttachmentStatus>) {
         if self.json {
-            out::line(Value::Array(selected));
+            out::line(json!(selected));
         } else if self.all {
             for attachment in &selected {
-                out::line(text(attachment, "/Options/Name"));
+                out::line(&attachment.options.name);
             }
         } else {
             out::line(self.attachments.join("\n"));
@@ -257,48 +257,50 @@ impl Selection {
     }
 }
 
-async fn post(client: &Client, attachments: &[Value], action: &str) -> Result<(), ClientError> {
+async fn post(
+    client: &Client,
+    attachments: &[AttachmentStatus],
+    action: &str,
+) -> Result<(), ClientError> {
     for attachment in attachments {
         let path = format!("/attachments/{action}&{}", query(attachment));
-        client.post(&path, &Value::Null).await?;
+        client.post(&path, &()).await?;
     }
     Ok(())
 }
 
-fn has_value(attachment: &Value, pointers: &[&str], value: &str) -> bool {
-    pointers
-        .iter()
-        .any(|pointer| text(attachment, pointer) == value)
+fn is_called(attachment: &AttachmentStatus, term: &str) -> bool {
+    attachment.options.name == term || attachment.owner == term || attachment.id().as_str() == term
 }
 
 /// The query parameters that identify an attachment.
-fn query(attachment: &Value) -> String {
-    let network = encode(text(attachment, "/Network"));
-    let owner = encode(text(attachment, "/Owner"));
+fn query(attachment: &AttachmentStatus) -> String {
+    let network = encode(&attachment.network);
+    let owner = encode(&attachment.owner);
     format!("network={network}&owner={owner}")
 }
 
-fn table(attachments: &Value) -> String {
-    let mut attachments = items(attachments, "").to_vec();
-    attachments.sort_by_key(|attachment| text(attachment, "/Options/Name").to_owned());
+fn table(attachments: &[AttachmentStatus]) -> String {
+    let mut attachments = attachments.to_vec();
+    attachments.sort_by_key(|attachment| attachment.options.name.clone());
 
     let mut table = Table::new(["NAME", "NETWORK", "ADDRESSES", "SERVICE", "READY", "DEVICE"]);
     for attachment in &attachments {
-        let is_set = |key| attachment.get(key) == Some(&Value::Bool(true));
-        let readiness = match (is_set("IsReady"), is_set("IsHeldBack")) {
+        let readiness = match (attachment.is_ready, attachment.is_held_back) {
             (false, _) => "no",
             (true, true) => "not listening",
             (true, false) => "yes",
         };
-        let device = match text(attachment, "/Options/Device/Namespace") {
-            "" => text(attachment, "/Options/Device/Tap").to_owned(),
-            namespace => format!("{} in {namespace}", text(attachment, "/Interface")),
+        let device = match &attachment.options.device {
+            Device::Namespace(path) => format!("{} in {}", attachment.interface, path.display()),
+            Device::Tap(name) => name.clone(),
+            _ => attachment.interface.clone(),
         };
         table.row([
-            text(attachment, "/Options/Name").to_owned(),
-            text(attachment, "/Network").to_owned(),
-            list(attachment, "/Addresses"),
-            text(attachment, "/Options/Service").to_owned(),
+            attachment.options.name.clone(),
+            attachment.network.clone(),
+            list(&attachment.addresses),
+            attachment.options.service.clone().unwrap_or_default(),
             readiness.to_owned(),
             device,
         ]);
@@ -307,14 +309,14 @@ fn table(attachments: &Value) -> String {
 }
 
 /// Formats the network settings that the workload needs.
-fn settings(attachment: &Value) -> String {
+fn settings(attachment: &AttachmentStatus) -> String {
     let fields = [
-        ("Interface:", text(attachment, "/Interface").to_owned()),
-        ("MAC address:", text(attachment, "/Mac").to_owned()),
-        ("Addresses:", list(attachment, "/Addresses")),
-        ("Gateways:", list(attachment, "/Gateways")),
-        ("MTU:", number(attachment, "/Mtu").to_string()),
-        ("DNS server:", text(attachment, "/DnsServer").to_owned()),
+        ("Interface:", attachment.interface.clone()),
+        ("MAC address:", attachment.mac.to_string()),
+        ("Addresses:", list(&attachment.addresses)),
+        ("Gateways:", list(&attachment.gateways)),
+        ("MTU:", attachment.mtu.to_string()),
+        ("DNS server:", attachment.dns_server.to_string()),
     ];
 
     let lines = fields
@@ -324,20 +326,14 @@ fn settings(attachment: &Value) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-fn list(attachment: &Value, pointer: &str) -> String {
-    items(attachment, pointer)
-        .iter()
-        .map(|item| text(item, ""))
-        .collect::<Vec<_>>()
-        .join(", ")
+fn list(items: &[impl ToString]) -> String {
+    Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
 }
-
-/// The fields that a command-line argument is matched against.
-const KEYS: &[&str] = &["/Options/Name", "/Owner", "/Id"];
 
 #[cfg(test)]
 mod tests {
     use clap::{Args as _, FromArgMatches as _};
+    use serde_json::from_value;
 
     use super::*;
 
@@ -348,9 +344,11 @@ mod tests {
             .try_get_matches_from(line.split(' '))
             .unwrap();
 
+        let args = AddArgs::from_arg_matches(&matches).unwrap();
+        let expected = json!({"allow_from": "api", "audit_allow_to": "none"});
         assert_eq!(
-            AddArgs::from_arg_matches(&matches).unwrap().access(),
-            json!({"allow_from": "api", "audit_allow_to": "none", "is_audit": false})
+            args.into_options().unwrap().access,
+            from_value(expected).unwrap()
         );
     }
 }

@@ -1,11 +1,15 @@
 //! `swarm-bin service create`
 
-use serde_json::{Value, json};
+use swarm_api::CreateResponse;
+use swarm_state::spec::{
+    ContainerSpec, DnsConfig, EndpointMode, EndpointSpec, GlobalMode, NetworkTarget, Placement,
+    ReplicatedJobMode, ResourceLimits, Resources, ServiceMode, ServiceSpec, TaskSpec,
+};
 
 use super::service_options::{NetworkOption, ServiceOptions};
-use super::spec::{labels, parse_ports, set_field};
+use super::spec::{labels, parse_ports};
 use super::{ClientError, print_warnings, wait};
-use crate::api::{Client, text};
+use crate::api::Client;
 use crate::out;
 
 /// Creates a service
@@ -79,9 +83,9 @@ impl CreateArgs {
         }
 
         let spec = self.spec(&networks)?;
-        let created = client.post("/services/create", &spec).await?;
-        print_warnings(&created);
-        let id = text(&created, "/ID");
+        let created: CreateResponse = client.post_as("/services/create", &spec).await?;
+        print_warnings(&created.warnings);
+        let id = &created.id;
         out::line(id);
 
         // A service without an image has no tasks to wait for.
@@ -92,7 +96,7 @@ impl CreateArgs {
     }
 
     /// The service specification for the API.
-    fn spec(&self, networks: &[Value]) -> Result<Value, ClientError> {
+    fn spec(&self, networks: &[NetworkTarget]) -> Result<ServiceSpec, ClientError> {
         let ports = self
             .publish
             .iter()
@@ -101,52 +105,64 @@ impl CreateArgs {
             .concat();
 
         let mode = match self.mode {
-            Mode::Replicated if self.image.is_none() => json!({"Replicated": {"Replicas": 0}}),
-            Mode::Replicated => json!({"Replicated": {"Replicas": self.replicas.unwrap_or(1)}}),
+            Mode::Replicated if self.image.is_none() => ServiceMode::replicated(0),
+            Mode::Replicated => ServiceMode::replicated(self.replicas.unwrap_or(1)),
             Mode::ReplicatedJob => {
                 let replicas = self.replicas.unwrap_or(1);
-                json!({"ReplicatedJob": {"MaxConcurrent": replicas, "TotalCompletions": replicas}})
+                ServiceMode::ReplicatedJob(ReplicatedJobMode {
+                    max_concurrent: Some(replicas),
+                    total_completions: Some(replicas),
+                    ..ReplicatedJobMode::default()
+                })
             }
             Mode::Global | Mode::GlobalJob if self.replicas.is_some() => {
                 let service = "--replicas".to_owned();
                 return Err(ClientError::NotReplicated { service });
             }
-            Mode::Global => json!({"Global": {}}),
-            Mode::GlobalJob => json!({"GlobalJob": {}}),
+            Mode::Global => ServiceMode::Global(GlobalMode::default()),
+            Mode::GlobalJob => ServiceMode::GlobalJob(GlobalMode::default()),
         };
 
         let mut labels = labels(&self.labels);
         if self.attachable {
-            set_field(&mut labels, &["attachable"], "true".into());
+            labels.insert(ServiceSpec::ATTACHABLE_LABEL.to_owned(), "true".to_owned());
         }
 
-        let image = self.image.as_deref().unwrap_or_default();
-        let mut container = json!({"Image": image, "Init": false, "DNSConfig": {}});
-        if let Some(fields) = container.as_object_mut() {
-            if !self.args.is_empty() {
-                fields.insert("Args".to_owned(), json!(self.args));
-            }
-            if !self.env.is_empty() {
-                fields.insert("Env".to_owned(), json!(self.env));
-            }
-            if let Some(hostname) = &self.hostname {
-                fields.insert("Hostname".to_owned(), json!(hostname));
-            }
-        }
-
-        let mut spec = json!({
-            "Name": self.name,
-            "Labels": labels,
-            "TaskTemplate": {
-                "ContainerSpec": container,
-                "Resources": {"Limits": {}, "Reservations": {}},
-                "Placement": {"Constraints": self.constraints},
-                "Networks": networks,
-                "ForceUpdate": 0,
+        // The empty sections are those that the Docker CLI sends.
+        let container = ContainerSpec {
+            image: self.image.clone().unwrap_or_default(),
+            args: self.args.clone(),
+            env: self.env.clone(),
+            hostname: self.hostname.clone().unwrap_or_default(),
+            init: Some(false),
+            dns_config: Some(DnsConfig::default()),
+            ..ContainerSpec::default()
+        };
+        let mut spec = ServiceSpec {
+            name: self.name.clone(),
+            labels,
+            task_template: TaskSpec {
+                container_spec: Some(container),
+                resources: Some(Resources {
+                    limits: Some(ResourceLimits::default()),
+                    reservations: Some(ResourceLimits::default()),
+                    ..Resources::default()
+                }),
+                placement: Some(Placement {
+                    constraints: self.constraints.clone(),
+                    ..Placement::default()
+                }),
+                networks: networks.to_vec(),
+                ..TaskSpec::default()
             },
-            "Mode": mode,
-            "EndpointSpec": {"Mode": "vip", "Ports": ports},
-        });
+            mode,
+            endpoint_spec: Some(EndpointSpec {
+                mode: Some(EndpointMode::Vip),
+                ports,
+                ..EndpointSpec::default()
+            }),
+            ..ServiceSpec::default()
+        };
 
         self.options.apply(&mut spec);
         Ok(spec)
@@ -156,6 +172,7 @@ impl CreateArgs {
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -170,8 +187,9 @@ mod tests {
         let line = "create --mode replicated --replicas 2 --name helloworld -p 8080:8080 --endpoint-mode vip hello -x y";
         let spec = CommandLine::parse_from(line.split(' '))
             .create
-            .spec(&[json!({"Target": "n1"})])
+            .spec(&[from_value(json!({"Target": "n1"})).unwrap()])
             .unwrap();
+        let spec = json!(spec);
         assert_eq!(spec["Name"], "helloworld");
         assert_eq!(spec["Mode"]["Replicated"]["Replicas"], 2);
         assert_eq!(spec["EndpointSpec"]["Ports"][0]["PublishedPort"], 8080);

@@ -5,10 +5,14 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
+use serde::Serialize;
 use serde_json::{Value, json};
+use swarm_node::diagnosis::{Diagnosis, LinkState, NodeDiagnosis};
+use swarm_node::unstable::diagnosis::LocalReport;
+use swarm_node::{Cause, Finding, Severity};
 use tokio::time::{sleep, timeout};
 
-use crate::api::{ApiError, Client, items, number, text, with_own_remedies};
+use crate::api::{ApiError, Client, with_own_commands};
 use crate::clock;
 use crate::daemon_address::DaemonAddress;
 
@@ -27,12 +31,21 @@ const MAX_NAMES: usize = 4;
 /// The result of checking a swarm. Its `Display` output is the report that the operator reads.
 #[derive(Clone, Debug)]
 pub struct SwarmCheck {
-    /// The entries of `nodes` in the answer to `GET /diagnosis`.
-    nodes: Vec<Value>,
-    /// The findings of the swarm and of all nodes, each with an added `node` field.
-    findings: Vec<Value>,
+    nodes: Vec<NodeDiagnosis>,
+    /// The local node's report, if that is all there is.
+    local: Option<LocalReport>,
+    /// The findings of the swarm and of all nodes.
+    findings: Vec<Reported>,
     /// Set if the swarm could not be checked, in which case the findings cover only the local node, if any.
     error: Option<String>,
+}
+
+/// A finding, with the node that has made it.
+#[derive(Clone, Debug, Serialize)]
+struct Reported {
+    node: Option<String>,
+    #[serde(flatten)]
+    finding: Finding,
 }
 
 impl SwarmCheck {
@@ -44,26 +57,28 @@ impl SwarmCheck {
 
         // Fetch the local report first. It needs no leader, so there is something to show if the swarm-wide diagnosis
         // fails.
-        let Ok(report) = timeout(REPORT_TIMEOUT, client.get("/diagnosis/node")).await else {
+        let Ok(report) = timeout(REPORT_TIMEOUT, client.get_as("/diagnosis/node")).await else {
             let error = "the daemon does not answer; read its log, and restart it";
             return Some(Self::without_daemon(error));
         };
-        let report = match report {
-            Ok(report) => with_own_remedies(report),
+        let report: LocalReport = match report {
+            Ok(report) => report,
             Err(error) if is_no_node(&error) => return None,
             Err(error) => return Some(Self::without_daemon(&error.to_string())),
         };
-        if text(&report, "/state") == "inactive" {
+        if report.state == "inactive" {
             return None;
         }
 
         loop {
             let remaining = TIMEOUT.saturating_sub(clock::now() - start);
-            let check = match timeout(remaining, client.get("/diagnosis")).await {
-                Ok(Ok(diagnosis)) => Self::of_swarm(&with_own_remedies(diagnosis)),
-                Ok(Err(ApiError::Refused { message, .. })) => Self::of_node(&report, message),
-                Ok(Err(error)) => Self::of_node(&report, error.to_string()),
-                Err(_) => Self::of_node(&report, "the leader does not answer".to_owned()),
+            let check = match timeout(remaining, client.get_as("/diagnosis")).await {
+                Ok(Ok(diagnosis)) => Self::of_swarm(diagnosis),
+                Ok(Err(ApiError::Refused { message, .. })) => {
+                    Self::of_node(report.clone(), message)
+                }
+                Ok(Err(error)) => Self::of_node(report.clone(), error.to_string()),
+                Err(_) => Self::of_node(report.clone(), "the leader does not answer".to_owned()),
             };
 
             if !check.is_incomplete() || clock::now() - start > RETRY_TIME {
@@ -80,33 +95,39 @@ impl SwarmCheck {
 
     /// An object with `healthy`, `error`, `findings` and `nodes`.
     pub fn to_json(&self) -> Value {
+        let nodes = match &self.local {
+            Some(report) => json!([{"name": THIS_NODE, "report": report}]),
+            None => json!(self.nodes),
+        };
         json!({
             "healthy": self.is_healthy(),
             "error": self.error,
             "findings": self.findings,
-            "nodes": self.nodes,
+            "nodes": nodes,
         })
     }
 
-    fn of_swarm(diagnosis: &Value) -> Self {
-        let nodes = items(diagnosis, "/nodes").to_vec();
-        let mut findings = with_node(items(diagnosis, "/swarm_findings"), None);
-        for node in &nodes {
-            let name = text(node, "/name");
-            findings.extend(with_node(items(node, "/report/findings"), Some(name)));
+    fn of_swarm(mut diagnosis: Diagnosis) -> Self {
+        let mut findings = adopt(&mut diagnosis.cluster_findings, None);
+        for node in &mut diagnosis.nodes {
+            if let Some(report) = &mut node.report {
+                findings.extend(adopt(&mut report.findings, Some(&node.name)));
+            }
         }
 
         Self {
-            nodes,
+            nodes: diagnosis.nodes,
+            local: None,
             findings,
             error: None,
         }
     }
 
-    fn of_node(report: &Value, error: String) -> Self {
+    fn of_node(mut local: LocalReport, error: String) -> Self {
         Self {
-            nodes: vec![json!({"name": THIS_NODE, "report": report})],
-            findings: with_node(items(report, "/findings"), Some(THIS_NODE)),
+            nodes: Vec::new(),
+            findings: adopt(&mut local.report.findings, Some(THIS_NODE)),
+            local: Some(local),
             error: Some(error),
         }
     }
@@ -114,6 +135,7 @@ impl SwarmCheck {
     fn without_daemon(error: &str) -> Self {
         Self {
             nodes: Vec::new(),
+            local: None,
             findings: Vec::new(),
             error: Some(error.to_owned()),
         }
@@ -124,8 +146,7 @@ impl SwarmCheck {
             || self
                 .findings
                 .iter()
-                .map(|finding| text(finding, "/cause"))
-                .any(|cause| cause == "silent_node")
+                .any(|reported| reported.finding.cause == Cause::SilentNode)
     }
 
     fn write_checks(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -133,12 +154,7 @@ impl SwarmCheck {
             return writeln!(f, "Checked only this node: {error}");
         }
 
-        let reports: Vec<&Value> = self
-            .nodes
-            .iter()
-            .filter_map(|node| node.get("report"))
-            .filter(|report| report.is_object())
-            .collect();
+        let reports = Vec::from_iter(self.nodes.iter().flat_map(|node| &node.report));
         writeln!(
             f,
             "Nodes:    {} of {} answer",
@@ -146,26 +162,24 @@ impl SwarmCheck {
             self.nodes.len()
         )?;
 
-        let links = Vec::from_iter(reports.iter().flat_map(|report| items(report, "/links")));
-        let up = Vec::from_iter(links.iter().filter(|link| text(link, "/state") == "up"));
+        let links = Vec::from_iter(reports.iter().flat_map(|report| &report.links));
+        let up = Vec::from_iter(links.iter().filter(|link| link.state == LinkState::Up));
         write!(f, "Tunnels:  {} of {} answer probes", up.len(), links.len())?;
 
-        let unknown = links
-            .iter()
-            .filter(|link| text(link, "/state") == "unknown");
+        let unknown = links.iter().filter(|link| link.state == LinkState::Unknown);
         let not_probed = unknown.count();
         if not_probed > 0 {
             write!(f, ", {not_probed} not probed yet")?;
         }
 
-        let mtus = up.iter().filter_map(|link| link.get("mtu")?.as_u64());
-        let round_trips = up.iter().map(|link| number(link, "/round_trip_us"));
+        let mtus = up.iter().filter_map(|link| link.mtu);
+        let round_trips = up.iter().map(|link| link.round_trip_us.unwrap_or(0));
         if let Some((mtu, slowest)) = mtus.min().zip(round_trips.max()) {
             let slowest = Duration::from_micros(slowest);
             write!(f, "; smallest MTU {mtu}, longest round trip {slowest:.1?}")?;
         }
 
-        let results = Vec::from_iter(links.iter().filter_map(|link| passes_traffic(link)));
+        let results = Vec::from_iter(links.iter().filter_map(|link| link.passes_traffic));
         let passed = results.iter().filter(|has_passed| **has_passed).count();
         write!(
             f,
@@ -192,10 +206,14 @@ impl SwarmCheck {
         let mut active = 0;
         let mut remarks: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for node in &self.nodes {
-            let status = text(node, "/report/fast_path");
+            let status = node
+                .report
+                .as_ref()
+                .and_then(|report| report.fast_path.as_deref())
+                .unwrap_or_default();
             active += usize::from(status.starts_with("active"));
             if !matches!(status, "" | "active") {
-                remarks.entry(status).or_default().push(text(node, "/name"));
+                remarks.entry(status).or_default().push(&node.name);
             }
         }
 
@@ -223,14 +241,14 @@ impl SwarmCheck {
 
     /// Writes each distinct problem once, with the nodes that report it. Problems sort before notes.
     fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut causes: BTreeMap<_, BTreeMap<&str, Vec<&Value>>> = BTreeMap::new();
-        for finding in &self.findings {
-            let cause = (is_note(finding), text(finding, "/cause"));
+        let mut causes: BTreeMap<_, BTreeMap<&str, Vec<&Reported>>> = BTreeMap::new();
+        for reported in &self.findings {
+            let cause = (is_note(reported), reported.finding.cause);
             let problems = causes.entry(cause).or_default();
             problems
-                .entry(text(finding, "/problem"))
+                .entry(&reported.finding.problem)
                 .or_default()
-                .push(finding);
+                .push(reported);
         }
 
         for ((is_note, _), problems) in causes {
@@ -245,7 +263,7 @@ impl SwarmCheck {
 
                 // The two ends of a tunnel see the same problem, but each has its own evidence.
                 let mut remedies =
-                    Vec::from_iter(findings.iter().map(|finding| text(finding, "/remedy")));
+                    Vec::from_iter(findings.iter().map(|reported| &reported.finding.remedy));
                 remedies.dedup();
                 for remedy in remedies.iter().take(2) {
                     writeln!(f, "  Remedy: {remedy}")?;
@@ -263,7 +281,7 @@ impl SwarmCheck {
 impl fmt::Display for SwarmCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(error) = &self.error
-            && self.nodes.is_empty()
+            && self.local.is_none()
         {
             return write!(
                 f,
@@ -277,10 +295,11 @@ impl fmt::Display for SwarmCheck {
         let has_lost_probes = self
             .nodes
             .iter()
-            .flat_map(|node| items(node, "/report/links"))
+            .flat_map(|node| &node.report)
+            .flat_map(|report| &report.links)
             .any(|link| {
-                matches!(text(link, "/state"), "silent" | "receive_only")
-                    || passes_traffic(link) == Some(false)
+                matches!(link.state, LinkState::Silent | LinkState::ReceiveOnly)
+                    || link.passes_traffic == Some(false)
             });
 
         f.write_str(if !self.is_healthy() {
@@ -303,26 +322,25 @@ fn is_no_node(error: &ApiError) -> bool {
     error.is_not_found()
 }
 
-fn with_node(findings: &[Value], node: Option<&str>) -> Vec<Value> {
-    let mut findings = findings.to_vec();
-    for fields in findings.iter_mut().filter_map(Value::as_object_mut) {
-        fields.insert("node".to_owned(), node.into());
+/// Rewrites the remedies for our own commands, and returns the findings with their node.
+fn adopt(findings: &mut [Finding], node: Option<&str>) -> Vec<Reported> {
+    let mut reported = Vec::new();
+    for finding in findings {
+        finding.remedy = with_own_commands(&finding.remedy);
+        reported.push(Reported {
+            node: node.map(str::to_owned),
+            finding: finding.clone(),
+        });
     }
-    findings
+    reported
 }
 
-fn passes_traffic(link: &Value) -> Option<bool> {
-    link.get("passes_traffic")?.as_bool()
+fn is_note(reported: &Reported) -> bool {
+    reported.finding.severity == Severity::Note
 }
 
-fn is_note(finding: &Value) -> bool {
-    text(finding, "/severity") == "note"
-}
-
-fn reporters(findings: &[&Value]) -> String {
-    let names = findings
-        .iter()
-        .map(|finding| finding.get("node").and_then(Value::as_str));
+fn reporters(findings: &[&Reported]) -> String {
+    let names = findings.iter().map(|finding| finding.node.as_deref());
     let names = Vec::from_iter(names.take(MAX_NAMES).map(|name| name.unwrap_or("swarm")));
 
     match findings.len() - names.len() {
@@ -335,18 +353,22 @@ const THIS_NODE: &str = "this node";
 
 #[cfg(test)]
 mod tests {
+    use serde_json::from_value;
+
     use super::*;
 
     #[test]
     fn a_hundred_nodes_give_a_short_text() {
         let nodes = (0..100).map(|i| {
-            let findings = json!([
-                {"cause": "a", "problem": "the same", "remedy": "Wait"},
-                {"cause": "b", "problem": format!("port {i}"), "remedy": "Open it"},
-            ]);
-            json!({"name": format!("n{i}"), "report": {"findings": findings}})
+            let findings = [
+                finding("silent_node", "problem", "the same"),
+                finding("empty_volume", "problem", &format!("port {i}")),
+            ];
+            let report = json!({"findings": findings, "links": []});
+            json!({"id": format!("{i:025}"), "name": format!("n{i}"), "report": report})
         });
-        let check = SwarmCheck::of_swarm(&json!({"nodes": Vec::from_iter(nodes)}));
+        let diagnosis = json!({"nodes": Vec::from_iter(nodes), "swarm_findings": []});
+        let check = SwarmCheck::of_swarm(from_value(diagnosis).unwrap());
 
         let text = check.to_string();
         assert!(
@@ -362,10 +384,20 @@ mod tests {
 
     #[test]
     fn notes_are_healthy_but_a_missing_leader_is_not() {
-        let diagnosis = json!({"swarm_findings": [{"severity": "note", "problem": "old key"}]});
-        let check = SwarmCheck::of_swarm(&diagnosis);
+        let note = finding("empty_volume", "note", "old key");
+        let diagnosis = json!({"nodes": [], "swarm_findings": [note]});
+        let check = SwarmCheck::of_swarm(from_value(diagnosis).unwrap());
+        assert!(check.to_string().contains("Remedy: Run `swarm-bin info`"));
         assert!(check.is_healthy() && check.to_string().contains("NOTE (swarm): old key"));
 
-        assert!(!SwarmCheck::of_node(&json!({}), "no leader".into()).is_healthy());
+        let local = from_value(json!({"state": "active", "findings": [], "links": []})).unwrap();
+        assert!(!SwarmCheck::of_node(local, "no leader".into()).is_healthy());
+    }
+
+    fn finding(cause: &str, severity: &str, problem: &str) -> Value {
+        json!({
+            "cause": cause, "severity": severity, "object": "", "problem": problem,
+            "remedy": "Run `docker info`",
+        })
     }
 }

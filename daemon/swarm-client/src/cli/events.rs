@@ -1,13 +1,13 @@
 //! `swarm-bin events`
 
 use http_body_util::BodyExt as _;
-use serde_json::Value;
+use swarm_api::Event;
 use time::OffsetDateTime;
 
 use super::list::FilterArgs;
 use super::spec::parse_duration;
 use super::{ClientError, OutputArgs};
-use crate::api::{Client, number, text};
+use crate::api::Client;
 use crate::{clock, escape};
 
 /// Streams changes to nodes, services and networks
@@ -73,26 +73,24 @@ fn parse_time(text: &str) -> Result<u64, &'static str> {
 }
 
 /// The format of `docker events`, with whole seconds in UTC.
-fn describe(event: &Value) -> String {
-    let seconds = i64::try_from(number(event, "/time")).unwrap_or_default();
-    let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+fn describe(event: &Event) -> String {
+    let time =
+        OffsetDateTime::from_unix_timestamp(event.time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let (hour, minute, second) = time.time().as_hms();
 
-    let object = event
-        .pointer("/Actor/Attributes")
-        .and_then(Value::as_object);
-    let attributes: Vec<String> = object
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| format!("{key}={}", text(value, "")))
+    let attributes: Vec<String> = event
+        .actor
+        .attributes
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
         .collect();
 
     escape::single_line(&format!(
         "{}T{hour:02}:{minute:02}:{second:02}Z {} {} {} ({})",
         time.date(),
-        text(event, "/Type"),
-        text(event, "/Action"),
-        text(event, "/Actor/ID"),
+        event.kind,
+        event.action,
+        event.actor.id,
         attributes.join(", ")
     ))
 }
@@ -107,6 +105,8 @@ const MAX_EVENT_LEN: usize = 4 << 20;
 
 #[cfg(test)]
 mod tests {
+    use serde_json::from_value;
+
     use super::*;
 
     #[test]
@@ -116,6 +116,6 @@ mod tests {
             "Actor": {"ID": "n1", "Attributes": {"name": "a\nb", "state.new": "down"}},
         });
         let expected = "1970-01-02T00:01:01Z node update n1 (name=a\\nb, state.new=down)";
-        assert_eq!(describe(&event), expected);
+        assert_eq!(describe(&from_value(event).unwrap()), expected);
     }
 }

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use serde_json::Value;
+use swarm_api::{AuditView, ExplanationView};
 
 use super::{ClientError, OutputArgs};
-use crate::api::{Client, encode, items, number, text};
+use crate::api::{Client, encode};
 
 /// Audits and explains address allocation
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -57,49 +57,49 @@ impl IpamCommand {
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
             Self::Audit { output } => {
-                let audit = client.get("/ipam/audit").await?;
+                let audit: AuditView = client.get_as("/ipam/audit").await?;
                 output.print(&audit, format_audit);
-                match items(&audit, "/Findings").len() {
+                match audit.findings.len() {
                     0 => Ok(()),
                     count => Err(ClientError::Inconsistent { count }),
                 }
             }
             Self::Explain { output, address } => {
                 let path = format!("/ipam/explain?address={}", encode(&address.to_string()));
-                let explanation = client.get(&path).await?;
-                output.print(&explanation, |answer| text(answer, "/Text").to_owned());
+                let explanation: ExplanationView = client.get_as(&path).await?;
+                output.print(&explanation, |answer| answer.text.clone());
                 Ok(())
             }
         }
     }
 }
 
-fn format_audit(audit: &Value) -> String {
-    let findings = items(audit, "/Findings");
+fn format_audit(audit: &AuditView) -> String {
+    let findings = &audit.findings;
     let verdict = match findings.len() {
         0 => "no conflicts".to_owned(),
-        count => format_count(count as u64, "conflict"),
+        count => format_count(count, "conflict"),
     };
     let mut lines = vec![format!(
         "{}, {}, {}, {}, {}: {verdict}",
-        format_count(number(audit, "/Networks"), "network"),
-        format_count(number(audit, "/Subnets"), "subnet"),
-        format_count(number(audit, "/Addresses"), "address"),
-        format_count(number(audit, "/Vnis"), "VXLAN id"),
-        format_count(number(audit, "/Ports"), "published port"),
+        format_count(audit.networks, "network"),
+        format_count(audit.subnets, "subnet"),
+        format_count(audit.addresses, "address"),
+        format_count(audit.vnis, "VXLAN id"),
+        format_count(audit.ports, "published port"),
     )];
 
     for finding in findings {
-        lines.push(format!("conflict: {}", text(finding, "")));
+        lines.push(format!("conflict: {finding}"));
     }
-    for warning in items(audit, "/Warnings") {
-        lines.push(format!("warning: {}", text(warning, "")));
+    for warning in &audit.warnings {
+        lines.push(format!("warning: {warning}"));
     }
     lines.join("\n")
 }
 
 /// Returns `1 subnet` or `2 subnets`.
-fn format_count(count: u64, noun: &str) -> String {
+fn format_count(count: usize, noun: &str) -> String {
     match count {
         1 => format!("1 {noun}"),
         _ if noun.ends_with("ss") => format!("{count} {noun}es"),
@@ -109,6 +109,8 @@ fn format_count(count: u64, noun: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::from_value;
+
     use super::*;
 
     #[test]
@@ -116,13 +118,13 @@ mod tests {
         let mut audit = serde_json::json!({"Networks": 2, "Subnets": 3, "Addresses": 1, "Vnis": 3, "Ports": 1,
             "Findings": [], "Warnings": ["node node02 reaches 10.0.1.0/24"]});
         assert_eq!(
-            format_audit(&audit),
+            format_audit(&from_value(audit.clone()).unwrap()),
             "2 networks, 3 subnets, 1 address, 3 VXLAN ids, 1 published port: no conflicts\n\
              warning: node node02 reaches 10.0.1.0/24"
         );
         audit["Addresses"] = 7.into();
         audit["Findings"] = serde_json::json!(["10.0.1.5 is assigned twice"]);
-        let text = format_audit(&audit);
+        let text = format_audit(&from_value(audit.clone()).unwrap());
         assert!(
             text.contains("7 addresses") && text.contains(": 1 conflict"),
             "{text}"

@@ -1,6 +1,7 @@
 //! The options of commands that list objects: `--filter`, `--quiet` and `--format`.
 
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::json;
 
 use super::ClientError;
 use super::spec::parse_pair;
@@ -54,7 +55,7 @@ impl ListArgs {
     /// Prints the raw response or its table, depending on the selected format.
     pub(super) fn print<const N: usize>(
         &self,
-        answer: &Value,
+        answer: &impl Serialize,
         table: &Table<N>,
     ) -> Result<(), ClientError> {
         let format = if self.quiet {
@@ -64,7 +65,7 @@ impl ListArgs {
         };
 
         if self.json || format == "json" {
-            out::line(answer);
+            out::line(json!(answer));
         } else if format == "table" {
             out::line(table.render());
         } else {

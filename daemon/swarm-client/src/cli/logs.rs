@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BytesMut};
 use http_body_util::BodyExt;
+use serde::de::DeserializeOwned;
+use swarm_api::{NodeView, TaskView};
 
 use super::lookup::find;
 use super::{ClientError, short_id};
-use crate::api::{Client, encode, number, text};
+use crate::api::{Client, encode};
 use crate::{escape, out};
 
 /// Shows the output of a service's tasks
@@ -32,10 +34,10 @@ pub struct LogsArgs {
 impl LogsArgs {
     pub(super) async fn run(self, client: &Client) -> Result<(), ClientError> {
         let found = find(client, &self.service).await?;
-        let replicas = number(&found, "/Spec/Mode/Replicated/Replicas");
+        let replicas = found.spec.replicas().unwrap_or(0);
         let mut prefixes = TaskPrefixes {
             client,
-            service: text(&found, "/Spec/Name").to_owned(),
+            service: found.spec.name.clone(),
             digits: replicas.to_string().len(),
             by_task: BTreeMap::new(),
         };
@@ -43,7 +45,7 @@ impl LogsArgs {
         // Ask for details, because the prefix needs each line's task and node.
         let path = format!(
             "/services/{}/logs?stdout=1&stderr=1&details=1&follow={}&timestamps={}&tail={}",
-            text(&found, "/ID"),
+            found.id,
             u8::from(self.follow),
             u8::from(self.timestamps),
             encode(&self.tail),
@@ -51,8 +53,8 @@ impl LogsArgs {
         let mut body = client.stream(&path).await?;
 
         // A task with a TTY has only one output stream, so the daemon sends its lines without frame headers.
-        let tty = found.pointer("/Spec/TaskTemplate/ContainerSpec/TTY");
-        let is_raw = tty == Some(&true.into());
+        let container = found.spec.task_template.container_spec;
+        let is_raw = container.is_some_and(|container| container.tty);
 
         // HTTP chunks are not aligned with log frames, so buffer until a frame is complete.
         let mut pending = BytesMut::new();
@@ -208,14 +210,14 @@ impl TaskPrefixes<'_> {
         }
 
         let node_id = detail(details, "com.docker.swarm.node.id");
-        let task = self.inspect("tasks", id).await?.unwrap_or_default();
-        let node = self.inspect("nodes", node_id).await?;
+        let task: TaskView = self.inspect("tasks", id).await?.unwrap_or_default();
+        let node: Option<NodeView> = self.inspect("nodes", node_id).await?;
         let hostname = node
             .as_ref()
-            .map_or(node_id, |node| text(node, "/Description/Hostname"));
+            .map_or(node_id, |node| &node.description.hostname);
 
         // The tasks of a global service have no slot; the node's ID takes its place.
-        let slot = number(&task, "/Slot").to_string();
+        let slot = task.slot.to_string();
         let replica = if slot == "0" { node_id } else { &slot };
         let padding = " ".repeat(self.digits.saturating_sub(slot.len()));
         let prefix = format!(
@@ -229,12 +231,12 @@ impl TaskPrefixes<'_> {
     }
 
     /// Returns `None` for an object that has been removed since the line was written.
-    async fn inspect(
+    async fn inspect<T: DeserializeOwned>(
         &self,
         kind: &str,
         id: &str,
-    ) -> Result<Option<serde_json::Value>, ClientError> {
-        match self.client.get(&format!("/{kind}/{}", encode(id))).await {
+    ) -> Result<Option<T>, ClientError> {
+        match self.client.get_as(&format!("/{kind}/{}", encode(id))).await {
             Ok(object) => Ok(Some(object)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error.into()),

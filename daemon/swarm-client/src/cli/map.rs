@@ -1,9 +1,11 @@
 //! `swarm-bin map`
 
-use serde_json::Value;
+use serde_json::json;
+use swarm_node::unstable::diagnosis::{ConnectionMap, MapEntry, MapPeer};
+use swarm_state::spec::AccessRule;
 
 use super::{ClientError, OutputArgs, ago::ago, scope::Scope};
-use crate::api::{Client, items, number, text};
+use crate::api::Client;
 use crate::table::Table;
 use crate::{clock, out};
 
@@ -43,13 +45,22 @@ impl MapArgs {
     ///
     /// The daemon does not answer or is not a manager, or a service or stack does not exist.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
-        let mut map = client.get("/diagnosis/map").await?;
-        self.scope.limit(&mut map)?;
-
-        let incomplete: Vec<_> = items(&map, "/incomplete_nodes")
+        let mut map: ConnectionMap = client.get_as("/diagnosis/map").await?;
+        let names = map
+            .services
             .iter()
-            .map(|node| text(node, ""))
-            .collect();
+            .map(|service| (&service.name, &service.stack));
+        if let Some(selected) = self.scope.select(names)? {
+            map.services
+                .retain(|service| selected.contains(&service.name));
+            map.connections.retain(|entry| {
+                [&entry.client, &entry.server]
+                    .iter()
+                    .any(|peer| matches!(peer, MapPeer::Service(name) if selected.contains(name)))
+            });
+        }
+
+        let incomplete = &map.incomplete_nodes;
         if !incomplete.is_empty() {
             out::warning(format!(
                 "connections on these nodes may be missing: {}",
@@ -63,7 +74,7 @@ impl MapArgs {
     }
 }
 
-fn table(map: &Value) -> String {
+fn table(map: &ConnectionMap) -> String {
     let mut table = Table::new([
         "CLIENT",
         "SERVER",
@@ -74,56 +85,55 @@ fn table(map: &Value) -> String {
         "LABEL",
         "LAST SEEN",
     ]);
-    for entry in items(map, "/connections") {
+    for entry in &map.connections {
         table.row([
-            peer(entry, "/client"),
-            peer(entry, "/server"),
-            text(entry, "/port").to_owned(),
-            number(entry, "/allowed").to_string(),
-            number(entry, "/audited").to_string(),
-            number(entry, "/denied").to_string(),
-            text(entry, "/rule").to_owned(),
-            ago(text(entry, "/last_seen"), clock::unix_seconds()),
+            peer(entry, &entry.client),
+            peer(entry, &entry.server),
+            entry.port.clone(),
+            entry.allowed.to_string(),
+            entry.audited.to_string(),
+            entry.denied.to_string(),
+            entry.rule.label().to_owned(),
+            ago(entry.last_seen, clock::unix_seconds()),
         ]);
     }
     table.render()
 }
 
-fn peer(entry: &Value, pointer: &str) -> String {
-    let peer = entry.pointer(pointer).unwrap_or(&Value::Null);
-    match (text(peer, "/kind"), text(peer, "/name").split_once('/')) {
-        ("attachment", _) => format!("{} (attachment)", text(peer, "/name")),
-        (_, Some((_, "0"))) => "(many addresses)".to_owned(),
-        (_, Some((address, _))) if is_routed(entry) => format!("{address} (routed)"),
-        (_, Some((address, _))) => address.to_owned(),
-        (_, None) => text(peer, "/name").to_owned(),
+fn peer(entry: &MapEntry, peer: &MapPeer) -> String {
+    match peer {
+        MapPeer::Service(name) => name.clone(),
+        MapPeer::Attachment(name) => format!("{name} (attachment)"),
+        MapPeer::Address(net) if net.prefix_len() == 0 => "(many addresses)".to_owned(),
+        MapPeer::Address(net) if entry.is_routed => format!("{} (routed)", net.addr()),
+        MapPeer::Address(net) => net.addr().to_string(),
     }
 }
 
 /// YAML that can be copied into a stack file.
-fn labels(map: &Value) -> String {
+fn labels(map: &ConnectionMap) -> String {
     let mut lines = Vec::new();
-    for service in items(map, "/services") {
-        let name = text(service, "/name");
+    for service in &map.services {
+        let name = &service.name;
         lines.push(format!("{name}:"));
 
-        let suggested = service.get("suggested_labels").and_then(Value::as_object);
-        for (key, value) in suggested.into_iter().flatten() {
-            lines.push(format!("  {key}: {value}"));
+        for (key, value) in &service.suggested_labels {
+            lines.push(format!("  {key}: {}", json!(value)));
         }
 
-        for entry in items(map, "/connections")
+        for entry in map
+            .connections
             .iter()
             .filter(|entry| is_unnamed_client(entry, name))
         {
-            let client = peer(entry, "/client");
-            let port = text(entry, "/port");
+            let client = peer(entry, &entry.client);
+            let port = &entry.port;
             lines.push(format!(
                 "  # {client} has used {port} too, but only services can be allowed"
             ));
         }
         lines.extend(
-            items(map, "/connections")
+            map.connections
                 .iter()
                 .filter_map(|entry| caveat(entry, name)),
         );
@@ -132,20 +142,19 @@ fn labels(map: &Value) -> String {
 }
 
 /// Explains why the suggestion for a service is wider than its traffic.
-fn caveat(entry: &Value, service: &str) -> Option<String> {
-    let (owner, other) = match text(entry, "/rule") {
-        "allow-to" => ("/client/name", peer(entry, "/server")),
-        _ => ("/server/name", peer(entry, "/client")),
+fn caveat(entry: &MapEntry, service: &str) -> Option<String> {
+    let (owner, other) = match entry.rule {
+        AccessRule::AllowTo => (&entry.client, peer(entry, &entry.server)),
+        AccessRule::AllowFrom | AccessRule::PublishFrom => {
+            (&entry.server, peer(entry, &entry.client))
+        }
     };
-    if text(entry, owner) != service
-        || other == service
-        || number(entry, "/allowed").max(number(entry, "/audited")) == 0
-    {
+    if !is_named(owner, service) || other == service || entry.allowed.max(entry.audited) == 0 {
         return None;
     }
 
-    let port = text(entry, "/port");
-    if is_routed(entry) {
+    let port = &entry.port;
+    if entry.is_routed {
         return Some(format!("  # any allow-to would cut off {other} on {port}"));
     }
     (!port.contains('/')).then(|| {
@@ -155,14 +164,14 @@ fn caveat(entry: &Value, service: &str) -> Option<String> {
     })
 }
 
-fn is_routed(entry: &Value) -> bool {
-    entry.get("is_routed") == Some(&Value::Bool(true))
+fn is_named(peer: &MapPeer, wanted: &str) -> bool {
+    matches!(peer, MapPeer::Service(name) | MapPeer::Attachment(name) if name == wanted)
 }
 
-fn is_unnamed_client(entry: &Value, server: &str) -> bool {
-    text(entry, "/server/name") == server
-        && text(entry, "/rule") == "allow-from"
-        && text(entry, "/client/kind") != "service"
-        && text(entry, "/client/name") != "swarm.host"
-        && number(entry, "/allowed").max(number(entry, "/audited")) > 0
+fn is_unnamed_client(entry: &MapEntry, server: &str) -> bool {
+    is_named(&entry.server, server)
+        && entry.rule == AccessRule::AllowFrom
+        && !matches!(entry.client, MapPeer::Service(_))
+        && !is_named(&entry.client, "swarm.host")
+        && entry.allowed.max(entry.audited) > 0
 }

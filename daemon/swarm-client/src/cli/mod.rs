@@ -26,9 +26,10 @@ mod trace;
 mod update;
 mod wait;
 
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::json;
 
-use crate::api::{ApiError, items, text, with_own_commands};
+use crate::api::{ApiError, with_own_commands};
 use crate::out;
 
 pub use attachment::{AddArgs, AttachmentCommand, Selection};
@@ -46,7 +47,7 @@ pub use network::NetworkCommand;
 pub use node::{Availability, NodeCommand, NodeUpdateArgs};
 pub use policies::PoliciesArgs;
 pub use service::ServiceCommand;
-pub use swarm::{Role, SwarmCommand, default_spec};
+pub use swarm::{Role, SwarmCommand};
 pub use system::{InfoArgs, VersionArgs, describe_engine};
 pub use trace::TraceArgs;
 pub use update::UpdateArgs;
@@ -146,25 +147,27 @@ enum Format {
 
 impl OutputArgs {
     /// Prints the response as JSON, or formatted by `table`.
-    fn print(self, answer: &Value, table: impl FnOnce(&Value) -> String) {
+    fn print<T: Serialize + ?Sized>(self, answer: &T, table: impl FnOnce(&T) -> String) {
         if self.json || self.format == Format::Json {
-            out::line(answer);
+            out::line(json!(answer));
         } else {
             out::line(table(answer));
         }
     }
 }
 
-/// Prints a response's warnings, which the API puts in either a `Warning` string or a `Warnings` list.
-fn print_warnings(response: &Value) {
-    let listed = items(response, "/Warnings")
-        .iter()
-        .map(|warning| text(warning, ""));
-    for warning in listed.chain([text(response, "/Warning")]) {
+/// Prints a response's warnings, of which the API may send an empty one.
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
         if !warning.is_empty() {
             out::warning(with_own_commands(warning.trim_start_matches("WARNING: ")));
         }
     }
+}
+
+/// The word for a variant of an enum, as `--json` prints it.
+fn keyword(variant: impl Serialize) -> String {
+    json!(variant).as_str().unwrap_or_default().to_owned()
 }
 
 /// Returns the first 12 characters of an ID, as docker shows it.

@@ -1,10 +1,13 @@
 //! `swarm-bin network …`
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use swarm_api::{NetworkResponse, NetworkView, NetworksPruned};
+use swarm_node::AttachmentStatus;
+use swarm_state::spec::{IpamConfig, NetworkSpec};
 
-use super::spec::{add_aux_addresses, ipam_config, labels, parse_pair};
+use super::spec::{add_aux_addresses, ipam, labels, parse_pair};
 use super::{ClientError, FilterArgs, ListArgs, OutputArgs, print_warnings, short_id};
-use crate::api::{Client, encode, items, text};
+use crate::api::{Client, encode};
 use crate::out;
 use crate::table::Table;
 
@@ -175,8 +178,8 @@ impl NetworkCommand {
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
             Self::Ls { list } => {
-                let networks = client
-                    .get(&format!("/networks?{}", list.query(&[])))
+                let networks: Vec<NetworkView> = client
+                    .get_as(&format!("/networks?{}", list.query(&[])))
                     .await?;
                 list.print(&networks, &table(&networks))?;
             }
@@ -194,43 +197,34 @@ impl NetworkCommand {
                 labels: pairs,
                 name,
             } => {
-                let mut config = ipam_config(&subnet, &gateway, &ip_range);
-                add_aux_addresses(&mut config, &aux_address)?;
-                let body = json!({
-                    "Name": name, "Driver": driver.as_deref().unwrap_or(default_driver(&name)),
-                    "Scope": "", "Internal": internal, "Attachable": attachable,
-                    "EnableIPv6": ipv6, "Ingress": ingress, "ConfigOnly": false, "ConfigFrom": null,
-                    "Options": labels(&options), "Labels": labels(&pairs),
-                    "IPAM": {"Driver": "default", "Options": {}, "Config": config},
-                });
+                let mut ipam = ipam(&subnet, &gateway, &ip_range);
+                add_aux_addresses(&mut ipam.config, &aux_address)?;
+                let body = NetworkSpec {
+                    driver: driver.unwrap_or_else(|| default_driver(&name).to_owned()),
+                    name,
+                    internal,
+                    attachable,
+                    enable_ipv6: Some(ipv6),
+                    ingress,
+                    options: labels(&options),
+                    labels: labels(&pairs),
+                    ipam: Some(ipam),
+                    ..NetworkSpec::default()
+                };
 
-                let created = client.post("/networks/create", &body).await?;
-                print_warnings(&created);
-                out::line(text(&created, "/Id"));
+                out::line(post(&client, "/networks/create", &body).await?);
             }
-            Self::Inspect { networks, verbose } => {
-                let mut objects = Vec::new();
-                for network in networks {
-                    let path = format!("/networks/{}?verbose={verbose}", encode(&network));
-                    objects.push(client.get(&path).await?);
-                }
-                out::json(&Value::Array(objects));
-            }
+            Self::Inspect { networks, verbose } => inspect(&client, networks, verbose).await?,
             Self::Grow {
                 ip_range,
                 network,
                 subnet,
-            } => {
-                let body = json!({"Subnet": subnet, "IPRange": ip_range.unwrap_or_default()});
-                let path = format!("/networks/{}/grow", encode(&network));
-                print_warnings(&client.post(&path, &body).await?);
-                out::line(network);
-            }
+            } => grow(&client, &network, subnet, ip_range.unwrap_or_default()).await?,
             Self::Close { network } => set_default(&client, &network, "closed").await?,
             Self::Open { network } => set_default(&client, &network, "open").await?,
             Self::Expose { network, output } => {
                 let path = format!("/attachments/host/{}", encode(&network));
-                output.print(&client.post(&path, &Value::Null).await?, host_access);
+                output.print(&client.post_as(&path, &()).await?, host_access);
             }
             Self::Unexpose { network } => {
                 let path = format!("/attachments/host/{}", encode(&network));
@@ -253,20 +247,59 @@ impl NetworkCommand {
     }
 }
 
+/// Creates or changes a network, and prints any warning. Returns the ID of a new network.
+async fn post(client: &Client, path: &str, body: &impl Serialize) -> Result<String, ClientError> {
+    let response: NetworkResponse = client.post_as(path, body).await?;
+    print_warnings(&[response.warning]);
+    Ok(response.id)
+}
+
+async fn inspect(client: &Client, networks: Vec<String>, verbose: bool) -> Result<(), ClientError> {
+    let mut objects = Vec::new();
+    for network in networks {
+        let path = format!("/networks/{}?verbose={verbose}", encode(&network));
+        objects.push(client.get(&path).await?);
+    }
+    out::json(&objects.into());
+    Ok(())
+}
+
+async fn grow(
+    client: &Client,
+    network: &str,
+    subnet: String,
+    ip_range: String,
+) -> Result<(), ClientError> {
+    let body = IpamConfig {
+        subnet,
+        ip_range,
+        ..IpamConfig::default()
+    };
+    post(
+        client,
+        &format!("/networks/{}/grow", encode(network)),
+        &body,
+    )
+    .await?;
+    out::line(network);
+    Ok(())
+}
+
 async fn set_default(client: &Client, network: &str, default: &str) -> Result<(), ClientError> {
     let path = format!("/networks/{}/policy-default", encode(network));
-    print_warnings(&client.post(&path, &json!(default)).await?);
+    post(client, &path, &default).await?;
     out::line(network);
     Ok(())
 }
 
 /// Explains how to use an exposed network. We only suggest the resolver settings, as they are the
 /// administrator's to change.
-fn host_access(attachment: &Value) -> String {
-    let network = text(attachment, "/Network");
-    let addresses: Vec<&str> = items(attachment, "/Addresses")
+fn host_access(attachment: &AttachmentStatus) -> String {
+    let network = &attachment.network;
+    let addresses: Vec<String> = attachment
+        .addresses
         .iter()
-        .filter_map(|address| text(address, "").split('/').next())
+        .map(|address| address.addr().to_string())
         .collect();
 
     let mut lines = format!(
@@ -295,7 +328,7 @@ async fn rotate_keys(
 
     for network in networks {
         let path = format!("/networks/{}/rotate-keys{grace}", encode(&network));
-        client.post(&path, &Value::Null).await?;
+        client.post(&path, &()).await?;
         out::line(network);
     }
     Ok(())
@@ -307,8 +340,9 @@ async fn prune(client: &Client, force: bool, filter: &FilterArgs) -> Result<(), 
     }
 
     let path = format!("/networks/prune?scope=swarm&{}", filter.query(&[]));
-    for name in items(&client.post(&path, &Value::Null).await?, "/NetworksDeleted") {
-        out::line(text(name, ""));
+    let pruned: NetworksPruned = client.post_as(&path, &()).await?;
+    for name in pruned.networks_deleted {
+        out::line(name);
     }
     Ok(())
 }
@@ -321,19 +355,14 @@ fn default_driver(network: &str) -> &'static str {
     }
 }
 
-fn table(networks: &Value) -> Table<4> {
-    let mut networks = items(networks, "").to_vec();
-    networks.sort_by_key(|network| text(network, "/Name").to_owned());
+fn table(networks: &[NetworkView]) -> Table<4> {
+    let mut networks = networks.to_vec();
+    networks.sort_by_key(|network| network.name.clone());
 
     let mut table = Table::new(["NETWORK ID", "NAME", "DRIVER", "SCOPE"]);
     for network in &networks {
-        let id = short_id(text(network, "/Id"));
-        let cells = [
-            id,
-            text(network, "/Name"),
-            text(network, "/Driver"),
-            text(network, "/Scope"),
-        ];
+        let id = short_id(&network.id);
+        let cells = [id, &network.name, &network.driver, &network.scope];
         table.row(cells.map(str::to_owned));
     }
     table

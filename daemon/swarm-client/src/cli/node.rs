@@ -1,10 +1,12 @@
 //! `swarm-bin node …`
 
 use serde_json::Value;
+use swarm_api::{NodeView, SystemInfo};
+use swarm_state::spec::{self, NodeState};
 
-use super::spec::{change_labels, set_field};
+use super::spec::change_labels;
 use super::{ClientError, ListArgs, Role, capitalized, service};
-use crate::api::{Client, encode, items, number, text, with_own_commands};
+use crate::api::{Client, encode, with_own_commands};
 use crate::out;
 use crate::table::Table;
 
@@ -109,8 +111,10 @@ impl NodeCommand {
                 service::ps(&client, "node", &nodes, no_trunc, &list).await?;
             }
             Self::Ls { list } => {
-                let nodes = client.get(&format!("/nodes?{}", list.query(&[]))).await?;
-                let info = client.get("/info").await?;
+                let nodes: Vec<NodeView> = client
+                    .get_as(&format!("/nodes?{}", list.query(&[])))
+                    .await?;
+                let info: SystemInfo = client.get_as("/info").await?;
                 list.print(&nodes, &table(&nodes, &info))?;
                 print_findings(&nodes);
             }
@@ -134,24 +138,23 @@ impl NodeCommand {
 impl NodeUpdateArgs {
     async fn run(self, client: &Client) -> Result<(), ClientError> {
         let path = format!("/nodes/{}", encode(&self.node));
-        let node = client.get(&path).await?;
+        let node: NodeView = client.get_as(&path).await?;
 
-        let mut spec = node.get("Spec").cloned().unwrap_or_default();
+        let mut spec = node.spec;
         if let Some(availability) = self.availability {
-            let name = match availability {
-                Availability::Active => "active",
-                Availability::Pause => "pause",
-                Availability::Drain => "drain",
+            spec.availability = match availability {
+                Availability::Active => spec::Availability::Active,
+                Availability::Pause => spec::Availability::Pause,
+                Availability::Drain => spec::Availability::Drain,
             };
-            set_field(&mut spec, &["Availability"], name.into());
         }
         if let Some(role) = self.role {
-            set_field(&mut spec, &["Role"], role.name().into());
+            spec.role = role.into();
         }
-        change_labels(&mut spec, &self.label_add, &self.label_rm)?;
+        change_labels(&mut spec.labels, &self.label_add, &self.label_rm)?;
 
-        let id = text(&node, "/ID");
-        let version = number(&node, "/Version/Index");
+        let id = &node.id;
+        let version = node.version.index;
         let path = format!("/nodes/{id}/update?version={version}");
         client.post(&path, &spec).await?;
         out::line(self.node);
@@ -172,9 +175,10 @@ async fn set_role(client: &Client, nodes: Vec<String>, role: Role) -> Result<(),
 }
 
 /// Builds the `node ls` table. `info` is the response to `GET /info`.
-fn table(nodes: &Value, info: &Value) -> Table<6> {
-    let own_id = text(info, "/Swarm/NodeID");
-    let issuer = text(info, "/Swarm/Cluster/TLSInfo/CertIssuerPublicKey");
+fn table(nodes: &[NodeView], info: &SystemInfo) -> Table<6> {
+    let own_id = &info.swarm.node_id;
+    let cluster = info.swarm.cluster.as_ref();
+    let issuer = cluster.map_or("", |cluster| &cluster.tls_info.cert_issuer_public_key);
     let header = [
         "ID",
         "HOSTNAME",
@@ -185,19 +189,19 @@ fn table(nodes: &Value, info: &Value) -> Table<6> {
     ];
     let mut table = Table::new(header);
 
-    let mut nodes = items(nodes, "").to_vec();
-    nodes.sort_by_key(|node| text(node, "/Description/Hostname").to_owned());
+    let mut nodes = nodes.to_vec();
+    nodes.sort_by_key(|node| node.description.hostname.clone());
     for node in &nodes {
-        let id = text(node, "/ID");
-        let is_leader = node.pointer("/ManagerStatus/Leader") == Some(&Value::Bool(true));
-        let manager = if is_leader {
-            "Leader".to_owned()
-        } else {
-            capitalized(text(node, "/ManagerStatus/Reachability"))
+        let id = &node.id;
+        let manager = match &node.manager_status {
+            Some(manager) if manager.leader => "Leader".to_owned(),
+            Some(manager) => capitalized(&manager.reachability),
+            None => String::new(),
         };
 
-        let mut status = capitalized(text(node, "/Status/State"));
-        let node_issuer = text(node, "/Description/TLSInfo/CertIssuerPublicKey");
+        let mut status = capitalized(node.status.state.as_str());
+        let tls = node.description.tls_info.as_ref();
+        let node_issuer = tls.map_or("", |tls| &tls.cert_issuer_public_key);
         if !issuer.is_empty() && !node_issuer.is_empty() && node_issuer != issuer {
             status.push_str(" (old certificate)");
         }
@@ -207,22 +211,22 @@ fn table(nodes: &Value, info: &Value) -> Table<6> {
 
         table.row([
             format!("{id} {}", if id == own_id { '*' } else { ' ' }),
-            text(node, "/Description/Hostname").to_owned(),
+            node.description.hostname.clone(),
             status,
-            capitalized(text(node, "/Spec/Availability")),
+            capitalized(node.spec.availability.as_str()),
             manager,
-            text(node, "/Description/Engine/EngineVersion").to_owned(),
+            node.description.engine.engine_version.clone(),
         ]);
     }
     table
 }
 
 /// Prints the findings of the first few affected nodes as warnings.
-fn print_findings(nodes: &Value) {
-    let mut reporting = items(nodes, "").iter().filter(|node| has_findings(node));
+fn print_findings(nodes: &[NodeView]) {
+    let mut reporting = nodes.iter().filter(|node| has_findings(node));
     for node in reporting.by_ref().take(MAX_NODES_WITH_FINDINGS) {
-        let name = text(node, "/Description/Hostname");
-        let findings = with_own_commands(text(node, "/Status/Message"));
+        let name = &node.description.hostname;
+        let findings = with_own_commands(&node.status.message);
         out::warning(format_args!("{name}: {findings}"));
     }
 
@@ -232,16 +236,16 @@ fn print_findings(nodes: &Value) {
 }
 
 /// The status message holds findings only while the node is ready. Otherwise it says why the node isn't.
-fn has_findings(node: &Value) -> bool {
-    text(node, "/Status/State") == "ready" && !text(node, "/Status/Message").is_empty()
+fn has_findings(node: &NodeView) -> bool {
+    node.status.state == NodeState::Ready && !node.status.message.is_empty()
 }
 
 async fn inspect(client: &Client, nodes: Vec<String>) -> Result<(), ClientError> {
     let mut objects = Vec::new();
     for mut node in nodes {
         if node == "self" {
-            let info = client.get("/info").await?;
-            text(&info, "/Swarm/NodeID").clone_into(&mut node);
+            let info: SystemInfo = client.get_as("/info").await?;
+            info.swarm.node_id.clone_into(&mut node);
         }
         objects.push(client.get(&format!("/nodes/{}", encode(&node))).await?);
     }
@@ -252,7 +256,7 @@ async fn inspect(client: &Client, nodes: Vec<String>) -> Result<(), ClientError>
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -270,6 +274,7 @@ ID                            HOSTNAME   STATUS   AVAILABILITY   MANAGER STATUS 
 pixo7yfm8hodf6b83ufu6zkor *   master     Ready    Active         Leader           1.0
 bb8dc0bmfix4dmyghfkw0r6vs     node01     Ready    Active                          1.0";
         let info = json!({"Swarm": {"NodeID": "pixo7yfm8hodf6b83ufu6zkor"}});
-        assert_eq!(table(&nodes, &info).render(), expected);
+        let nodes: Vec<NodeView> = from_value(nodes).unwrap();
+        assert_eq!(table(&nodes, &from_value(info).unwrap()).render(), expected);
     }
 }

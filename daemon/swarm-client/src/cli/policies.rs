@@ -1,9 +1,9 @@
 //! `swarm-bin policies`
 
-use serde_json::Value;
+use swarm_node::unstable::diagnosis::policies::{PolicyStatus, Progress, ServiceStatus};
 
-use super::{ClientError, OutputArgs, scope::Scope};
-use crate::api::{Client, items, text};
+use super::{ClientError, OutputArgs, keyword, scope::Scope};
+use crate::api::Client;
 use crate::table::Table;
 
 /// Shows which services are open, audited or enforced, and which nodes have not applied a change
@@ -34,8 +34,16 @@ impl PoliciesArgs {
     ///
     /// The daemon does not answer or is not a manager, or a service or stack does not exist.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
-        let mut status = client.get("/diagnosis/policies").await?;
-        self.scope.limit(&mut status)?;
+        let mut status: PolicyStatus = client.get_as("/diagnosis/policies").await?;
+        let names = status
+            .services
+            .iter()
+            .map(|service| (&service.name, &service.stack));
+        if let Some(selected) = self.scope.select(names)? {
+            status
+                .services
+                .retain(|service| selected.contains(&service.name));
+        }
 
         self.output.print(&status, |status| {
             format!("{}\n{}", services(status), nodes(status))
@@ -44,51 +52,48 @@ impl PoliciesArgs {
     }
 }
 
-fn services(status: &Value) -> String {
+fn services(status: &PolicyStatus) -> String {
     let mut table = Table::new(["SERVICE", "MODE", "ENFORCED", "AUDITED", "PENDING ON"]);
-    for service in items(status, "/services") {
+    for service in &status.services {
         table.row([
-            text(service, "/name").to_owned(),
+            service.name.clone(),
             mode(service),
-            lists(service, "enforced"),
-            lists(service, "audited"),
-            cell(
-                items(service, "/pending_nodes")
-                    .iter()
-                    .map(|node| text(node, "")),
-            ),
+            cell(service.enforced.keys()),
+            cell(service.audited.keys()),
+            cell(service.pending_nodes.iter()),
         ]);
     }
     table.render()
 }
 
-fn mode(service: &Value) -> String {
-    let mode = text(service, "/mode");
-    match text(service, "/closed_by") {
-        "" => mode.to_owned(),
-        network => format!("{mode} (network {network} is closed)"),
+fn mode(service: &ServiceStatus) -> String {
+    let mode = keyword(service.mode);
+    match &service.closed_by {
+        None => mode,
+        Some(network) => format!("{mode} (network {network} is closed)"),
     }
 }
 
-fn lists(service: &Value, field: &str) -> String {
-    let lists = service.get(field).and_then(Value::as_object);
-    cell(lists.into_iter().flatten().map(|(label, _)| label.as_str()))
-}
-
-fn cell<'a>(words: impl Iterator<Item = &'a str>) -> String {
-    let words: Vec<&str> = words.collect();
+fn cell<'a>(words: impl Iterator<Item = &'a String>) -> String {
+    let words: Vec<&str> = words.map(String::as_str).collect();
     if words.is_empty() {
         return "-".to_owned();
     }
     words.join(", ")
 }
 
-fn nodes(status: &Value) -> String {
-    let nodes = items(status, "/nodes");
+fn nodes(status: &PolicyStatus) -> String {
+    let nodes = &status.nodes;
     let pending: Vec<String> = nodes
         .iter()
-        .filter(|node| text(node, "/state") != "applied")
-        .map(|node| format!("\n  {}: {}", text(node, "/name"), text(node, "/reason")))
+        .filter(|node| node.state != Progress::Applied)
+        .map(|node| {
+            format!(
+                "\n  {}: {}",
+                node.name,
+                node.reason.as_deref().unwrap_or_default()
+            )
+        })
         .collect();
 
     let applied = nodes.len() - pending.len();

@@ -2,28 +2,28 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use swarm_api::{SwarmView, SystemInfo, UnlockKeyBody};
+use swarm_state::spec::SwarmSpec;
 
-use super::spec::set_field;
 use super::{ClientError, print_warnings};
-use crate::api::{Client, number, text};
+use crate::api::Client;
 use crate::{clock, out, prompt};
 
 /// Updates the swarm spec and returns the resulting swarm. `query` holds extra parameters, each prefixed with `&`.
 pub(super) async fn update_swarm(
     client: &Client,
     query: &str,
-    change: impl FnOnce(&mut Value),
-) -> Result<Value, ClientError> {
+    change: impl FnOnce(&mut SwarmSpec),
+) -> Result<SwarmView, ClientError> {
     // The API replaces the whole spec, so start from the current one to keep the other settings.
-    let swarm = client.get("/swarm").await?;
-    let mut spec = swarm.get("Spec").cloned().unwrap_or_default();
+    let swarm: SwarmView = client.get_as("/swarm").await?;
+    let mut spec = swarm.spec;
     change(&mut spec);
 
-    let version = number(&swarm, "/Version/Index");
+    let version = swarm.version.index;
     let path = format!("/swarm/update?version={version}{query}");
     client.post(&path, &spec).await?;
-    Ok(client.get("/swarm").await?)
+    Ok(client.get_as("/swarm").await?)
 }
 
 /// `swarm update`.
@@ -35,14 +35,13 @@ pub(super) async fn update(
 ) -> Result<(), ClientError> {
     update_swarm(client, "", |spec| {
         if let Some(autolock) = autolock {
-            let path = ["EncryptionConfig", "AutoLockManagers"];
-            set_field(spec, &path, autolock.into());
+            spec.encryption_config.auto_lock_managers = autolock;
         }
         if let Some(expiry) = cert_expiry {
-            set_field(spec, &["CAConfig", "NodeCertExpiry"], nanos(expiry));
+            spec.ca_config.node_cert_expiry = expiry.into();
         }
         if let Some(period) = heartbeat {
-            set_field(spec, &["Dispatcher", "HeartbeatPeriod"], nanos(period));
+            spec.dispatcher.heartbeat_period = period.into();
         }
     })
     .await?;
@@ -64,8 +63,8 @@ pub(super) async fn unlock_key(
         update_swarm(client, "&rotateManagerUnlockKey=true", |_| {}).await?;
     }
 
-    let answer = client.get("/swarm/unlockkey").await?;
-    match text(&answer, "/UnlockKey") {
+    let answer: UnlockKeyBody = client.get_as("/swarm/unlockkey").await?;
+    match answer.unlock_key.as_str() {
         "" => return Err(ClientError::NoUnlockKey),
         key if quiet => out::line(key),
         key => out::line(format_args!(
@@ -80,8 +79,8 @@ pub(super) async fn unlock_key(
 /// `swarm unlock`. The key is read from stdin, because other users can see command-line arguments.
 pub(super) async fn unlock(client: &Client) -> Result<(), ClientError> {
     // Don't prompt for the key unless it is needed.
-    let info = client.get("/info").await?;
-    if text(&info, "/Swarm/LocalNodeState") != "locked" {
+    let info: SystemInfo = client.get_as("/info").await?;
+    if info.swarm.local_node_state != "locked" {
         return Err(ClientError::NotLocked);
     }
 
@@ -91,7 +90,10 @@ pub(super) async fn unlock(client: &Client) -> Result<(), ClientError> {
         source,
     })?;
 
-    let body = json!({"UnlockKey": key});
+    let body = UnlockKeyBody {
+        unlock_key: key,
+        ..UnlockKeyBody::default()
+    };
     client.post("/swarm/unlock", &body).await?;
     out::line("Manager unlocked.");
     Ok(())
@@ -102,36 +104,29 @@ pub(super) async fn ca(client: &Client, rotate: bool, detach: bool) -> Result<()
     let mut swarm = if rotate {
         update_swarm(client, "", |spec| {
             // Any change of this counter starts a rotation.
-            let next = number(spec, "/CAConfig/ForceRotate").wrapping_add(1);
-            set_field(spec, &["CAConfig", "ForceRotate"], next.into());
+            spec.ca_config.force_rotate = spec.ca_config.force_rotate.wrapping_add(1);
         })
         .await?
     } else {
-        client.get("/swarm").await?
+        client.get_as("/swarm").await?
     };
     if detach {
         return Ok(());
     }
 
     let begin = clock::now();
-    while rotate && swarm.get("RootRotationInProgress") == Some(&Value::Bool(true)) {
+    while rotate && swarm.root_rotation_in_progress {
         if begin.elapsed() > ROTATION_TIMEOUT {
             // The daemon's warnings list any nodes that are down and holding up the rotation.
-            print_warnings(&client.get("/info").await?);
+            print_warnings(&client.get_as::<SystemInfo>("/info").await?.warnings);
             return Err(ClientError::StillRotating);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        swarm = client.get("/swarm").await?;
+        swarm = client.get_as("/swarm").await?;
     }
 
-    out::line(text(&swarm, "/TLSInfo/TrustRoot").trim_end());
+    out::line(swarm.tls_info.trust_root.trim_end());
     Ok(())
-}
-
-fn nanos(duration: Duration) -> Value {
-    i64::try_from(duration.as_nanos())
-        .unwrap_or(i64::MAX)
-        .into()
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

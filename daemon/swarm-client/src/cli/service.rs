@@ -4,13 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use swarm_api::{NodeView, ServiceView, TaskView, UpdateResponse};
+use swarm_state::spec::{PublishMode, ServiceMode};
 
 use super::create::CreateArgs;
 use super::logs::LogsArgs;
 use super::lookup::{find, get_service};
 use super::update::{Changes, UpdateArgs};
 use super::{ClientError, ListArgs, ago::ago, capitalized, short_id, wait};
-use crate::api::{Client, encode, items, number, text, with_own_commands};
+use crate::api::{Client, encode, with_own_commands};
 use crate::table::Table;
 use crate::{clock, out};
 
@@ -87,7 +89,7 @@ impl ServiceCommand {
             Self::Logs(args) => args.run(&client).await?,
             Self::Ls { list } => {
                 let path = format!("/services?status=true&{}", list.query(&[]));
-                let services = client.get(&path).await?;
+                let services: Vec<ServiceView> = client.get_as(&path).await?;
                 list.print(&services, &service_table(&services))?;
             }
             Self::Ps {
@@ -97,7 +99,7 @@ impl ServiceCommand {
             } => {
                 let mut ids = Vec::new();
                 for service in &services {
-                    ids.push(text(&find(&client, service).await?, "/ID").to_owned());
+                    ids.push(find(&client, service).await?.id);
                 }
                 ps(&client, "service", &ids, no_trunc, &list).await?;
             }
@@ -128,12 +130,13 @@ async fn rollback(client: &Client, service: &str) -> Result<(), ClientError> {
     let found = find(client, service).await?;
 
     // The update endpoint requires a spec in the body, even though a rollback uses the previous one.
-    let spec = found.get("Spec").cloned().unwrap_or_default();
+    let spec = found.spec;
 
-    let id = text(&found, "/ID");
-    let version = number(&found, "/Version/Index");
+    let id = &found.id;
+    let version = found.version.index;
     let path = format!("/services/{id}/update?version={version}&rollback=previous");
-    super::print_warnings(&client.post(&path, &spec).await?);
+    let updated: UpdateResponse = client.post_as(&path, &spec).await?;
+    super::print_warnings(&updated.warnings);
 
     out::line(service);
     Ok(())
@@ -178,32 +181,27 @@ pub(super) async fn ps(
     list: &ListArgs,
 ) -> Result<(), ClientError> {
     let selection: Vec<_> = values.iter().map(|value| (key, value.as_str())).collect();
-    let answer = client
-        .get(&format!("/tasks?{}", list.query(&selection)))
+    let answer: Vec<TaskView> = client
+        .get_as(&format!("/tasks?{}", list.query(&selection)))
         .await?;
 
     // The names of services and nodes, by ID.
     let mut names = BTreeMap::new();
-    for (path, name) in [
-        ("/services", "/Spec/Name"),
-        ("/nodes", "/Description/Hostname"),
-    ] {
-        for object in items(&client.get(path).await?, "") {
-            names.insert(
-                text(object, "/ID").to_owned(),
-                text(object, name).to_owned(),
-            );
-        }
+    for service in client.get_as::<Vec<ServiceView>>("/services").await? {
+        names.insert(service.id, service.spec.name);
+    }
+    for node in client.get_as::<Vec<NodeView>>("/nodes").await? {
+        names.insert(node.id, node.description.hostname);
     }
 
     // Sort by service and slot. The sort is stable, so the newest task in each slot stays first.
-    let mut tasks = items(&answer, "").to_vec();
-    tasks.sort_by_key(|task| Reverse(text(task, "/CreatedAt").to_owned()));
+    let mut tasks = answer.clone();
+    tasks.sort_by_key(|task| Reverse(task.created_at));
     tasks.sort_by_key(|task| {
         // The tasks of a global service have no slot number, and belong to a node instead.
-        let slot = number(task, "/Slot");
-        let node = if slot == 0 { text(task, "/NodeID") } else { "" };
-        (text(task, "/ServiceID").to_owned(), slot, node.to_owned())
+        let slot = task.slot;
+        let node = if slot == 0 { &task.node_id } else { "" };
+        (task.service_id.clone(), slot, node.to_owned())
     });
 
     let table = task_table(
@@ -215,47 +213,36 @@ pub(super) async fn ps(
     list.print(&answer, &table)
 }
 
-fn service_table(services: &Value) -> Table<6> {
+fn service_table(services: &[ServiceView]) -> Table<6> {
     let mut table = Table::new(["ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS"]);
-    let mut services = items(services, "").to_vec();
-    services.sort_by_key(|service| text(service, "/Spec/Name").to_owned());
+    let mut services = services.to_vec();
+    services.sort_by_key(|service| service.spec.name.clone());
 
     for service in &services {
-        let (mode, replicas) = mode_and_replicas(service);
         table.row([
-            short_id(text(service, "/ID")).to_owned(),
-            text(service, "/Spec/Name").to_owned(),
-            mode.to_owned(),
-            replicas,
-            without_digest(text(service, "/Spec/TaskTemplate/ContainerSpec/Image")).to_owned(),
+            short_id(&service.id).to_owned(),
+            service.spec.name.clone(),
+            service.spec.mode.as_str().to_owned(),
+            replicas(service),
+            without_digest(service.spec.task_template.image()).to_owned(),
             ingress_ports(service),
         ]);
     }
     table
 }
 
-fn mode_and_replicas(service: &Value) -> (&'static str, String) {
-    let running = number(service, "/ServiceStatus/RunningTasks");
-    let desired = number(service, "/ServiceStatus/DesiredTasks");
-    let completed = number(service, "/ServiceStatus/CompletedTasks");
-    let of_job = |total| format!("{running}/{desired} ({completed}/{total} completed)");
+fn replicas(service: &ServiceView) -> String {
+    let status = service.service_status.clone().unwrap_or_default();
+    let counts = format!("{}/{}", status.running_tasks, status.desired_tasks);
+    let of_job = |total| format!("{counts} ({}/{total} completed)", status.completed_tasks);
 
-    if let Some(job) = service.pointer("/Spec/Mode/ReplicatedJob") {
-        return ("replicated job", of_job(number(job, "/TotalCompletions")));
-    }
-    if service.pointer("/Spec/Mode/GlobalJob").is_some() {
-        return ("global job", of_job(desired + completed));
-    }
-    if service.pointer("/Spec/Mode/Global").is_some() {
-        return ("global", format!("{running}/{desired}"));
-    }
-
-    match number(service, "/Spec/TaskTemplate/Placement/MaxReplicas") {
-        0 => ("replicated", format!("{running}/{desired}")),
-        max => (
-            "replicated",
-            format!("{running}/{desired} (max {max} per node)"),
-        ),
+    let placement = service.spec.task_template.placement.as_ref();
+    let max = placement.map_or(0, |placement| placement.max_replicas);
+    match &service.spec.mode {
+        ServiceMode::ReplicatedJob(job) => of_job(job.total_completions.unwrap_or(0)),
+        ServiceMode::GlobalJob(_) => of_job(status.desired_tasks + status.completed_tasks),
+        ServiceMode::Replicated(_) if max > 0 => format!("{counts} (max {max} per node)"),
+        ServiceMode::Replicated(_) | ServiceMode::Global(_) => counts,
     }
 }
 
@@ -265,15 +252,17 @@ fn without_digest(image: &str) -> &str {
 
 /// Formats the routing mesh ports, merging consecutive ones as in `*:80-81->8080-8081/tcp`. Host-mode ports
 /// are shown per task instead.
-fn ingress_ports(service: &Value) -> String {
-    let mut ports: Vec<(&str, u64, u64)> = items(service, "/Endpoint/Ports")
+fn ingress_ports(service: &ServiceView) -> String {
+    let mut ports: Vec<(&str, u64, u64)> = service
+        .endpoint
+        .ports
         .iter()
-        .filter(|port| text(port, "/PublishMode") != "host")
+        .filter(|port| port.mode() != PublishMode::Host)
         .map(|port| {
             (
-                text(port, "/Protocol"),
-                number(port, "/PublishedPort"),
-                number(port, "/TargetPort"),
+                port.protocol().as_str(),
+                port.published_port.into(),
+                port.target_port.into(),
             )
         })
         .collect();
@@ -332,17 +321,17 @@ fn port_range([first, last]: [u64; 2]) -> String {
     format!("{first}-{last}")
 }
 
-fn host_ports(task: &Value) -> String {
-    let ports = items(task, "/Status/PortStatus/Ports").iter().map(|port| {
-        let published = number(port, "/PublishedPort");
-        let target = number(port, "/TargetPort");
-        format!("*:{published}->{target}/{}", text(port, "/Protocol"))
+fn host_ports(task: &TaskView) -> String {
+    let ports = task.status.port_status.ports.iter().map(|port| {
+        let published = port.published_port;
+        let target = port.target_port;
+        format!("*:{published}->{target}/{}", port.protocol())
     });
     ports.collect::<Vec<_>>().join(",")
 }
 
 fn task_table(
-    tasks: &[Value],
+    tasks: &[TaskView],
     no_trunc: bool,
     name: impl Fn(&str) -> String,
     now: u64,
@@ -361,11 +350,11 @@ fn task_table(
 
     let mut previous = String::new();
     for task in tasks {
-        let service = name(text(task, "/ServiceID"));
-        let attachment = text(task, "/Labels/attachment");
-        let task_name = match number(task, "/Slot") {
+        let service = name(&task.service_id);
+        let attachment = task.labels.get("attachment").map_or("", String::as_str);
+        let task_name = match task.slot {
             0 if !attachment.is_empty() => attachment.to_owned(),
-            0 => format!("{service}.{}", text(task, "/NodeID")),
+            0 => format!("{service}.{}", task.node_id),
             slot => format!("{service}.{slot}"),
         };
 
@@ -377,16 +366,16 @@ fn task_table(
         };
         previous = task_name;
 
-        let mut id = text(task, "/ID");
-        let mut image = text(task, "/Spec/ContainerSpec/Image");
+        let mut id = task.id.as_str();
+        let mut image = task.spec.image();
         if !no_trunc {
             id = short_id(id);
             image = without_digest(image);
         }
 
-        let state = capitalized(text(task, "/Status/State"));
-        let age = ago(text(task, "/Status/Timestamp"), now);
-        let mut error = with_own_commands(text(task, "/Status/Err"));
+        let state = capitalized(task.status.state.as_str());
+        let age = ago(task.status.timestamp, now);
+        let mut error = with_own_commands(&task.status.err);
         if !error.is_empty() {
             error = format!("\"{error}\"");
         }
@@ -395,8 +384,8 @@ fn task_table(
             id.to_owned(),
             indented,
             image.to_owned(),
-            name(text(task, "/NodeID")),
-            capitalized(text(task, "/DesiredState")),
+            name(&task.node_id),
+            capitalized(task.desired_state.as_str()),
             format!("{state} {age}"),
             error,
             host_ports(task),
@@ -407,7 +396,7 @@ fn task_table(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -417,7 +406,7 @@ mod tests {
             json!({"Protocol": "tcp", "PublishedPort": published, "TargetPort": target})
         });
         assert_eq!(
-            ingress_ports(&json!({"Endpoint": {"Ports": ports}})),
+            ingress_ports(&from_value(json!({"Endpoint": {"Ports": ports}})).unwrap()),
             "*:80-81->8080/tcp, *:82-83->8081-8082/tcp"
         );
     }
@@ -434,12 +423,14 @@ mod tests {
         let expected = "\
 ID             NAME         MODE         REPLICAS   IMAGE                          PORTS
 trsijjxxivba   helloworld   replicated   2/2        huyinghuan/helloworld:latest   *:8080->8080/tcp";
+        let services: Vec<ServiceView> = from_value(services).unwrap();
         assert_eq!(service_table(&services).render(), expected);
 
         let tasks = [
             task("dedc9rv1fqukntj2", "running", "running"),
             task("ul545gci85ujr6l4", "failed", "shutdown"),
-        ];
+        ]
+        .map(|task| from_value(task).unwrap());
         let expected = "\
 ID             NAME        IMAGE   NODE   DESIRED STATE   CURRENT STATE            ERROR   PORTS
 dedc9rv1fquk   web.1       hello   node   Running         Running 16 seconds ago

@@ -1,19 +1,24 @@
 //! The options that `service create` and `service update` have in common.
 
+use std::str::FromStr;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use swarm_state::spec::{
+    EndpointMode, FailureAction, KeywordError, NetworkTarget, RestartCondition, RestartPolicy,
+    ServiceSpec, UpdateConfig, UpdateOrder,
+};
 
 use super::ClientError;
 use super::lookup::network_id;
-use super::spec::{parse_duration, parse_size, set_field};
+use super::spec::{parse_duration, parse_size};
 use crate::api::Client;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq, clap::Args)]
 pub(super) struct ServiceOptions {
     /// Resolves the service name to a virtual IP (`vip`) or to its tasks' addresses (`dnsrr`) [default: vip]
-    #[arg(long, value_name = "MODE", value_parser = ["vip", "dnsrr"])]
-    endpoint_mode: Option<String>,
+    #[arg(long, value_name = "MODE", value_parser = one_of::<EndpointMode>(&["vip", "dnsrr"]))]
+    endpoint_mode: Option<EndpointMode>,
     /// Time from the stop signal to SIGKILL [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     stop_grace_period: Option<Duration>,
@@ -21,8 +26,8 @@ pub(super) struct ServiceOptions {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     update_monitor: Option<Duration>,
     /// When to replace a task that has exited [default: any]
-    #[arg(long, value_name = "CONDITION", value_parser = ["none", "on-failure", "any"])]
-    restart_condition: Option<String>,
+    #[arg(long, value_name = "CONDITION", value_parser = one_of::<RestartCondition>(&["none", "on-failure", "any"]))]
+    restart_condition: Option<RestartCondition>,
     /// Memory limit of each task, such as 512M; needs a container engine
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     limit_memory: Option<u64>,
@@ -67,62 +72,59 @@ impl NetworkOption {
     }
 
     /// Returns the entry for `TaskTemplate.Networks`.
-    pub(super) async fn resolve(&self, client: &Client) -> Result<Value, ClientError> {
-        let mut entry = json!({"Target": network_id(client, &self.name).await?});
-        if !self.aliases.is_empty() {
-            set_field(&mut entry, &["Aliases"], json!(self.aliases));
-        }
-        Ok(entry)
+    pub(super) async fn resolve(&self, client: &Client) -> Result<NetworkTarget, ClientError> {
+        Ok(NetworkTarget {
+            target: network_id(client, &self.name).await?,
+            aliases: self.aliases.clone(),
+            ..NetworkTarget::default()
+        })
     }
 }
 
 impl ServiceOptions {
     /// Writes the options that were given into the specification of a service.
-    pub(super) fn apply(&self, spec: &mut Value) {
-        if let Some(mode) = &self.endpoint_mode {
-            set_field(spec, &["EndpointSpec", "Mode"], json!(mode));
+    pub(super) fn apply(&self, spec: &mut ServiceSpec) {
+        let template = &mut spec.task_template;
+        if let Some(mode) = self.endpoint_mode {
+            spec.endpoint_spec.get_or_insert_default().mode = Some(mode);
         }
         if let Some(period) = self.stop_grace_period {
-            let path = ["TaskTemplate", "ContainerSpec", "StopGracePeriod"];
-            set_field(spec, &path, json!(period.as_nanos()));
+            let container = template.container_spec.get_or_insert_default();
+            container.stop_grace_period = Some(period.into());
         }
         if let Some(bytes) = self.limit_memory {
-            let path = ["TaskTemplate", "Resources", "Limits", "MemoryBytes"];
-            set_field(spec, &path, json!(bytes));
+            let resources = template.resources.get_or_insert_default();
+            resources.limits.get_or_insert_default().memory_bytes =
+                bytes.try_into().unwrap_or(i64::MAX);
         }
 
         // The daemon applies defaults only if the whole section is missing, so we must supply them. A section
         // without `Parallelism` would replace all tasks simultaneously.
         if let Some(monitor) = self.update_monitor {
-            let defaults =
-                json!({"Parallelism": 1, "FailureAction": "pause", "Order": "stop-first"});
-            set_default(spec, &["UpdateConfig"], defaults);
-            set_field(
-                spec,
-                &["UpdateConfig", "Monitor"],
-                json!(monitor.as_nanos()),
-            );
+            let config = spec.update_config.get_or_insert_with(|| UpdateConfig {
+                failure_action: Some(FailureAction::Pause),
+                order: Some(UpdateOrder::StopFirst),
+                ..UpdateConfig::docker_default()
+            });
+            config.monitor = Some(monitor.into());
         }
-        if let Some(condition) = &self.restart_condition {
-            let defaults = json!({"Delay": RESTART_DELAY.as_nanos(), "MaxAttempts": 0});
-            set_default(spec, &["TaskTemplate", "RestartPolicy"], defaults);
-            set_field(
-                spec,
-                &["TaskTemplate", "RestartPolicy", "Condition"],
-                json!(condition),
-            );
+        if let Some(condition) = self.restart_condition {
+            let policy = template
+                .restart_policy
+                .get_or_insert_with(|| RestartPolicy {
+                    delay: Some(RestartPolicy::default().delay()),
+                    max_attempts: Some(0),
+                    ..RestartPolicy::default()
+                });
+            policy.condition = Some(condition);
         }
     }
 }
 
-fn set_default(spec: &mut Value, path: &[&str], value: Value) {
-    let present = path
-        .iter()
-        .try_fold(&*spec, |object, name| object.get(name));
-    if present.is_none_or(Value::is_null) {
-        set_field(spec, path, value);
-    }
+/// Parses a keyword, and lets `--help` list the choices.
+fn one_of<T>(words: &[&'static str]) -> impl TypedValueParser<Value = T> + use<T>
+where
+    T: FromStr<Err = KeywordError> + Clone + Send + Sync + 'static,
+{
+    PossibleValuesParser::new(words).try_map(|word| word.parse())
 }
-
-/// Docker's default.
-const RESTART_DELAY: Duration = Duration::from_secs(5);

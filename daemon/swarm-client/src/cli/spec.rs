@@ -5,17 +5,18 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use serde_json::{Map, Value, json};
+use swarm_node::HostPort;
+use swarm_state::spec::{IpamConfig, IpamSpec, Labels, PortConfig, Protocol};
 
 use super::ClientError;
 
 /// Converts `KEY=VALUE` pairs into an object; a key without `=` gets an empty value.
-pub(super) fn labels(pairs: &[String]) -> Value {
+pub(super) fn labels(pairs: &[String]) -> Labels {
     let pairs = pairs.iter().map(|pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (key.to_owned(), Value::from(value))
+        (key.to_owned(), value.to_owned())
     });
-    Value::Object(pairs.collect::<Map<_, _>>())
+    pairs.collect()
 }
 
 /// Parses `KEY=VALUE`.
@@ -24,38 +25,19 @@ pub(super) fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// Sets a nested field, creating parent objects as needed.
-pub(super) fn set_field(spec: &mut Value, path: &[&str], value: Value) {
-    let Some((name, rest)) = path.split_first() else {
-        *spec = value;
-        return;
-    };
-
-    if !spec.is_object() {
-        *spec = json!({});
-    }
-    if let Some(fields) = spec.as_object_mut() {
-        set_field(fields.entry(*name).or_insert(Value::Null), rest, value);
-    }
-}
-
 /// Removes the labels with the keys `removed` from a specification, and adds `KEY=VALUE` pairs.
 pub(super) fn change_labels(
-    spec: &mut Value,
+    current: &mut Labels,
     added: &[String],
     removed: &[String],
 ) -> Result<(), ClientError> {
     for key in removed {
-        let labels = spec.get_mut("Labels").and_then(Value::as_object_mut);
-        if labels.and_then(|labels| labels.remove(key)).is_none() {
+        if current.remove(key).is_none() {
             return Err(ClientError::NoSuchLabel { key: key.clone() });
         }
     }
 
-    for pair in added {
-        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        set_field(spec, &["Labels", key], value.into());
-    }
+    current.extend(labels(added));
     Ok(())
 }
 
@@ -134,13 +116,13 @@ pub(super) fn split_words(text: &str) -> Result<Vec<String>, ClientError> {
 }
 
 /// Parses a host port: `8080:80`, `127.0.0.1:53:53/udp` or `[::1]:8080:80`.
-pub(super) fn parse_host_port(text: &str) -> Result<Value, ClientError> {
+pub(super) fn parse_host_port(text: &str) -> Result<HostPort, ClientError> {
     host_port_object(text).ok_or_else(|| ClientError::HostPort {
         text: text.to_owned(),
     })
 }
 
-fn host_port_object(text: &str) -> Option<Value> {
+fn host_port_object(text: &str) -> Option<HostPort> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
 
     // Split from the right, because an IPv6 address contains colons too.
@@ -152,45 +134,42 @@ fn host_port_object(text: &str) -> Option<Value> {
         None => None,
     };
 
-    matches!(protocol, "tcp" | "udp" | "sctp").then(
-        || json!({"Protocol": protocol, "HostPort": port, "TargetPort": target, "HostAddr": addr}),
-    )
+    let mut port = HostPort::new(parse_keyword::<Protocol>(protocol)?.into(), port, target);
+    port.host_addr = addr;
+    Some(port)
 }
 
 /// Pairs up subnets, gateways and ranges by position. A surplus gateway is kept so that the daemon rejects it.
-pub(super) fn ipam_config(subnets: &[String], gateways: &[String], ranges: &[String]) -> Value {
+pub(super) fn ipam(subnets: &[String], gateways: &[String], ranges: &[String]) -> IpamSpec {
     let count = subnets.len().max(gateways.len()).max(ranges.len());
-    let entries = (0..count).map(|i| {
-        let mut entry = Map::new();
-        for (key, values) in [
-            ("Subnet", subnets),
-            ("Gateway", gateways),
-            ("IPRange", ranges),
-        ] {
-            if let Some(value) = values.get(i) {
-                entry.insert(key.to_owned(), json!(value));
-            }
-        }
-        Value::Object(entry)
+    let entries = (0..count).map(|i| IpamConfig {
+        subnet: subnets.get(i).cloned().unwrap_or_default(),
+        gateway: gateways.get(i).cloned().unwrap_or_default(),
+        ip_range: ranges.get(i).cloned().unwrap_or_default(),
+        ..IpamConfig::default()
     });
-    entries.collect()
+    IpamSpec {
+        driver: "default".to_owned(),
+        config: entries.collect(),
+        ..IpamSpec::default()
+    }
 }
 
-/// Adds each pair of a name and an address to the entry of [`ipam_config`] whose subnet contains it.
+/// Adds each pair of a name and an address to the entry of [`ipam`] whose subnet contains it.
 pub(super) fn add_aux_addresses(
-    config: &mut Value,
+    config: &mut [IpamConfig],
     pairs: &[(String, String)],
 ) -> Result<(), ClientError> {
     for (name, address) in pairs {
         let entry = config
-            .as_array_mut()
-            .into_iter()
-            .flatten()
-            .find(|entry| is_in_subnet(address, crate::api::text(entry, "/Subnet")))
+            .iter_mut()
+            .find(|entry| is_in_subnet(address, &entry.subnet))
             .ok_or_else(|| ClientError::AuxAddress {
                 address: address.clone(),
             })?;
-        set_field(entry, &["AuxiliaryAddresses", name], json!(address));
+        entry
+            .auxiliary_addresses
+            .insert(name.clone(), address.clone());
     }
     Ok(())
 }
@@ -208,14 +187,14 @@ fn is_in_subnet(address: &str, subnet: &str) -> bool {
 /// # Errors
 ///
 /// The input matches none of these forms.
-pub(super) fn parse_ports(text: &str) -> Result<Vec<Value>, ClientError> {
+pub(super) fn parse_ports(text: &str) -> Result<Vec<PortConfig>, ClientError> {
     port_objects(text).ok_or_else(|| ClientError::Publish {
         text: text.to_owned(),
     })
 }
 
 /// Returns the API objects of the published ports; `None` if the text is invalid.
-fn port_objects(text: &str) -> Option<Vec<Value>> {
+fn port_objects(text: &str) -> Option<Vec<PortConfig>> {
     // A published port of 0 lets the managers choose one.
     let mut published = "0";
     let mut target = "0";
@@ -241,9 +220,9 @@ fn port_objects(text: &str) -> Option<Vec<Value>> {
 
     let published = port_range(published)?;
     let targets = port_range(target)?;
-    let is_known_protocol = matches!(protocol, "tcp" | "udp" | "sctp");
-    let is_known_mode = matches!(mode, "ingress" | "host");
-    if targets.contains(&0) || !is_known_protocol || !is_known_mode {
+    let protocol = parse_keyword(protocol)?;
+    let mode = parse_keyword(mode)?;
+    if targets.contains(&0) {
         return None;
     }
 
@@ -256,8 +235,12 @@ fn port_objects(text: &str) -> Option<Vec<Value>> {
         return None;
     };
 
-    let objects = pairs.into_iter().map(|(published, target)| {
-        json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": mode})
+    let objects = pairs.into_iter().map(|(published, target)| PortConfig {
+        protocol: Some(protocol),
+        target_port: target,
+        published_port: published,
+        publish_mode: Some(mode),
+        ..PortConfig::default()
     });
     Some(objects.collect())
 }
@@ -267,8 +250,15 @@ fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
     Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
 }
 
+/// Unlike the API, a command line has no empty keywords.
+fn parse_keyword<T: std::str::FromStr>(text: &str) -> Option<T> {
+    text.parse().ok().filter(|_| !text.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
@@ -288,7 +278,11 @@ mod tests {
             let expected = json!({
                 "Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": mode,
             });
-            assert_eq!(parse_ports(text).unwrap(), [expected], "{text}");
+            assert_eq!(
+                parse_ports(text).unwrap(),
+                [from_value(expected).unwrap()],
+                "{text}"
+            );
         }
 
         for bad in [
@@ -320,7 +314,7 @@ mod tests {
     fn ports_of_a_node_may_have_an_address() {
         let expected =
             json!({"Protocol": "udp", "HostPort": 53, "TargetPort": 54, "HostAddr": "::1"});
-        assert_eq!(parse_host_port("[::1]:53:54/udp").unwrap(), expected);
+        assert_eq!(json!(parse_host_port("[::1]:53:54/udp").unwrap()), expected);
         for bad in ["80", "a:80:80", "80:80/icmp", "70000:80"] {
             assert!(parse_host_port(bad).is_err(), "{bad}");
         }
@@ -328,12 +322,12 @@ mod tests {
 
     #[test]
     fn an_auxiliary_address_belongs_to_the_subnet_that_contains_it() {
-        let mut config = json!([{"Subnet": "10.8.0.0/24"}, {"Subnet": "10.9.0.0/24"}]);
+        let mut config = ipam(&["10.8.0.0/24", "10.9.0.0/24"].map(str::to_owned), &[], &[]).config;
         let pair = |address: &str| [("router".to_owned(), address.to_owned())];
 
         add_aux_addresses(&mut config, &pair("10.9.0.5")).unwrap();
         assert_eq!(
-            config[1]["AuxiliaryAddresses"],
+            json!(config)[1]["AuxiliaryAddresses"],
             json!({"router": "10.9.0.5"})
         );
         assert!(add_aux_addresses(&mut config, &pair("10.7.0.5")).is_err());
@@ -342,12 +336,12 @@ mod tests {
     #[test]
     fn subnets_keep_their_gateways() {
         let subnets = ["172.19.0.1/24", "10.9.0.0/24"].map(str::to_owned);
-        let config = ipam_config(&subnets, &["172.19.0.1".to_owned()], &[]);
+        let config = ipam(&subnets, &["172.19.0.1".to_owned()], &[]);
         let expected = json!([{"Subnet": "172.19.0.1/24", "Gateway": "172.19.0.1"}, {"Subnet": "10.9.0.0/24"}]);
-        assert_eq!(config, expected);
-        assert_eq!(ipam_config(&[], &[], &[]), json!([]));
+        assert_eq!(json!(config.config), expected);
+        assert_eq!(ipam(&[], &[], &[]).config, []);
         assert_eq!(
-            labels(&["a=b=c", "d"].map(str::to_owned)),
+            json!(labels(&["a=b=c", "d"].map(str::to_owned))),
             json!({"a": "b=c", "d": ""})
         );
     }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use swarm_api::{InitBody, JoinBody, NodeView, SwarmView, SystemInfo};
+use swarm_state::spec::NodeRole;
 
 use super::ClientError;
 use super::security::{self, update_swarm};
 use super::spec::parse_duration;
-use crate::api::{Client, text};
+use crate::api::Client;
 use crate::out;
 
 /// Creates, joins and leaves swarms, and manages their tokens, keys and certificates
@@ -148,18 +149,11 @@ pub enum Role {
     Manager,
 }
 
-impl Role {
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Worker => "worker",
-            Self::Manager => "manager",
-        }
-    }
-
-    const fn token_pointer(self) -> &'static str {
-        match self {
-            Self::Worker => "/JoinTokens/Worker",
-            Self::Manager => "/JoinTokens/Manager",
+impl From<Role> for NodeRole {
+    fn from(role: Role) -> Self {
+        match role {
+            Role::Worker => Self::Worker,
+            Role::Manager => Self::Manager,
         }
     }
 }
@@ -182,12 +176,17 @@ impl SwarmCommand {
                 data_path_port,
                 autolock,
             } => {
-                let body = json!({
-                    "ListenAddr": listen_addr, "AdvertiseAddr": advertise_addr, "DataPathAddr": data_path_addr,
-                    "DataPathPort": data_path_port, "DefaultAddrPool": default_addr_pool,
-                    "SubnetSize": default_addr_pool_mask_length, "ForceNewCluster": force_new_cluster,
-                    "AutoLockManagers": autolock, "Availability": "", "Spec": default_spec(),
-                });
+                let body = InitBody {
+                    listen_addr,
+                    advertise_addr,
+                    data_path_addr,
+                    data_path_port: data_path_port.map_or(0, u32::from),
+                    default_addr_pool,
+                    subnet_size: default_addr_pool_mask_length.into(),
+                    force_new_cluster,
+                    auto_lock_managers: autolock,
+                    ..InitBody::default()
+                };
                 init(&client, &body).await?;
 
                 if autolock {
@@ -202,10 +201,14 @@ impl SwarmCommand {
                 listen_addr,
                 data_path_addr,
             } => {
-                let body = json!({
-                    "ListenAddr": listen_addr, "AdvertiseAddr": advertise_addr, "DataPathAddr": data_path_addr,
-                    "RemoteAddrs": [remote], "JoinToken": token, "Availability": "",
-                });
+                let body = JoinBody {
+                    listen_addr,
+                    advertise_addr,
+                    data_path_addr,
+                    remote_addrs: vec![remote],
+                    join_token: token,
+                    ..JoinBody::default()
+                };
                 join(&client, &body).await
             }
             Self::JoinToken {
@@ -223,7 +226,7 @@ impl SwarmCommand {
             Self::Ca { rotate, detach } => security::ca(&client, rotate, detach).await,
             Self::Leave { force } => {
                 let path = format!("/swarm/leave?force={}", u8::from(force));
-                client.post(&path, &Value::Null).await?;
+                client.post(&path, &()).await?;
                 out::line("Node left the swarm.");
                 Ok(())
             }
@@ -231,45 +234,35 @@ impl SwarmCommand {
     }
 }
 
-/// Returns the spec that `docker swarm init` sends, which leaves every setting at the daemon's default.
-pub fn default_spec() -> Value {
-    json!({
-        "Labels": null, "Orchestration": {}, "Raft": {"ElectionTick": 0, "HeartbeatTick": 0}, "Dispatcher": {},
-        "CAConfig": {}, "TaskDefaults": {}, "EncryptionConfig": {"AutoLockManagers": false},
-    })
-}
-
-async fn init(client: &Client, body: &Value) -> Result<(), ClientError> {
-    let answer = client.post("/swarm/init", body).await?;
-    let id = answer.as_str().unwrap_or_default();
-    let node = client.get(&format!("/nodes/{id}")).await?;
-    let swarm = client.get("/swarm").await?;
+async fn init(client: &Client, body: &InitBody) -> Result<(), ClientError> {
+    let id: String = client.post_as("/swarm/init", body).await?;
+    let node: NodeView = client.get_as(&format!("/nodes/{id}")).await?;
+    let swarm: SwarmView = client.get_as("/swarm").await?;
 
     out::line(format_args!(
         "Swarm initialized: current node ({id}) is now a manager.\n\n\
          To add a worker to this swarm, run the following command:\n\n    \
          swarm-bin swarm join --token {} {}\n\n\
          To add a manager to this swarm, run 'swarm-bin swarm join-token manager' and follow the instructions.",
-        text(&swarm, Role::Worker.token_pointer()),
-        text(&node, "/ManagerStatus/Addr"),
+        swarm.join_tokens.worker,
+        node.manager_status.unwrap_or_default().addr,
     ));
     Ok(())
 }
 
-async fn join(client: &Client, body: &Value) -> Result<(), ClientError> {
+async fn join(client: &Client, body: &JoinBody) -> Result<(), ClientError> {
     client.post("/swarm/join", body).await?;
 
     // The role depends on which token was used, which the client cannot tell, so ask the daemon.
-    let info = client.get("/info").await?;
-    let is_manager = info.pointer("/Swarm/ControlAvailable") == Some(&Value::Bool(true));
-    let role = if is_manager {
+    let info: SystemInfo = client.get_as("/info").await?;
+    let role = if info.swarm.control_available {
         Role::Manager
     } else {
         Role::Worker
     };
     out::line(format_args!(
         "This node joined a swarm as a {}.",
-        role.name()
+        NodeRole::from(role)
     ));
     Ok(())
 }
@@ -287,23 +280,26 @@ async fn join_token(
         };
         update_swarm(client, query, |_| {}).await?
     } else {
-        client.get("/swarm").await?
+        client.get_as("/swarm").await?
     };
 
-    let token = text(&swarm, role.token_pointer());
+    let token = match role {
+        Role::Worker => swarm.join_tokens.worker,
+        Role::Manager => swarm.join_tokens.manager,
+    };
     if quiet {
         out::line(token);
         return Ok(());
     }
 
-    let info = client.get("/info").await?;
-    let node = client
-        .get(&format!("/nodes/{}", text(&info, "/Swarm/NodeID")))
+    let info: SystemInfo = client.get_as("/info").await?;
+    let node: NodeView = client
+        .get_as(&format!("/nodes/{}", info.swarm.node_id))
         .await?;
     out::line(format_args!(
         "To add a {} to this swarm, run the following command:\n\n    swarm-bin swarm join --token {token} {}\n",
-        role.name(),
-        text(&node, "/ManagerStatus/Addr"),
+        NodeRole::from(role),
+        node.manager_status.unwrap_or_default().addr,
     ));
     Ok(())
 }

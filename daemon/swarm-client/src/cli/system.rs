@@ -1,9 +1,10 @@
 //! `swarm-bin info` and `swarm-bin version`
 
-use serde_json::{Value, json};
+use serde_json::json;
+use swarm_api::{SwarmInfoView, SystemInfo, SystemVersion};
 
 use super::{ClientError, OutputArgs, print_warnings};
-use crate::api::{Client, items, number, text, with_own_commands};
+use crate::api::{Client, with_own_commands};
 
 /// Shows the daemon's settings and its role in the swarm
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -26,7 +27,8 @@ impl InfoArgs {
     ///
     /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
-        self.output.print(&client.get("/info").await?, format_info);
+        self.output
+            .print(&client.get_as("/info").await?, format_info);
         Ok(())
     }
 }
@@ -39,98 +41,86 @@ impl VersionArgs {
     /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         // The client's version is printed even if the daemon does not answer.
-        let answer = client.get("/version").await;
+        let answer = client.get_as::<SystemVersion>("/version").await;
         let versions = json!({
             "Client": {"Version": env!("CARGO_PKG_VERSION")},
             "Server": answer.as_ref().ok(),
         });
-        self.output.print(&versions, format_versions);
+        self.output
+            .print(&versions, |_| format_versions(answer.as_ref().ok()));
 
         answer?;
         Ok(())
     }
 }
 
-fn format_versions(versions: &Value) -> String {
-    let client = format!(
-        "Client:\n Version:      {}",
-        text(versions, "/Client/Version")
-    );
-    let Some(server) = versions.get("Server").filter(|server| !server.is_null()) else {
+fn format_versions(server: Option<&SystemVersion>) -> String {
+    let client = format!("Client:\n Version:      {}", env!("CARGO_PKG_VERSION"));
+    let Some(server) = server else {
         return client;
     };
 
     format!(
         "{client}\n\nServer:\n Version:      {}\n API version:  {} (minimum version {})\n OS/Arch:      {}/{}",
-        text(server, "/Version"),
-        text(server, "/ApiVersion"),
-        text(server, "/MinAPIVersion"),
-        text(server, "/Os"),
-        text(server, "/Arch"),
+        server.version, server.api_version, server.min_api_version, server.os, server.arch,
     )
 }
 
-fn format_info(info: &Value) -> String {
-    let swarm = info.get("Swarm").cloned().unwrap_or_default();
+fn format_info(info: &SystemInfo) -> String {
+    let swarm = &info.swarm;
     let mut lines = vec![
-        format!("Name: {}", text(info, "/Name")),
-        format!("Server Version: {}", text(info, "/ServerVersion")),
-        format!("Operating System: {}", text(info, "/OperatingSystem")),
-        format!("Kernel Version: {}", text(info, "/KernelVersion")),
-        format!("CPUs: {}", number(info, "/NCPU")),
-        format!("Data Directory: {}", text(info, "/SwarmDataDir")),
+        format!("Name: {}", info.name),
+        format!("Server Version: {}", info.server_version),
+        format!("Operating System: {}", info.operating_system),
+        format!("Kernel Version: {}", info.kernel_version),
+        format!("CPUs: {}", info.cpus),
+        format!("Data Directory: {}", info.swarm_data_dir),
         format!("Container Engine: {}", describe_engine(info)),
-        format!("Swarm: {}", text(&swarm, "/LocalNodeState")),
+        format!("Swarm: {}", swarm.local_node_state),
     ];
-    if !text(&swarm, "/Error").is_empty() {
-        lines.push(format!(
-            " Error: {}",
-            with_own_commands(text(&swarm, "/Error"))
-        ));
+    if !swarm.error.is_empty() {
+        lines.push(format!(" Error: {}", with_own_commands(&swarm.error)));
     }
-    if !text(&swarm, "/NodeID").is_empty() {
-        lines.extend(membership_lines(&swarm));
+    if !swarm.node_id.is_empty() {
+        lines.extend(membership_lines(swarm));
     }
 
-    print_warnings(info);
+    print_warnings(&info.warnings);
     lines.join("\n")
 }
 
 /// Describes the container engine, given the response to `GET /info`.
-pub fn describe_engine(info: &Value) -> String {
-    let Some(engine) = info.get("ContainerEngine") else {
+pub fn describe_engine(info: &SystemInfo) -> String {
+    let Some(engine) = &info.container_engine else {
         return "none; to run registry images, install Docker or Podman and restart the daemon"
             .to_owned();
     };
 
-    let socket = text(engine, "/Socket");
-    if !text(engine, "/Error").is_empty() {
+    let socket = &engine.socket;
+    if !engine.error.is_empty() {
         return format!("not available at {socket}");
     }
-    format!(
-        "{} {} at {socket}",
-        text(engine, "/Name"),
-        text(engine, "/Version")
-    )
+    format!("{} {} at {socket}", engine.name, engine.version)
 }
 
 /// The lines of `info` for a node that is in a swarm.
-fn membership_lines(swarm: &Value) -> Vec<String> {
-    let is_manager = swarm.get("ControlAvailable") == Some(&Value::Bool(true));
+fn membership_lines(swarm: &SwarmInfoView) -> Vec<String> {
+    let is_manager = swarm.control_available;
     let mut lines = vec![
-        format!(" NodeID: {}", text(swarm, "/NodeID")),
+        format!(" NodeID: {}", swarm.node_id),
         format!(" Is Manager: {is_manager}"),
     ];
     if is_manager {
-        lines.push(format!(" ClusterID: {}", text(swarm, "/Cluster/ID")));
-        lines.push(format!(" Managers: {}", number(swarm, "/Managers")));
-        lines.push(format!(" Nodes: {}", number(swarm, "/Nodes")));
+        let cluster = swarm.cluster.as_ref().map_or("", |cluster| &cluster.id);
+        lines.push(format!(" ClusterID: {cluster}"));
+        lines.push(format!(" Managers: {}", swarm.managers));
+        lines.push(format!(" Nodes: {}", swarm.nodes));
     }
 
-    lines.push(format!(" Node Address: {}", text(swarm, "/NodeAddr")));
+    lines.push(format!(" Node Address: {}", swarm.node_addr));
     lines.push(" Manager Addresses:".to_owned());
-    for manager in items(swarm, "/RemoteManagers") {
-        lines.push(format!("  {}", text(manager, "/Addr")));
+    for manager in &swarm.remote_managers {
+        lines.push(format!("  {}", manager.addr));
     }
     lines
 }

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use swarm_node::diagnosis::{Outcome, Step, Trace, TraceRequest};
 
-use super::{ClientError, OutputArgs};
-use crate::api::{Client, items, text, with_own_remedies};
+use super::{ClientError, OutputArgs, keyword};
+use crate::api::{Client, with_own_commands};
 
 /// Follows a connection with real probes, and shows where it fails
 #[derive(Clone, Debug, clap::Args)]
@@ -40,11 +40,14 @@ impl TraceArgs {
     ///
     /// The daemon does not respond, or rejects the request.
     pub async fn run(self, client: Client) -> Result<ExitCode, ClientError> {
-        let request = json!({"source": self.source, "destination": self.destination});
-        let trace = with_own_remedies(client.post("/diagnosis/trace", &request).await?);
+        let request = TraceRequest::new(self.source, self.destination);
+        let mut trace: Trace = client.post_as("/diagnosis/trace", &request).await?;
+        for step in &mut trace.steps {
+            step.remedy = step.remedy.as_deref().map(with_own_commands);
+        }
         self.output.print(&trace, describe);
 
-        Ok(if is_connected(&trace) {
+        Ok(if trace.connected {
             ExitCode::SUCCESS
         } else {
             ExitCode::FAILURE
@@ -52,48 +55,46 @@ impl TraceArgs {
     }
 }
 
-fn describe(trace: &Value) -> String {
-    let source = text(trace, "/source");
-    let destination = text(trace, "/destination");
+fn describe(trace: &Trace) -> String {
+    let source = &trace.source;
+    let destination = &trace.destination;
     let mut lines = vec![format!("From {source} to {destination}"), String::new()];
 
-    let steps = items(trace, "/steps");
+    let steps = &trace.steps;
     for step in steps {
-        let outcome = match text(step, "/outcome") {
-            "failed" => "FAILED",
-            "warning" => "WARNING",
-            outcome => outcome,
+        let outcome = match step.outcome {
+            Outcome::Ok => "ok",
+            Outcome::Skipped => "skipped",
+            Outcome::Warning => "WARNING",
+            Outcome::Failed => "FAILED",
         };
-        let kind = text(step, "/kind");
-        let configured = text(step, "/configured");
+        let kind = keyword(step.kind);
+        let configured = &step.configured;
         lines.push(format!("{outcome:8}{kind:9}{configured}"));
-        let observed = text(step, "/observed").replace(". ", &format!(".\n{:23}", ""));
+        let observed = step.observed.replace(". ", &format!(".\n{:23}", ""));
         lines.push(format!("{:17}seen: {observed}", ""));
     }
 
     lines.push(String::new());
     let warnings: Vec<_> = steps
         .iter()
-        .filter(|step| text(step, "/outcome") == "warning")
+        .filter(|step| step.outcome == Outcome::Warning)
         .collect();
     for step in &warnings {
-        lines.push(format!(
-            "Warning: {}",
-            text(step, "/remedy").replace('\n', "\n  ")
-        ));
+        lines.push(format!("Warning: {}", remedy(step).replace('\n', "\n  ")));
     }
 
-    if is_connected(trace) && warnings.is_empty() {
+    if trace.connected && warnings.is_empty() {
         lines.push("Connected.".to_owned());
-    } else if is_connected(trace) {
+    } else if trace.connected {
         lines.push("The probes got through, but real clients may not.".to_owned());
     } else {
-        let remedy = steps.last().map_or("", |step| text(step, "/remedy"));
+        let remedy = steps.last().map_or("", remedy);
         lines.push(format!("Not connected. {}", remedy.replace('\n', "\n  ")));
     }
     lines.join("\n")
 }
 
-fn is_connected(trace: &Value) -> bool {
-    trace.get("connected") == Some(&Value::Bool(true))
+fn remedy(step: &Step) -> &str {
+    step.remedy.as_deref().unwrap_or_default()
 }

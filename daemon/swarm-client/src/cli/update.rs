@@ -1,12 +1,13 @@
 //! `swarm-bin service update`
 
-use serde_json::{Value, json};
+use swarm_api::UpdateResponse;
+use swarm_state::spec::{PortConfig, ServiceSpec, TaskSpec};
 
 use super::lookup::{find, network_id};
 use super::service_options::{NetworkOption, ServiceOptions};
-use super::spec::{change_labels, parse_ports, set_field, split_words};
+use super::spec::{change_labels, parse_ports, split_words};
 use super::{ClientError, print_warnings, wait};
-use crate::api::{Client, items, number, text};
+use crate::api::Client;
 use crate::out;
 
 /// Updates a service
@@ -99,95 +100,84 @@ impl Changes {
 
     pub(super) async fn apply(&self, client: &Client, service: &str) -> Result<(), ClientError> {
         let found = find(client, service).await?;
-        let mut spec = found.get("Spec").cloned().unwrap_or_default();
+        let mut spec = found.spec;
 
         if let Some(replicas) = self.replicas {
-            set_replicas(&mut spec, replicas).ok_or_else(|| ClientError::NotReplicated {
-                service: service.to_owned(),
-            })?;
+            let count = spec
+                .mode
+                .scale_mut()
+                .ok_or_else(|| ClientError::NotReplicated {
+                    service: service.to_owned(),
+                })?;
+            *count = Some(replicas);
         }
 
-        self.change_tasks(&mut spec)?;
+        self.change_tasks(&mut spec.task_template)?;
         self.change_networks(client, &mut spec).await?;
         self.options.apply(&mut spec);
         if !self.publish_add.is_empty() || !self.publish_rm.is_empty() {
-            let ports = self.ports(items(&spec, "/EndpointSpec/Ports").to_vec())?;
-            set_field(&mut spec, &["EndpointSpec", "Ports"], ports.into());
+            self.change_ports(&mut spec.endpoint_spec.get_or_insert_default().ports)?;
         }
-        change_labels(&mut spec, &self.label_add, &self.label_rm)?;
+        change_labels(&mut spec.labels, &self.label_add, &self.label_rm)?;
 
         // Passing the version makes the daemon reject the update if the service has changed since we read it.
-        let id = text(&found, "/ID");
-        let version = number(&found, "/Version/Index");
+        let id = &found.id;
+        let version = found.version.index;
         let path = format!("/services/{id}/update?version={version}&registryAuthFrom=spec");
-        print_warnings(&client.post(&path, &spec).await?);
+        let updated: UpdateResponse = client.post_as(&path, &spec).await?;
+        print_warnings(&updated.warnings);
         Ok(())
     }
 
-    fn change_tasks(&self, spec: &mut Value) -> Result<(), ClientError> {
+    fn change_tasks(&self, template: &mut TaskSpec) -> Result<(), ClientError> {
+        let container = template.container_spec.get_or_insert_default();
         if let Some(image) = &self.image {
-            set_field(
-                spec,
-                &["TaskTemplate", "ContainerSpec", "Image"],
-                json!(image),
-            );
+            container.image.clone_from(image);
         }
         if let Some(args) = &self.args {
-            set_field(
-                spec,
-                &["TaskTemplate", "ContainerSpec", "Args"],
-                json!(split_words(args)?),
-            );
+            container.args = split_words(args)?;
         }
         if self.force {
             // The counter is part of the task specification, so changing it makes all tasks outdated.
-            let count = number(spec, "/TaskTemplate/ForceUpdate");
-            set_field(spec, &["TaskTemplate", "ForceUpdate"], json!(count + 1));
+            template.force_update = template.force_update.wrapping_add(1);
         }
 
-        if !self.env_add.is_empty() || !self.env_rm.is_empty() {
-            let mut env = items(spec, "/TaskTemplate/ContainerSpec/Env").to_vec();
-            for changed in self.env_rm.iter().chain(&self.env_add) {
-                env.retain(|variable| key(text(variable, "")) != key(changed));
-            }
-            env.extend(self.env_add.iter().map(|variable| json!(variable)));
-            set_field(spec, &["TaskTemplate", "ContainerSpec", "Env"], env.into());
+        for changed in self.env_rm.iter().chain(&self.env_add) {
+            container
+                .env
+                .retain(|variable| key(variable) != key(changed));
         }
+        container.env.extend_from_slice(&self.env_add);
 
         if !self.constraint_add.is_empty() || !self.constraint_rm.is_empty() {
-            let mut constraints = items(spec, "/TaskTemplate/Placement/Constraints").to_vec();
+            let constraints = &mut template.placement.get_or_insert_default().constraints;
             for changed in self.constraint_rm.iter().chain(&self.constraint_add) {
                 constraints.retain(|constraint| constraint != changed);
             }
-            constraints.extend(
-                self.constraint_add
-                    .iter()
-                    .map(|constraint| json!(constraint)),
-            );
-            set_field(
-                spec,
-                &["TaskTemplate", "Placement", "Constraints"],
-                constraints.into(),
-            );
+            constraints.extend_from_slice(&self.constraint_add);
         }
         Ok(())
     }
 
-    async fn change_networks(&self, client: &Client, spec: &mut Value) -> Result<(), ClientError> {
+    async fn change_networks(
+        &self,
+        client: &Client,
+        spec: &mut ServiceSpec,
+    ) -> Result<(), ClientError> {
         if self.network_add.is_empty() && self.network_rm.is_empty() {
             return Ok(());
         }
 
-        let mut networks = items(spec, "/TaskTemplate/Networks").to_vec();
+        let networks = &mut spec.task_template.networks;
         for name in &self.network_rm {
             let id = network_id(client, name).await?;
-            networks.retain(|network| text(network, "/Target") != id);
+            networks.retain(|network| network.target != id);
         }
         for option in &self.network_add {
             let added = option.resolve(client).await?;
             if networks
                 .iter()
-                .any(|network| network.get("Target") == added.get("Target"))
+                .any(|network| network.target == added.target)
             {
                 return Err(ClientError::AlreadyAttached {
                     network: option.name.clone(),
@@ -197,20 +187,20 @@ impl Changes {
         }
 
         // Sort as the Docker CLI does, because a different order would count as a change and replace the tasks.
-        networks.sort_by_key(|network| text(network, "/Target").to_owned());
-        set_field(spec, &["TaskTemplate", "Networks"], networks.into());
+        networks.sort_by_key(|network| network.target.clone());
         Ok(())
     }
 
-    fn ports(&self, mut ports: Vec<Value>) -> Result<Vec<Value>, ClientError> {
+    fn change_ports(&self, ports: &mut Vec<PortConfig>) -> Result<(), ClientError> {
         for argument in &self.publish_rm {
             let count = ports.len();
             // Without a published port, the argument matches every port with that target.
             for removed in parse_ports(argument)? {
-                let any_published = number(&removed, "/PublishedPort") == 0;
+                let any_published = removed.published_port == 0;
                 ports.retain(|port| {
-                    !(is_same(port, &removed, "/TargetPort")
-                        && (any_published || is_same(port, &removed, "/PublishedPort")))
+                    !(port.protocol() == removed.protocol()
+                        && port.target_port == removed.target_port
+                        && (any_published || port.published_port == removed.published_port))
                 });
             }
             if ports.len() == count {
@@ -223,28 +213,17 @@ impl Changes {
         for argument in &self.publish_add {
             for added in parse_ports(argument)? {
                 // Adding a port that is already published replaces its target.
-                if number(&added, "/PublishedPort") != 0 {
-                    ports.retain(|port| !is_same(port, &added, "/PublishedPort"));
+                if added.published_port != 0 {
+                    ports.retain(|port| {
+                        port.protocol() != added.protocol()
+                            || port.published_port != added.published_port
+                    });
                 }
                 ports.push(added);
             }
         }
-        Ok(ports)
+        Ok(())
     }
-}
-
-/// Sets the number of tasks, or that of the completions of a job. `None` if the mode is global.
-fn set_replicas(spec: &mut Value, replicas: u64) -> Option<()> {
-    for (mode, field) in [
-        ("Replicated", "Replicas"),
-        ("ReplicatedJob", "TotalCompletions"),
-    ] {
-        if let Some(mode) = spec.get_mut("Mode")?.get_mut(mode) {
-            set_field(mode, &[field], json!(replicas));
-            return Some(());
-        }
-    }
-    None
 }
 
 /// The name in `KEY=VALUE`.
@@ -252,8 +231,31 @@ fn key(variable: &str) -> &str {
     variable.split_once('=').map_or(variable, |(key, _)| key)
 }
 
-/// Whether two published ports have the same protocol, and the same number at `pointer`.
-fn is_same(port: &Value, other: &Value, pointer: &str) -> bool {
-    text(port, "/Protocol") == text(other, "/Protocol")
-        && number(port, pointer) == number(other, pointer)
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn an_update_keeps_unknown_fields_at_every_level() {
+        let mut expected = json!({
+            "New": 1, "ForceUpdate": 0, "LogDriver": {"New": 1},
+            "Resources": {"SwapBytes": 0, "Limits": {"New": 1}},
+            "ContainerSpec": {
+                "Image": "old", "New": 1, "Init": false, "Healthcheck": {"New": 1},
+                "Privileges": {"CredentialSpec": null, "Seccomp": {"New": 1}},
+                "Mounts": [{"Type": "new", "NewOptions": {}, "BindOptions": {"New": 1}}],
+            },
+        });
+        let mut template = from_value(expected.clone()).unwrap();
+        let changes = Changes {
+            image: Some("new".to_owned()),
+            ..Changes::default()
+        };
+
+        changes.change_tasks(&mut template).unwrap();
+        expected["ContainerSpec"]["Image"] = json!("new");
+        assert_eq!(json!(template), expected);
+    }
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use serde_json::Value;
+use swarm_api::{NodeView, ServiceView, TaskView};
+use swarm_state::object::{TaskState, UpdateState};
+use swarm_state::spec::{Availability, NodeState};
 
 use super::ClientError;
 use super::lookup::find;
-use crate::api::{Client, filters, items, number, text, with_own_commands};
+use crate::api::{Client, filters, with_own_commands};
 use crate::{clock, escape, out};
 
 /// Prints progress until all of the service's up-to-date tasks are running, which means that they receive
@@ -25,11 +27,11 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
     let mut last_progress = begin;
     loop {
         let found = find(client, service).await?;
-        let id = text(&found, "/ID");
+        let id = &found.id;
         let up_to_date = filters(&[("service", id), ("_up-to-date", "true")]);
-        let tasks = client.get(&format!("/tasks?{up_to_date}")).await?;
-        let nodes = client.get("/nodes").await?;
-        let progress = Progress::new(&found, items(&tasks, ""), items(&nodes, ""));
+        let tasks: Vec<TaskView> = client.get_as(&format!("/tasks?{up_to_date}")).await?;
+        let nodes: Vec<NodeView> = client.get_as("/nodes").await?;
+        let progress = Progress::new(&found, &tasks, &nodes);
 
         let line = progress.to_string();
         if line != last_line {
@@ -44,13 +46,15 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
         }
 
         // Updating a service clears its update status, so any rollback that we see belongs to our update.
-        let update_state = text(&found, "/UpdateStatus/State");
-        if update_state == "rollback_completed" {
-            let service = text(&found, "/Spec/Name").to_owned();
+        let update_state = found.update_state();
+        if update_state == Some(UpdateState::RollbackCompleted) {
+            let service = found.spec.name.clone();
             return Err(ClientError::RolledBack { service });
         }
 
-        if progress.running >= progress.desired && matches!(update_state, "" | "completed") {
+        if progress.running >= progress.desired
+            && matches!(update_state, None | Some(UpdateState::Completed))
+        {
             for note in &progress.notes {
                 out::stderr_line(note);
             }
@@ -58,18 +62,19 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
             return Ok(());
         }
 
-        let is_paused = matches!(update_state, "paused" | "rollback_paused");
+        let is_paused = matches!(
+            update_state,
+            Some(UpdateState::Paused | UpdateState::RollbackPaused)
+        );
         if is_paused || last_progress.elapsed() > timeout(&found) {
             // A task's error says more than the status of the update.
-            let reason = [
-                progress.error.as_str(),
-                text(&found, "/UpdateStatus/Message"),
-            ]
-            .into_iter()
-            .find(|reason| !reason.is_empty())
-            .unwrap_or("its tasks are not running yet");
+            let update = found.update_status.unwrap_or_default();
+            let reason = [progress.error.as_str(), &update.message]
+                .into_iter()
+                .find(|reason| !reason.is_empty())
+                .unwrap_or("its tasks are not running yet");
             return Err(ClientError::NotConverged {
-                service: text(&found, "/Spec/Name").to_owned(),
+                service: found.spec.name.clone(),
                 seconds: begin.elapsed().as_secs(),
                 reason: with_own_commands(reason),
             });
@@ -80,10 +85,9 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
 }
 
 /// Returns how long to wait without progress, allowing for the service's own update delays.
-fn timeout(service: &Value) -> Duration {
-    let delay = Duration::from_nanos(number(service, "/Spec/UpdateConfig/Delay"));
-    let monitor = Duration::from_nanos(number(service, "/Spec/UpdateConfig/Monitor"));
-    PROGRESS_TIMEOUT + delay + monitor
+fn timeout(service: &ServiceView) -> Duration {
+    let config = service.spec.update_config.clone().unwrap_or_default();
+    PROGRESS_TIMEOUT + config.delay.duration() + config.monitor.unwrap_or_default().duration()
 }
 
 #[derive(Debug, Eq, PartialEq)]
@@ -99,52 +103,49 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(service: &Value, tasks: &[Value], nodes: &[Value]) -> Self {
+    fn new(service: &ServiceView, tasks: &[TaskView], nodes: &[NodeView]) -> Self {
         // Each update runs a job again, and the tasks of earlier runs do not count.
-        let iteration = service.pointer("/JobStatus/JobIteration");
-        let tasks: Vec<&Value> = tasks
+        let iteration = service.job_iteration();
+        let tasks: Vec<&TaskView> = tasks
             .iter()
-            .filter(|task| task.get("JobIteration") == iteration)
+            .filter(|task| task.job_iteration.as_ref() == iteration)
             .collect();
         let is_job = iteration.is_some();
 
-        let has_constraints =
-            !items(service, "/Spec/TaskTemplate/Placement/Constraints").is_empty();
+        let has_constraints = !service.spec.task_template.constraints().is_empty();
         let wanted = tasks
             .iter()
             .filter(|task| {
                 matches!(
-                    text(task, "/DesiredState"),
-                    "ready" | "running" | "complete"
+                    task.desired_state,
+                    TaskState::Ready | TaskState::Running | TaskState::Complete
                 )
             })
             .count();
 
-        let replicated = service
-            .pointer("/Spec/Mode/Replicated")
-            .map(|mode| mode.get("Replicas"));
-        let job = service
-            .pointer("/Spec/Mode/ReplicatedJob")
-            .map(|mode| mode.get("TotalCompletions").or(mode.get("MaxConcurrent")));
-        let desired = match replicated.or(job) {
-            Some(count) => {
-                usize::try_from(count.and_then(Value::as_u64).unwrap_or(1)).unwrap_or(usize::MAX)
-            }
+        let mut mode = service.spec.mode.clone();
+        mode.fill_defaults();
+        let desired = match mode.scale_mut() {
+            Some(count) => usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX),
             // A global service has a task on each available node that meets its constraints.
             None if has_constraints && wanted > 0 => wanted,
             None => nodes.iter().filter(|node| is_available(node)).count(),
         };
 
-        let goal = if is_job { "complete" } else { "running" };
-        let running = tasks.iter().filter(|task| {
-            text(task, "/Status/State") == goal && (is_job || text(task, "/DesiredState") == goal)
-        });
+        let goal = if is_job {
+            TaskState::Complete
+        } else {
+            TaskState::Running
+        };
+        let running = tasks
+            .iter()
+            .filter(|task| task.status.state == goal && (is_job || task.desired_state == goal));
         let error = tasks
             .iter()
-            .map(|task| text(task, "/Status/Err"))
+            .map(|task| task.status.err.as_str())
             .rfind(|error| !error.is_empty());
 
-        let messages = running.clone().map(|task| text(task, "/Status/Message"));
+        let messages = running.clone().map(|task| task.status.message.as_str());
         let notes = messages.filter(|message| !is_job && !matches!(*message, "" | "started"));
 
         Self {
@@ -153,7 +154,7 @@ impl Progress {
             has_working_job: is_job
                 && tasks
                     .iter()
-                    .any(|task| text(task, "/Status/State") == "running"),
+                    .any(|task| task.status.state == TaskState::Running),
             desired,
             error: escape::single_line(error.unwrap_or_default()),
         }
@@ -174,8 +175,8 @@ impl fmt::Display for Progress {
     }
 }
 
-fn is_available(node: &Value) -> bool {
-    text(node, "/Status/State") == "ready" && text(node, "/Spec/Availability") == "active"
+fn is_available(node: &NodeView) -> bool {
+    node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -184,7 +185,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(70);
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, from_value, json};
 
     use super::*;
 
@@ -193,9 +194,10 @@ mod tests {
         let tasks = [
             task("running", "running", ""),
             task("rejected", "shutdown", "No such image: x"),
-        ];
+        ]
+        .map(|task| from_value(task).unwrap());
         let service = json!({"Spec": {"Mode": {"Replicated": {"Replicas": 2}}}});
-        let progress = Progress::new(&service, &tasks, &[]);
+        let progress = Progress::new(&from_value(service).unwrap(), &tasks, &[]);
         assert_eq!(
             progress,
             Progress {
@@ -208,8 +210,12 @@ mod tests {
         );
         let global = json!({"Spec": {"Mode": {"Global": {}}}});
         let nodes = ["ready", "down"]
-            .map(|state| json!({"Status": {"State": state}, "Spec": {"Availability": "active"}}));
-        assert_eq!(Progress::new(&global, &tasks, &nodes).desired, 1);
+            .map(|state| json!({"Status": {"State": state}, "Spec": {"Availability": "active"}}))
+            .map(|node| from_value(node).unwrap());
+        assert_eq!(
+            Progress::new(&from_value(global).unwrap(), &tasks, &nodes).desired,
+            1
+        );
     }
 
     fn task(state: &str, desired_state: &str, error: &str) -> Value {

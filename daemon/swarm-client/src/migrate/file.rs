@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::error::MigrateError;
 use super::snapshot::Snapshot;
-use crate::api::text;
 use crate::cli::write_private;
 use crate::prompt::read_secret;
 
@@ -102,7 +101,7 @@ fn encode(snapshot: &Snapshot, passphrase: Option<&str>) -> Result<Vec<u8>, Migr
             .map_err(|_| MigrateError::Encryption)?;
     }
 
-    let swarm = text(&snapshot.swarm, "/ID").to_owned();
+    let swarm = snapshot.swarm.id.clone();
     let header = Header {
         version: VERSION,
         sha256: checksum(&swarm, &salt, &content),
@@ -175,13 +174,15 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::new(500_000).expect("it is not zero")
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
     fn an_encrypted_file_needs_its_passphrase_and_all_its_bytes() {
         let snapshot = Snapshot {
-            swarm: serde_json::json!({"ID": "old"}),
-            secrets: vec!["swordfish".into()],
+            swarm: from_value(json!({"ID": "old"})).unwrap(),
+            secrets: vec![from_value(json!({"Data": "swordfish"})).unwrap()],
             ..Snapshot::default()
         };
         let bytes = encode(&snapshot, Some("right")).unwrap();

@@ -5,11 +5,11 @@
 //!                             └─────────────▶ import ─▶ scratch daemon (the rehearsal)
 //! ```
 
+mod difference;
 mod error;
 mod export;
 mod file;
 mod import;
-mod json;
 mod portable;
 mod report;
 mod snapshot;

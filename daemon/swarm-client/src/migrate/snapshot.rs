@@ -3,20 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-
-use super::json::at;
-use crate::api::{items, text};
+use swarm_api::{EndpointSettings, SwarmView};
+use swarm_state::spec::{
+    Availability, ConfigSpec, Labels, Mount, NetworkSpec, NodeSpec, PortConfig, RestartCondition,
+    SecretSpec, ServiceSpec, Storage,
+};
 
 /// A whole swarm, whose objects refer to each other by name.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct Snapshot {
     /// The response to `GET /swarm`, without tokens and certificates.
-    pub(super) swarm: Value,
+    pub(super) swarm: SwarmView,
     pub(super) nodes: Vec<Node>,
-    pub(super) networks: Vec<Value>,
-    pub(super) configs: Vec<Value>,
-    pub(super) secrets: Vec<Value>,
+    pub(super) networks: Vec<NetworkSpec>,
+    pub(super) configs: Vec<ConfigSpec>,
+    pub(super) secrets: Vec<SecretSpec>,
     pub(super) services: Vec<Service>,
     pub(super) containers: Vec<Container>,
     /// What the user does without, such as `service/web`.
@@ -29,14 +30,14 @@ pub(super) struct Node {
     pub(super) host: String,
     pub(super) addr: String,
     pub(super) is_ready: bool,
-    pub(super) spec: Value,
+    pub(super) spec: NodeSpec,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Service {
-    pub(super) spec: Value,
+    pub(super) spec: ServiceSpec,
     /// The published ports, including the numbers that the swarm has assigned.
-    pub(super) ports: Vec<Value>,
+    pub(super) ports: Vec<PortConfig>,
     pub(super) replicas: Vec<Replica>,
 }
 
@@ -60,16 +61,16 @@ pub(super) struct Container {
     pub(super) name: String,
     pub(super) host: String,
     /// The `EndpointConfig` for each network of the swarm.
-    pub(super) networks: BTreeMap<String, Value>,
+    pub(super) networks: BTreeMap<String, EndpointSettings>,
 }
 
-/// The objects that are created from a specification.
-#[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum Kind {
-    Network,
-    Config,
-    Secret,
-    Service,
+/// An object that is created from a specification.
+#[derive(Clone, Copy)]
+pub(super) enum Spec<'a> {
+    Network(&'a NetworkSpec),
+    Config(&'a ConfigSpec),
+    Secret(&'a SecretSpec),
+    Service(&'a ServiceSpec),
 }
 
 impl Snapshot {
@@ -90,44 +91,50 @@ impl Snapshot {
     }
 }
 
+impl Node {
+    /// Whether the node can be given tasks.
+    pub(super) fn is_active(&self) -> bool {
+        self.is_ready && self.spec.availability == Availability::Active
+    }
+}
+
 impl Service {
     pub(super) fn name(&self) -> &str {
-        text(&self.spec, "/Name")
+        &self.spec.name
     }
 
     pub(super) fn object(&self) -> String {
-        Kind::Service.object(&self.spec)
-    }
-
-    pub(super) fn has_mode(&self, mode: &str) -> bool {
-        at(&self.spec, "/Mode").get(mode).is_some()
+        Spec::Service(&self.spec).object()
     }
 
     pub(super) fn is_global(&self) -> bool {
-        self.has_mode("Global") || self.has_mode("GlobalJob")
+        self.spec.mode.is_global()
     }
 
     pub(super) fn is_job(&self) -> bool {
-        self.has_mode("ReplicatedJob") || self.has_mode("GlobalJob")
+        self.spec.mode.is_job()
     }
 
     /// Whether a task that exits successfully is not replaced.
     pub(super) fn runs_once(&self) -> bool {
-        let condition = text(&self.spec, "/TaskTemplate/RestartPolicy/Condition");
-        self.is_job() || matches!(condition, "none" | "on-failure")
+        self.is_job()
+            || self.spec.task_template.restart_policy().condition() != RestartCondition::Any
     }
 
-    pub(super) fn mounts(&self) -> &[Value] {
-        items(&self.spec, "/TaskTemplate/ContainerSpec/Mounts")
+    pub(super) fn mounts(&self) -> &[Mount] {
+        self.spec.task_template.mounts()
     }
 
-    pub(super) fn has_local_data(&self) -> bool {
-        self.mounts().iter().any(is_local)
+    pub(super) fn is_tied_to_host(&self) -> bool {
+        self.mounts()
+            .iter()
+            .map(Storage::of)
+            .any(Storage::is_tied_to_host)
     }
 
     /// The replicas that must start where they ran. Those of a global service do so anyway.
     pub(super) fn pinned(&self) -> impl Iterator<Item = &Replica> {
-        let is_pinned = self.has_local_data() && !self.is_global();
+        let is_pinned = self.is_tied_to_host() && !self.is_global();
         self.replicas
             .iter()
             .filter(move |replica| is_pinned && !replica.host.is_empty())
@@ -144,71 +151,47 @@ impl Container {
     }
 }
 
-impl Kind {
-    /// The name of an object in reports and in `--skip`.
-    pub(super) fn object(self, spec: &Value) -> String {
-        format!("{}/{}", self.word(), text(spec, "/Name"))
+impl<'a> Spec<'a> {
+    /// The name of the object in reports and in `--skip`.
+    pub(super) fn object(self) -> String {
+        match self {
+            Self::Network(spec) => format!("network/{}", spec.name),
+            Self::Config(spec) => format!("config/{}", spec.name),
+            Self::Secret(spec) => format!("secret/{}", spec.name),
+            Self::Service(spec) => format!("service/{}", spec.name),
+        }
     }
 
-    pub(super) const fn word(self) -> &'static str {
+    pub(super) const fn labels(self) -> &'a Labels {
         match self {
-            Self::Network => "network",
-            Self::Config => "config",
-            Self::Secret => "secret",
-            Self::Service => "service",
+            Self::Network(spec) => &spec.labels,
+            Self::Config(spec) => &spec.labels,
+            Self::Secret(spec) => &spec.labels,
+            Self::Service(spec) => &spec.labels,
         }
     }
 }
 
-/// The settings that can be changed in a running swarm, with their defaults.
-pub(super) fn settings() -> [(&'static str, Value); 11] {
-    [
-        ("/Labels", Value::Null),
-        ("/Orchestration/TaskHistoryRetentionLimit", json!(5)),
-        ("/Raft/SnapshotInterval", json!(10_000)),
-        ("/Raft/KeepOldSnapshots", json!(0)),
-        ("/Raft/LogEntriesForSlowFollowers", json!(500)),
-        ("/Raft/ElectionTick", json!(10)),
-        ("/Raft/HeartbeatTick", json!(1)),
-        ("/Dispatcher/HeartbeatPeriod", json!(5 * SECOND)),
-        ("/CAConfig/NodeCertExpiry", json!(90 * 24 * 3600 * SECOND)),
-        ("/CAConfig/ExternalCAs", Value::Null),
-        ("/TaskDefaults", Value::Null),
-    ]
-}
-
 /// The options of `swarm init` that reproduce a swarm's other settings, each preceded by a space.
-pub(super) fn init_options(swarm: &Value) -> String {
+pub(super) fn init_options(swarm: &SwarmView) -> String {
     let mut options = String::new();
-    let pools = items(swarm, "/DefaultAddrPool");
-    let size = at(swarm, "/SubnetSize").as_u64().unwrap_or(24);
-    if size != 24 || pools != [json!("10.0.0.0/8")] {
+    let pools = &swarm.default_addr_pool;
+    let size = swarm.subnet_size;
+    if size != 24 || *pools != ["10.0.0.0/8"] {
         for pool in pools {
-            options += &format!(" --default-addr-pool {}", text(pool, ""));
+            options += &format!(" --default-addr-pool {pool}");
         }
     }
     if !matches!(size, 0 | 24) {
         options += &format!(" --default-addr-pool-mask-length {size}");
     }
 
-    let port = at(swarm, "/DataPathPort").as_u64().unwrap_or(0);
+    let port = swarm.data_path_port;
     if !matches!(port, 0 | 4789) {
         options += &format!(" --data-path-port {port}");
     }
-    if at(swarm, "/Spec/EncryptionConfig/AutoLockManagers") == true {
+    if swarm.spec.encryption_config.auto_lock_managers {
         options += " --autolock";
     }
     options
 }
-
-/// Whether another host might lack a mount's content. Many plugins store volumes locally, so only
-/// known network file systems count as shared.
-fn is_local(mount: &Value) -> bool {
-    let file_system = text(mount, "/VolumeOptions/DriverConfig/Options/type");
-    matches!(
-        text(mount, "/Type").to_ascii_lowercase().as_str(),
-        "" | "bind" | "volume"
-    ) && !matches!(file_system, "nfs" | "nfs4" | "cifs" | "ceph" | "glusterfs")
-}
-
-const SECOND: u64 = 1_000_000_000;

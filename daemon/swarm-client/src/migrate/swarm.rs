@@ -3,12 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use swarm_api::{
+    ConfigView, NetworkView, NodeView, SecretView, ServiceView, SwarmView, SystemInfo, TaskView,
+    VersionView,
+};
+use swarm_state::spec::NodeState;
 
 use super::error::MigrateError;
-use super::json::{at, set};
 use super::snapshot::Node;
-use crate::api::{ApiError, Client, filters, items, number, text};
+use crate::api::{ApiError, Client, filters};
 use crate::daemon_address::DaemonAddress;
 
 pub(super) struct Swarm {
@@ -19,6 +24,14 @@ pub(super) struct Swarm {
     pub(super) host: String,
     /// The hosts whose containers and images we can reach, by name.
     pub(super) engines: BTreeMap<String, Client>,
+}
+
+/// What an update needs from any object.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Versioned<S> {
+    version: VersionView,
+    spec: S,
 }
 
 impl Swarm {
@@ -33,15 +46,15 @@ impl Swarm {
         };
 
         let client = Client::new(address.clone());
-        let info = client.get("/info").await?;
-        let is_manager = at(&info, "/Swarm/ControlAvailable") == true;
-        if text(&info, "/Swarm/LocalNodeState") != "active" || (!is_manager && !others.is_empty()) {
+        let info: SystemInfo = client.get_as("/info").await?;
+        let is_manager = info.swarm.control_available;
+        if info.swarm.local_node_state != "active" || (!is_manager && !others.is_empty()) {
             return Err(MigrateError::NotManager {
                 host: address.to_string(),
             });
         }
 
-        let host = text(&info, "/Name").to_owned();
+        let host = info.name.clone();
         let engines = BTreeMap::from([(host.clone(), client.clone())]);
         let mut swarm = Self {
             client,
@@ -52,12 +65,9 @@ impl Swarm {
         };
         for address in others {
             let client = Client::new(address.clone());
-            let info = client.get("/info").await?;
+            let info: SystemInfo = client.get_as("/info").await?;
             let nodes = swarm.nodes().await?;
-            let Some(node) = nodes
-                .iter()
-                .find(|node| node.id == text(&info, "/Swarm/NodeID"))
-            else {
+            let Some(node) = nodes.iter().find(|node| node.id == info.swarm.node_id) else {
                 return Err(MigrateError::ForeignNode {
                     host: address.to_string(),
                 });
@@ -67,19 +77,47 @@ impl Swarm {
         Ok(swarm)
     }
 
-    pub(super) async fn list(
+    async fn list<T: DeserializeOwned>(
         &self,
         path: &str,
         filter: &[(&str, &str)],
-    ) -> Result<Vec<Value>, ApiError> {
-        let list = self
-            .client
-            .get(&format!("{path}?{}", filters(filter)))
-            .await?;
-        Ok(items(&list, "").to_vec())
+    ) -> Result<Vec<T>, ApiError> {
+        // Go sends some empty lists as `null`.
+        let path = format!("{path}?{}", filters(filter));
+        let list: Option<Vec<T>> = self.client.get_as(&path).await?;
+        Ok(list.unwrap_or_default())
     }
 
-    pub(super) async fn networks(&self) -> Result<Vec<Value>, ApiError> {
+    pub(super) async fn services(
+        &self,
+        filter: &[(&str, &str)],
+    ) -> Result<Vec<ServiceView>, ApiError> {
+        self.list("/services", filter).await
+    }
+
+    pub(super) async fn tasks(&self, filter: &[(&str, &str)]) -> Result<Vec<TaskView>, ApiError> {
+        self.list("/tasks", filter).await
+    }
+
+    pub(super) async fn secrets(
+        &self,
+        filter: &[(&str, &str)],
+    ) -> Result<Vec<SecretView>, ApiError> {
+        self.list("/secrets", filter).await
+    }
+
+    pub(super) async fn configs(
+        &self,
+        filter: &[(&str, &str)],
+    ) -> Result<Vec<ConfigView>, ApiError> {
+        self.list("/configs", filter).await
+    }
+
+    pub(super) async fn settings(&self) -> Result<SwarmView, ApiError> {
+        self.client.get_as("/swarm").await
+    }
+
+    pub(super) async fn networks(&self) -> Result<Vec<NetworkView>, ApiError> {
         self.list("/networks", &[("scope", "swarm")]).await
     }
 
@@ -89,22 +127,22 @@ impl Swarm {
     }
 
     /// Changes the specification of the swarm, a node or a service.
-    pub(super) async fn update(
+    pub(super) async fn update<S: Clone + DeserializeOwned + PartialEq + Serialize>(
         &self,
         path: &str,
-        change: impl Fn(&mut Value),
+        change: impl Fn(&mut S),
     ) -> Result<(), ApiError> {
         let mut attempts = 1..ATTEMPTS;
         loop {
-            let object = self.client.get(path).await?;
-            let mut spec = at(&object, "/Spec").clone();
+            let object: Versioned<S> = self.client.get_as(path).await?;
+            let mut spec = object.spec.clone();
             change(&mut spec);
-            if spec == *at(&object, "/Spec") {
+            if spec == object.spec {
                 return Ok(());
             }
 
             // A status report can change the version at any time, which is reported as an internal error.
-            let version = number(&object, "/Version/Index");
+            let version = object.version.index;
             match self
                 .client
                 .post(&format!("{path}/update?version={version}"), &spec)
@@ -122,11 +160,15 @@ impl Swarm {
     ///
     /// The API never returns the data, but it rejects an update with other data as invalid. An update
     /// with the same data only fails on the outdated version that we send, so nothing is changed.
-    pub(super) async fn secret_has(&self, secret: &Value, data: &str) -> Result<bool, ApiError> {
-        let mut spec = at(secret, "/Spec").clone();
-        set(&mut spec, "/Data", data);
+    pub(super) async fn secret_has(
+        &self,
+        secret: &SecretView,
+        data: &str,
+    ) -> Result<bool, ApiError> {
+        let mut spec = secret.spec.clone();
+        data.clone_into(&mut spec.data);
 
-        let path = format!("/secrets/{}/update?version=0", text(secret, "/ID"));
+        let path = format!("/secrets/{}/update?version=0", secret.id);
         match self.client.post(&path, &spec).await {
             Err(ApiError::Refused { status: 400, .. }) => Ok(false),
             Err(ApiError::Refused { message, .. }) if message.contains("out of sequence") => {
@@ -150,18 +192,19 @@ pub(super) async fn pause() {
     tokio::time::sleep(Duration::from_millis(250)).await;
 }
 
-fn parse_node(node: &Value) -> Node {
+fn parse_node(node: &NodeView) -> Node {
     // Docker reports 0.0.0.0 as the status address of some managers.
-    let addr = match text(node, "/ManagerStatus/Addr").rsplit_once(':') {
+    let manager = node.manager_status.as_ref();
+    let addr = match manager.and_then(|manager| manager.addr.rsplit_once(':')) {
         Some((addr, _port)) => addr.trim_matches(['[', ']']),
-        None => text(node, "/Status/Addr"),
+        None => &node.status.addr,
     };
     Node {
-        id: text(node, "/ID").to_owned(),
-        host: text(node, "/Description/Hostname").to_owned(),
+        id: node.id.clone(),
+        host: node.description.hostname.clone(),
         addr: addr.to_owned(),
-        is_ready: text(node, "/Status/State") == "ready",
-        spec: at(node, "/Spec").clone(),
+        is_ready: node.status.state == NodeState::Ready,
+        spec: node.spec.clone(),
     }
 }
 

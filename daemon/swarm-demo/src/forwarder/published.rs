@@ -5,8 +5,9 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use serde_json::Value;
-use swarm_client::api::{ApiError, Client, filters, items, number, text};
+use swarm_api::{NodeView, ServiceView, TaskView};
+use swarm_client::api::{ApiError, Client, filters};
+use swarm_state::spec::{self, PortConfig, PublishMode};
 use tokio::time::timeout;
 
 use crate::topology::DemoNode;
@@ -38,13 +39,13 @@ pub(super) async fn read(nodes: &[DemoNode]) -> Option<PublishedPorts> {
 
 async fn ask(manager: &DemoNode) -> Result<PublishedPorts, ApiError> {
     let client = Client::new(manager.docker_host());
-    let services = client.get("/services").await?;
+    let services: Vec<ServiceView> = client.get_as("/services").await?;
 
     let mut ports = PublishedPorts::new();
-    for service in items(&services, "") {
+    for service in &services {
         let mut has_host_ports = false;
-        for port in items(service, "/Endpoint/Ports") {
-            if text(port, "/PublishMode") == "host" {
+        for port in &service.endpoint.ports {
+            if port.mode() == PublishMode::Host {
                 has_host_ports = true;
             } else if let Some(port) = Port::parse(port) {
                 ports.insert(port, manager.addr);
@@ -52,7 +53,7 @@ async fn ask(manager: &DemoNode) -> Result<PublishedPorts, ApiError> {
         }
 
         if has_host_ports {
-            ports.append(&mut host_ports(&client, text(service, "/ID")).await?);
+            ports.append(&mut host_ports(&client, &service.id).await?);
         }
     }
     Ok(ports)
@@ -61,20 +62,20 @@ async fn ask(manager: &DemoNode) -> Result<PublishedPorts, ApiError> {
 /// Looks up a service's `mode=host` ports. They are open only where a task runs, and that node may pick the number.
 async fn host_ports(client: &Client, service: &str) -> Result<PublishedPorts, ApiError> {
     let filters = filters(&[("service", service), ("desired-state", "running")]);
-    let tasks = client.get(&format!("/tasks?{filters}")).await?;
-    let nodes = client.get("/nodes").await?;
+    let tasks: Vec<TaskView> = client.get_as(&format!("/tasks?{filters}")).await?;
+    let nodes: Vec<NodeView> = client.get_as("/nodes").await?;
 
     let mut ports = PublishedPorts::new();
-    for task in items(&tasks, "") {
-        let node = items(&nodes, "")
-            .iter()
-            .find(|node| text(node, "/ID") == text(task, "/NodeID"));
-        let Some(Ok(address)) = node.map(|node| text(node, "/Status/Addr").parse()) else {
+    for task in &tasks {
+        let node = nodes.iter().find(|node| node.id == task.node_id);
+        let Some(Ok(address)) = node.map(|node| node.status.addr.parse()) else {
             continue;
         };
 
         ports.extend(
-            items(task, "/Status/PortStatus/Ports")
+            task.status
+                .port_status
+                .ports
                 .iter()
                 .filter_map(|port| Some((Port::parse(port)?, address))),
         );
@@ -84,13 +85,13 @@ async fn host_ports(client: &Client, service: &str) -> Result<PublishedPorts, Ap
 
 impl Port {
     /// Reads a `PortConfig` of the API; `None` for SCTP, and for a port without a number.
-    fn parse(config: &Value) -> Option<Self> {
-        let protocol = match text(config, "/Protocol") {
-            "" | "tcp" => Protocol::Tcp,
-            "udp" => Protocol::Udp,
-            _ => return None,
+    fn parse(config: &PortConfig) -> Option<Self> {
+        let protocol = match config.protocol() {
+            spec::Protocol::Tcp => Protocol::Tcp,
+            spec::Protocol::Udp => Protocol::Udp,
+            spec::Protocol::Sctp => return None,
         };
-        let number = u16::try_from(number(config, "/PublishedPort")).ok()?;
+        let number = config.published_port;
         (number != 0).then_some(Self { number, protocol })
     }
 }

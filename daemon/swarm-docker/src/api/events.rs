@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, stream};
-use serde::Serialize;
+use swarm_api::{Actor, Event};
 use swarm_node::unstable::HealthChange;
 use swarm_state::{Change, ObjectKind, Timestamp};
 use tokio::sync::broadcast;
@@ -33,7 +33,7 @@ pub(crate) async fn events(
     let mut subscription = log.subscribe(filters, until);
     subscription
         .history
-        .retain(|event| since.is_some_and(|since| event.timestamp() >= since));
+        .retain(|event| since.is_some_and(|since| event.time_nano >= since.as_nanos()));
 
     let lines = Body::from_stream(json_lines(subscription));
     Ok(([(header::CONTENT_TYPE, "application/json")], lines).into_response())
@@ -91,9 +91,7 @@ impl EventLog {
     ) {
         loop {
             match changes.recv().await {
-                Ok(change) => {
-                    self.add(&mut self.update(), Event::from_health(change, clock::now()))
-                }
+                Ok(change) => self.add(&mut self.update(), event_of_health(change, clock::now())),
                 Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => return,
             }
@@ -116,7 +114,7 @@ impl EventLog {
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return history,
             };
 
-            if let Some(event) = Event::from_change(&change, clock::now()) {
+            if let Some(event) = event_of_change(&change, clock::now()) {
                 self.add(&mut history, event);
             }
         }
@@ -145,107 +143,72 @@ impl EventLog {
     }
 }
 
-/// An event in the format of the Engine API.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Event {
-    #[serde(rename = "Type")]
-    kind: &'static str,
-    #[serde(rename = "Action")]
-    action: String,
-    #[serde(rename = "Actor")]
-    actor: Actor,
-    scope: &'static str,
-    time: i64,
-    #[serde(rename = "timeNano")]
-    time_nano: i64,
-    /// The `status`, `id` and `from` fields, which older clients expect in container events.
-    #[serde(flatten)]
-    legacy: BTreeMap<&'static str, String>,
+/// `None` if Docker sends no events for this kind of object.
+fn event_of_change(change: &Change, now: Timestamp) -> Option<Event> {
+    if matches!(change.kind, ObjectKind::Cluster | ObjectKind::Task) {
+        return None;
+    }
+
+    let mut attributes = BTreeMap::from([("name".to_owned(), change.name.clone())]);
+    for (attribute, before, after) in &change.details {
+        attributes.insert(format!("{attribute}.new"), after.clone());
+        attributes.insert(format!("{attribute}.old"), before.clone());
+    }
+
+    Some(Event {
+        kind: change.kind.as_str().to_owned(),
+        action: change.event.as_str().to_owned(),
+        actor: Actor {
+            id: change.id.clone(),
+            attributes,
+            ..Actor::default()
+        },
+        scope: "swarm".to_owned(),
+        time: now.as_nanos().div_euclid(1_000_000_000),
+        time_nano: now.as_nanos(),
+        ..Event::default()
+    })
 }
 
-/// The object that has changed.
-#[derive(Clone, Debug, Serialize)]
-struct Actor {
-    #[serde(rename = "ID")]
-    id: String,
-    #[serde(rename = "Attributes")]
-    attributes: BTreeMap<String, String>,
+fn event_of_health(change: HealthChange, now: Timestamp) -> Event {
+    let action = format!("health_status: {}", change.status.as_str());
+    let mut attributes = change.labels;
+    attributes.insert("image".to_owned(), change.image.clone());
+    attributes.insert("name".to_owned(), change.container_name);
+
+    Event {
+        kind: "container".to_owned(),
+        status: action.clone(),
+        id: change.container_id.clone(),
+        from: change.image,
+        action,
+        actor: Actor {
+            id: change.container_id,
+            attributes,
+            ..Actor::default()
+        },
+        scope: "local".to_owned(),
+        time: now.as_nanos().div_euclid(1_000_000_000),
+        time_nano: now.as_nanos(),
+        ..Event::default()
+    }
 }
 
-impl Event {
-    /// `None` if Docker sends no events for this kind of object.
-    fn from_change(change: &Change, now: Timestamp) -> Option<Self> {
-        if matches!(change.kind, ObjectKind::Cluster | ObjectKind::Task) {
-            return None;
-        }
-
-        let mut attributes = BTreeMap::from([("name".to_owned(), change.name.clone())]);
-        for (attribute, before, after) in &change.details {
-            attributes.insert(format!("{attribute}.new"), after.clone());
-            attributes.insert(format!("{attribute}.old"), before.clone());
-        }
-
-        Some(Self {
-            kind: change.kind.as_str(),
-            action: change.event.as_str().to_owned(),
-            actor: Actor {
-                id: change.id.clone(),
-                attributes,
-            },
-            scope: "swarm",
-            time: now.as_nanos().div_euclid(1_000_000_000),
-            time_nano: now.as_nanos(),
-            legacy: BTreeMap::new(),
+fn is_selected(event: &Event, filters: &Filters) -> bool {
+    let matches_object = OBJECT_KINDS.iter().all(|kind| {
+        filters.any_value(kind, |name_or_id| {
+            event.kind == *kind && has_prefix(&event.actor, name_or_id)
         })
-    }
+    });
 
-    fn from_health(change: HealthChange, now: Timestamp) -> Self {
-        let action = format!("health_status: {}", change.status.as_str());
-        let legacy = BTreeMap::from([
-            ("status", action.clone()),
-            ("id", change.container_id.clone()),
-            ("from", change.image.clone()),
-        ]);
-
-        let mut attributes = change.labels;
-        attributes.insert("image".to_owned(), change.image);
-        attributes.insert("name".to_owned(), change.container_name);
-        Self {
-            kind: "container",
-            action,
-            actor: Actor {
-                id: change.container_id,
-                attributes,
-            },
-            scope: "local",
-            time: now.as_nanos().div_euclid(1_000_000_000),
-            time_nano: now.as_nanos(),
-            legacy,
-        }
-    }
-
-    const fn timestamp(&self) -> Timestamp {
-        Timestamp::from_nanos(self.time_nano)
-    }
-
-    fn matches(&self, filters: &Filters) -> bool {
-        let matches_object = OBJECT_KINDS.iter().all(|kind| {
-            filters.any_value(kind, |name_or_id| {
-                self.kind == *kind && self.actor.matches(name_or_id)
-            })
-        });
-
-        let image = self.legacy.get("from");
-
-        matches_object
-            && filters.exact("type", self.kind)
-            && filters.any_value("event", |wanted| matches_name(&self.action, wanted))
-            && filters.any_value("image", |wanted| {
-                image.is_some_and(|image| matches_name(image, wanted))
-            })
-            && filters.labels("label", &self.actor.attributes)
-            && filters.exact("scope", self.scope)
-    }
+    matches_object
+        && filters.exact("type", &event.kind)
+        && filters.any_value("event", |wanted| matches_name(&event.action, wanted))
+        && filters.any_value("image", |wanted| {
+            !event.from.is_empty() && matches_name(&event.from, wanted)
+        })
+        && filters.labels("label", &event.actor.attributes)
+        && filters.exact("scope", &event.scope)
 }
 
 /// Whether `text` is `wanted`, possibly followed by a suffix. For example, the filter `health_status` selects
@@ -255,12 +218,10 @@ fn matches_name(text: &str, wanted: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
 }
 
-impl Actor {
-    /// Whether the object's id or name starts with `prefix`, as in Docker.
-    fn matches(&self, prefix: &str) -> bool {
-        let name = self.attributes.get("name");
-        self.id.starts_with(prefix) || name.is_some_and(|name| name.starts_with(prefix))
-    }
+/// Whether the object's id or name starts with `prefix`, as in Docker.
+fn has_prefix(actor: &Actor, prefix: &str) -> bool {
+    let name = actor.attributes.get("name");
+    actor.id.starts_with(prefix) || name.is_some_and(|name| name.starts_with(prefix))
 }
 
 /// The events that a client has requested.
@@ -292,10 +253,13 @@ impl Subscription {
                 None => self.next_new().await?,
             };
 
-            if self.until.is_some_and(|until| event.timestamp() > until) {
+            if self
+                .until
+                .is_some_and(|until| event.time_nano > until.as_nanos())
+            {
                 return None;
             }
-            if event.matches(&self.filters) {
+            if is_selected(&event, &self.filters) {
                 return Some(event);
             }
         }
@@ -366,7 +330,7 @@ mod tests {
 
     #[test]
     fn an_event_has_the_old_and_the_new_values() {
-        let event = Event::from_change(
+        let event = event_of_change(
             &change(ObjectKind::Node, "n1"),
             Timestamp::from_millis(1500),
         )
@@ -380,21 +344,20 @@ mod tests {
             })
         );
         assert!(
-            Event::from_change(&change(ObjectKind::Task, "web.1"), Timestamp::default()).is_none()
+            event_of_change(&change(ObjectKind::Task, "web.1"), Timestamp::default()).is_none()
         );
     }
 
     #[test]
     fn events_are_filtered() {
-        let event =
-            Event::from_change(&change(ObjectKind::Node, "n1"), Timestamp::default()).unwrap();
+        let event = event_of_change(&change(ObjectKind::Node, "n1"), Timestamp::default()).unwrap();
         for matching in [
             r#"{"type":["node"]}"#,
             r#"{"node":["n1"]}"#,
             r#"{"event":["update","create"]}"#,
             "{}",
         ] {
-            assert!(event.matches(&filters(matching)), "{matching}");
+            assert!(is_selected(&event, &filters(matching)), "{matching}");
         }
         for other in [
             r#"{"type":["network"]}"#,
@@ -402,7 +365,7 @@ mod tests {
             r#"{"network":["n1"]}"#,
             r#"{"label":["a"]}"#,
         ] {
-            assert!(!event.matches(&filters(other)), "{other}");
+            assert!(!is_selected(&event, &filters(other)), "{other}");
         }
     }
 
@@ -413,7 +376,7 @@ mod tests {
         change.container_name = "web.1.abc".to_owned();
         change.image = "nginx:1".to_owned();
         change.labels.insert("a".to_owned(), "b".to_owned());
-        let event = Event::from_health(change, Timestamp::default());
+        let event = event_of_health(change, Timestamp::default());
 
         for (filter, expected) in [
             (r#"{"event":["health_status"],"type":["container"]}"#, true),
@@ -426,7 +389,7 @@ mod tests {
             (r#"{"image":["ngin"]}"#, false),
             (r#"{"scope":["swarm"]}"#, false),
         ] {
-            assert_eq!(event.matches(&filters(filter)), expected, "{filter}");
+            assert_eq!(is_selected(&event, &filters(filter)), expected, "{filter}");
         }
     }
 

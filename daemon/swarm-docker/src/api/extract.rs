@@ -14,7 +14,7 @@ use swarm_state::Timestamp;
 use crate::api::error::{ApiError, truncated};
 use crate::api::filters::Filters;
 use crate::api::json;
-use crate::api::schema::{Specification, refuse_unsupported, remove_unknown_fields};
+use crate::api::schema::{Specification, remove_unknown_fields};
 use crate::clock;
 
 /// The query parameters. If one is repeated, the last value is used.
@@ -130,8 +130,9 @@ impl<S: Send + Sync, T: Specification> FromRequest<S> for Spec<T> {
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         let Body(mut value) = Body::from_request(request, state).await?;
         remove_unknown_fields(&mut value, T::TYPE);
-        refuse_unsupported(&value, T::TYPE)?;
-        Ok(Self(serde_json::from_value(value)?))
+        let spec: T = serde_json::from_value(value)?;
+        spec.refuse_unsupported()?;
+        Ok(Self(spec))
     }
 }
 

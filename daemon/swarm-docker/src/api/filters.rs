@@ -6,7 +6,6 @@ use serde::Deserialize;
 use swarm_state::Timestamp;
 
 use crate::api::error::{ApiError, truncated};
-use crate::api::json::Fields as _;
 use crate::clock;
 
 /// Filter values by key. Different keys are ANDed and the values of one key are ORed, except that all label
@@ -52,17 +51,17 @@ impl Filters {
 
     /// Serializes the filters back into a query parameter, leaving out `keys`.
     pub(crate) fn to_json_without(&self, keys: &[&str]) -> String {
-        let mut json = serde_json::json!({});
+        let mut kept: BTreeMap<&str, BTreeMap<&str, bool>> = BTreeMap::new();
         for (key, values) in self
             .0
             .iter()
             .filter(|filter| !keys.contains(&filter.0.as_str()))
         {
             for value in values {
-                json.set(&[key, value], true);
+                kept.entry(key).or_default().insert(value, true);
             }
         }
-        json.to_string()
+        serde_json::json!(kept).to_string()
     }
 
     /// Whether the key has a value.

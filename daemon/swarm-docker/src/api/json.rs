@@ -5,64 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::api::schema;
-
-/// Lenient access to JSON that we only partly understand, such as the engine's responses. A `place` is a JSON
-/// pointer (RFC 6901). Missing values and values of the wrong type read as empty.
-pub(crate) trait Fields {
-    fn at(&self, place: &str) -> &Value;
-
-    /// Sets a nested field, creating parent objects as needed.
-    fn set(&mut self, names: &[&str], value: impl Into<Value>);
-
-    fn text(&self, place: &str) -> &str {
-        self.at(place).as_str().unwrap_or_default()
-    }
-
-    fn items(&self, place: &str) -> &[Value] {
-        self.at(place).as_array().map_or(&[], Vec::as_slice)
-    }
-
-    fn texts(&self, place: &str) -> impl Iterator<Item = &str> {
-        self.items(place).iter().filter_map(Value::as_str)
-    }
-
-    /// Whether the value is anything but a zero value, which is what Go clients send for unset options.
-    fn is_set(&self, place: &str) -> bool {
-        match self.at(place) {
-            Value::Null => false,
-            Value::Bool(value) => *value,
-            Value::Number(number) => number.as_i64() != Some(0),
-            Value::String(text) => !text.is_empty(),
-            Value::Array(items) => !items.is_empty(),
-            Value::Object(fields) => !fields.is_empty(),
-        }
-    }
-
-    fn entries(&self, place: &str) -> impl Iterator<Item = (&String, &Value)> {
-        self.at(place).as_object().into_iter().flatten()
-    }
-}
-
-impl Fields for Value {
-    fn at(&self, place: &str) -> &Value {
-        self.pointer(place).unwrap_or(&Self::Null)
-    }
-
-    fn set(&mut self, names: &[&str], value: impl Into<Self>) {
-        let mut place = self;
-        for name in names {
-            if !place.is_object() {
-                *place = Map::new().into();
-            }
-            let fields = place.as_object_mut().expect("it was made an object above");
-            place = fields.entry(*name).or_insert(Self::Null);
-        }
-        *place = value.into();
-    }
-}
 
 /// Parses a request body. Field names may have any case: docker-py sends
 /// `{"replicated": {"Replicas": 5}}`.

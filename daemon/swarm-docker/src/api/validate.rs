@@ -5,8 +5,7 @@
 use std::net::IpAddr;
 
 use swarm_state::spec::{
-    ContainerSpec, DnsConfig, HealthCheck, Nanos, Placeholders, ResourceLimits, ServiceSpec,
-    UpdateConfig,
+    ContainerSpec, DnsConfig, Nanos, Placeholders, ResourceLimits, ServiceSpec, UpdateConfig,
 };
 use swarm_state::{RequestError, RequestErrorKind};
 
@@ -101,16 +100,9 @@ fn check_files(container: &ContainerSpec) -> Result<(), RequestError> {
 }
 
 fn check_health_check(container: &ContainerSpec) -> Result<(), RequestError> {
-    let Some((_, value)) = container
-        .extra
-        .iter()
-        .find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck"))
-    else {
+    let Some(check) = &container.health_check else {
         return Ok(());
     };
-    let check = serde_json::from_value::<Option<HealthCheck>>(value.clone())
-        .map_err(|error| invalid(format!("ContainerSpec: invalid health check: {error}")))?
-        .unwrap_or_default();
 
     for (name, duration) in [
         ("Interval", check.interval),

@@ -8,7 +8,9 @@ use axum::{
     http::{Method, StatusCode, Uri},
     response::Response,
 };
-use serde_json::Value;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use swarm_api::{ConnectRequest, ContainerDetails, ContainerSummary, NetworkView};
 use swarm_io::{
     Spawner,
     engine::{Client, EngineError, MAX_ANSWER_LEN, Sender, error_message},
@@ -77,12 +79,25 @@ impl Engine {
     }
 
     /// The details of a container; `None` if it does not exist.
-    pub(crate) async fn inspect(&self, container: &str) -> Result<Option<Value>, ApiError> {
+    pub(crate) async fn inspect(
+        &self,
+        container: &str,
+    ) -> Result<Option<ContainerDetails>, ApiError> {
         if container.is_empty() {
             return Ok(None);
         }
         let path = format!("/containers/{}/json", encoded(container));
         unless_not_found(self.get(&path).await)
+    }
+
+    /// All containers, including stopped and hidden ones.
+    pub(crate) async fn containers(&self) -> Result<Vec<ContainerSummary>, ApiError> {
+        self.get("/containers/json?all=1").await
+    }
+
+    /// The network with this name or ID.
+    pub(crate) async fn network(&self, term: &str) -> Result<NetworkView, ApiError> {
+        self.get(&format!("/networks/{}", encoded(term))).await
     }
 
     /// Kills and removes a container with its anonymous volumes, if it exists.
@@ -105,18 +120,16 @@ impl Engine {
     }
 
     /// Fetches JSON, turning an error status into an `Err`.
-    pub(crate) async fn get(&self, path: &str) -> Result<Value, ApiError> {
-        self.call(Method::GET, path, None).await
+    pub(crate) async fn get<T: DeserializeOwned + Default>(
+        &self,
+        path: &str,
+    ) -> Result<T, ApiError> {
+        parse_json(&self.request(Method::GET, path, None).await?)
     }
 
     /// Sends a request of our own in the engine's newest API version, turning an error status into an `Err`.
-    pub(crate) async fn call(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&Value>,
-    ) -> Result<Value, ApiError> {
-        parse_json(&self.request(method, path, body).await?)
+    pub(crate) async fn call(&self, method: Method, path: &str) -> Result<(), ApiError> {
+        self.request(method, path, None).await.map(drop)
     }
 
     /// Sends `connect` or `disconnect` for an engine network.
@@ -124,12 +137,12 @@ impl Engine {
         &self,
         network: &str,
         action: &str,
-        body: &Value,
+        body: &ConnectRequest,
     ) -> Result<(), ApiError> {
         let path = format!("/networks/{}/{action}", encoded(network));
 
         // Don't parse a successful response, because Podman's is not JSON.
-        self.request(Method::POST, &path, Some(body))
+        self.request(Method::POST, &path, Some(serde_json::to_vec(body)?))
             .await
             .map(drop)
     }
@@ -138,10 +151,10 @@ impl Engine {
     pub(crate) async fn connect_with_libpod(
         &self,
         network: &str,
-        body: &Value,
+        body: &impl Serialize,
     ) -> Result<(), ApiError> {
         let path = format!("/v4.0.0/libpod/networks/{}/connect", encoded(network));
-        self.request(Method::POST, &path, Some(body))
+        self.request(Method::POST, &path, Some(serde_json::to_vec(body)?))
             .await
             .map(drop)
     }
@@ -150,7 +163,7 @@ impl Engine {
         &self,
         method: Method,
         path: &str,
-        body: Option<&Value>,
+        body: Option<Vec<u8>>,
     ) -> Result<Bytes, ApiError> {
         if path.parse::<Uri>().is_err() {
             return Err(ApiError::bad_request(format!(
@@ -161,7 +174,7 @@ impl Engine {
 
         let mut request = self.client.request(method, path).timeout(Duration::MAX);
         if let Some(body) = body {
-            request = request.json(body);
+            request = request.body("application/json", body);
         }
 
         let reader = match self.while_responsive(request.stream()).await {
@@ -234,8 +247,10 @@ impl Engine {
     }
 }
 
-/// Reads a JSON response, treating an empty body as `null`. Engine errors keep their status and message.
-pub(crate) async fn read_json(response: Response) -> Result<Value, ApiError> {
+/// Reads a JSON response, treating an empty body and `null` as the default. Engine errors keep their status and message.
+pub(crate) async fn read_json<T: DeserializeOwned + Default>(
+    response: Response,
+) -> Result<T, ApiError> {
     let status = response.status();
     let bytes = read_in_time(to_bytes(response.into_body(), MAX_ANSWER_LEN)).await?;
     if status.is_client_error() || status.is_server_error() {
@@ -251,11 +266,11 @@ async fn read_in_time<E>(body: impl Future<Output = Result<Bytes, E>>) -> Result
     }
 }
 
-fn parse_json(bytes: &[u8]) -> Result<Value, ApiError> {
-    if bytes.is_empty() {
-        return Ok(Value::Null);
+fn parse_json<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, ApiError> {
+    if matches!(bytes.trim_ascii(), b"" | b"null") {
+        return Ok(T::default());
     }
-    serde_json::from_slice(bytes).map_err(|_| bad_answer("not JSON"))
+    serde_json::from_slice(bytes).map_err(|error| bad_answer(&format!("invalid: {error}")))
 }
 
 /// Escapes a name for a path or a query.
@@ -270,7 +285,7 @@ pub(crate) fn decoded(segment: &str) -> String {
         .into_owned()
 }
 
-fn unless_not_found(answer: Result<Value, ApiError>) -> Result<Option<Value>, ApiError> {
+fn unless_not_found<T>(answer: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
     match answer {
         Err(error) if error.status == StatusCode::NOT_FOUND => Ok(None),
         answer => answer.map(Some),

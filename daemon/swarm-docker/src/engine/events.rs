@@ -8,7 +8,9 @@ use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use swarm_api::Event;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -16,9 +18,8 @@ use super::{read_json, with_params};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::Params;
-use crate::api::json::Fields as _;
 use crate::clock;
-use crate::engine::kind::is_hidden;
+use crate::engine::kind::{Labelled as _, is_hidden};
 
 /// `docker events`. The stream continues while the engine is down.
 pub(crate) async fn combine(
@@ -50,7 +51,7 @@ pub(crate) async fn combine(
 }
 
 /// Parses a newline-delimited JSON body.
-pub(crate) fn objects(body: Body) -> impl stream::Stream<Item = Value> {
+pub(crate) fn objects<T: DeserializeOwned>(body: Body) -> impl stream::Stream<Item = T> {
     let start = (body.into_data_stream(), Vec::new());
     stream::unfold(start, |(mut chunks, mut buffer)| async move {
         loop {
@@ -112,7 +113,7 @@ impl Source {
             return;
         }
 
-        if let Err(ApiError { message, .. }) = read_json(response).await {
+        if let Err(ApiError { message, .. }) = read_json::<()>(response).await {
             tracing::warn!(reason = %message, "the container engine refuses to send events");
             let _ = self.lines.send(Err(axum::Error::new(message))).await;
         }
@@ -131,11 +132,11 @@ impl Source {
     }
 
     async fn copy(&mut self, body: Body) {
-        let mut events = std::pin::pin!(objects(body));
+        let mut events = std::pin::pin!(objects::<Event>(body));
         while let Some(event) = events.next().await {
             // Advance even past events that are not shown, so that a reconnect does not replay them.
-            if let Some(time) = event.at("/timeNano").as_i64() {
-                self.since_ns = time.saturating_add(1);
+            if event.time_nano != 0 {
+                self.since_ns = event.time_nano.saturating_add(1);
             }
 
             if !is_shown(&self.app, &event).await {
@@ -143,7 +144,7 @@ impl Source {
             }
             if self
                 .lines
-                .send(Ok(format!("{event}\n").into()))
+                .send(Ok(format!("{}\n", json!(event)).into()))
                 .await
                 .is_err()
             {
@@ -153,21 +154,21 @@ impl Source {
     }
 }
 
-async fn is_shown(app: &AppState, event: &Value) -> bool {
+async fn is_shown(app: &AppState, event: &Event) -> bool {
     // Drop swarm-scoped events, which would come from the engine's own swarm mode.
-    let attributes = event.at("/Actor/Attributes");
-    if event.text("/scope") == "swarm" || is_hidden(app, event.at("/Actor")) {
+    let actor = &event.actor;
+    if event.scope == "swarm" || is_hidden(app, actor) {
         return false;
     }
 
     // Network events carry no labels, so look the container up. If it is already gone, assume that it was a
     // pause container if the network is one that those start in.
-    if event.text("/Type") == "network"
-        && attributes.is_set("/container")
+    if event.kind == "network"
+        && let Some(container) = actor.attributes.get("container")
         && let Some(engine) = app.engine()
-        && let Ok(found) = engine.inspect(attributes.text("/container")).await
+        && let Ok(found) = engine.inspect(container).await
     {
-        let is_of_pause = matches!(attributes.text("/name"), "host" | "none");
+        let is_of_pause = matches!(actor.name(), "host" | "none");
         return found.map_or(!is_of_pause, |container| !is_hidden(app, &container));
     }
     true

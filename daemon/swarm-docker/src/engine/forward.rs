@@ -10,7 +10,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
 use hyper::upgrade::{self, OnUpgrade};
 use hyper_util::rt::TokioIo;
-use serde_json::Value;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -85,7 +86,9 @@ impl Engine {
 }
 
 /// Reads the JSON body of a request that may be forwarded later with [`json_request`].
-pub(crate) async fn read_request(request: Request) -> Result<(Parts, Value), ApiError> {
+pub(crate) async fn read_request<T: DeserializeOwned>(
+    request: Request,
+) -> Result<(Parts, T), ApiError> {
     let (parts, body) = request.into_parts();
     let extract::RawBody(bytes) =
         extract::RawBody::from_request(Request::from_parts(parts.clone(), body), &()).await?;
@@ -96,8 +99,8 @@ pub(crate) async fn read_request(request: Request) -> Result<(Parts, Value), Api
 }
 
 /// Rebuilds a client's request with a new JSON body.
-pub(crate) fn json_request(mut parts: Parts, json: &Value) -> Request {
-    let body = json.to_string();
+pub(crate) fn json_request(mut parts: Parts, json: &impl Serialize) -> Request {
+    let body = serde_json::to_vec(json).expect("the API's objects have only strings as keys");
     parts.headers.remove(header::TRANSFER_ENCODING);
     let len = HeaderValue::from(body.len());
     parts.headers.insert(header::CONTENT_LENGTH, len);

@@ -3,18 +3,17 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
+use swarm_api::{ContainerDetails, NetworkView};
 use swarm_node::runtime::network_holder_name;
 use swarm_state::object::EngineNetwork;
 use tokio::time::timeout;
 
+use super::Engine;
 use super::kind::task_of;
 use super::lookup::QUERY_TIMEOUT;
-use super::{Engine, encoded};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::handlers::networks::lookup::engine_networks;
-use crate::api::json::Fields as _;
 
 /// Finds such a network by its name or ID in the swarm.
 pub(super) fn find(app: &AppState, term: &str) -> Option<Arc<EngineNetwork>> {
@@ -46,31 +45,35 @@ pub(super) async fn provide(app: &AppState, term: &str) -> Result<bool, ApiError
 }
 
 /// Whether a network of the engine is the instance of one in the swarm.
-pub(super) fn is_instance(network: &Value) -> bool {
-    network.is_set("/Labels/com.docker.swarm.overlay.network")
+pub(super) fn is_instance(network: &NetworkView) -> bool {
+    network
+        .labels
+        .get("com.docker.swarm.overlay.network")
+        .is_some_and(|id| !id.is_empty())
 }
 
 /// Adds this node's settings and containers to the swarm's view of a network.
-pub(super) async fn add_to_network(app: &AppState, engine: &Engine, network: &mut Value) {
-    let path = format!("/networks/{}", encoded(network.text("/Name")));
-    let instance = match timeout(QUERY_TIMEOUT, engine.get(&path)).await {
+pub(super) async fn add_to_network(app: &AppState, engine: &Engine, network: &mut NetworkView) {
+    let instance = match timeout(QUERY_TIMEOUT, engine.network(&network.name)).await {
         Ok(Ok(instance)) if is_instance(&instance) => instance,
         Ok(_) | Err(_) => return,
     };
-    network.set(&["IPAM"], instance.at("/IPAM").clone());
-    network.set(&["Options"], instance.at("/Options").clone());
+    network.ipam = instance.ipam;
+    network.options = instance.options;
 
     let tasks = app.node.raw().own_tasks();
-    for (mut id, endpoint) in instance.entries("/Containers") {
-        let mut shown = endpoint.clone();
+    for (mut id, mut endpoint) in instance.containers.unwrap_or_default() {
         if let Some(own) = tasks
             .iter()
-            .find(|own| network_holder_name(own.task.id.as_str()) == endpoint.text("/Name"))
+            .find(|own| network_holder_name(own.task.id.as_str()) == endpoint.name)
         {
-            id = &own.container.id;
-            shown.set(&["Name"], own.task.container_name());
+            id.clone_from(&own.container.id);
+            endpoint.name = own.task.container_name();
         }
-        network.set(&["Containers", id], shown);
+        network
+            .containers
+            .get_or_insert_default()
+            .insert(id, endpoint);
     }
 }
 
@@ -78,18 +81,14 @@ pub(super) async fn add_to_network(app: &AppState, engine: &Engine, network: &mu
 pub(super) async fn add_to_container(
     app: &AppState,
     engine: &Engine,
-    container: &mut Value,
+    container: &mut ContainerDetails,
 ) -> Result<(), ApiError> {
     let Some(task) = task_of(container).filter(|_| !engine_networks(app).is_empty()) else {
         return Ok(());
     };
 
     let holder = engine.inspect(&network_holder_name(task.as_str())).await?;
-    for (name, endpoint) in holder
-        .unwrap_or_default()
-        .entries("/NetworkSettings/Networks")
-    {
-        container.set(&["NetworkSettings", "Networks", name], endpoint.clone());
-    }
+    let networks = holder.unwrap_or_default().network_settings.networks;
+    container.network_settings.networks.extend(networks);
     Ok(())
 }

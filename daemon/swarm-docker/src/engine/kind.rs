@@ -1,72 +1,122 @@
-//! Classifies the engine's containers. A `container` argument may be a list entry, `inspect` output or an
-//! event's actor.
+//! Classifies the engine's containers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use swarm_api::{Actor, ContainerDetails, ContainerSummary, UsageItem};
 use swarm_state::TaskId;
+use swarm_state::spec::Labels;
 
 use crate::api::app::AppState;
-use crate::api::json::Fields as _;
+
+/// A container in any of the forms in which the engine reports one.
+pub(crate) trait Labelled {
+    /// The name, without the leading slash.
+    fn name(&self) -> &str;
+
+    fn labels(&self) -> &Labels;
+
+    /// The value of a label, or an empty string.
+    fn label(&self, key: &str) -> &str {
+        self.labels().get(key).map_or("", String::as_str)
+    }
+}
+
+impl Labelled for ContainerDetails {
+    fn name(&self) -> &str {
+        self.name.trim_start_matches('/')
+    }
+
+    fn labels(&self) -> &Labels {
+        &self.config.labels
+    }
+}
+
+impl Labelled for ContainerSummary {
+    fn name(&self) -> &str {
+        first_name(&self.names)
+    }
+
+    fn labels(&self) -> &Labels {
+        &self.labels
+    }
+}
+
+impl Labelled for UsageItem {
+    fn name(&self) -> &str {
+        first_name(&self.names)
+    }
+
+    fn labels(&self) -> &Labels {
+        &self.labels
+    }
+}
+
+impl Labelled for Actor {
+    fn name(&self) -> &str {
+        self.label("name")
+    }
+
+    fn labels(&self) -> &Labels {
+        &self.attributes
+    }
+}
 
 /// Whether to hide this container from clients, because it is a pause container or a task of another node
 /// that shares the engine.
-pub(crate) fn is_hidden(app: &AppState, container: &Value) -> bool {
-    let labels = labels_of(container);
-
+pub(crate) fn is_hidden(app: &AppState, container: &dyn Labelled) -> bool {
     // Check the name too, because some Podman 4 events have no labels.
-    if labels.text("/com.docker.swarm.overlay.role") == "pause"
-        || name_of(container).starts_with("swarm-pause.probe")
+    if container.label("com.docker.swarm.overlay.role") == "pause"
+        || container.name().starts_with("swarm-pause.probe")
     {
         return true;
     }
 
-    let node = labels.text("/com.docker.swarm.node.id");
+    let node = container.label("com.docker.swarm.node.id");
     is_task(container) && app.own_node_id().is_none_or(|own| own.as_str() != node)
 }
 
 /// Checks the name as well as the label, because a user's container can inherit task labels through
 /// `docker commit`.
-pub(crate) fn is_task(container: &Value) -> bool {
-    let task = labels_of(container).text("/com.docker.swarm.task.id");
-    !task.is_empty() && name_of(container).ends_with(task)
+pub(crate) fn is_task(container: &dyn Labelled) -> bool {
+    let task = container.label("com.docker.swarm.task.id");
+    !task.is_empty() && container.name().ends_with(task)
 }
 
 /// The task that a container belongs to, if any.
-pub(super) fn task_of(container: &Value) -> Option<TaskId> {
+pub(super) fn task_of(container: &dyn Labelled) -> Option<TaskId> {
     if !is_task(container) {
         return None;
     }
 
-    let task = labels_of(container).text("/com.docker.swarm.task.id");
+    let task = container.label("com.docker.swarm.task.id");
     task.parse().ok()
 }
 
-pub(crate) fn name_of(container: &Value) -> &str {
-    // Try `Names` first, because Podman's list entries also have an empty `Name`.
-    let name = first_of(container, ["/Names/0", "/Name", "/Attributes/name"]);
-    name.text("").trim_start_matches('/')
+fn first_name(names: &[String]) -> &str {
+    names
+        .first()
+        .map_or("", |name| name.trim_start_matches('/'))
 }
 
 /// A container that is waiting to be restarted counts as running, so that it keeps its namespace.
-pub(super) fn is_running(details: &Value) -> bool {
+pub(super) fn is_running(details: &ContainerDetails) -> bool {
     let is_alive = matches!(
-        details.text("/State/Status"),
+        details.state.status.as_str(),
         "paused" | "restarting" | "stopping"
     );
-    is_alive || details.at("/State/Running") == true
+    is_alive || details.state.running
 }
 
 /// The directory in `/proc` of a running container's first process.
 ///
 /// The engine's PIDs may be from a different PID namespace, as in the demo, so we confirm that the process is
 /// the container by looking for its ID in its mounts, its control group or its parent's arguments.
-pub(super) fn process_dir(details: &Value) -> Option<PathBuf> {
-    let pid = details.at("/State/Pid").as_u64().filter(|pid| *pid > 0)?;
+pub(super) fn process_dir(details: &ContainerDetails) -> Option<PathBuf> {
+    let pid = Some(details.state.pid).filter(|pid| *pid > 0)?;
     let dir = PathBuf::from(format!("/proc/{pid}"));
 
-    let id = details.text("/Id");
+    let id = &details.id;
     let has_id = ["mountinfo", "cgroup"]
         .iter()
         .any(|name| read_lossy(dir.join(name)).contains(id));
@@ -89,20 +139,9 @@ fn read_lossy(path: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
-pub(super) fn labels_of(container: &Value) -> &Value {
-    first_of(container, ["/Config/Labels", "/Labels", "/Attributes"])
-}
-
-fn first_of<'a>(container: &'a Value, places: [&str; 3]) -> &'a Value {
-    let found = places
-        .into_iter()
-        .find_map(|place| container.pointer(place));
-    found.unwrap_or(&Value::Null)
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -110,13 +149,18 @@ mod tests {
     fn a_task_has_its_id_in_a_label_and_in_its_name() {
         let key = "com.docker.swarm.task.id";
         for (name, expected) in [("web.1.abc", true), ("from-a-commit", false)] {
-            for container in [
-                json!({"Name": "", "Names": [format!("/{name}")], "Labels": {key: "abc"}}),
-                json!({"Name": format!("/{name}"), "Config": {"Labels": {key: "abc"}}}),
-                json!({"Attributes": {"name": name, key: "abc"}}),
-            ] {
-                assert_eq!(name_of(&container), name);
-                assert_eq!(is_task(&container), expected, "{container}");
+            let summary =
+                json!({"Name": "", "Names": [format!("/{name}")], "Labels": {key: "abc"}});
+            let details = json!({"Name": format!("/{name}"), "Config": {"Labels": {key: "abc"}}});
+            let actor = json!({"Attributes": {"name": name, key: "abc"}});
+            let forms: [&dyn Labelled; 3] = [
+                &from_value::<ContainerSummary>(summary).unwrap(),
+                &from_value::<ContainerDetails>(details).unwrap(),
+                &from_value::<Actor>(actor).unwrap(),
+            ];
+            for container in forms {
+                assert_eq!(container.name(), name);
+                assert_eq!(is_task(container), expected, "{name}");
             }
         }
     }

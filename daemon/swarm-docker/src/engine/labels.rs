@@ -2,23 +2,22 @@
 
 use axum::body::Body;
 use axum::extract::Request;
-use serde_json::Value;
-use swarm_state::spec::LabelPlace;
+use swarm_api::ContainerConfig;
+use swarm_state::api_objects;
+use swarm_state::spec::{Extra, LabelPlace, Labels};
 
 use crate::api::error::ApiError;
 use crate::api::extract::{BODY_LIMIT, read_body};
 use crate::api::handlers::unsupported;
-use crate::api::json::{Fields as _, restore_case};
 
 /// Rejects a request with a label that looks like one of ours, but would be ignored.
-pub(super) fn check(request: &Value, place: LabelPlace) -> Result<(), ApiError> {
-    let mut request = request.clone();
-    restore_case(&mut request);
-
-    for mount in request.items("/HostConfig/Mounts") {
-        check_all(mount.at("/VolumeOptions/Labels"), LabelPlace::Other)?;
+pub(super) fn check(request: &ContainerConfig, place: LabelPlace) -> Result<(), ApiError> {
+    for mount in &request.host_config.mounts {
+        if let Some(volume) = &mount.volume_options {
+            check_all(&volume.labels, LabelPlace::Other)?;
+        }
     }
-    check_all(request.at("/Labels"), place)
+    check_all(&request.labels, place)
 }
 
 /// Returns the request unchanged, unless it would create a volume or an image with such a label.
@@ -37,8 +36,8 @@ pub(super) async fn checked(request: Request) -> Result<Request, ApiError> {
         let bytes = read_body(&parts, body, BODY_LIMIT).await?;
 
         // It is up to the engine whether it accepts an empty or malformed body.
-        if let Ok(json) = serde_json::from_slice(&bytes) {
-            check(&json, LabelPlace::Other)?;
+        if let Ok(NewObject { labels, .. }) = serde_json::from_slice(&bytes) {
+            check_all(&labels, LabelPlace::Other)?;
         }
         body = Body::from(bytes);
     }
@@ -49,9 +48,11 @@ pub(super) async fn checked(request: Request) -> Result<Request, ApiError> {
 fn check_query(query: &str) -> Result<(), ApiError> {
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         if name == "labels"
-            && let Ok(labels) = serde_json::from_str(&value)
+            && let Ok(labels) = serde_json::from_str::<Extra>(&value)
         {
-            check_all(&labels, LabelPlace::Other)?;
+            for (key, value) in &labels {
+                check_one(key, value.as_str().unwrap_or_default(), LabelPlace::Other)?;
+            }
         } else if name == "changes" {
             value.lines().try_for_each(check_instruction)?;
         }
@@ -84,14 +85,21 @@ fn check_instruction(line: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn check_all(labels: &Value, place: LabelPlace) -> Result<(), ApiError> {
+pub(super) fn check_all(labels: &Labels, place: LabelPlace) -> Result<(), ApiError> {
     labels
-        .entries("")
-        .try_for_each(|(key, value)| check_one(key, value.text(""), place))
+        .iter()
+        .try_for_each(|(key, value)| check_one(key, value, place))
 }
 
 fn check_one(key: &str, value: &str, place: LabelPlace) -> Result<(), ApiError> {
     place
         .check(key, value)
         .map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+api_objects! {
+    /// What the requests for a volume and for an image have in common.
+    struct NewObject {
+        labels: Labels = "Labels",
+    }
 }

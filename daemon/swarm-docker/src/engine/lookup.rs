@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use swarm_api::{ContainerDetails, NetworkView};
 use swarm_node::unstable::OwnTask;
 use tokio::time::timeout;
 
+use super::Engine;
 use super::kind::is_hidden;
-use super::{Engine, encoded};
 use crate::api::app::AppState;
 use crate::api::error::{ApiError, truncated};
 use crate::api::handlers::networks::lookup::{find_own, is_predefined};
-use crate::api::json::Fields as _;
 
 /// The result of looking up a container.
 #[expect(
@@ -20,7 +19,7 @@ use crate::api::json::Fields as _;
 )]
 pub(crate) enum Container {
     /// An engine container, with its `inspect` output.
-    OfEngine(Engine, Value),
+    OfEngine(Engine, ContainerDetails),
     Process(Box<OwnTask>),
 }
 
@@ -64,18 +63,17 @@ pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> bool {
     };
 
     // Give up on a slow engine only if the swarm has a match, or we would report its network as missing.
-    let path = format!("/networks/{}", encoded(term));
     let found = match own {
-        Some(_) => timeout(QUERY_TIMEOUT, engine.get(&path)).await,
-        None => Ok(engine.get(&path).await),
+        Some(_) => timeout(QUERY_TIMEOUT, engine.network(term)).await,
+        None => Ok(engine.network(term).await),
     };
     matches!(found, Ok(Ok(network)) if is_local(&network))
 }
 
 /// Whether an engine network is local to this host. The engine may be in a swarm of its own, whose networks would
 /// otherwise be mistaken for ours.
-pub(super) fn is_local(network: &Value) -> bool {
-    network.text("/Scope") != "swarm"
+pub(super) fn is_local(network: &NetworkView) -> bool {
+    network.scope != "swarm"
 }
 
 /// Whether `term` is the task's container name, an ID prefix, or its default hostname.

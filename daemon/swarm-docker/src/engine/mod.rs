@@ -20,13 +20,14 @@ mod instances;
 pub(crate) mod kind;
 mod labels;
 mod lookup;
+mod mount_lists;
 pub(crate) mod networks;
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 
-pub(crate) use self::client::{Engine, decoded, encoded, read_json};
+pub(crate) use self::client::{Engine, decoded, read_json};
 pub(crate) use self::forward::{json_request, read_request, with_params};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;

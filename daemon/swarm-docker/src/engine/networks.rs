@@ -12,8 +12,9 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use ipnet::IpNet;
-use serde_json::{Value, json};
-use swarm_state::spec::LabelPlace;
+use serde::de::DeserializeOwned;
+use swarm_api::{NetworkView, NetworksPruned};
+use swarm_state::spec::{LabelPlace, NetworkSpec};
 use tokio::time::timeout;
 
 use super::{Engine, decoded, instances, json_request, read_json, read_request};
@@ -22,7 +23,6 @@ use crate::api::error::ApiError;
 use crate::api::extract::Params;
 use crate::api::handlers::networks::incomplete_prune;
 use crate::api::handlers::networks::lookup::{GATEWAY_BRIDGE, find_own, is_predefined};
-use crate::api::json::Fields as _;
 use crate::engine::attached;
 use crate::engine::lookup::{QUERY_TIMEOUT, is_local, is_of_engine};
 
@@ -107,30 +107,26 @@ async fn forward_without_pause_containers(
 /// Lists both sets of networks. If the engine is down we still return ours, because `stack deploy` depends on
 /// this call.
 async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
-    let (own, of_engine) = ask_both(app, request, next, QUERY_TIMEOUT).await?;
-    let own = own.items("");
+    let (own, of_engine) = ask_both::<Vec<NetworkView>>(app, request, next, QUERY_TIMEOUT).await?;
     let warning = of_engine
         .is_err()
         .then_some([(header::WARNING, INCOMPLETE_LIST)]);
-    let of_engine = of_engine.unwrap_or_default();
 
     // Hide the networks of the engine's own swarm, and its `docker_gwbridge` if we list one with the same name.
     let has_gateway = app.node.raw().gateway_network().is_some();
-    let mut all = of_engine.items("").to_vec();
-    all.retain(|network| {
-        is_local(network) && !(has_gateway && network.text("/Name") == GATEWAY_BRIDGE)
-    });
+    let mut all = of_engine.unwrap_or_default();
+    all.retain(|network| is_local(network) && !(has_gateway && network.name == GATEWAY_BRIDGE));
 
     // An instance is only listed if it has outlived the swarm's network.
     all.retain(|network| {
-        !instances::is_instance(network) || instances::find(app, network.text("/Name")).is_none()
+        !instances::is_instance(network) || instances::find(app, &network.name).is_none()
     });
 
     // The engine knows more about `bridge`, `host` and `none` than we do.
     for network in own {
-        let name = network.text("/Name");
-        if !is_predefined(name) || all.iter().all(|network| network.text("/Name") != name) {
-            all.push(network.clone());
+        let name = &network.name;
+        if !is_predefined(name) || all.iter().all(|network| network.name != *name) {
+            all.push(network);
         }
     }
     Ok((warning, Json(all)).into_response())
@@ -142,13 +138,14 @@ async fn create(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    // Rebuild the request before normalizing the field names, so that it is passed on as the client spelled it.
+    // Rebuild the request first, so that it is passed on as the client spelled it.
     let (parts, mut body) = read_request(request).await?;
     let request = json_request(parts, &body);
     crate::api::json::restore_case(&mut body);
+    let body: NetworkSpec = serde_json::from_value(body)?;
 
-    let name = body.text("/Name");
-    let is_of_swarm = body.text("/Driver") == "overlay" || body.text("/Scope") == "swarm";
+    let name = body.name.as_str();
+    let is_of_swarm = body.driver == "overlay" || body.scope == "swarm";
     if is_of_swarm || name == GATEWAY_BRIDGE {
         return Ok(next.run(request).await);
     }
@@ -157,27 +154,27 @@ async fn create(
         let text = format!("network with name {name} already exists");
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }
-    if engine.is_podman() && (body.is_set("/ConfigOnly") || body.is_set("/ConfigFrom/Network")) {
+    if engine.is_podman() && (body.config_only == Some(true) || body.config_from().is_some()) {
         return Err(ApiError::unimplemented(
             "Podman has no configuration-only networks; give the network itself its --subnet and --opt",
         ));
     }
 
     check_subnets(app, &body)?;
-    super::labels::check(&body, LabelPlace::Other)?;
+    super::labels::check_all(&body.labels, LabelPlace::Other)?;
     engine.forward(request).await
 }
 
 /// Rejects subnets that overlap with our gateway bridge, as Docker does for its own `docker_gwbridge`. The engine
 /// avoids our subnet when it picks one itself, but does not check one that the client has chosen.
-fn check_subnets(app: &AppState, body: &Value) -> Result<(), ApiError> {
+fn check_subnets(app: &AppState, body: &NetworkSpec) -> Result<(), ApiError> {
     let Some(gateway) = app.node.raw().gateway_network() else {
         return Ok(());
     };
     let gateway = IpNet::V4(gateway.trunc());
 
-    for config in body.items("/IPAM/Config") {
-        if let Ok(subnet) = config.text("/Subnet").parse::<IpNet>()
+    for config in body.subnets() {
+        if let Ok(subnet) = config.subnet.parse::<IpNet>()
             && (subnet.contains(&gateway) || gateway.contains(&subnet))
         {
             return Err(ApiError::forbidden(format!(
@@ -191,34 +188,34 @@ fn check_subnets(app: &AppState, body: &Value) -> Result<(), ApiError> {
 
 async fn prune(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
     attached::catch_up(app).await;
-    let (own, of_engine) = ask_both(app, request, next, PRUNE_TIMEOUT).await?;
+    let (own, of_engine) = ask_both::<NetworksPruned>(app, request, next, PRUNE_TIMEOUT).await?;
     let of_engine = of_engine.map_err(|mut error| {
-        let deleted: Vec<&str> = own
-            .items(DELETED)
-            .iter()
-            .filter_map(Value::as_str)
-            .collect();
+        let deleted: Vec<&str> = own.networks_deleted.iter().map(String::as_str).collect();
         error.message = format!("the engine's networks were not pruned: {}", error.message);
         incomplete_prune(error, &deleted)
     })?;
 
     // An unused instance comes back on demand, so its network has not been deleted.
-    let mut deleted = own.items(DELETED).to_vec();
-    for name in of_engine.items(DELETED) {
-        if !deleted.contains(name) && instances::find(app, name.text("")).is_none() {
-            deleted.push(name.clone());
+    let mut networks_deleted = own.networks_deleted;
+    for name in of_engine.networks_deleted {
+        if !networks_deleted.contains(&name) && instances::find(app, &name).is_none() {
+            networks_deleted.push(name);
         }
     }
-    Ok(Json(json!({"NetworksDeleted": deleted})).into_response())
+    Ok(Json(NetworksPruned {
+        networks_deleted,
+        ..NetworksPruned::default()
+    })
+    .into_response())
 }
 
 /// Runs the request on our handlers and then on the engine. Only our own failure is fatal.
-async fn ask_both(
+async fn ask_both<T: DeserializeOwned + Default>(
     app: &AppState,
     request: Request,
     next: Next,
     engine_timeout: Duration,
-) -> Result<(Value, Result<Value, ApiError>), ApiError> {
+) -> Result<(T, Result<T, ApiError>), ApiError> {
     let (parts, body) = request.into_parts();
     let own = read_json(next.run(Request::from_parts(parts.clone(), body)).await).await?;
     let Some(engine) = app.working_engine() else {
@@ -238,5 +235,4 @@ fn no_answer() -> ApiError {
 }
 
 const INCOMPLETE_LIST: &str = r#"199 - "the networks of the container engine are missing""#;
-const DELETED: &str = "/NetworksDeleted";
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use swarm_docker::view::{
-    ConfigView, NetworkView, NodeView, SecretView, ServiceView, SwarmSettingsView, SwarmView,
-    TaskView,
-};
+use swarm_api::{ConfigView, NetworkView, SecretView, ServiceView, TaskView};
+use swarm_docker::view::{node_view, swarm_settings, swarm_with_tokens};
 use swarm_node::unstable::ManagerHealth;
 use swarm_state::spec::NetworkTarget;
 use swarm_state::{ConfigId, Operation, SecretId, ServiceId, assignment};
@@ -20,9 +18,9 @@ fn the_swarm_equals_the_recorded_one() {
     let world = recorded_cluster();
     let cluster = world.state.cluster().unwrap();
     let swarm = recorded("swarm_init", "/swarm");
-    assert_eq!(scrubbed(&SwarmView::new(cluster)), scrub(swarm.clone()));
+    assert_eq!(scrubbed(&swarm_with_tokens(cluster)), scrub(swarm.clone()));
     let info = recorded("info_manager", "/info")["Swarm"]["Cluster"].clone();
-    let mut ours = scrubbed(&SwarmSettingsView::new(cluster));
+    let mut ours = scrubbed(&swarm_settings(cluster));
     ours["TLSInfo"] = info["TLSInfo"].clone(); // from another recorded swarm
     assert_eq!(ours, scrub(info));
 }
@@ -37,7 +35,7 @@ fn nodes_equal_the_recorded_ones_without_plugins() {
     let health = BTreeMap::from([(world.nodes[0], health)]);
     let [ours_master, ours_worker] = [world.nodes[0], world.nodes[1]].map(|id| {
         let node = world.state.node(id).unwrap();
-        scrubbed(&NodeView::new(node, &health))
+        scrubbed(&node_view(node, &health))
     });
     let mut master = scrub(recorded("swarm_init", "/nodes/"));
     let engine = master["Description"]["Engine"].take();
@@ -80,7 +78,7 @@ fn encrypted_networks_have_the_option_encrypted_and_no_keys() {
     let options = serde_json::to_value(&view).unwrap()["Options"].clone();
     assert_eq!(options["encrypted"], "");
     let service = ServiceView::new(world.state.service(service).unwrap());
-    let cluster = SwarmSettingsView::new(world.state.cluster().unwrap());
+    let cluster = swarm_settings(world.state.cluster().unwrap());
     let assigned = assignment(&world.state, world.nodes[0]).unwrap().networks;
     let assigned: Vec<NetworkView> = assigned.iter().map(NetworkView::assigned).collect();
     let all = json!([view, service, cluster, assigned]).to_string();

@@ -9,7 +9,6 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
-use swarm_client::api::text;
 use swarm_client::out;
 
 pub(crate) use self::config::CAPABILITIES;
@@ -36,7 +35,7 @@ pub(crate) fn main() -> ExitCode {
 
     // Even an error response needs a version. Echo the caller's if there is one.
     let version = match &input {
-        Ok(input) if !text(input, "/cniVersion").is_empty() => text(input, "/cniVersion"),
+        Ok(input) if !version_of(input).is_empty() => version_of(input),
         Ok(_) | Err(_) => NEWEST,
     };
     let version = truncated(version);
@@ -55,7 +54,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run(command: Command, input: &Value) -> Result<(), PluginError> {
-    check_version(command, text(input, "/cniVersion"))?;
+    check_version(command, version_of(input))?;
 
     // Validate only the target here, so that DEL and GC still work after an ADD with bad options.
     let target = Target::new(input)?;
@@ -71,6 +70,14 @@ fn run(command: Command, input: &Value) -> Result<(), PluginError> {
         Command::Gc => collect_garbage(&daemon, &target, input),
         Command::Version => Ok(()),
     }
+}
+
+/// The version decides how the rest is parsed, so it is read on its own.
+fn version_of(input: &Value) -> &str {
+    input
+        .get("cniVersion")
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }
 
 fn check_version(command: Command, version: &str) -> Result<(), PluginError> {
@@ -116,7 +123,7 @@ fn add(daemon: &Daemon, target: &Target, input: &Value) -> Result<Value, PluginE
 
     check_exists(&namespace)?;
     let attachment = daemon.attach(request)?;
-    let version = text(input, "/cniVersion");
+    let version = version_of(input);
     Ok(previous.extended(version, &attachment, &namespace, &config.resolver()))
 }
 
@@ -225,10 +232,11 @@ const fn status_code(error: &PluginError) -> u32 {
 #[cfg(any(test, fuzzing))]
 pub(crate) fn fuzz(mut input: Value) -> Result<(), PluginError> {
     let env = input.get_mut("env").map(Value::take).unwrap_or_default();
-    let args = Args::parse(text(&env, "/CNI_ARGS"))?;
-    let _ = (args.name(text(&env, "/CNI_CONTAINERID")), args.aliases());
+    let variable = |name| env.get(name).and_then(Value::as_str).unwrap_or_default();
+    let args = Args::parse(variable("CNI_ARGS"))?;
+    let _ = (args.name(variable("CNI_CONTAINERID")), args.aliases());
 
-    let version = text(&input, "/cniVersion");
+    let version = version_of(&input);
     check_version(Command::Add, version)?;
     let target = Target::new(&input)?;
     let config = Config::new(&input)?;

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use serde_json::Value;
-use swarm_client::api::{items, text};
 
 use super::InstallError;
 use crate::PLUGIN_NAME;
@@ -78,7 +77,7 @@ pub(super) fn is_own_link(path: &Path) -> bool {
 pub(super) fn write_config(path: &Path, config: &Value) -> Result<Change, InstallError> {
     for other in configs(path.parent().unwrap_or(path))? {
         let content = read(&other);
-        let has_same_name = text(&content, "/name") == text(config, "/name");
+        let has_same_name = content.get("name") == config.get("name");
         // Our own file may be overwritten, so it is not in the way.
         if other == path && is_marked(&content) {
             continue;
@@ -154,11 +153,15 @@ fn is_marked(config: &Value) -> bool {
 }
 
 fn uses_plugin(config: &Value) -> bool {
-    text(config, "/driver") == PLUGIN_NAME
-        || items(config, "/plugins")
-            .iter()
-            .chain([config])
-            .any(|plugin| text(plugin, "/type") == PLUGIN_NAME)
+    let chained = config.get("plugins").and_then(Value::as_array);
+    let types = chained
+        .into_iter()
+        .flatten()
+        .chain([config])
+        .filter_map(|plugin| plugin.get("type"));
+    types
+        .chain(config.get("driver"))
+        .any(|name| name == PLUGIN_NAME)
 }
 
 /// Like [`Path::exists`], but also true for a dangling symlink.

@@ -1,8 +1,8 @@
 //! `podman network create -d overlay`.
 
 use ipnet::IpNet;
-use serde_json::{Value, json};
-use swarm_client::api::{items, text};
+use serde_json::Value;
+use swarm_node::NetworkOptions;
 
 use super::network::Network;
 use crate::daemon::Daemon;
@@ -21,13 +21,11 @@ pub(super) fn create(mut definition: Value) -> Result<Value, PluginError> {
     let daemon = Daemon::new(wanted.option("socket"))?;
     let found = match daemon.network(name) {
         Err(error) if error.is_not_found() => {
-            let options = json!({
-                "Name": name,
-                "Encrypted": is_encrypted == Some(true),
-                "Internal": wanted.internal,
-                "Ipv6": wanted.ipv6_enabled,
-                "Subnets": subnets,
-            });
+            let mut options = NetworkOptions::new(name);
+            options.encrypted = is_encrypted == Some(true);
+            options.internal = wanted.internal;
+            options.ipv6 = wanted.ipv6_enabled;
+            options.subnets.clone_from(&subnets);
             daemon.ensure_network(&options).map_err(with_advice)?
         }
         found => found?,
@@ -42,7 +40,7 @@ pub(super) fn create(mut definition: Value) -> Result<Value, PluginError> {
     if let Some(fields) = definition.as_object_mut() {
         // Hide the subnets from Podman, or each host would allocate the same addresses from them.
         fields.remove("subnets");
-        fields.insert("internal".to_owned(), is_set(&found, "Internal").into());
+        fields.insert("internal".to_owned(), found.internal.into());
         fields.insert("ipv6_enabled".to_owned(), has_ipv6(&found).into());
     }
     Ok(definition)
@@ -78,9 +76,9 @@ fn difference(
     wanted: &Network,
     wants_encryption: Option<bool>,
     subnets: &[IpNet],
-    found: &Value,
+    found: &swarm_node::Network,
 ) -> Option<String> {
-    let is_encrypted = is_set(found, "Encrypted");
+    let is_encrypted = found.encrypted;
     for (differs, difference) in [
         (
             wants_encryption == Some(true) && !is_encrypted,
@@ -90,10 +88,7 @@ fn difference(
             wants_encryption == Some(false) && is_encrypted,
             "it is encrypted",
         ),
-        (
-            wanted.internal && !is_set(found, "Internal"),
-            "it is not internal",
-        ),
+        (wanted.internal && !found.internal, "it is not internal"),
         (wanted.ipv6_enabled && !has_ipv6(found), "it has no IPv6"),
     ] {
         if differs {
@@ -101,23 +96,12 @@ fn difference(
         }
     }
 
-    let existing = subnets_of(found);
+    let existing = &found.subnets;
     let missing = subnets.iter().find(|subnet| !existing.contains(subnet))?;
     let existing: Vec<String> = existing.iter().map(ToString::to_string).collect();
     Some(format!("it has {}, not {missing}", existing.join(" and ")))
 }
 
-fn is_set(network: &Value, flag: &str) -> bool {
-    network.get(flag) == Some(&Value::Bool(true))
-}
-
-fn has_ipv6(network: &Value) -> bool {
-    subnets_of(network).iter().any(|net| net.addr().is_ipv6())
-}
-
-fn subnets_of(network: &Value) -> Vec<IpNet> {
-    items(network, "/Subnets")
-        .iter()
-        .filter_map(|net| text(net, "").parse().ok())
-        .collect()
+fn has_ipv6(network: &swarm_node::Network) -> bool {
+    network.subnets.iter().any(|net| net.addr().is_ipv6())
 }

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
 use serde_json::Value;
-use swarm_client::api::text;
 use swarm_client::clock;
 use swarm_client::system_error::Context as _;
 
@@ -18,6 +17,7 @@ use super::PAUSE;
 use super::plugin::{Container, Operation};
 use super::testbed::Testbed;
 use crate::error::BenchError;
+use crate::json::text;
 
 /// Adds `count` containers on the worker, one at a time. Returns for each the milliseconds from the
 /// start of ADD until a container on the manager is connected to it.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use overlay_lab::Lab;
-use swarm_client::api::{Client, items};
+use swarm_client::api::Client;
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::system_error::Context as _;
 use swarm_demo::Processes;
@@ -14,6 +14,7 @@ use test_cluster::{Isolation, SubprocessNode};
 
 use crate::daemon::other_executable;
 use crate::error::BenchError;
+use crate::json::items;
 use crate::managers::host::wait_for_answer;
 
 pub(crate) struct Machine {

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use swarm_client::api::{Client, filters, items, number, text};
+use swarm_client::api::{Client, filters};
 use swarm_client::clock;
 use swarm_demo::{DemoError, wait_until};
 use tokio::time::sleep;
 
 use super::machine::Machine;
 use crate::error::BenchError;
+use crate::json::{items, number, text};
 use crate::managers::host::{api_error, join_swarm};
 
 pub(super) struct Swarm {

@@ -8,7 +8,6 @@ use clap::ValueEnum as _;
 use nix::sys::signal::Signal;
 use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Nft, Rule, Ruleset, TableKey, Verdict};
 use serde_json::json;
-use swarm_client::api::{items, text};
 use swarm_client::clock;
 use swarm_demo::{DemoError, wait_until};
 use tokio::time::sleep;
@@ -16,6 +15,7 @@ use tokio::time::sleep;
 use super::machine::Machine;
 use super::swarm::{RECOVERY_TIMEOUT, Role, Swarm, address, boot, running_tasks, wait_for_daemon};
 use crate::error::BenchError;
+use crate::json::{items, text};
 use crate::managers::host::{api_error, init_swarm, join_swarm};
 
 /// What happens to one machine, or to several.

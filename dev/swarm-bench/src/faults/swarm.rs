@@ -9,13 +9,14 @@ use std::time::Duration;
 use ipnet::IpNet;
 use overlay_lab::{Host, HttpClient, Lab, Load};
 use serde_json::{Value, json};
-use swarm_client::api::{Client, filters, items, text};
+use swarm_client::api::{Client, filters};
 use swarm_client::system_error::Context as _;
 use swarm_demo::{DemoError, wait_until};
 use tokio::time::timeout;
 
 use super::machine::{Machine, PREFIX_LEN};
 use crate::error::BenchError;
+use crate::json::{items, text};
 use crate::managers::host::{START_TIMEOUT, api_error, init_swarm, join_swarm};
 
 /// Four machines in one swarm, and a client outside of it.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use swarm_client::api::{Client, items, text};
+use swarm_client::api::Client;
 use swarm_client::clock;
 use swarm_demo::wait_until;
 use tokio::task::JoinSet;
@@ -15,6 +15,7 @@ use super::fault::Trial;
 use super::machine::Machine;
 use super::swarm::{RECOVERY_TIMEOUT, get};
 use crate::error::BenchError;
+use crate::json::{items, text};
 
 /// One writer for each manager.
 pub(super) struct Writers {

@@ -4,10 +4,11 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use serde_json::{Value, json};
-use swarm_client::api::{Client, filters, items, number, text};
+use swarm_client::api::{Client, filters};
 use swarm_demo::wait_until;
 
 use crate::error::BenchError;
+use crate::json::{items, number, text};
 use crate::managers::host::{START_TIMEOUT, api_error};
 
 /// The only task of a service.

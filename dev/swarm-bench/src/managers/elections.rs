@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use overlay_lab::Lab;
-use swarm_client::api::{Client, items, text};
+use swarm_client::api::Client;
 use swarm_client::{clock, out};
 use swarm_demo::{DemoError, wait_until};
 use tokio::task::JoinSet;
@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::host::ManagerHost;
 use super::load::{Connection, post};
 use crate::error::BenchError;
+use crate::json::{items, text};
 use crate::rows::{Row, format_number};
 
 /// Kills the leader of three managers `count` times, and as often after its link was cut.

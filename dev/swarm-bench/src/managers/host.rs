@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use overlay_lab::Lab;
 use serde_json::json;
-use swarm_client::api::{ApiError, Client, text};
-use swarm_client::cli::default_spec;
+use swarm_client::api::{ApiError, Client};
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::system_error::Context as _;
 use swarm_demo::{DemoError, Processes, wait_until};
 use test_cluster::{Isolation, SubprocessNode};
 
 use crate::error::BenchError;
+use crate::json::text;
 use crate::process::own_program;
 
 /// A host with a daemon.
@@ -178,7 +178,7 @@ pub(crate) async fn init_swarm(node: &Client, force_new_cluster: bool) -> Result
         "ListenAddr": "0.0.0.0:2377",
         "AdvertiseAddr": "eth1",
         "ForceNewCluster": force_new_cluster,
-        "Spec": default_spec(),
+        "Spec": {},
     });
     node.post("/swarm/init", &body)
         .await

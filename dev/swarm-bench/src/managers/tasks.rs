@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use overlay_lab::Lab;
-use swarm_client::api::{filters, items};
+use swarm_client::api::filters;
 use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::{DemoError, wait_until};
@@ -12,6 +12,7 @@ use swarm_demo::{DemoError, wait_until};
 use super::host::ManagerHost;
 use super::load::{Connection, post};
 use crate::error::BenchError;
+use crate::json::items;
 use crate::rows::{Row, format_number};
 
 /// Creates services with ten pending tasks each, and restarts the manager.

@@ -10,12 +10,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
-use swarm_client::api::{Client, items, text};
+use swarm_client::api::Client;
 use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::{Cluster, DemoError, Scenario, wait_until};
 
 use crate::error::BenchError;
+use crate::json::{items, text};
 use crate::rows::Row;
 use crate::swarms::{SwarmReport, run_with_swarms};
 

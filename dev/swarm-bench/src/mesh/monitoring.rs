@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use nix::time::ClockId;
-use swarm_client::api::{ApiError, Client, number, text};
+use swarm_client::api::{ApiError, Client};
 use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::{Cluster, DemoError, Process, Processes};
@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::changes::pid;
 use crate::error::BenchError;
+use crate::json::{number, text};
 use crate::rows::Row;
 
 /// Shares of one core, in percent.

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use overlay_lab::Lab;
-use swarm_client::api::{items, text};
 use swarm_client::{clock, out};
 use swarm_demo::{DemoError, wait_until};
 use tokio::time::sleep;
 
 use self::services::{create_network, run_service, wait_for_tasks};
 use crate::error::BenchError;
+use crate::json::{items, text};
 use crate::managers::host::{ManagerHost, START_TIMEOUT};
 use crate::rows::{RATIO, Row};
 use crate::swarms::{SwarmReport, run_with_swarms};

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use swarm_client::api::{Client, items};
+use swarm_client::api::Client;
 use swarm_demo::wait_until;
 use tokio::time::sleep;
 
 use crate::error::BenchError;
+use crate::json::items;
 use crate::managers::host::{START_TIMEOUT, api_error};
 
 pub(crate) async fn create_network(api: &Client, name: &str) -> Result<(), BenchError> {

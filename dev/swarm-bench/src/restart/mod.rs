@@ -14,7 +14,7 @@ use std::time::Duration;
 use overlay_lab::Lab;
 use overlay_linux::netns::NetNs;
 use serde_json::{Value, json};
-use swarm_client::api::{Client, items, text};
+use swarm_client::api::Client;
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
 use swarm_demo::{DemoError, wait_until};
@@ -22,6 +22,7 @@ use tokio::time::sleep;
 
 use self::requests::Load;
 use crate::error::BenchError;
+use crate::json::{items, text};
 use crate::managers::host::{ManagerHost, START_TIMEOUT, api_error};
 use crate::rows::Row;
 use crate::swarms::{SwarmReport, run_with_swarms};

@@ -7,7 +7,7 @@ mod applied;
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_dataplane::AccessPolicy;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use swarm_state::{
     NodeId, ServiceId, State,
     object::{Node, Service, TaskState},
@@ -18,7 +18,7 @@ pub use self::applied::AppliedPolicies;
 use self::applied::digest;
 
 /// The policies of a swarm, from `RawNode::policies`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct PolicyStatus {
     /// All services, ordered by name.
@@ -28,7 +28,7 @@ pub struct PolicyStatus {
 }
 
 /// The policy of one service.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct ServiceStatus {
     /// The name of the service.
@@ -48,7 +48,7 @@ pub struct ServiceStatus {
 }
 
 /// How far a service is protected.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Protection {
     /// It has no policy.
@@ -60,7 +60,7 @@ pub enum Protection {
 }
 
 /// Whether one node has applied the current policies.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct NodeStatus {
     /// The node's id.
@@ -74,7 +74,7 @@ pub struct NodeStatus {
 }
 
 /// What is known about the policies on a node.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Progress {
     /// Its kernel has all the current policies.

@@ -2,7 +2,7 @@
 //!
 //! Match on causes, kinds and outcomes. The texts are meant for humans, and may change in any release.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 pub use swarm_diagnosis::{
     Checkpoint, LinkState, Loss, Outcome, Step, StepKind, Trace, TraceRequest,
 };
@@ -12,7 +12,7 @@ use super::{Error, Node};
 use crate::Id;
 
 /// What all nodes of a cluster observe.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Diagnosis {
     /// All nodes, ordered by their names.
@@ -23,7 +23,7 @@ pub struct Diagnosis {
 }
 
 /// One node in a [`Diagnosis`].
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct NodeDiagnosis {
     /// The node's id.
@@ -35,7 +35,7 @@ pub struct NodeDiagnosis {
 }
 
 /// What one node observes.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Observations {
     /// Up to 50 of its [findings](Node::findings), in the words of the program that it runs in.
@@ -47,7 +47,7 @@ pub struct Observations {
 }
 
 /// The tunnel to another node, as the probes of this node see it.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Link {
     /// The node at the other end.

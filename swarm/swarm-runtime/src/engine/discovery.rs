@@ -10,7 +10,7 @@ use std::{
 };
 
 use overlay_linux::userns;
-use serde::Deserialize;
+use swarm_api::SystemVersion;
 use swarm_io::engine::{ApiVersion, Client, EngineError};
 
 use crate::status::EngineStatus;
@@ -107,7 +107,7 @@ impl Engine {
             socket: socket.to_owned(),
             version: None,
         };
-        let answer: Version = match client.get("/version").timeout(timeout).parse().await {
+        let answer: SystemVersion = match client.get("/version").timeout(timeout).parse().await {
             Ok(answer) => answer,
             Err(error) => return Some(Self::failed(socket, &explain(&error))),
         };
@@ -135,7 +135,6 @@ impl Engine {
         let is_podman = answer
             .components
             .iter()
-            .flatten()
             .any(|component| component.name.starts_with(PODMAN));
         let status = EngineStatus {
             socket: socket.to_owned(),
@@ -196,23 +195,6 @@ pub(super) fn explain(error: &EngineError) -> String {
         }
     };
     format!("{error}; {remedy}")
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Version {
-    version: String,
-    api_version: String,
-    #[serde(rename = "MinAPIVersion")]
-    min_api_version: String,
-    go_version: String,
-    components: Option<Vec<Component>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Component {
-    name: String,
 }
 
 /// Kept short, because a hung engine delays the daemon's startup by this long.

@@ -7,7 +7,7 @@ use nix::{
     unistd::Pid,
 };
 use serde::Deserialize;
-use serde_json::json;
+use swarm_api::{Created, ExecConfig, ExecStart};
 use swarm_io::{
     blocking,
     engine::{BodyReader, Client, EngineError},
@@ -15,7 +15,6 @@ use swarm_io::{
 use tokio::time::{sleep, timeout};
 
 use super::{
-    pause::Created,
     shared::lock,
     task::{Process, Task},
 };
@@ -43,10 +42,15 @@ pub(super) async fn exec(
         *lock(&task.stuck_exec) = None;
     }
 
-    let body = json!({"Cmd": command, "AttachStdout": true, "AttachStderr": true});
+    let body = ExecConfig {
+        cmd: command.to_vec(),
+        attach_stdout: true,
+        attach_stderr: true,
+        ..ExecConfig::default()
+    };
     let Created { id, .. } = client.post(&task.path("/exec")).json(&body).parse().await?;
     let start = client.post(&format!("/exec/{id}/start"));
-    let mut stream = start.json(&json!({"Detach": false})).stream().await?;
+    let mut stream = start.json(&ExecStart::default()).stream().await?;
 
     let mut output = Vec::new();
     let has_closed = match timeout(limit, read_output(&mut stream, &mut output)).await {

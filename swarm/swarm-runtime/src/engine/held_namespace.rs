@@ -11,7 +11,6 @@ use overlay_linux::{
     link::{Change, Netlink, Op, Route},
     netns::NetNs,
 };
-use serde_json::{Value, json};
 use swarm_io::blocking;
 use tokio::net::UnixStream;
 
@@ -20,7 +19,7 @@ use super::{
     discovery::{Engine, EngineChoice, PING_TIMEOUT},
     memory_dir::MemoryDir,
     pause,
-    pause_process::{Instructions, NETNS_SOCKET},
+    pause_process::NETNS_SOCKET,
     shared::Shared,
     start::{set_default_sysctls, set_sysctl},
 };
@@ -40,6 +39,22 @@ pub struct HeldNamespace {
     /// The state of a dummy node with no tasks, so that no runtime's sweep removes the container.
     shared: Arc<Shared>,
     key: String,
+}
+
+/// The settings with which the engine creates the namespace of a [`HeldNamespace`].
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct InitialNetwork {
+    /// Docker's `NetworkMode`: a network of the engine, or `none`.
+    pub mode: String,
+    /// The networks to list besides the mode, which Podman needs.
+    pub networks: Vec<String>,
+    /// The MAC address in the mode's network, or empty for any.
+    pub mac_address: String,
+    /// The upstreams of the engine's own DNS server.
+    pub dns_servers: Vec<String>,
+    /// Docker copies this to any container that joins the namespace.
+    pub domain_name: String,
 }
 
 impl HeldNamespace {
@@ -63,8 +78,7 @@ impl HeldNamespace {
     /// containers that join it inherit its hostname.
     ///
     /// With `engine_network`, the engine creates the namespace, so that the pause container can
-    /// also be connected to the engine's networks. The value holds the network fields of Docker's
-    /// create request, such as `HostConfig.NetworkMode`. See
+    /// also be connected to the engine's networks. See
     /// [`can_use_engine_network`](Self::can_use_engine_network).
     ///
     /// # Errors
@@ -73,7 +87,7 @@ impl HeldNamespace {
         &self,
         engine: &Path,
         hostname: &str,
-        engine_network: Option<&Value>,
+        engine_network: Option<InitialNetwork>,
     ) -> Result<String, RuntimeError> {
         let engine = connect(engine).await?;
         let launch = LaunchSpec {
@@ -83,20 +97,29 @@ impl HeldNamespace {
         };
 
         self.reset_files().await?;
-        let mut body = pause::create_request(&self.shared, &engine, &launch, None)
-            .await
-            .map_err(system_error("files for the pause container"))?;
+        let body = match engine_network {
+            Some(_) => pause::holder_request(&self.shared, &engine, &launch).await,
+            None => pause::create_request(&self.shared, &engine, &launch, None).await,
+        };
+        let mut body = body.map_err(system_error("files for the pause container"))?;
 
         // Podman starts the pause container automatically along with any container that joins it,
         // possibly without our involvement. That container must not end up in the host's network.
-        if engine.is_podman()
-            && let Some(mode) = body.pointer_mut("/HostConfig/NetworkMode")
-        {
-            *mode = "none".into();
+        if engine.is_podman() {
+            body.host_config.network_mode = "none".to_owned();
         }
 
-        if let Some(fields) = engine_network {
-            keep_engine_namespace(&mut body, fields);
+        if let Some(initial) = engine_network {
+            body.host_config.network_mode = initial.mode;
+            body.host_config.dns = initial.dns_servers;
+            body.mac_address = initial.mac_address;
+            body.domain_name = initial.domain_name;
+            for network in initial.networks {
+                body.networking_config
+                    .endpoints_config
+                    .entry(network)
+                    .or_default();
+            }
         }
 
         let created = pause::create(&self.shared, &engine.client, &self.key, &body).await;
@@ -247,31 +270,6 @@ pub(super) fn delete_default_route(netns: &NetNs, gateway: IpAddr) -> io::Result
 pub(super) fn disable_forwarding(netns: &NetNs) {
     set_sysctl(netns, "ipv4/ip_forward", "0");
     set_sysctl(netns, "ipv6/conf/all/forwarding", "0");
-}
-
-/// Changes the request for a pause container so that it stays in the networks that `fields` describe.
-pub(super) fn keep_engine_namespace(body: &mut Value, fields: &Value) {
-    let instructions = Instructions {
-        keeps_netns: true,
-        ..Instructions::default()
-    };
-
-    // The entrypoint is the program, its subcommand, and the instructions as JSON.
-    if let Some(argument) = body.pointer_mut("/Entrypoint/2") {
-        *argument = json!(instructions).to_string().into();
-    }
-    merge(body, fields);
-}
-
-fn merge(target: &mut Value, fields: &Value) {
-    match (target, fields) {
-        (Value::Object(target), Value::Object(fields)) => {
-            for (name, value) in fields {
-                merge(target.entry(name).or_insert(Value::Null), value);
-            }
-        }
-        (target, value) => *target = value.clone(),
-    }
 }
 
 async fn connect(socket: &Path) -> Result<Engine, RuntimeError> {

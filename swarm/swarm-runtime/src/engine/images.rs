@@ -7,12 +7,12 @@ use std::{
     time::Duration,
 };
 
-use serde::{Deserialize, de::IgnoredAny};
+use swarm_api::Image;
 use swarm_io::{
     engine::{Client, EngineError},
     files::{self, LoadError},
 };
-use swarm_state::spec::{HealthCheck, RegistryAuth};
+use swarm_state::spec::RegistryAuth;
 use tokio::time::{Instant, timeout_at};
 
 use super::{pull::Pulls, reference::Reference, shared::lock};
@@ -40,52 +40,16 @@ pub(super) struct ImageRequest<'a> {
     pub(super) progress: &'a (dyn Fn(String) + Sync),
 }
 
-/// The part of `GET /images/NAME/json` that the runtime needs.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Image {
-    id: String,
-    repo_tags: Option<Vec<String>>,
-    repo_digests: Option<Vec<String>>,
-    config: Option<ImageConfig>,
+fn has_tag(image: &Image) -> bool {
+    image.repo_tags.iter().any(|tag| !tag.contains('@'))
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ImageConfig {
-    healthcheck: Option<HealthCheck>,
-    volumes: Option<BTreeMap<String, IgnoredAny>>,
-}
-
-impl Image {
-    pub(super) fn health_check(self) -> Option<HealthCheck> {
-        self.config?.healthcheck
-    }
-
-    /// The absolute paths that the image declares with `VOLUME`.
-    pub(super) fn volumes(&self) -> Vec<String> {
-        self.config
-            .iter()
-            .flat_map(|config| &config.volumes)
-            .flat_map(BTreeMap::keys)
-            .map(|path| format!("/{}", path.trim_start_matches('/')))
-            .collect()
-    }
-
-    fn has_tag(&self) -> bool {
-        self.repo_tags
-            .iter()
-            .flatten()
-            .any(|tag| !tag.contains('@'))
-    }
-
-    fn digests(&self) -> BTreeSet<&str> {
-        self.repo_digests
-            .iter()
-            .flatten()
-            .filter_map(|name| Reference::parse(name).digest)
-            .collect()
-    }
+fn digests(image: &Image) -> BTreeSet<&str> {
+    image
+        .repo_digests
+        .iter()
+        .filter_map(|name| Reference::parse(name).digest)
+        .collect()
 }
 
 impl Images {
@@ -166,7 +130,7 @@ impl Images {
         let was_untagged = reference.digest.is_some() || reference.is_id();
         let pulled_id = self.last_pulled_id(reference).await;
         if let Some(local) = inspect(client, image).await?
-            && !(was_untagged && local.has_tag())
+            && !(was_untagged && has_tag(&local))
             && pulled_id.is_none_or(|id| id == local.id)
         {
             let path = format!("/images/{}", reference.local_name());
@@ -186,7 +150,7 @@ impl Images {
     async fn is_from_registry(&self, request: &ImageRequest<'_>, local: &Image) -> bool {
         // Docker's classic store only knows a digest from a pull or a push. Podman has one for every
         // image, and so does the containerd store, where it is also the ID.
-        let digests = local.digests();
+        let digests = digests(&local);
         if !request.is_podman && !digests.contains(local.id.as_str()) {
             return !digests.is_empty();
         }

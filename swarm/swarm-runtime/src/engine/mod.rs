@@ -47,7 +47,7 @@ mod tests;
 
 pub use config::EngineConfig;
 pub use discovery::EngineChoice;
-pub use held_namespace::{HeldNamespace, remove_default_route};
+pub use held_namespace::{HeldNamespace, InitialNetwork, remove_default_route};
 pub use options::check_spec;
 pub use own_mounts::{EtcDir, requested_mount_source};
 pub use pause::network_holder_name;

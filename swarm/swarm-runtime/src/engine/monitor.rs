@@ -1,14 +1,13 @@
 //! Monitors the engine's health and follows its container events.
 
 use std::{
-    collections::BTreeMap,
     convert::Infallible,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use serde::Deserialize;
 use serde_json::json;
+use swarm_api::Event;
 use swarm_io::{
     engine::{Client, EngineError},
     tick,
@@ -199,19 +198,6 @@ fn handle_event(shared: &Shared, event: &Event) {
         }
         _ => {}
     }
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Event {
-    action: String,
-    actor: Actor,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Actor {
-    attributes: BTreeMap<String, String>,
 }
 
 const PING_INTERVAL: Duration = Duration::from_secs(2);

@@ -12,7 +12,7 @@ use std::{
 };
 
 use overlay_linux::resolv_conf::ResolvConf;
-use serde_json::{Value, json};
+use swarm_api::ContainerConfig;
 use swarm_io::{
     blocking,
     engine::{EngineError, LONG_TIMEOUT},
@@ -89,11 +89,9 @@ async fn probe(shared: &Arc<Shared>, engine: &Engine) -> Result<NameDefaults, Ru
     // Podman adds this name automatically, but Docker has to be asked. A dockerd without a default
     // bridge rejects `host-gateway`, so we retry without it.
     let mut with_gateway = body.clone();
-    if let Some(Value::Object(config)) = with_gateway.get_mut("HostConfig")
-        && !engine.is_podman()
-    {
+    if !engine.is_podman() {
         let entry = format!("{GATEWAY_NAME}:host-gateway");
-        config.insert("ExtraHosts".to_owned(), json!([entry]));
+        with_gateway.host_config.extra_hosts.push(entry);
     }
     let result = match run(shared, engine, &key, &with_gateway).await {
         Err(EngineError::Refused { .. }) => run(shared, engine, &key, &body).await,
@@ -105,7 +103,12 @@ async fn probe(shared: &Arc<Shared>, engine: &Engine) -> Result<NameDefaults, Ru
 }
 
 /// Runs the container until it exits.
-async fn run(shared: &Shared, engine: &Engine, key: &str, body: &Value) -> Result<(), EngineError> {
+async fn run(
+    shared: &Shared,
+    engine: &Engine,
+    key: &str,
+    body: &ContainerConfig,
+) -> Result<(), EngineError> {
     let client = &engine.client;
 
     // An interrupted probe may have left a container with this name.

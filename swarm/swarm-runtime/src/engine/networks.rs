@@ -3,11 +3,9 @@
 //! An instance is an ordinary network of the engine with the same name. It is created on first use, and
 //! lasts as long as the swarm's network.
 
-use std::collections::BTreeMap;
-
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use swarm_api::NetworkView;
 use swarm_io::engine::{Client, EngineError};
+use swarm_state::spec::{ConfigFrom, NetworkSpec};
 
 use super::{
     shared::{NODE_LABEL, Shared},
@@ -32,14 +30,16 @@ pub(super) async fn create(
         .find(|listed| listed.config_only && Some(listed.name.as_str()) == source);
 
     if let Some(present) = all.iter().find(|listed| listed.name == *name) {
-        let Some(id) = present.instance_of(shared) else {
+        let Some(id) = instance_of(present, shared) else {
             return Err(engine_error(CREATE)(format!(
                 "this node already has a local network named {name}; remove one of the two"
             )));
         };
 
         let is_same = *id == network.id;
-        if is_same && config.is_none_or(|config| present.label(CONFIG_LABEL) == Some(&config.id)) {
+        if is_same
+            && config.is_none_or(|config| present.labels.get(CONFIG_LABEL) == Some(&config.id))
+        {
             return Ok(());
         }
 
@@ -69,11 +69,7 @@ pub(super) async fn retain(
 ) -> Result<(), EngineError> {
     let _one_at_a_time = shared.networks.lock().await;
     let mut stale = list(client).await?;
-    stale.retain(|listed| {
-        listed
-            .instance_of(shared)
-            .is_some_and(|id| !ids.contains(id))
-    });
+    stale.retain(|listed| instance_of(listed, shared).is_some_and(|id| !ids.contains(id)));
 
     // Tasks that have just ended may still be connected. If one remains, the engine will say so.
     let _ = sweep::sweep(shared, client).await;
@@ -85,60 +81,47 @@ pub(super) async fn retain(
     result
 }
 
-fn create_request(shared: &Shared, network: &NetworkDefinition, config: Option<&Listed>) -> Value {
+fn create_request(
+    shared: &Shared,
+    network: &NetworkDefinition,
+    config: Option<&NetworkView>,
+) -> NetworkSpec {
     let mut spec = network.spec.clone();
     spec.scope.clear();
-    spec.extra = Map::from_iter([("CheckDuplicate".to_owned(), true.into())]);
+    spec.config_from = ConfigFrom::default();
+    spec.check_duplicate = true;
     spec.labels.insert(NODE_LABEL.to_owned(), shared.node());
     spec.labels
         .insert(NETWORK_LABEL.to_owned(), network.id.clone());
     let Some(config) = config else {
-        return json!(spec);
+        return spec;
     };
 
     // We copy the configuration, because dockerd allows no labels on a network with `ConfigFrom`.
     spec.labels
         .insert(CONFIG_LABEL.to_owned(), config.id.clone());
-    let mut body = json!(spec);
-    for field in ["IPAM", "Options", "EnableIPv4", "EnableIPv6"] {
-        if let (Some(body), Some(value)) = (body.as_object_mut(), config.settings.get(field)) {
-            body.insert(field.to_owned(), value.clone());
-        }
+    NetworkSpec {
+        ipam: Some(config.ipam.clone()),
+        options: config.options.clone(),
+        enable_ipv4: config.enable_ipv4.or(spec.enable_ipv4),
+        enable_ipv6: Some(config.enable_ipv6),
+        ..spec
     }
-    body
 }
 
-async fn list(client: &Client) -> Result<Vec<Listed>, EngineError> {
+async fn list(client: &Client) -> Result<Vec<NetworkView>, EngineError> {
     client.get("/networks").parse().await
 }
 
-async fn remove(client: &Client, network: &Listed) -> Result<(), EngineError> {
+async fn remove(client: &Client, network: &NetworkView) -> Result<(), EngineError> {
     let request = client.delete(&format!("/networks/{}", network.id));
     request.send().await.map(drop)
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Listed {
-    id: String,
-    name: String,
-    #[serde(default)]
-    config_only: bool,
-    labels: Option<BTreeMap<String, String>>,
-    #[serde(flatten)]
-    settings: Map<String, Value>,
-}
-
-impl Listed {
-    /// The id of the swarm's network, if this node has created this one.
-    fn instance_of(&self, shared: &Shared) -> Option<&String> {
-        let id = self.label(NETWORK_LABEL)?;
-        (*self.label(NODE_LABEL)? == shared.node()).then_some(id)
-    }
-
-    fn label(&self, key: &str) -> Option<&String> {
-        self.labels.as_ref()?.get(key)
-    }
+/// The id of the swarm's network, if this node has created this one.
+fn instance_of<'a>(network: &'a NetworkView, shared: &Shared) -> Option<&'a String> {
+    let id = network.labels.get(NETWORK_LABEL)?;
+    (*network.labels.get(NODE_LABEL)? == shared.node()).then_some(id)
 }
 
 /// The label with the network's id in the swarm.

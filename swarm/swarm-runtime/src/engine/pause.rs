@@ -14,12 +14,12 @@ use std::{
 };
 
 use overlay_linux::netns::NetNs;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use swarm_api::{ContainerConfig, Created, HostConfig, Image, LogConfig};
 use swarm_io::{
     blocking,
     engine::{Client, EngineError, LONG_TIMEOUT},
 };
+use swarm_state::spec::{BindOptions, Mount};
 use tokio::{io::AsyncReadExt, net::UnixListener};
 
 use super::{
@@ -38,14 +38,6 @@ use crate::{
 pub(super) struct Pause {
     /// Whether the engine's processes exist in the daemon's PID namespace.
     pub(super) is_visible: bool,
-}
-
-/// The response to creating a container or an exec instance.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Created {
-    pub(super) id: String,
-    pub(super) warnings: Option<Vec<String>>,
 }
 
 /// Creates and starts a task's pause container. If `api_socket` is given, the container proxies to
@@ -171,7 +163,7 @@ pub(super) async fn create(
     shared: &Shared,
     client: &Client,
     task: &str,
-    body: &Value,
+    body: &ContainerConfig,
 ) -> Result<String, EngineError> {
     let name = name(task);
     match create_container(client, &name, body).await {
@@ -183,7 +175,7 @@ pub(super) async fn create(
     // others see it when they check again under the lock.
     let one_at_a_time = shared.pause_image.lock().await;
     let image = client.get(&format!("/images/{IMAGE}/json"));
-    if image.find::<Value>().await?.is_none() {
+    if image.find::<Image>().await?.is_none() {
         client
             .post("/images/create")
             .query("fromSrc", "-")
@@ -201,12 +193,12 @@ pub(super) async fn create(
 pub(super) async fn create_container(
     client: &Client,
     name: &str,
-    body: &Value,
+    body: &ContainerConfig,
 ) -> Result<String, EngineError> {
     let request = client.post("/containers/create").query("name", name);
     let created: Created = request.json(body).timeout(LONG_TIMEOUT).parse().await?;
 
-    for warning in created.warnings.unwrap_or_default() {
+    for warning in created.warnings {
         tracing::warn!(
             container = name,
             warning,
@@ -221,7 +213,7 @@ pub(super) async fn create_request(
     engine: &Engine,
     launch: &LaunchSpec,
     api_socket: Option<&Path>,
-) -> io::Result<Value> {
+) -> io::Result<ContainerConfig> {
     let shared = Arc::clone(shared);
     let engine = engine.clone();
     let launch = launch.clone();
@@ -234,27 +226,23 @@ pub(super) async fn probe_request(
     shared: &Arc<Shared>,
     engine: &Engine,
     key: &str,
-) -> io::Result<Value> {
+) -> io::Result<ContainerConfig> {
     let launch = LaunchSpec {
         task: key.to_owned(),
         ..LaunchSpec::default()
     };
-    let instructions = serde_json::to_string(&Instructions {
+    let instructions = Instructions {
         is_probe: true,
         ..Instructions::default()
-    })?;
+    };
 
     let mut body = create_request(shared, engine, &launch, None).await?;
-    if let Some(entrypoint) = body.get_mut("Entrypoint") {
-        *entrypoint = json!([PROGRAM, process::COMMAND, instructions]);
-    }
+    body.entrypoint = entrypoint(&instructions)?;
 
     // Opt out of `userns-remap`. Tasks cannot run under it, but `docker network connect` still
     // needs the probe.
-    if let Some(Value::Object(config)) = body.get_mut("HostConfig")
-        && !engine.is_podman()
-    {
-        config.insert("UsernsMode".to_owned(), "host".into());
+    if !engine.is_podman() {
+        body.host_config.userns_mode = "host".to_owned();
     }
     Ok(body)
 }
@@ -265,11 +253,11 @@ fn request_body(
     engine: &Engine,
     launch: &LaunchSpec,
     api_socket: Option<&Path>,
-) -> io::Result<Value> {
+) -> io::Result<ContainerConfig> {
     let memory = shared.memory_dir(&launch.task);
     let mut mounts = vec![
         bind(&own_executable()?, PROGRAM),
-        json!({"Type": "bind", "Source": memory.path().to_string_lossy(), "Target": process::DIR}),
+        Mount::bind(&memory.path().to_string_lossy(), process::DIR, false),
     ];
 
     // The image is empty, so our executable needs the host's shared libraries.
@@ -291,13 +279,13 @@ fn request_body(
     // Mount the directory rather than the socket, which is recreated whenever the daemon restarts.
     if let Some(socket) = api_socket {
         let socket = std::path::absolute(socket)?;
-        mounts.push(json!({
-            "Type": "bind",
-            "Source": socket.parent().unwrap_or(&socket).to_string_lossy(),
-            "Target": API_DIR,
-            "ReadOnly": true,
-            "BindOptions": {"NonRecursive": true},
-        }));
+        mounts.push(Mount {
+            bind_options: Some(BindOptions {
+                non_recursive: true,
+                ..BindOptions::default()
+            }),
+            ..bind(socket.parent().unwrap_or(&socket), API_DIR)
+        });
 
         instructions.api = Some(ApiRelay {
             target: Path::new(API_DIR).join(socket.file_name().unwrap_or_default()),
@@ -310,26 +298,55 @@ fn request_body(
 
     // Under Docker, the task inherits this container's hostname. `host` is the cheapest network
     // mode in which `docker stats` still works for the task.
-    Ok(json!({
-        "Image": format!("{IMAGE}:latest"),
-        "Hostname": launch.hostname,
-        "Entrypoint": [PROGRAM, process::COMMAND, serde_json::to_string(&instructions)?],
-        "Labels": labels,
-        "StopSignal": "SIGKILL",
-        "HostConfig": {
-            "NetworkMode": "host",
-            "Init": false,
-            "CapDrop": ["ALL"],
-            "CapAdd": ["SYS_ADMIN", "CHOWN", "DAC_OVERRIDE"],
-            "SecurityOpt": ["label=disable"],
-            "LogConfig": {"Type": "none"},
-            "Mounts": mounts,
+    Ok(ContainerConfig {
+        image: format!("{IMAGE}:latest"),
+        hostname: launch.hostname.clone(),
+        entrypoint: entrypoint(&instructions)?,
+        labels,
+        stop_signal: "SIGKILL".to_owned(),
+        host_config: HostConfig {
+            network_mode: "host".to_owned(),
+            init: Some(false),
+            cap_drop: vec!["ALL".to_owned()],
+            cap_add: ["SYS_ADMIN", "CHOWN", "DAC_OVERRIDE"]
+                .map(str::to_owned)
+                .into(),
+            security_opt: vec!["label=disable".to_owned()],
+            log_config: LogConfig {
+                driver: "none".to_owned(),
+                ..LogConfig::default()
+            },
+            mounts,
+            ..HostConfig::default()
         },
-    }))
+        ..ContainerConfig::default()
+    })
 }
 
-fn bind(source: &Path, target: &str) -> Value {
-    json!({"Type": "bind", "Source": source.to_string_lossy(), "Target": target, "ReadOnly": true})
+/// The request for a pause container that stays in the namespace that the engine creates for it.
+pub(super) async fn holder_request(
+    shared: &Arc<Shared>,
+    engine: &Engine,
+    launch: &LaunchSpec,
+) -> io::Result<ContainerConfig> {
+    let mut body = create_request(shared, engine, launch, None).await?;
+    body.entrypoint = entrypoint(&Instructions {
+        keeps_netns: true,
+        ..Instructions::default()
+    })?;
+    Ok(body)
+}
+
+fn entrypoint(instructions: &Instructions) -> io::Result<Vec<String>> {
+    Ok(vec![
+        PROGRAM.to_owned(),
+        process::COMMAND.to_owned(),
+        serde_json::to_string(instructions)?,
+    ])
+}
+
+fn bind(source: &Path, target: &str) -> Mount {
+    Mount::bind(&source.to_string_lossy(), target, true)
 }
 
 /// The path of our executable. If an upgrade has replaced it, this refers to the new file.

@@ -7,6 +7,7 @@
 use std::{io, sync::Arc};
 
 use overlay_linux::netns::NetNs;
+use swarm_api::ContainerDetails;
 use swarm_io::{Spawner, blocking, files::LoadError};
 
 use super::{
@@ -14,8 +15,7 @@ use super::{
     memory_dir::MemoryDir,
     pause,
     shared::Shared,
-    supervisor::{self, Inspection},
-    sweep,
+    supervisor, sweep,
     task::{CONTAINER_FILE, Container, Process, State, Task},
 };
 use crate::{
@@ -152,7 +152,8 @@ async fn ask_engine(
         .get(&format!("/containers/{id}/json"))
         .find()
         .await;
-    let Some(Inspection { state, config }) = inspection.map_err(engine_error(ASK))? else {
+    let Some(ContainerDetails { state, config, .. }) = inspection.map_err(engine_error(ASK))?
+    else {
         return Ok(None);
     };
 
@@ -161,7 +162,7 @@ async fn ask_engine(
         id,
         pid: state.pid,
         process: netns.and_then(|netns| Process::find_in(&netns, state.pid)),
-        stop_signal: config.stop_signal.unwrap_or_default(),
+        stop_signal: config.stop_signal,
         has_tty: config.tty,
     }))
 }

@@ -22,8 +22,7 @@ use super::{
     discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
     exec,
     images::{ImageRequest, Images},
-    monitor, name_probe, networks,
-    options::{self, Options},
+    monitor, name_probe, networks, options,
     own_mounts::EtcDir,
     recovery,
     shared::{Shared, lock, saved_socket},
@@ -188,13 +187,14 @@ impl EngineRuntime {
         if let Some(reason) = engine.status.incompatibility {
             return Err(RuntimeError::Unsupported { reason });
         }
-        let requested = Options::parse(&launch.spec)?.container.mounts;
-        for mount in &requested {
+        options::check_spec(&launch.spec)?;
+        let requested = launch.spec.mounts();
+        for mount in requested {
             mounts::check_support(&engine, mount)?;
         }
 
         // Ask before the pull, during which another task may create the same volumes.
-        let mut new_volumes = mounts::missing_volumes(&engine, &requested).await;
+        let mut new_volumes = mounts::missing_volumes(&engine, requested).await;
 
         let images = options::images(launch);
         let mut prepared = PreparedTask::default();
@@ -216,8 +216,8 @@ impl EngineRuntime {
             };
             let found = self.images.get(&request).await?;
             if is_own {
-                new_volumes.extend(mounts::image_volumes(&found, &requested));
-                prepared.health_check = found.health_check();
+                new_volumes.extend(mounts::image_volumes(&found, requested));
+                prepared.health_check = found.config.health_check;
             }
         }
 

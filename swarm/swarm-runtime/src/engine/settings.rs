@@ -6,9 +6,8 @@ use std::{
     time::Duration,
 };
 
-use serde::Deserialize;
+use swarm_api::SystemInfo;
 use swarm_io::{engine::EngineError, files};
-use swarm_state::spec::GenericResource;
 
 use super::discovery::Engine;
 use crate::status::EngineStatus;
@@ -17,9 +16,10 @@ use crate::status::EngineStatus;
 pub(super) async fn update(engine: &mut Engine) -> Result<(), EngineError> {
     if !engine.is_podman() {
         let request = engine.client.get("/info").timeout(TIMEOUT);
-        let mut info = request.parse::<Info>().await?;
-        engine.root_dir = info.docker_root_dir.take();
-        info.apply(&mut engine.status);
+        let info = request.parse::<SystemInfo>().await?;
+        engine.root_dir =
+            (!info.docker_root_dir.is_empty()).then(|| PathBuf::from(&info.docker_root_dir));
+        apply(info, &mut engine.status);
     }
     Ok(())
 }
@@ -54,56 +54,32 @@ pub(super) async fn save_labels(data_dir: &Path, labels: &BTreeMap<String, Strin
     }
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct SwarmMode {
-    local_node_state: String,
-}
+fn apply(info: SystemInfo, status: &mut EngineStatus) {
+    status.generic_resources = info.generic_resources;
+    status.labels = info
+        .labels
+        .iter()
+        .filter_map(|label| label.split_once('='))
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect();
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Info {
-    docker_root_dir: Option<PathBuf>,
-    swarm: Option<SwarmMode>,
-    labels: Option<Vec<String>>,
-    security_options: Option<Vec<String>>,
-    generic_resources: Option<Vec<serde_json::Value>>,
-}
+    status.is_in_swarm_mode = info.swarm.is_member();
 
-impl Info {
-    fn apply(self, status: &mut EngineStatus) {
-        let resources = self.generic_resources.iter().flatten();
-        status.generic_resources = resources.filter_map(GenericResource::from_json).collect();
-
-        let labels = self.labels.iter().flatten();
-        status.labels = labels
-            .filter_map(|label| label.split_once('='))
-            .map(|(key, value)| (key.to_owned(), value.to_owned()))
-            .collect();
-
-        let state = self
-            .swarm
-            .as_ref()
-            .map(|swarm| swarm.local_node_state.as_str());
-        status.is_in_swarm_mode = !matches!(state, None | Some("" | "inactive"));
-
-        // In both modes, a pause container lacks the privileges to enter our namespace.
-        let setting =
-            self.security_options
-                .iter()
-                .flatten()
-                .find_map(|option| match option.as_str() {
-                    "name=userns" => Some("userns-remap"),
-                    "name=rootless" => Some("rootless"),
-                    _ => None,
-                });
-        status.incompatibility = setting.map(|setting| {
-            format!(
-                "dockerd runs with the setting {setting}, under which its containers cannot join \
-                 the swarm's networks"
-            )
+    // In both modes, a pause container lacks the privileges to enter our namespace.
+    let setting = info
+        .security_options
+        .iter()
+        .find_map(|option| match option.as_str() {
+            "name=userns" => Some("userns-remap"),
+            "name=rootless" => Some("rootless"),
+            _ => None,
         });
-    }
+    status.incompatibility = setting.map(|setting| {
+        format!(
+            "dockerd runs with the setting {setting}, under which its containers cannot join \
+                 the swarm's networks"
+        )
+    });
 }
 
 const LABELS_FILE: &str = "engine-labels.json";
@@ -111,7 +87,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -119,7 +95,7 @@ mod tests {
     fn labels_are_split_once_and_userns_remap_is_named() {
         let info = json!({"Labels": ["a=b=c"], "SecurityOptions": ["name=seccomp", "name=userns"]});
         let mut status = EngineStatus::default();
-        Info::deserialize(info).unwrap().apply(&mut status);
+        apply(from_value(info).unwrap(), &mut status);
 
         assert_eq!(status.labels, [("a".to_owned(), "b=c".to_owned())].into());
         assert!(status.incompatibility.unwrap().contains("userns-remap"));

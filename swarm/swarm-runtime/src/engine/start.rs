@@ -3,23 +3,25 @@
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use overlay_linux::netns::NetNs;
+use swarm_api::ContainerDetails;
 use swarm_io::{
     Spawner, blocking,
     engine::LONG_TIMEOUT,
     socket_paths::{is_default_socket, is_engine_socket},
 };
+use swarm_state::spec::{ContainerSpec, MountKind};
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use super::{
     create_request::{CreateRequest, fixed_hostname},
     discovery::Engine,
-    options::{Options, mounts::MountKind},
+    options::check_spec,
     own_mounts::EtcDir,
     pause::{self, Pause},
     settings::save_labels,
     shared::{Shared, save_socket},
-    supervisor::{self, Inspection},
+    supervisor,
     task::{CONTAINER_FILE, Container, LOST, Process, State, Task},
 };
 use crate::{
@@ -44,7 +46,7 @@ pub(super) async fn start(
     }
 
     let engine = shared.require_engine().await?;
-    let options = Options::parse(&launch.spec)?;
+    check_spec(&launch.spec)?;
     let netns = netns
         .try_clone()
         .map_err(system_error("network namespace"))?;
@@ -62,7 +64,7 @@ pub(super) async fn start(
         task,
         engine,
         launch: launch.clone(),
-        options,
+        container: launch.spec.container_spec.clone().unwrap_or_default(),
         netns: Arc::new(netns),
         may_run: false,
     };
@@ -127,7 +129,7 @@ struct Starter {
     task: Arc<Task>,
     engine: Engine,
     launch: LaunchSpec,
-    options: Options,
+    container: ContainerSpec,
     netns: Arc<NetNs>,
     /// Whether the engine may have started the container.
     may_run: bool,
@@ -192,7 +194,7 @@ impl Starter {
         self.may_run = true;
 
         let inspection = client.get(&format!("/containers/{id}/json")).parse().await;
-        let Inspection { state, config } = inspection.map_err(engine_error(START))?;
+        let ContainerDetails { state, config, .. } = inspection.map_err(engine_error(START))?;
 
         let process = if pause.is_visible {
             Process::find_in(&self.netns, state.pid)
@@ -203,8 +205,8 @@ impl Starter {
             id,
             pid: state.pid,
             process,
-            stop_signal: config.stop_signal.unwrap_or_default(),
-            has_tty: self.options.container.tty,
+            stop_signal: config.stop_signal,
+            has_tty: self.container.tty,
         };
 
         // Save the record before reporting success, because a restarted daemon kills any container
@@ -259,7 +261,7 @@ impl Starter {
             shared,
             engine,
             launch,
-            options: &self.options,
+            container: &self.container,
             task: &self.task,
             api_sources: &api_sources,
         };
@@ -279,8 +281,8 @@ impl Starter {
         if engine.is_podman() {
             pause = Some(pause::start(shared, engine, &launch, &self.netns, api_socket).await?);
         }
-        body.set_network_of(&pause::name(&launch.task));
-        let id = pause::create_container(&engine.client, &self.task.name, &body.into())
+        body.host_config.network_mode = format!("container:{}", pause::name(&launch.task));
+        let id = pause::create_container(&engine.client, &self.task.name, &body)
             .await
             .map_err(engine_error("create the container"))?;
 
@@ -304,7 +306,7 @@ impl Starter {
 
     /// The bind mount sources that mean Docker's socket, where tasks expect to find the swarm's API.
     async fn api_sources(&self) -> Vec<String> {
-        let mounts = &self.options.container.mounts;
+        let mounts = &self.container.mounts;
         let mut sources: Vec<String> = mounts
             .iter()
             .filter(|mount| mount.kind() == Some(MountKind::Bind))

@@ -6,7 +6,7 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use nix::sys::signal::Signal;
-use serde::Deserialize;
+use swarm_api::{ContainerDetails, ContainerState};
 use swarm_io::engine::{Client, EngineError};
 use tokio::time::{sleep, timeout};
 
@@ -17,32 +17,6 @@ use super::{
     task::{LOST, Task},
 };
 use crate::{ExitCause, process::parse_signal, task_runtime::TaskExit};
-
-/// The part of `GET /containers/ID/json` that the runtime needs.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct Inspection {
-    pub(super) state: ContainerState,
-    pub(super) config: ContainerConfig,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct ContainerState {
-    status: String,
-    pub(super) pid: u32,
-    exit_code: i32,
-    #[serde(default, rename = "OOMKilled")]
-    is_oom_killed: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct ContainerConfig {
-    pub(super) stop_signal: Option<String>,
-    #[serde(default)]
-    pub(super) tty: bool,
-}
 
 /// Waits for a task's container to exit and records the result.
 pub(super) async fn run(shared: Arc<Shared>, task: Arc<Task>) {
@@ -118,7 +92,7 @@ async fn ask_engine(shared: &Shared, task: &Task) -> TaskExit {
     loop {
         let client = shared.working_engine().await.client;
         let inspection = match client.get(&task.path("/json")).find().await {
-            Ok(Some(Inspection { state, .. })) => state,
+            Ok(Some(ContainerDetails { state, .. })) => state,
             Ok(None) => return LOST,
             Err(error) => {
                 tracing::debug!(task = task.id, %error, "cannot inspect a container");
@@ -168,7 +142,7 @@ async fn exit_of(task: &Task, state: &ContainerState) -> Option<TaskExit> {
     let kill = task.state.borrow().kill;
     let cause = if code == 0 {
         ExitCause::Program
-    } else if state.is_oom_killed {
+    } else if state.oom_killed {
         ExitCause::OutOfMemory
     } else if code == KILLED_CODE
         && let Some(cause) = kill

@@ -3,11 +3,11 @@
 //! This is the only place where task containers are removed, so it makes no difference whether the
 //! task went away just now, before a crash, or while the engine was down.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, thread, time::Duration};
+use std::{path::Path, sync::Arc, thread, time::Duration};
 
 use futures_util::{StreamExt, stream};
-use serde::Deserialize;
 use serde_json::json;
+use swarm_api::ContainerSummary;
 use swarm_io::engine::{Client, EngineError};
 use tokio::time::{sleep, timeout};
 
@@ -102,12 +102,12 @@ pub(super) async fn find_container(
     task: &str,
 ) -> Result<Option<String>, EngineError> {
     let found = list(shared, client).await?.into_iter().find(|container| {
-        container.task() == Some(task) && !container.labels.contains_key(ROLE_LABEL)
+        task_of(container) == Some(task) && !container.labels.contains_key(ROLE_LABEL)
     });
     Ok(found.map(|container| container.id))
 }
 
-async fn list(shared: &Shared, client: &Client) -> Result<Vec<Listed>, EngineError> {
+async fn list(shared: &Shared, client: &Client) -> Result<Vec<ContainerSummary>, EngineError> {
     let label = format!("{NODE_LABEL}={}", shared.node());
     client
         .get("/containers/json")
@@ -117,8 +117,12 @@ async fn list(shared: &Shared, client: &Client) -> Result<Vec<Listed>, EngineErr
         .await
 }
 
-async fn clean_up(shared: &Shared, client: &Client, container: Listed) -> Result<(), EngineError> {
-    let Some(task) = container.task() else {
+async fn clean_up(
+    shared: &Shared,
+    client: &Client,
+    container: ContainerSummary,
+) -> Result<(), EngineError> {
+    let Some(task) = task_of(&container) else {
         return Ok(());
     };
 
@@ -152,24 +156,13 @@ async fn clean_up(shared: &Shared, client: &Client, container: Listed) -> Result
     }
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Listed {
-    id: String,
-    names: Vec<String>,
-    state: String,
-    labels: BTreeMap<String, String>,
-}
-
-impl Listed {
-    /// The task that this container belongs to. The name has to match too, because a user's
-    /// container can inherit our labels through `docker commit`.
-    fn task(&self) -> Option<&str> {
-        let task = self.labels.get(TASK_LABEL)?;
-        let suffix = format!(".{task}");
-        let has_name = self.names.iter().any(|name| name.ends_with(&suffix));
-        has_name.then_some(task)
-    }
+/// The task that this container belongs to. The name has to match too, because a user's
+/// container can inherit our labels through `docker commit`.
+fn task_of(container: &ContainerSummary) -> Option<&str> {
+    let task = container.labels.get(TASK_LABEL)?;
+    let suffix = format!(".{task}");
+    let has_name = container.names.iter().any(|name| name.ends_with(&suffix));
+    has_name.then_some(task)
 }
 
 const BATCH_DELAY: Duration = Duration::from_millis(100);

@@ -5,22 +5,18 @@
 //! It has the task's label, and is swept when the task ends.
 
 use std::{
-    collections::BTreeMap,
     io,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
 use overlay_linux::netns::NetNs;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use swarm_api::{ConnectRequest, ContainerDetails, EndpointSettings};
 use swarm_io::blocking;
 
 use super::{
     discovery::Engine,
-    held_namespace::{
-        HeldNamespace, delete_default_route, disable_forwarding, keep_engine_namespace,
-    },
+    held_namespace::{HeldNamespace, delete_default_route, disable_forwarding},
     networks, pause,
     shared::{Shared, lock, save_socket},
     sweep,
@@ -100,20 +96,20 @@ async fn create_holder(
         hostname: launch.hostname.clone(),
         ..LaunchSpec::default()
     };
-    let mut body = pause::create_request(shared, engine, &holder, None)
+    let mut body = pause::holder_request(shared, engine, &holder)
         .await
         .map_err(system_error(HOLDER))?;
 
     // The service's DNS servers become the upstreams of the engine's.
     let container = launch.spec.container_spec.as_ref();
     let dns = container.and_then(|container| container.dns_config.as_ref());
-    let name = first.spec.name.as_str();
-    let fields = json!({
-        "Labels": shared.labels(&launch.task),
-        "HostConfig": {"NetworkMode": name, "Dns": dns.map(|dns| &dns.nameservers)},
-        "NetworkingConfig": {"EndpointsConfig": {name: endpoint_config(launch, first)}},
-    });
-    keep_engine_namespace(&mut body, &fields);
+    body.host_config.dns = dns.map(|dns| dns.nameservers.clone()).unwrap_or_default();
+
+    let name = &first.spec.name;
+    body.labels.append(&mut shared.labels(&launch.task));
+    body.host_config.network_mode.clone_from(name);
+    body.networking_config.endpoints_config =
+        [(name.clone(), endpoint_config(launch, first))].into();
 
     let client = &engine.client;
     let created = pause::create(shared, client, key, &body).await;
@@ -121,7 +117,7 @@ async fn create_holder(
 
     // Before API 1.44, a container can only be created with one network.
     for network in others {
-        let body = json!({"Container": id, "EndpointConfig": endpoint_config(launch, network)});
+        let body = ConnectRequest::connect(&id, endpoint_config(launch, network));
         let request = client.post(&format!("/networks/{}/connect", network.spec.name));
         request
             .json(&body)
@@ -133,7 +129,7 @@ async fn create_holder(
 }
 
 /// Gives the holder the names by which other containers on this node find the task.
-fn endpoint_config(launch: &LaunchSpec, network: &NetworkDefinition) -> Value {
+fn endpoint_config(launch: &LaunchSpec, network: &NetworkDefinition) -> EndpointSettings {
     let mut aliases = vec![format!("{}.{}", launch.name, launch.task)];
     aliases.extend(launch.labels.get("com.docker.swarm.service.name").cloned());
     for target in &launch.spec.networks {
@@ -141,7 +137,10 @@ fn endpoint_config(launch: &LaunchSpec, network: &NetworkDefinition) -> Value {
             aliases.extend_from_slice(&target.aliases);
         }
     }
-    json!({"Aliases": aliases})
+    EndpointSettings {
+        aliases,
+        ..EndpointSettings::default()
+    }
 }
 
 /// Reads what the engine has set up, and undoes the parts that do not suit a task.
@@ -154,7 +153,7 @@ async fn describe(
         "/containers/{}/json",
         pause::network_holder_name(&launch.task)
     );
-    let inspected = engine.client.get(&path).parse::<Holder>().await;
+    let inspected = engine.client.get(&path).parse::<ContainerDetails>().await;
     let endpoints = inspected
         .map_err(engine_error(CONNECT))?
         .network_settings
@@ -171,19 +170,22 @@ async fn describe(
 
     let mut dead_ends = Vec::new();
     for NetworkDefinition { spec, .. } in &launch.engine_networks {
-        let endpoint = endpoints.get(&spec.name).unwrap_or(&Value::Null);
-        namespace
-            .addresses
-            .extend(addresses(endpoint, &["IPAddress", "GlobalIPv6Address"]));
+        let Some(endpoint) = endpoints.get(&spec.name) else {
+            continue;
+        };
+        namespace.addresses.extend(addresses(&[
+            &endpoint.ip_address,
+            &endpoint.global_ipv6_address,
+        ]));
         if engine.is_podman() && spec.driver == "bridge" {
             namespace
                 .dns_servers
-                .extend(addresses(endpoint, &["Gateway"]));
+                .extend(addresses(&[&endpoint.gateway]));
         }
 
         // Older Docker versions add a default route for an internal network, which would displace ours.
         if spec.internal {
-            dead_ends.extend(addresses(endpoint, &["Gateway", "IPv6Gateway"]));
+            dead_ends.extend(addresses(&[&endpoint.gateway, &endpoint.ipv6_gateway]));
         }
     }
 
@@ -197,23 +199,8 @@ async fn describe(
     finished.await.map_err(system_error("network namespace"))
 }
 
-fn addresses(endpoint: &Value, fields: &[&str]) -> Vec<IpAddr> {
-    fields
-        .iter()
-        .filter_map(|field| endpoint.get(field)?.as_str()?.parse().ok())
-        .collect()
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Holder {
-    network_settings: NetworkSettings,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct NetworkSettings {
-    networks: BTreeMap<String, Value>,
+fn addresses(texts: &[&str]) -> Vec<IpAddr> {
+    texts.iter().filter_map(|text| text.parse().ok()).collect()
 }
 
 const CONNECT: &str = "connect the task to the engine's networks";

@@ -1,8 +1,9 @@
 //! The fields of a task against those of the API.
 
 use serde_json::{Value, json};
+use swarm_state::spec::TaskSpec;
 
-use super::{check_spec, options::Options};
+use super::check_spec;
 
 #[test]
 fn the_table_lists_every_field_of_the_api() {
@@ -18,7 +19,6 @@ fn the_table_lists_every_field_of_the_api() {
     }
 }
 
-/// A field that is parsed and not used would be dead code, so the compiler checks the rest.
 #[test]
 fn every_field_for_the_engine_is_parsed() {
     let in_launch_spec = "Image Command Args Env Dir User Labels Hostname";
@@ -42,10 +42,10 @@ fn every_field_for_the_engine_is_parsed() {
                 _ => json!({"ContainerSpec": {"Mounts": [spec]}}),
             };
 
-            if let Ok(spec) = serde_json::from_value(spec) {
-                let error = Options::parse(&spec).expect_err(field).to_string();
-                assert!(error.contains("floating point"), "{field}: {error}");
-            }
+            let error = serde_json::from_value::<TaskSpec>(spec)
+                .expect_err(field)
+                .to_string();
+            assert!(error.contains("floating point"), "{field}: {error}");
         }
     }
 }

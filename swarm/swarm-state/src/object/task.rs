@@ -75,9 +75,9 @@ pub struct Task {
 }
 
 impl Task {
-    /// Whether the task may have data that another node lacks.
-    pub(crate) fn has_local_data(&self) -> bool {
-        self.spec.has_local_data() || !self.status.new_volumes.is_empty()
+    /// Whether the task keeps data in a mount, or in a volume that its image declares.
+    pub(crate) fn holds_data(&self) -> bool {
+        self.spec.holds_data() || !self.status.new_volumes.is_empty()
     }
 
     /// Whether the task failed because of its host or container engine, through no fault of its own.

@@ -81,22 +81,15 @@ pub(super) fn normalized(spec: &TaskSpec) -> Value {
     if let Some(container) = &mut spec.container_spec {
         container.image = short_image_name(&container.image);
         container.stop_grace_period = Some(container.stop_grace_period());
-        if container
-            .extra
-            .get("Isolation")
-            .is_some_and(|isolation| isolation == "default")
-        {
-            container.extra.remove("Isolation");
+        if container.isolation == "default" {
+            container.isolation.clear();
         }
+
+        // The `docker` command sorts the mounts in every update. No two have the same target.
+        container.mounts.sort_by(|a, b| a.target.cmp(&b.target));
     }
 
-    let mut spec = prune(serde_json::to_value(spec).unwrap_or_default());
-
-    // The `docker` command sorts the mounts in every update.
-    if let Some(Value::Array(mounts)) = spec.pointer_mut("/ContainerSpec/Mounts") {
-        mounts.sort_by_cached_key(Value::to_string);
-    }
-    spec
+    prune(serde_json::to_value(spec).unwrap_or_default())
 }
 
 /// The name without the default registry and tag, which clients add and remove.

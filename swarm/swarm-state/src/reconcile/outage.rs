@@ -58,7 +58,7 @@ impl<'a> KeptTask<'a> {
         // An outdated task never gets a successor from us, because both versions would run if its node returned.
         let is_tied_to_node = service.spec.mode.is_global()
             || !task.spec.constraints().is_empty()
-            || task.has_local_data();
+            || task.holds_data();
         if is_outdated && (!is_tied_to_node || now >= grace_end(node, task)) {
             return None;
         }
@@ -74,7 +74,7 @@ impl<'a> KeptTask<'a> {
         tasks: &[&Task],
     ) {
         let Self { task, node } = *self;
-        let is_waiting = task.has_local_data() && plan.now < grace_end(node, task);
+        let is_waiting = task.holds_data() && plan.now < grace_end(node, task);
         if service.spec.mode.is_global() || is_waiting || is_dirty(plan.state, service, task) {
             return;
         }

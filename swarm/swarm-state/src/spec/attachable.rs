@@ -1,8 +1,6 @@
 //! Services whose members are attachments.
 
-use super::{
-    ContainerSpec, Labels, PublishMode, ReplicatedMode, ServiceMode, ServiceSpec, TaskSpec,
-};
+use super::{ContainerSpec, Labels, PublishMode, ServiceMode, ServiceSpec, TaskSpec};
 
 /// Why a service's [`ServiceSpec::ATTACHABLE_LABEL`] or its lack of an image is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -40,10 +38,7 @@ impl ServiceSpec {
                 container_spec: Some(ContainerSpec::default()),
                 ..TaskSpec::default()
             },
-            mode: ServiceMode::Replicated(ReplicatedMode {
-                replicas: Some(0),
-                ..ReplicatedMode::default()
-            }),
+            mode: ServiceMode::replicated(0),
             ..Self::default()
         }
     }
@@ -56,8 +51,7 @@ impl ServiceSpec {
 
     /// Whether the service can have tasks.
     pub fn has_image(&self) -> bool {
-        let container = self.task_template.container_spec.as_ref();
-        container.is_some_and(|container| !container.image.is_empty())
+        !self.task_template.image().is_empty()
     }
 
     /// Checks that the service can have members: tasks, attachments or both.

@@ -5,10 +5,10 @@ use std::path::{Component, Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::lenient::{is_default, nullable};
-use super::{Extra, HealthCheck, Labels, Nanos};
+use super::{Extra, HealthCheck, Labels, Mount, Nanos, Privileges};
+use crate::api_objects;
 
-/// The container of a task, or the process that runs in its place. Fields for container runtimes
-/// stay in `extra`.
+/// The container of a task, or the process that runs in its place.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ContainerSpec {
@@ -82,6 +82,46 @@ pub struct ContainerSpec {
     /// Configs that the task may read.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub configs: Vec<ConfigReference>,
+    /// Overrides the image's health check.
+    #[serde(
+        rename = "Healthcheck",
+        alias = "HealthCheck",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub health_check: Option<HealthCheck>,
+    /// Volumes, bind mounts and the like.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub mounts: Vec<Mount>,
+    /// Additional groups of the process.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub groups: Vec<String>,
+    /// Security options.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub privileges: Option<Box<Privileges>>,
+    /// Whether standard input stays open.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub open_stdin: bool,
+    /// Whether the root file system is read-only.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub read_only: bool,
+    /// `default` or empty, except on Windows.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub isolation: String,
+    /// Kernel parameters of the container's namespaces.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub sysctls: Labels,
+    /// Capabilities in addition to the engine's defaults.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub capability_add: Vec<String>,
+    /// Default capabilities that the process does not get.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub capability_drop: Vec<String>,
+    /// Resource limits of the process.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub ulimits: Vec<Ulimit>,
+    /// How readily the kernel kills the process when memory runs out, from -1000 to 1000.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub oom_score_adj: i64,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
@@ -92,14 +132,14 @@ impl ContainerSpec {
     pub fn stop_grace_period(&self) -> Nanos {
         self.stop_grace_period.unwrap_or(Nanos::from_secs(10))
     }
+}
 
-    /// The container's health check; `None` if it has none of its own, or a malformed one.
-    pub fn health_check(&self) -> Option<HealthCheck> {
-        let (_, check) = self
-            .extra
-            .iter()
-            .find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck"))?;
-        serde_json::from_value(check.clone()).ok()
+api_objects! {
+    /// A resource limit of a process.
+    pub struct Ulimit {
+        name: String = "Name" or Zero,
+        soft: i64 = "Soft" or Zero,
+        hard: i64 = "Hard" or Zero,
     }
 }
 
@@ -146,6 +186,9 @@ pub struct ConfigReference {
     /// The file in the container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileTarget>,
+    /// Present if the config is meant for the runtime, and so is not a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<Extra>,
     /// The id of the config.
     #[serde(rename = "ConfigID", deserialize_with = "nullable")]
     pub config_id: String,

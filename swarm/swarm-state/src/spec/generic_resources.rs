@@ -52,7 +52,7 @@ impl GenericResource {
     }
 
     /// Parses an entry of `GenericResources`. Some clients send the unused variant as `null`.
-    pub fn from_json(entry: &Value) -> Option<Self> {
+    fn from_json(entry: &Value) -> Option<Self> {
         let mut fields = entry.as_object()?.clone();
         fields.retain(|_, value| !value.is_null());
         serde_json::from_value(fields.into()).ok()

@@ -2,37 +2,30 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use super::Nanos;
-use super::lenient::{is_default, nullable};
+use super::lenient::is_default;
+use crate::api_objects;
 
-/// A command that runs periodically inside a task, and exits with 0 if the task is healthy.
-///
-/// Services and images use the same format. A zero in any numeric field falls back to the image's
-/// value, and then to Docker's default.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct HealthCheck {
-    /// `["CMD", program, args…]`, `["CMD-SHELL", line]`, `["NONE"]`, or empty for the image's.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
-    pub test: Vec<String>,
-    /// The time from the end of one check to the start of the next. Defaults to 30 s.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
-    pub interval: Nanos,
-    /// How long a check may run before it fails. Defaults to 30 s.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
-    pub timeout: Nanos,
-    /// A grace period after the start during which failures are ignored until the first success. There
-    /// is none by default.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
-    pub start_period: Nanos,
-    /// The interval during the start period. Defaults to 5 s.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
-    pub start_interval: Nanos,
-    /// How many consecutive failures make the task unhealthy. Defaults to 3.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
-    pub retries: i64,
+api_objects! {
+    /// A command that runs periodically inside a task, and exits with 0 if the task is healthy.
+    ///
+    /// Services and images use the same format. A zero in any numeric field falls back to the image's
+    /// value, and then to Docker's default.
+    pub struct HealthCheck {
+        /// `["CMD", program, args…]`, `["CMD-SHELL", line]`, `["NONE"]`, or empty for the image's.
+        test: Vec<String> = "Test",
+        /// The time from the end of one check to the start of the next. Defaults to 30 s.
+        interval: Nanos = "Interval",
+        /// How long a check may run before it fails. Defaults to 30 s.
+        timeout: Nanos = "Timeout",
+        /// A grace period after the start during which failures are ignored until the first success. There
+        /// is none by default.
+        start_period: Nanos = "StartPeriod",
+        /// The interval during the start period. Defaults to 5 s.
+        start_interval: Nanos = "StartInterval",
+        /// How many consecutive failures make the task unhealthy. Defaults to 3.
+        retries: i64 = "Retries",
+    }
 }
 
 impl HealthCheck {
@@ -48,6 +41,7 @@ impl HealthCheck {
             start_period: set_or(service.start_period, image.start_period),
             start_interval: set_or(service.start_interval, image.start_interval),
             retries: set_or(service.retries, image.retries),
+            rest: service.rest,
         };
         merged.command().is_some().then_some(merged)
     }

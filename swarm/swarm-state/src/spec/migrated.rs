@@ -13,11 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ServiceSpec;
 
 /// The marker label, and the prefix of the others.
-pub(crate) const MIGRATED: &str = "migrated";
-pub(crate) const NODES: &str = "migrated.nodes";
-pub(crate) const FINISHED: &str = "migrated.finished";
-pub(crate) const PORTS: &str = "migrated.ports";
-pub(crate) const NODE_IDS: &str = "migrated.node-ids";
+pub const MIGRATED: &str = "migrated";
+/// The host that has each replica's data.
+pub const NODES: &str = "migrated.nodes";
+/// The replicas that do not run again.
+pub const FINISHED: &str = "migrated.finished";
+/// The ports that the former swarm had assigned.
+pub const PORTS: &str = "migrated.ports";
+/// The hosts behind the former swarm's node IDs.
+pub const NODE_IDS: &str = "migrated.node-ids";
 
 impl ServiceSpec {
     /// The slots, or the host names of a global service, whose tasks finished in a former swarm.
@@ -26,7 +30,7 @@ impl ServiceSpec {
     }
 
     /// The name of the host that has each replica's data, by slot.
-    pub(crate) fn data_hosts(&self) -> BTreeMap<u64, &str> {
+    pub fn data_hosts(&self) -> BTreeMap<u64, &str> {
         self.label_pairs(NODES)
             .filter_map(|(slot, host)| Some((slot.parse().ok()?, host)))
             .collect()

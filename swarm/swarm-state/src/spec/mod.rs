@@ -1,7 +1,7 @@
 //! Specifications: what users ask for, in the JSON format of the Docker Engine API.
 //!
 //! The API and the replicated state share these types. As in Go, `null`, absent and empty values are
-//! equivalent. Unknown fields are preserved in `extra`, and durations are in nanoseconds.
+//! equivalent. Unknown fields are preserved in `extra` or `rest`, and durations are in nanoseconds.
 
 mod access;
 mod attachable;
@@ -13,24 +13,30 @@ mod health_check;
 mod keyword;
 mod lb_policy;
 mod lenient;
-pub(crate) mod migrated;
+pub mod migrated;
+mod mount;
 mod network;
 mod node;
+pub mod object;
 mod own_labels;
 mod placeholders;
 mod platform;
+mod privileges;
 mod publish_on;
 mod requirements;
 mod secret;
 mod service;
 mod shutdown_delay;
+mod storage;
 mod swarm;
 mod task;
 mod template;
 
 pub(crate) use access::listed_clients;
 pub use access::{AccessLabelError, PolicyDefault, PolicyMode, parse_access, set_access};
-pub use container::{ConfigReference, ContainerSpec, DnsConfig, FileTarget, SecretReference};
+pub use container::{
+    ConfigReference, ContainerSpec, DnsConfig, FileTarget, SecretReference, Ulimit,
+};
 pub use endpoint::{EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode};
 pub use fixed_addresses::{FixedAddressError, FixedAddresses};
 pub use generic_resources::GenericResource;
@@ -39,29 +45,37 @@ pub use keyword::KeywordError;
 pub(crate) use keyword::keywords;
 pub use lb_policy::{LbPolicy, LbPolicyError};
 pub(crate) use lenient::is_default;
-pub use network::{IpamConfig, IpamSpec, NETWORK_OPTIONS, NetworkSpec, VXLAN_ID_LIST, max_mtu};
+pub use mount::{BindOptions, Driver, ImageOptions, Mount, MountKind, TmpfsOptions, VolumeOptions};
+pub use network::{
+    ConfigFrom, IpamConfig, IpamSpec, NETWORK_OPTIONS, NetworkSpec, VXLAN_ID_LIST, max_mtu,
+};
 pub use node::{
     Availability, ContainerEngine, EngineDescription, EnginePlugin, NodeDescription, NodeRole,
     NodeSpec, NodeState, TlsInfo,
 };
+pub use object::Rest;
 pub use overlay_lb::swarm::{AccessPolicy, AccessRule, AllowList, Permission, PolicyClient};
 pub use own_labels::{IgnoredLabelError, LabelPlace};
 pub(crate) use placeholders::{MAX_HOSTNAME_LEN, has_actions};
 pub use placeholders::{PlaceholderError, Placeholders, TemplateData};
 pub use platform::Platform;
+pub use privileges::{CredentialSpec, Privileges, SecurityProfile, SelinuxContext};
 pub use publish_on::{PublishOn, PublishOnError};
 pub use requirements::BuiltInImage;
-pub use secret::{ConfigSpec, RegistryAuth, SecretSpec, is_template};
+pub use secret::{ConfigSpec, RegistryAuth, SecretSpec};
 pub use service::{
     FailureAction, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode, ServiceSpec,
     UpdateConfig, UpdateOrder,
 };
 pub(crate) use shutdown_delay::shutdown_delay;
 pub use shutdown_delay::{SHUTDOWN_DELAY_LABEL, parse_duration};
-pub use swarm::{CaConfig, Dispatcher, EncryptionConfig, Orchestration, RaftSpec, SwarmSpec};
+pub use storage::Storage;
+pub use swarm::{
+    CaConfig, Dispatcher, EncryptionConfig, Orchestration, RaftSpec, SwarmSpec, TaskDefaults,
+};
 pub use task::{
-    NetworkTarget, Placement, Preference, ResourceLimits, Resources, RestartCondition,
-    RestartPolicy, Spread, TaskSpec,
+    NetworkAttachmentSpec, NetworkTarget, Placement, Preference, ResourceLimits, Resources,
+    RestartCondition, RestartPolicy, Spread, TaskSpec,
 };
 
 use std::collections::BTreeMap;
@@ -89,5 +103,11 @@ impl Nanos {
     /// As a duration; negative ones count as zero.
     pub fn duration(self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
+    }
+}
+
+impl From<Duration> for Nanos {
+    fn from(duration: Duration) -> Self {
+        Self(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
     }
 }

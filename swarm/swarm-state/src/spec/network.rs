@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lenient::{is_default, nullable};
 use super::{Extra, Labels};
+use crate::api_objects;
 
 /// The body of `POST /networks/create`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -42,6 +43,15 @@ pub struct NetworkSpec {
     /// Labels.
     #[serde(deserialize_with = "nullable")]
     pub labels: Labels,
+    /// See [`config_from`](Self::config_from()).
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub config_from: ConfigFrom,
+    /// Whether the network only holds settings for others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub config_only: Option<bool>,
+    /// Asks an engine before API 1.44 to refuse a name that is taken.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub check_duplicate: bool,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
@@ -55,7 +65,7 @@ impl NetworkSpec {
 
     /// The configuration-only network that holds each node's subnets and driver options.
     pub fn config_from(&self) -> Option<&str> {
-        let name = self.extra.get("ConfigFrom")?.get("Network")?.as_str()?;
+        let name = &self.config_from.network;
         (!name.is_empty()).then_some(name)
     }
 
@@ -90,48 +100,31 @@ pub const NETWORK_OPTIONS: [&str; 4] = ["encrypted", "plane", MTU_OPTION, VXLAN_
 
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
-/// The IP address management of a network.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct IpamSpec {
-    /// `default`.
-    #[serde(deserialize_with = "nullable")]
-    pub driver: String,
-    /// Options of the driver.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub options: Option<Labels>,
-    /// One entry per subnet.
-    #[serde(deserialize_with = "nullable")]
-    pub config: Vec<IpamConfig>,
-    /// Unknown fields.
-    #[serde(flatten)]
-    pub extra: Extra,
-}
+api_objects! {
+    /// The IP address management of a network.
+    pub struct IpamSpec {
+        driver: String = "Driver" or Zero,
+        options: Labels = "Options" or Null,
+        /// One entry per subnet.
+        config: Vec<IpamConfig> = "Config" or Zero,
+    }
 
-/// One subnet, as the user wrote it. [`State::apply`](crate::State::apply) parses it, so that its
-/// errors can name the value.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct IpamConfig {
-    /// The subnet, such as `10.0.9.0/24`. If empty, the next free one is used.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
-    pub subnet: String,
-    /// The range for automatically assigned addresses. Defaults to the whole subnet.
-    #[serde(
-        rename = "IPRange",
-        deserialize_with = "nullable",
-        skip_serializing_if = "is_default"
-    )]
-    pub ip_range: String,
-    /// The gateway's address. Defaults to the first one in the subnet.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
-    pub gateway: String,
-    /// Addresses that are not assigned to tasks, by name.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
-    pub auxiliary_addresses: Labels,
-    /// Unknown fields.
-    #[serde(flatten)]
-    pub extra: Extra,
+    /// One subnet, as the user wrote it. The managers parse it, so that their errors can name the value.
+    pub struct IpamConfig {
+        /// Such as `10.0.9.0/24`. If empty, the next free one is used.
+        subnet: String = "Subnet",
+        /// The range for automatically assigned addresses. Defaults to the whole subnet.
+        ip_range: String = "IPRange",
+        /// Defaults to the first address in the subnet.
+        gateway: String = "Gateway",
+        /// Addresses that are not assigned to tasks, by name.
+        auxiliary_addresses: Labels = "AuxiliaryAddresses",
+    }
+
+    /// The configuration-only network that a network is based on.
+    pub struct ConfigFrom {
+        network: String = "Network" or Zero,
+    }
 }
 
 /// The driver option with the VNIs, separated by commas.

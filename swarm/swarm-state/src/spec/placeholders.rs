@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gotmpl::{TemplateError, Value, tmap};
-use serde_json::Value as Json;
 
 use super::template::Evaluator;
-use super::{ContainerSpec, Labels};
+use super::{ContainerSpec, Labels, Mount};
 
 /// The values of the placeholders: those that Docker documents for `docker service create`.
 ///
@@ -109,13 +108,8 @@ impl<'a> Placeholders<'a> {
             }
         }
 
-        let mounts = spec.extra.get_mut("Mounts").and_then(Json::as_array_mut);
-        for mount in mounts.into_iter().flatten() {
-            for place in MOUNT_TEMPLATES {
-                if let Some(value) = mount.pointer_mut(place) {
-                    fill_strings(&evaluator, value)?;
-                }
-            }
+        for text in spec.mounts.iter_mut().flat_map(templates_of) {
+            *text = fill(&evaluator, text)?;
         }
         Ok(())
     }
@@ -202,16 +196,15 @@ fn fill(evaluator: &Evaluator, text: &str) -> Result<String, PlaceholderError> {
         })
 }
 
-/// Fills a string, or the values of an object.
-fn fill_strings(evaluator: &Evaluator, value: &mut Json) -> Result<(), PlaceholderError> {
-    if let Json::String(text) = value {
-        *text = fill(evaluator, text)?;
-    } else if let Json::Object(fields) = value {
-        for field in fields.values_mut() {
-            fill_strings(evaluator, field)?;
-        }
+/// The parts of a mount in which Docker fills templates.
+fn templates_of(mount: &mut Mount) -> Vec<&mut String> {
+    let mut texts = vec![&mut mount.source, &mut mount.target];
+    if let Some(volume) = &mut mount.volume_options {
+        texts.push(&mut volume.subpath);
+        texts.extend(volume.labels.values_mut());
+        texts.extend(volume.driver_config.options.values_mut());
     }
-    Ok(())
+    texts
 }
 
 fn shared(texts: &BTreeMap<String, String>) -> BTreeMap<Arc<str>, Value> {
@@ -247,14 +240,6 @@ fn shorten(text: &str) -> String {
     text.chars().take(MAX_QUOTED_LEN).collect()
 }
 
-/// The fields of a mount in which Docker fills templates.
-const MOUNT_TEMPLATES: [&str; 5] = [
-    "/Source",
-    "/Target",
-    "/VolumeOptions/Subpath",
-    "/VolumeOptions/Labels",
-    "/VolumeOptions/DriverConfig/Options",
-];
 /// The longest name that DNS can carry.
 pub(crate) const MAX_HOSTNAME_LEN: usize = 253;
 /// For one secret or config, or for the environment and the mounts of a task together.

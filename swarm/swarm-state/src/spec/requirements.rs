@@ -1,8 +1,7 @@
 //! What a task needs from its node: which images and options work only with a container engine.
 
-use serde_json::Value;
-
-use super::{ContainerSpec, Extra, TaskSpec};
+use super::lenient::is_default;
+use super::{Storage, TaskSpec};
 
 /// An image that every node can run, even without a container engine.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -71,26 +70,28 @@ impl TaskSpec {
             return Vec::new();
         };
 
-        let typed = [
+        let options = [
             ("TTY", container.tty),
             ("Init", container.init == Some(true)),
             ("Resources.Limits", self.has_limits()),
             ("LogDriver", self.has_other_log_driver()),
+            ("Mounts", !container.mounts.is_empty()),
+            (
+                "Privileges",
+                !container.privileges.as_ref().is_none_or(is_default),
+            ),
+            ("ReadOnly", container.read_only),
+            ("CapabilityAdd", !container.capability_add.is_empty()),
+            ("CapabilityDrop", !container.capability_drop.is_empty()),
+            ("Ulimits", !container.ulimits.is_empty()),
+            ("Sysctls", !container.sysctls.is_empty()),
+            ("Groups", !container.groups.is_empty()),
+            ("OomScoreAdj", container.oom_score_adj != 0),
         ];
-
-        let mut options = Vec::new();
-        for (name, is_set) in typed {
-            if is_set {
-                options.push(name);
-            }
-        }
-
-        options.extend(
-            ENGINE_FIELDS
-                .into_iter()
-                .filter(|name| container.has_extra(name)),
-        );
         options
+            .into_iter()
+            .filter_map(|(name, is_set)| is_set.then_some(name))
+            .collect()
     }
 
     /// Whether the task reserves generic resources, such as GPUs.
@@ -98,13 +99,12 @@ impl TaskSpec {
         !self.reservations().generic_counts().is_empty()
     }
 
-    /// Whether the task has a volume or a writable bind mount, whose content another node may lack.
-    pub(crate) fn has_local_data(&self) -> bool {
-        self.container_spec
+    /// Whether the task keeps data in one of its mounts.
+    pub(crate) fn holds_data(&self) -> bool {
+        self.mounts()
             .iter()
-            .filter_map(|container| container.extra.get("Mounts")?.as_array())
-            .flatten()
-            .any(holds_data)
+            .map(Storage::of)
+            .any(Storage::holds_data)
     }
 
     fn has_limits(&self) -> bool {
@@ -115,64 +115,17 @@ impl TaskSpec {
         let limits = resources.limits.clone().unwrap_or_default();
         limits.nano_cpus != 0
             || limits.memory_bytes != 0
-            || has_set_field(&limits.extra)
-            || has_set_field(&resources.extra)
+            || limits.pids != 0
+            || resources.swap_bytes.unwrap_or(0) != 0
+            || resources.memory_swappiness.unwrap_or(0) != 0
     }
 
     /// Whether the service requests a driver that does more than keep the log on the node.
     fn has_other_log_driver(&self) -> bool {
-        let driver = self.extra.get("LogDriver");
-        let name = driver.and_then(|driver| driver.get("Name")?.as_str());
+        let name = self.log_driver.as_ref().map(|driver| driver.name.as_str());
         !matches!(name, None | Some("" | "json-file" | "local"))
     }
 }
-
-impl ContainerSpec {
-    fn has_extra(&self, name: &str) -> bool {
-        self.extra.get(name).is_some_and(is_set)
-    }
-}
-
-fn holds_data(mount: &Value) -> bool {
-    let text = |name: &str| mount.get(name).and_then(Value::as_str).unwrap_or_default();
-    match text("Type").to_ascii_lowercase().as_str() {
-        "volume" => true,
-        "bind" | "" => {
-            !mount.get("ReadOnly").is_some_and(is_set) && !text("Source").ends_with(".sock")
-        }
-        _ => false,
-    }
-}
-
-fn has_set_field(fields: &Extra) -> bool {
-    fields.values().any(is_set)
-}
-
-/// Whether a value differs from null, false, zero and empty, which the Docker CLI sends for options
-/// that are not set.
-fn is_set(value: &Value) -> bool {
-    match value {
-        Value::Null => false,
-        Value::Bool(value) => *value,
-        Value::Number(number) => number.as_f64() != Some(0.0),
-        Value::String(text) => !text.is_empty(),
-        Value::Array(items) => !items.is_empty(),
-        Value::Object(fields) => has_set_field(fields),
-    }
-}
-
-/// The fields in [`ContainerSpec::extra`] that only a container engine supports.
-const ENGINE_FIELDS: [&str; 9] = [
-    "Mounts",
-    "Privileges",
-    "ReadOnly",
-    "CapabilityAdd",
-    "CapabilityDrop",
-    "Ulimits",
-    "Sysctls",
-    "Groups",
-    "OomScoreAdj",
-];
 
 #[cfg(test)]
 mod tests {

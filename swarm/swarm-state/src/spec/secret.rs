@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::lenient::nullable;
-use super::{Extra, Labels};
+use super::lenient::{is_default, nullable};
+use super::{Driver, Extra, Labels};
 
 /// The body of `POST /secrets/create`. The `Debug` output omits the data.
 #[derive(Clone, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -23,6 +23,12 @@ pub struct SecretSpec {
         skip_serializing_if = "String::is_empty"
     )]
     pub data: String,
+    /// The plugin that supplies the data, which is not supported.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub driver: Driver,
+    /// Has a name if the data is a template.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub templating: Driver,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
@@ -34,14 +40,6 @@ impl fmt::Debug for SecretSpec {
             .field("name", &self.name)
             .finish_non_exhaustive()
     }
-}
-
-/// Whether the [`extra`](SecretSpec::extra) fields of a secret or config name a template driver.
-pub fn is_template(extra: &Extra) -> bool {
-    let driver = extra
-        .get("Templating")
-        .and_then(|templating| templating.get("Name")?.as_str());
-    driver.is_some_and(|name| !name.is_empty())
 }
 
 /// Credentials for a registry: the value of the header `X-Registry-Auth`. `Debug` hides it.
@@ -71,6 +69,9 @@ pub struct ConfigSpec {
         skip_serializing_if = "String::is_empty"
     )]
     pub data: String,
+    /// Has a name if the data is a template.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub templating: Driver,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,

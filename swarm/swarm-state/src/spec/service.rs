@@ -93,6 +93,23 @@ pub enum ServiceMode {
 }
 
 impl ServiceMode {
+    /// A fixed number of tasks.
+    pub fn replicated(replicas: u64) -> Self {
+        Self::Replicated(ReplicatedMode {
+            replicas: Some(replicas),
+            ..ReplicatedMode::default()
+        })
+    }
+
+    /// The number that scaling changes: the replicas, or a job's completions. `None` if the mode is global.
+    pub const fn scale_mut(&mut self) -> Option<&mut Option<u64>> {
+        match self {
+            Self::Replicated(mode) => Some(&mut mode.replicas),
+            Self::ReplicatedJob(mode) => Some(&mut mode.total_completions),
+            Self::Global(_) | Self::GlobalJob(_) => None,
+        }
+    }
+
     /// The name of the mode as `docker service ls` prints it.
     pub const fn as_str(&self) -> &'static str {
         match self {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::lenient::{is_default, nullable};
-use super::{Extra, Labels, Nanos};
+use super::{Driver, Extra, Labels, Nanos};
+use crate::api_objects;
 
 /// The body of `POST /swarm/update`, and a part of `POST /swarm/init`. Zero and absent mean
 /// Docker's default.
@@ -32,7 +33,7 @@ pub struct SwarmSpec {
     pub ca_config: CaConfig,
     /// Defaults for tasks, which the API rejects as unsupported.
     #[serde(deserialize_with = "nullable")]
-    pub task_defaults: Extra,
+    pub task_defaults: TaskDefaults,
     /// Encryption of the managers' keys on disk.
     #[serde(deserialize_with = "nullable")]
     pub encryption_config: EncryptionConfig,
@@ -151,7 +152,28 @@ pub struct CaConfig {
     /// Each new value requests a new certificate authority.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub force_rotate: u64,
-    /// Unknown fields (`ExternalCAs`, `SigningCACert`).
+    /// External certificate authorities, which are not supported.
+    #[serde(
+        rename = "ExternalCAs",
+        deserialize_with = "nullable",
+        skip_serializing_if = "is_default"
+    )]
+    pub external_cas: Vec<Extra>,
+    /// The user's own root certificate, which is not supported.
+    #[serde(
+        rename = "SigningCACert",
+        deserialize_with = "nullable",
+        skip_serializing_if = "is_default"
+    )]
+    pub signing_ca_cert: String,
+    /// The key of that certificate.
+    #[serde(
+        rename = "SigningCAKey",
+        deserialize_with = "nullable",
+        skip_serializing_if = "is_default"
+    )]
+    pub signing_ca_key: String,
+    /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
 }
@@ -166,6 +188,13 @@ pub struct EncryptionConfig {
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
+}
+
+api_objects! {
+    /// Defaults for the tasks of all services.
+    pub struct TaskDefaults {
+        log_driver: Driver = "LogDriver",
+    }
 }
 
 /// 90 days, as in Docker.

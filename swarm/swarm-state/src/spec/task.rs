@@ -8,7 +8,8 @@ use super::generic_resources::{self, GenericResource};
 use super::keyword::keywords;
 use super::lenient::{is_default, nullable};
 use super::platform::Platform;
-use super::{ContainerSpec, Extra, Nanos};
+use super::{ContainerSpec, Driver, Extra, Labels, Mount, Nanos};
+use crate::api_objects;
 
 /// The specification of a service's tasks.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -38,12 +39,42 @@ pub struct TaskSpec {
         skip_serializing_if = "String::is_empty"
     )]
     pub runtime: String,
+    /// Where the container's output goes. Defaults to the engine's setting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_driver: Option<Driver>,
+    /// The task of the runtime `plugin`, which is not supported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plugin_spec: Option<Extra>,
+    /// The task of the runtime `attachment`, which stands for a standalone container.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network_attachment_spec: Option<NetworkAttachmentSpec>,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
+api_objects! {
+    /// A standalone container in the list of tasks.
+    pub struct NetworkAttachmentSpec {
+        container_id: String = "ContainerID" or Zero,
+    }
+}
+
 impl TaskSpec {
+    /// The container's image, or an empty string.
+    pub fn image(&self) -> &str {
+        self.container_spec
+            .as_ref()
+            .map_or("", |container| &container.image)
+    }
+
+    /// The container's mounts.
+    pub fn mounts(&self) -> &[Mount] {
+        self.container_spec
+            .as_ref()
+            .map_or(&[], |container| &container.mounts)
+    }
+
     /// The restart policy; absent fields mean Docker's defaults.
     pub fn restart_policy(&self) -> RestartPolicy {
         self.restart_policy.clone().unwrap_or_default()
@@ -78,6 +109,9 @@ pub struct NetworkTarget {
     /// Additional names of the service in this network.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
+    /// Options of the endpoint, which are not supported.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub driver_opts: Labels,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
@@ -103,6 +137,12 @@ pub struct Resources {
     /// What the scheduler reserves on a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reservations: Option<ResourceLimits>,
+    /// Swap space in addition to the memory limit; -1 means unlimited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swap_bytes: Option<i64>,
+    /// From 0 to 100; -1 means the host's setting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_swappiness: Option<i64>,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
@@ -119,6 +159,9 @@ pub struct ResourceLimits {
         skip_serializing_if = "is_default"
     )]
     pub nano_cpus: i64,
+    /// The number of processes, which can only be limited.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    pub pids: i64,
     /// Bytes of memory.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub memory_bytes: i64,

@@ -59,13 +59,9 @@ fn explicit_default_values_replace_no_task() {
         template.placement = Some(Default::default());
         let container = template.container_spec.as_mut().unwrap();
         container.image = format!("docker.io/library/{}", container.image);
-        container
-            .extra
-            .insert("Isolation".to_owned(), "default".into());
-        container.extra.insert(
-            "Privileges".to_owned(),
-            serde_json::json!({"CredentialSpec": null, "NoNewPrivileges": false}),
-        );
+        container.isolation = "default".to_owned();
+        container.privileges =
+            serde_json::from_str(r#"{"CredentialSpec":null,"NoNewPrivileges":false}"#).unwrap();
         spec.endpoint_spec.as_mut().unwrap().ports[0].publish_mode = Some(Default::default());
         spec.update_config = serde_json::from_str(r#"{"Parallelism":2}"#).unwrap();
     });

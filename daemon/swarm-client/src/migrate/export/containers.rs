@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use swarm_api::{ContainerConfig, ContainerDetails, ContainerSummary, EndpointSettings, Image};
+use swarm_state::object::TaskState;
+use swarm_state::spec::Storage;
 
 use super::rehearsal::is_own_label;
-use crate::api::{ApiError, items, text};
-use crate::migrate::json::{at, entries, pick, set};
-use crate::migrate::portable::IMAGE;
+use crate::api::ApiError;
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Container, Service, Snapshot};
 use crate::migrate::swarm::{Swarm, found};
@@ -21,18 +21,24 @@ pub(super) async fn standalone(
     let mut attached = known_to_managers(swarm, snapshot).await?;
     let mut containers = Vec::new();
     for (host, engine) in &swarm.engines {
-        for listed in items(&engine.get("/containers/json?all=1").await?, "") {
-            let id = text(listed, "/Id");
-            if !text(listed, "/Labels/com.docker.swarm.task.id").is_empty() {
+        let all: Vec<ContainerSummary> = engine.get_as("/containers/json?all=1").await?;
+        for listed in all {
+            let id = &listed.id;
+            if listed
+                .labels
+                .get("com.docker.swarm.task.id")
+                .is_some_and(|task| !task.is_empty())
+            {
                 continue;
             }
-            let Some(details) = found(engine.get(&format!("/containers/{id}/json")).await)? else {
+            let path = format!("/containers/{id}/json");
+            let Some(details) = found(engine.get_as::<ContainerDetails>(&path).await)? else {
                 continue;
             };
 
             let container = Container {
                 id: id.to_owned(),
-                name: text(&details, "/Name").trim_start_matches('/').to_owned(),
+                name: details.name.trim_start_matches('/').to_owned(),
                 host: host.clone(),
                 networks: endpoints(&details, snapshot),
             };
@@ -72,13 +78,13 @@ async fn known_to_managers(
     snapshot: &Snapshot,
 ) -> Result<BTreeMap<String, Container>, ApiError> {
     let mut containers = BTreeMap::new();
-    for task in swarm.list("/tasks", &[("runtime", "attachment")]).await? {
-        let host = snapshot.host_of(text(&task, "/NodeID"));
-        let (Some(host), "running") = (host, text(&task, "/Status/State")) else {
+    for task in swarm.tasks(&[("runtime", "attachment")]).await? {
+        let host = snapshot.host_of(&task.node_id);
+        let (Some(host), TaskState::Running) = (host, task.status.state) else {
             continue;
         };
 
-        let id = text(&task, "/Spec/NetworkAttachmentSpec/ContainerID");
+        let id = task.container_id();
         let container = containers
             .entry(id.to_owned())
             .or_insert_with(|| Container {
@@ -87,49 +93,52 @@ async fn known_to_managers(
                 host: host.to_owned(),
                 networks: BTreeMap::new(),
             });
-        for attachment in items(&task, "/NetworksAttachments") {
-            let network = text(attachment, "/Network/Spec/Name");
-            container.networks.insert(network.to_owned(), json!({}));
+        for attachment in &task.networks_attachments {
+            let network = &attachment.network.spec.name;
+            container
+                .networks
+                .insert(network.to_owned(), EndpointSettings::default());
         }
     }
     Ok(containers)
 }
 
-fn endpoints(details: &Value, snapshot: &Snapshot) -> BTreeMap<String, Value> {
+fn endpoints(
+    details: &ContainerDetails,
+    snapshot: &Snapshot,
+) -> BTreeMap<String, EndpointSettings> {
     let mut endpoints = BTreeMap::new();
-    for (name, settings) in entries(details, "/NetworkSettings/Networks") {
+    for (name, settings) in &details.network_settings.networks {
         if snapshot
             .networks
             .iter()
-            .any(|network| text(network, "/Name") == name)
+            .any(|network| network.name == *name)
         {
-            let mut endpoint = pick(settings, &["Aliases", "Links"]);
-            if entries(settings, "/IPAMConfig").next().is_some() {
-                set(
-                    &mut endpoint,
-                    "/IPAMConfig",
-                    at(settings, "/IPAMConfig").clone(),
-                );
-            }
+            let endpoint = EndpointSettings {
+                aliases: settings.aliases.clone(),
+                links: settings.links.clone(),
+                ipam_config: settings.ipam_config.clone(),
+                ..EndpointSettings::default()
+            };
             endpoints.insert(name.clone(), endpoint);
         }
     }
     endpoints
 }
 
-fn review(container: &Container, details: &Value, is_docker: bool, report: &mut Report) {
+fn review(container: &Container, details: &ContainerDetails, is_docker: bool, report: &mut Report) {
     let object = &container.object();
 
     // A container that our daemon has created in an overlay network lives in a pause container's
     // namespace. The API hides that, except that the daemon then supplies the files in `/etc`.
-    if !is_docker && text(details, "/HostnamePath").ends_with("/etc/hostname") {
+    if !is_docker && details.hostname_path.ends_with("/etc/hostname") {
         let detail =
             "depends on our daemon for its network namespace; create it again in Docker's swarm";
         return report.add(Status::Refused, object, detail);
     }
     report.add(Status::Present, object, "");
 
-    for (key, _) in entries(details, "/Config/Labels").filter(|(key, _)| is_own_label(key)) {
+    for key in details.config.labels.keys().filter(|key| is_own_label(key)) {
         report.add(
             Status::Differs,
             object,
@@ -137,19 +146,24 @@ fn review(container: &Container, details: &Value, is_docker: bool, report: &mut 
         );
     }
 
-    let has_random_port = entries(details, "/HostConfig/PortBindings")
-        .flat_map(|(_, bindings)| items(bindings, ""))
-        .any(|binding| matches!(text(binding, "/HostPort"), "" | "0"));
-    if has_random_port || at(details, "/HostConfig/PublishAllPorts") == true {
+    let has_random_port = details
+        .host_config
+        .port_bindings
+        .values()
+        .flatten()
+        .flatten()
+        .any(|binding| matches!(binding.host_port.as_str(), "" | "0"));
+    if has_random_port || details.host_config.publish_all_ports {
         report.add(
             Status::Differs,
             object,
             "its random host ports will change, as in a restart",
         );
     }
-    if items(details, "/Mounts")
+    if details
+        .mounts
         .iter()
-        .any(|mount| text(mount, "/Source").ends_with("/docker.sock"))
+        .any(|mount| mount.source.ends_with("/docker.sock"))
     {
         let detail = "mounts the old swarm's socket; create it again if it has to see the services";
         report.add(Status::Differs, object, detail);
@@ -166,19 +180,26 @@ pub(super) async fn check_anonymous_volumes(
         return Ok(());
     }
 
-    let details = inspect_container_or_image(swarm, service).await?;
-    if details.is_null() {
+    let config = inspect_container_or_image(swarm, service).await?;
+    if config.is_none() {
         let detail =
             "whether its image keeps data in an anonymous volume; reach its host with --node";
         report.add(Status::Unread, &service.object(), detail);
     }
 
-    let mut paths: BTreeSet<&str> = entries(&details, "/Config/Volumes")
-        .map(|(path, _)| path.trim_end_matches('/'))
+    let mut paths: BTreeSet<&str> = config
+        .iter()
+        .flat_map(|config| config.volumes.keys())
+        .map(|path| path.trim_end_matches('/'))
         .collect();
     for mount in service.mounts() {
-        let path = text(mount, "/Target").trim_end_matches('/');
-        if text(mount, "/Type") == "volume" && text(mount, "/Source").is_empty() {
+        let path = mount.target.trim_end_matches('/');
+        // A plugin cannot find a volume without a name again either.
+        let is_volume = matches!(
+            Storage::of(mount),
+            Storage::AnonymousVolume | Storage::PluginVolume
+        );
+        if is_volume && mount.source.is_empty() {
             paths.insert(path);
         } else {
             paths.remove(path);
@@ -197,17 +218,21 @@ pub(super) async fn check_anonymous_volumes(
     Ok(())
 }
 
-/// Both list the image's volumes in the same place. Returns `Null` if neither is within reach.
-async fn inspect_container_or_image(swarm: &Swarm, service: &Service) -> Result<Value, ApiError> {
+/// Both list the image's volumes in the same place. Returns `None` if neither is within reach.
+async fn inspect_container_or_image(
+    swarm: &Swarm,
+    service: &Service,
+) -> Result<Option<ContainerConfig>, ApiError> {
     for replica in service.replicas.iter().filter(|replica| replica.is_running) {
         let path = format!("/containers/{}/json", replica.container);
         if let Some(engine) = swarm.engines.get(&replica.host)
-            && let Some(details) = found(engine.get(&path).await)?
+            && let Some(details) = found(engine.get_as::<ContainerDetails>(&path).await)?
         {
-            return Ok(details);
+            return Ok(Some(details.config));
         }
     }
 
-    let path = format!("/images/{}/json", text(&service.spec, IMAGE));
-    Ok(swarm.client.get(&path).await.unwrap_or_default())
+    let path = format!("/images/{}/json", service.spec.task_template.image());
+    let image = swarm.client.get_as::<Image>(&path).await;
+    Ok(image.ok().map(|image| image.config))
 }

@@ -5,10 +5,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use swarm_api::{ContainerSummary, CreateResponse, Created, ExecConfig, ExecStart, Image};
+use swarm_state::object::TaskState;
+use swarm_state::spec::{
+    ConfigReference, ContainerSpec, Labels, NodeRole, Placement, RestartCondition, RestartPolicy,
+    SecretReference, ServiceMode, ServiceSpec, TaskSpec,
+};
 
 use super::helper_image;
-use crate::api::{ApiError, Client, filters, items, text};
+use crate::api::{ApiError, Client, filters};
 use crate::migrate::error::MigrateError;
 use crate::migrate::snapshot::Node;
 use crate::migrate::swarm::{MAX_POLLS, Swarm, found, pause};
@@ -54,9 +59,9 @@ impl<'a> Helper<'a> {
         // Prefer a manager, which has all secrets anyway.
         let candidate = nodes
             .iter()
-            .filter(|node| node.is_ready && text(&node.spec, "/Availability") == "active")
+            .filter(|node| node.is_active())
             .filter_map(|node| Some((node, swarm.engines.get(&node.host)?)))
-            .min_by_key(|(node, _)| text(&node.spec, "/Role") != "manager");
+            .min_by_key(|(node, _)| node.spec.role != NodeRole::Manager);
         let Some((node, engine)) = candidate else {
             return Err(failure(
                 "this manager is drained or paused; reach an active node with --node",
@@ -69,13 +74,12 @@ impl<'a> Helper<'a> {
         engine
             .post_bytes(&format!("/images/create?fromSrc=-&repo={NAME}"), archive)
             .await?;
-        let image = engine.get(&format!("/images/{NAME}/json")).await?;
-        let image = text(&image, "/Id").to_owned();
+        let image: Image = engine.get_as(&format!("/images/{NAME}/json")).await?;
         Ok(Self {
             swarm,
             engine,
             node,
-            image,
+            image: image.id,
             command,
         })
     }
@@ -84,39 +88,45 @@ impl<'a> Helper<'a> {
     pub(super) async fn start(
         &self,
         suffix: &str,
-        secrets: &[Value],
-        configs: &[Value],
+        secrets: &[SecretReference],
+        configs: &[ConfigReference],
     ) -> Result<String, MigrateError> {
-        let spec = json!({
-            "Name": format!("{NAME}-{suffix}"),
-            "Labels": {NAME: ""},
-            "TaskTemplate": {
-                "ContainerSpec": {
-                    "Image": self.image,
-                    "Command": self.command,
-                    "Labels": {NAME: ""},
-                    "StopSignal": "SIGKILL",
-                    "Secrets": secrets,
-                    "Configs": configs,
-                },
-                "RestartPolicy": {"Condition": "none"},
-                "Placement": {"Constraints": [format!("node.id=={}", self.node.id)]},
+        let container = ContainerSpec {
+            image: self.image.clone(),
+            command: self.command.clone(),
+            labels: labels(),
+            stop_signal: "SIGKILL".to_owned(),
+            secrets: secrets.to_vec(),
+            configs: configs.to_vec(),
+            ..ContainerSpec::default()
+        };
+        let spec = ServiceSpec {
+            name: format!("{NAME}-{suffix}"),
+            labels: labels(),
+            task_template: TaskSpec {
+                container_spec: Some(container),
+                restart_policy: Some(RestartPolicy {
+                    condition: Some(RestartCondition::None),
+                    ..RestartPolicy::default()
+                }),
+                placement: Some(Placement {
+                    constraints: vec![format!("node.id=={}", self.node.id)],
+                    ..Placement::default()
+                }),
+                ..TaskSpec::default()
             },
-        });
-        let service = self.swarm.client.post("/services/create", &spec).await?;
+            mode: ServiceMode::replicated(1),
+            ..ServiceSpec::default()
+        };
+        let service: CreateResponse = self.swarm.client.post_as("/services/create", &spec).await?;
 
         for _ in 0..MAX_POLLS {
-            for task in self
-                .swarm
-                .list("/tasks", &[("service", text(&service, "/ID"))])
-                .await?
-            {
-                match text(&task, "/Status/State") {
-                    "running" => {
-                        return Ok(text(&task, "/Status/ContainerStatus/ContainerID").to_owned());
-                    }
-                    "failed" | "rejected" => return Err(failure(text(&task, "/Status/Err"))),
-                    _ => {}
+            for task in self.swarm.tasks(&[("service", &service.id)]).await? {
+                if task.status.state == TaskState::Running {
+                    return Ok(task.container_id().to_owned());
+                }
+                if matches!(task.status.state, TaskState::Failed | TaskState::Rejected) {
+                    return Err(failure(&task.status.err));
                 }
             }
             pause().await;
@@ -131,13 +141,20 @@ impl<'a> Helper<'a> {
     ) -> Result<Vec<u8>, ApiError> {
         let mut command = self.command.clone();
         command.push(format!("/run/secrets/{target}"));
-        let request = json!({"Cmd": command, "AttachStdout": true});
-        let exec = self
+        let request = ExecConfig {
+            cmd: command,
+            attach_stdout: true,
+            ..ExecConfig::default()
+        };
+        let exec: Created = self
             .engine
-            .post(&format!("/containers/{container}/exec"), &request)
+            .post_as(&format!("/containers/{container}/exec"), &request)
             .await?;
-        let path = format!("/exec/{}/start", text(&exec, "/Id"));
-        let stream = self.engine.post_for_bytes(&path, &json!({})).await?;
+        let path = format!("/exec/{}/start", exec.id);
+        let stream = self
+            .engine
+            .post_for_bytes(&path, &ExecStart::default())
+            .await?;
 
         // Each frame begins with its stream number and length.
         let mut content = Vec::new();
@@ -155,15 +172,13 @@ impl<'a> Helper<'a> {
 /// Removes the services, secrets, containers and images of all helpers.
 pub(super) async fn clean_up(swarm: &Swarm) -> Result<(), MigrateError> {
     let filter = [("label", NAME)];
-    for path in ["/services", "/secrets"] {
-        for object in swarm.list(path, &filter).await? {
-            found(
-                swarm
-                    .client
-                    .delete(&format!("{path}/{}", text(&object, "/ID")))
-                    .await,
-            )?;
-        }
+    for service in swarm.services(&filter).await? {
+        let path = format!("/services/{}", service.id);
+        found(swarm.client.delete(&path).await)?;
+    }
+    for secret in swarm.secrets(&filter).await? {
+        let path = format!("/secrets/{}", secret.id);
+        found(swarm.client.delete(&path).await)?;
     }
 
     // The image is in use until the node has removed the containers.
@@ -173,7 +188,8 @@ pub(super) async fn clean_up(swarm: &Swarm) -> Result<(), MigrateError> {
             continue;
         }
         for _ in 0..MAX_POLLS {
-            if items(&engine.get(&containers).await?, "").is_empty() {
+            let left: Vec<ContainerSummary> = engine.get_as(&containers).await?;
+            if left.is_empty() {
                 break;
             }
             pause().await;
@@ -187,6 +203,11 @@ pub(super) fn failure(reason: &str) -> MigrateError {
     MigrateError::Helper {
         reason: reason.to_owned(),
     }
+}
+
+/// The labels by which [`clean_up`] finds an object.
+pub(super) fn labels() -> Labels {
+    Labels::from([(NAME.to_owned(), String::new())])
 }
 
 /// The name of the image, and the label of everything else.

@@ -11,15 +11,14 @@ mod steps;
 
 use std::path::PathBuf;
 
-use serde_json::Value;
+use swarm_api::SwarmView;
+use swarm_state::object::UpdateState;
 
 use super::error::MigrateError;
-use super::json::{at, pick};
 use super::report::{Report, Status};
-use super::snapshot::{Kind, Service, Snapshot};
+use super::snapshot::{Service, Snapshot};
 use super::swarm::Swarm;
 use super::{file, portable};
-use crate::api::{items, text};
 use crate::daemon_address::DaemonAddress;
 use crate::out;
 
@@ -74,8 +73,8 @@ impl ExportArgs {
                 host: host.to_string(),
             });
         }
-        let settings = swarm.client.get("/swarm").await?;
-        file::check_replaceable(&self.file, text(&settings, "/ID"))?;
+        let settings = swarm.settings().await?;
+        file::check_replaceable(&self.file, &settings.id)?;
 
         let mut passphrase = None;
         if self.encrypt || self.passphrase_file.is_some() {
@@ -119,61 +118,49 @@ impl ExportArgs {
     async fn read(
         &self,
         swarm: &Swarm,
-        settings: &Value,
+        settings: &SwarmView,
         report: &mut Report,
     ) -> Result<Snapshot, MigrateError> {
         // An export that was killed has left its helpers behind.
         out::stderr_line("reading the swarm");
         helper::clean_up(swarm).await?;
 
-        let configs = swarm.list("/configs", &[]).await?;
+        let configs = swarm.configs(&[]).await?;
         let mut snapshot = Snapshot {
-            swarm: pick(
-                settings,
-                &[
-                    "ID",
-                    "Spec",
-                    "DefaultAddrPool",
-                    "SubnetSize",
-                    "DataPathPort",
-                ],
-            ),
+            swarm: SwarmView {
+                id: settings.id.clone(),
+                spec: settings.spec.clone(),
+                default_addr_pool: settings.default_addr_pool.clone(),
+                subnet_size: settings.subnet_size,
+                data_path_port: settings.data_path_port,
+                ..SwarmView::default()
+            },
             nodes: swarm.nodes().await?,
             networks: swarm
                 .networks()
                 .await?
-                .iter()
+                .into_iter()
                 .map(portable::network)
                 .collect(),
-            configs: configs
-                .iter()
-                .map(|config| at(config, "/Spec").clone())
-                .collect(),
+            configs: configs.iter().map(|config| config.spec.clone()).collect(),
             skipped: self.skip.iter().cloned().collect(),
             ..Snapshot::default()
         };
         snapshot.secrets = secrets::read(swarm, &snapshot, report).await?;
 
         // Placement changes most often, so it is read after the slow part.
-        for object in swarm.list("/services", &[]).await? {
+        for object in swarm.services(&[]).await? {
             let mut service = Service {
-                spec: portable::spec(swarm, Kind::Service, &object).await?,
-                ports: items(&object, "/Endpoint/Ports").to_vec(),
+                spec: portable::service(swarm, &object).await?,
+                ports: object.endpoint.ports.to_vec(),
                 replicas: Vec::new(),
             };
-            let tasks = swarm
-                .list("/tasks", &[("service", text(&object, "/ID"))])
-                .await?;
-            service.replicas = replicas::of(
-                &service,
-                at(&object, "/JobStatus/JobIteration"),
-                &tasks,
-                &snapshot,
-            );
+            let tasks = swarm.tasks(&[("service", &object.id)]).await?;
+            service.replicas = replicas::of(&service, object.job_iteration(), &tasks, &snapshot);
 
             if !matches!(
-                text(&object, "/UpdateStatus/State"),
-                "" | "completed" | "rollback_completed"
+                object.update_state(),
+                None | Some(UpdateState::Completed | UpdateState::RollbackCompleted)
             ) {
                 let detail = "its update has not completed, and all replicas will get the newest specification";
                 report.add(Status::Differs, &service.object(), detail);

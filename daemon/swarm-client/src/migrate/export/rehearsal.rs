@@ -1,15 +1,16 @@
 //! Finds what the new swarm would refuse, or do differently.
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
+use swarm_api::InitBody;
+use swarm_state::spec::{ConfigSpec, NetworkSpec, PublishMode, SecretSpec, migrated};
 
-use crate::api::{Client, items, number, text};
+use crate::api::Client;
 use crate::daemon_address::DaemonAddress;
 use crate::migrate::error::MigrateError;
 use crate::migrate::import;
-use crate::migrate::json::{at, entries, pick, set};
-use crate::migrate::portable::IMAGE;
 use crate::migrate::report::{Report, Status};
-use crate::migrate::snapshot::{Kind, Service, Snapshot};
+use crate::migrate::snapshot::{Service, Snapshot, Spec};
 use crate::migrate::swarm::{MAX_POLLS, Swarm, pause};
 
 /// Runs the real import against the scratch daemon.
@@ -19,9 +20,12 @@ pub(super) async fn for_us(
     report: &mut Report,
 ) -> Result<(), MigrateError> {
     // Stand-ins get their subnets from a range that is reserved for benchmarks.
-    let mut init = pick(&snapshot.swarm, &["DataPathPort"]);
-    set(&mut init, "/AdvertiseAddr", "127.0.0.1");
-    set(&mut init, "/DefaultAddrPool", json!(["198.18.0.0/15"]));
+    let init = InitBody {
+        advertise_addr: "127.0.0.1".to_owned(),
+        data_path_port: snapshot.swarm.data_path_port,
+        default_addr_pool: vec!["198.18.0.0/15".to_owned()],
+        ..InitBody::default()
+    };
     Client::new(scratch.clone())
         .post("/swarm/init", &init)
         .await?;
@@ -56,22 +60,38 @@ pub(super) async fn for_us(
 
 /// The user may create a skipped object by hand, so the services that need it must still be checked.
 fn with_stand_ins(snapshot: &Snapshot) -> Snapshot {
+    const DATA: &str = "AA==";
+
     let mut copy = snapshot.clone();
-    for (kind, specs) in [
-        (Kind::Network, &mut copy.networks),
-        (Kind::Config, &mut copy.configs),
-        (Kind::Secret, &mut copy.secrets),
-    ] {
-        for spec in specs {
-            if copy.skipped.remove(&kind.object(spec)) {
-                *spec = pick(spec, &["Name", "Scope", "Ingress"]);
-                if kind == Kind::Network {
-                    set(spec, "/Driver", "overlay");
-                }
-            }
-            if kind != Kind::Network && text(spec, "/Data").is_empty() {
-                set(spec, "/Data", "AA==");
-            }
+    for spec in &mut copy.networks {
+        if copy.skipped.remove(&Spec::Network(spec).object()) {
+            *spec = NetworkSpec {
+                name: spec.name.clone(),
+                driver: "overlay".to_owned(),
+                scope: spec.scope.clone(),
+                ingress: spec.ingress,
+                ..NetworkSpec::default()
+            };
+        }
+    }
+    for spec in &mut copy.configs {
+        if copy.skipped.remove(&Spec::Config(spec).object()) {
+            *spec = ConfigSpec {
+                name: spec.name.clone(),
+                data: DATA.to_owned(),
+                ..ConfigSpec::default()
+            };
+        }
+    }
+    for spec in &mut copy.secrets {
+        if copy.skipped.remove(&Spec::Secret(spec).object()) {
+            *spec = SecretSpec {
+                name: spec.name.clone(),
+                ..SecretSpec::default()
+            };
+        }
+        if spec.data.is_empty() {
+            DATA.clone_into(&mut spec.data);
         }
     }
     copy
@@ -79,8 +99,8 @@ fn with_stand_ins(snapshot: &Snapshot) -> Snapshot {
 
 /// Docker accepts nearly everything, and silently ignores what it does not know.
 pub(super) fn for_docker(snapshot: &Snapshot, report: &mut Report) {
-    for (kind, spec) in specs(snapshot) {
-        report.add(Status::Present, &kind.object(spec), "");
+    for spec in specs(snapshot) {
+        report.add(Status::Present, &spec.object(), "");
     }
     report_own_labels(
         snapshot,
@@ -90,27 +110,32 @@ pub(super) fn for_docker(snapshot: &Snapshot, report: &mut Report) {
     );
 
     for network in &snapshot.networks {
-        let has_settings = !items(network, "/IPAM/Config").is_empty()
-            || entries(network, "/Options").next().is_some();
-        if text(network, "/Driver") != "overlay" && has_settings {
+        let has_settings = !network.subnets().is_empty() || !network.options.is_empty();
+        if network.driver != "overlay" && has_settings {
             let detail = "Docker ignores the subnets and options of such a network; skip it, and create it there with --config-from";
-            report.add(Status::Lost, &Kind::Network.object(network), detail);
+            report.add(Status::Lost, &Spec::Network(network).object(), detail);
         }
 
-        for (pointer, detail) in [
+        for (applies, detail) in [
             (
-                "/Options/encrypted",
+                network.options.contains_key("encrypted"),
                 "Docker encrypts with IPsec, so the firewalls must admit ESP",
             ),
-            ("/Options/plane", "Docker has no option plane"),
             (
-                "/ConfigFrom",
+                network.options.contains_key("plane"),
+                "Docker has no option plane",
+            ),
+            (
+                network.config_from().is_some(),
                 "Docker needs its configuration-only network on the manager too",
             ),
-            ("/EnableIPv6", "Docker does not balance IPv6 traffic"),
+            (
+                network.enable_ipv6 == Some(true),
+                "Docker does not balance IPv6 traffic",
+            ),
         ] {
-            if network.pointer(pointer).is_some_and(|value| value != false) {
-                report.add(Status::Differs, &Kind::Network.object(network), detail);
+            if applies {
+                report.add(Status::Differs, &Spec::Network(network).object(), detail);
             }
         }
     }
@@ -121,7 +146,7 @@ pub(super) fn for_docker(snapshot: &Snapshot, report: &mut Report) {
 
 fn review_for_docker(service: &Service, report: &mut Report) {
     let object = &service.object();
-    let image = text(&service.spec, IMAGE);
+    let image = service.spec.task_template.image();
     let name = image.split(':').next().unwrap_or(image);
     if matches!(
         name,
@@ -138,11 +163,8 @@ fn review_for_docker(service: &Service, report: &mut Report) {
     let has_gaps = (1..)
         .zip(&service.replicas)
         .any(|(slot, replica)| replica.slot != slot);
-    let uses_slot = service
-        .mounts()
-        .iter()
-        .any(|mount| mount.to_string().contains(".Task.Slot"));
-    if service.has_mode("Replicated") && has_gaps && uses_slot {
+    let uses_slot = mentions_slot(&service.mounts());
+    if service.spec.replicas().is_some() && has_gaps && uses_slot {
         let detail = "its volumes are named after slots with gaps, which Docker would renumber; scale it up to close them";
         report.add(Status::Lost, object, detail);
     }
@@ -153,8 +175,7 @@ fn review_for_docker(service: &Service, report: &mut Report) {
         .iter()
         .skip_while(|replica| !replica.is_finished)
         .any(|replica| !replica.is_finished);
-    let template = at(&service.spec, "/TaskTemplate").to_string();
-    if !service.is_global() && is_renumbered && template.contains(".Task.Slot") {
+    if !service.is_global() && is_renumbered && mentions_slot(&service.spec.task_template) {
         let detail = "Docker would give its unfinished replicas the slots and volumes of finished ones; wait until all have finished";
         report.add(Status::Lost, object, detail);
     }
@@ -166,17 +187,20 @@ fn review_for_docker(service: &Service, report: &mut Report) {
             "its clients will appear to come from the ingress network",
         );
     }
-    let has_assigned_port = items(&service.spec, "/EndpointSpec/Ports")
+    let has_assigned_port = service
+        .spec
+        .endpoint()
+        .ports
         .iter()
-        .any(|port| number(port, "/PublishedPort") == 0);
-    if has_assigned_port || !at(&service.spec, "/Labels/migrated.ports").is_null() {
+        .any(|port| port.published_port == 0);
+    if has_assigned_port || service.spec.labels.contains_key(migrated::PORTS) {
         report.add(
             Status::Differs,
             object,
             "write its assigned port into the stack file, or the next deployment changes it",
         );
     }
-    if !at(&service.spec, "/Labels/migrated.node-ids").is_null() {
+    if service.spec.labels.contains_key(migrated::NODE_IDS) {
         report.add(
             Status::Differs,
             object,
@@ -186,25 +210,25 @@ fn review_for_docker(service: &Service, report: &mut Report) {
 }
 
 fn report_own_labels(snapshot: &Snapshot, before: &str, after: &str, report: &mut Report) {
-    for (kind, spec) in specs(snapshot) {
-        for (key, _) in entries(spec, "/Labels").filter(|(key, _)| is_own_label(key)) {
+    for spec in specs(snapshot) {
+        for key in spec.labels().keys().filter(|key| is_own_label(key)) {
             report.add(
                 Status::Differs,
-                &kind.object(spec),
+                &spec.object(),
                 format!("{before} {key}, {after}"),
             );
         }
     }
 }
 
-fn specs(snapshot: &Snapshot) -> impl Iterator<Item = (Kind, &Value)> {
-    let networks = snapshot.networks.iter().map(|spec| (Kind::Network, spec));
-    let configs = snapshot.configs.iter().map(|spec| (Kind::Config, spec));
-    let secrets = snapshot.secrets.iter().map(|spec| (Kind::Secret, spec));
+fn specs(snapshot: &Snapshot) -> impl Iterator<Item = Spec<'_>> {
+    let networks = snapshot.networks.iter().map(Spec::Network);
+    let configs = snapshot.configs.iter().map(Spec::Config);
+    let secrets = snapshot.secrets.iter().map(Spec::Secret);
     let services = snapshot
         .services
         .iter()
-        .map(|service| (Kind::Service, &service.spec));
+        .map(|service| Spec::Service(&service.spec));
     networks.chain(configs).chain(secrets).chain(services)
 }
 
@@ -212,12 +236,16 @@ fn uses_routing_mesh(service: &Service) -> bool {
     service
         .ports
         .iter()
-        .any(|port| text(port, "/PublishMode") != "host")
+        .any(|port| port.mode() != PublishMode::Host)
 }
 
 /// Whether a label selects a feature that only our swarm has.
 pub(super) fn is_own_label(key: &str) -> bool {
     OWN_LABELS.contains(&key.trim_start_matches("audit-"))
+}
+
+fn mentions_slot(spec: &impl Serialize) -> bool {
+    json!(spec).to_string().contains(".Task.Slot")
 }
 
 const OWN_LABELS: [&str; 11] = [

@@ -2,48 +2,49 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use swarm_api::{TaskView, VersionView};
+use swarm_state::object::TaskState;
 
-use crate::api::{number, text};
-use crate::migrate::portable::REPLICAS;
 use crate::migrate::snapshot::{Replica, Service, Snapshot};
 
 /// Returns the replicas in the order of their slots. `iteration` is the current run of a job.
 pub(super) fn of(
     service: &Service,
-    iteration: &Value,
-    tasks: &[Value],
+    iteration: Option<&VersionView>,
+    tasks: &[TaskView],
     snapshot: &Snapshot,
 ) -> Vec<Replica> {
-    // Timestamps drop trailing zeros, so they only sort correctly without the time zone.
-    let mut tasks: Vec<&Value> = tasks
+    let mut tasks: Vec<&TaskView> = tasks
         .iter()
-        .filter(|task| text(task, "/DesiredState") != "remove")
+        .filter(|task| task.desired_state != TaskState::Remove)
         .collect();
-    tasks.sort_by_key(|task| text(task, "/CreatedAt").trim_end_matches('Z'));
+    tasks.sort_by_key(|task| task.created_at);
 
     let mut replicas = remembered(service);
     let mut wanted_slots = Vec::new();
     for task in tasks {
-        let slot = number(task, "/Slot");
-        let host = snapshot.host_of(text(task, "/NodeID")).unwrap_or_default();
+        let slot = task.slot;
+        let host = snapshot.host_of(&task.node_id).unwrap_or_default();
         let replica = entry(&mut replicas, service, slot, host);
 
         // A successor that is pending or was rejected has no data, and one that is still starting has none yet.
-        let state = text(task, "/Status/State");
-        let container = text(task, "/Status/ContainerStatus/ContainerID");
-        let is_wanted = text(task, "/DesiredState") != "shutdown";
-        let has_run =
-            matches!(state, "running" | "complete") || (!container.is_empty() && state != "ready");
+        let state = task.status.state;
+        let container = task.container_id();
+        let is_wanted = task.desired_state != TaskState::Shutdown;
+        let has_run = matches!(state, TaskState::Running | TaskState::Complete)
+            || (!container.is_empty() && state != TaskState::Ready);
         if has_run && !replica.is_running {
             host.clone_into(&mut replica.host);
             container.clone_into(&mut replica.container);
-            replica.is_running = state == "running" && is_wanted;
+            replica.is_running = state == TaskState::Running && is_wanted;
         }
 
-        let is_current_run = number(task, "/JobIteration/Index") == number(iteration, "/Index");
-        replica.is_finished =
-            is_current_run && !replica.is_running && state == "complete" && service.runs_once();
+        let is_current_run = task.job_iteration.as_ref().map_or(0, |run| run.index)
+            == iteration.map_or(0, |run| run.index);
+        replica.is_finished = is_current_run
+            && !replica.is_running
+            && state == TaskState::Complete
+            && service.runs_once();
         if is_wanted {
             wanted_slots.push(slot);
         }
@@ -51,8 +52,8 @@ pub(super) fn of(
 
     // The history can have more slots than the service.
     let mut replicas: Vec<Replica> = replicas.into_values().collect();
-    let count = usize::try_from(number(&service.spec, REPLICAS)).unwrap_or(usize::MAX);
-    if service.has_mode("Replicated") && count > 0 {
+    let count = usize::try_from(service.spec.replicas().unwrap_or(0)).unwrap_or(usize::MAX);
+    if count > 0 {
         replicas.sort_by_key(|replica| !wanted_slots.contains(&replica.slot));
         replicas.truncate(count);
         replicas.sort_by_key(|replica| replica.slot);
@@ -63,14 +64,10 @@ pub(super) fn of(
 /// What an earlier migration has recorded, for replicas that have not run since.
 fn remembered(service: &Service) -> BTreeMap<(u64, &str), Replica> {
     let mut replicas = BTreeMap::new();
-    for place in text(&service.spec, "/Labels/migrated.nodes").split(',') {
-        if let Some((slot, host)) = place.trim().split_once('=')
-            && let Ok(slot) = slot.parse()
-        {
-            host.clone_into(&mut entry(&mut replicas, service, slot, "").host);
-        }
+    for (slot, host) in service.spec.data_hosts() {
+        host.clone_into(&mut entry(&mut replicas, service, slot, "").host);
     }
-    for slot_or_host in text(&service.spec, "/Labels/migrated.finished").split_terminator(',') {
+    for slot_or_host in service.spec.finished_before_migration() {
         let slot = slot_or_host.parse().unwrap_or(0);
         entry(&mut replicas, service, slot, slot_or_host).is_finished = true;
     }
@@ -98,7 +95,8 @@ fn entry<'m, 'a>(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, from_value, json};
+    use swarm_state::spec::NodeSpec;
 
     use super::*;
     use crate::migrate::snapshot::Node;
@@ -118,8 +116,9 @@ mod tests {
             ),
             ("none", [("complete", "a"), ("pending", "")], ("a", false)),
         ] {
+            let spec = json!({"TaskTemplate": {"RestartPolicy": {"Condition": condition}}});
             let service = Service {
-                spec: json!({"TaskTemplate": {"RestartPolicy": {"Condition": condition}}}),
+                spec: from_value(spec).unwrap(),
                 ports: Vec::new(),
                 replicas: Vec::new(),
             };
@@ -130,9 +129,10 @@ mod tests {
             let tasks = [
                 task(history[1], "00.15Z", "running"),
                 task(history[0], "00.1Z", "shutdown"),
-            ];
+            ]
+            .map(|task| from_value(task).unwrap());
 
-            let replica = &of(&service, &Value::Null, &tasks, &snapshot)[0];
+            let replica = &of(&service, None, &tasks, &snapshot)[0];
             assert_eq!(
                 (replica.host.as_str(), replica.is_finished),
                 expected,
@@ -142,6 +142,7 @@ mod tests {
     }
 
     fn task((state, node): (&str, &str), created: &str, desired: &str) -> Value {
+        let created = format!("2026-01-01T00:00:{created}");
         let container = (!matches!(state, "pending" | "rejected")).then_some("c");
         json!({
             "Slot": 1, "NodeID": node, "CreatedAt": created, "DesiredState": desired,
@@ -155,7 +156,7 @@ mod tests {
             host: name.to_owned(),
             addr: String::new(),
             is_ready: true,
-            spec: Value::Null,
+            spec: NodeSpec::default(),
         }
     }
 }

@@ -1,7 +1,5 @@
 //! Finds the ways in which a valid service could still lose its data, in either direction.
 
-use crate::api::{number, text};
-use crate::migrate::portable::{IMAGE, REPLICAS};
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Service, Snapshot};
 
@@ -34,7 +32,7 @@ pub(super) fn review(snapshot: &Snapshot, report: &mut Report) {
     let private: Vec<&str> = snapshot
         .services
         .iter()
-        .filter(|service| text(&service.spec, IMAGE).contains('/'))
+        .filter(|service| service.spec.task_template.image().contains('/'))
         .map(Service::name)
         .collect();
     let candidates = if private.is_empty() {
@@ -52,15 +50,15 @@ fn review_mounts(service: &Service, report: &mut Report) {
     for mount in service.mounts() {
         // The slot of a global task is the ID of its node.
         let source = [
-            text(mount, "/Source"),
-            text(mount, "/VolumeOptions/DriverConfig/Options/device"),
+            &mount.source,
+            mount.driver_option("device").unwrap_or_default(),
         ]
         .concat();
         let has_id = [".Node.ID", ".Service.ID", ".Task.ID", ".Task.Name"]
             .iter()
             .any(|field| source.contains(field));
         if has_id || (service.is_global() && source.contains(".Task.Slot")) {
-            let object = format!("volume/{}:{}", service.name(), text(mount, "/Target"));
+            let object = format!("volume/{}:{}", service.name(), mount.target);
             let detail = "is named after an ID that will change; copy its content to one that is \
                 named after {{.Node.Hostname}} or {{.Service.Name}}, and then mount that";
             report.add(Status::Lost, &object, detail);
@@ -83,8 +81,8 @@ fn review_replicas(service: &Service, snapshot: &Snapshot, report: &mut Report) 
         );
     }
 
-    let wanted = number(&service.spec, REPLICAS).max(1);
-    if service.has_local_data()
+    let wanted = service.spec.replicas().unwrap_or(0).max(1);
+    if service.is_tied_to_host()
         && !service.is_global()
         && (service.pinned().count() as u64) < wanted
     {
@@ -94,8 +92,7 @@ fn review_replicas(service: &Service, snapshot: &Snapshot, report: &mut Report) 
     }
 
     for node in snapshot.current_nodes() {
-        let is_active = node.is_ready && text(&node.spec, "/Availability") == "active";
-        if !is_active && service.pinned().any(|replica| replica.host == node.host) {
+        if !node.is_active() && service.pinned().any(|replica| replica.host == node.host) {
             let detail = format!(
                 "will wait until {}, which has its data, is up and active",
                 node.host
@@ -107,7 +104,8 @@ fn review_replicas(service: &Service, snapshot: &Snapshot, report: &mut Report) 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::{from_value, json};
+    use swarm_state::spec::NodeSpec;
 
     use super::*;
     use crate::migrate::snapshot::Node;
@@ -140,12 +138,12 @@ mod tests {
                 host: "host".to_owned(),
                 addr: addr.to_owned(),
                 is_ready,
-                spec: Value::Null,
+                spec: NodeSpec::default(),
             });
             let snapshot = Snapshot {
                 nodes: nodes.into(),
                 services: vec![Service {
-                    spec,
+                    spec: from_value(spec).unwrap(),
                     ports: Vec::new(),
                     replicas: Vec::new(),
                 }],

@@ -2,15 +2,13 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use serde_json::{Value, json};
+use swarm_api::{ConfigView, CreateResponse, SecretView};
+use swarm_state::spec::{ConfigReference, Driver, FileTarget, SecretReference, SecretSpec};
 
-use super::helper::{Helper, NAME, clean_up, failure};
-use crate::api::{items, text};
+use super::helper::{Helper, NAME, clean_up, failure, labels};
 use crate::migrate::error::MigrateError;
-use crate::migrate::json::{at, set};
-use crate::migrate::portable::{CONFIGS, SECRETS};
 use crate::migrate::report::{Report, Status};
-use crate::migrate::snapshot::{Kind, Snapshot};
+use crate::migrate::snapshot::{Snapshot, Spec};
 use crate::migrate::swarm::Swarm;
 use crate::out;
 
@@ -19,15 +17,11 @@ pub(super) async fn read(
     swarm: &Swarm,
     snapshot: &Snapshot,
     report: &mut Report,
-) -> Result<Vec<Value>, MigrateError> {
+) -> Result<Vec<SecretSpec>, MigrateError> {
     // The swarm stores no data for a secret that comes from a plugin.
-    let (mut stored, others): (Vec<Value>, Vec<Value>) = swarm
-        .list("/secrets", &[])
-        .await?
-        .into_iter()
-        .partition(|secret| {
-            text(secret, "/Spec/Driver/Name").is_empty()
-                && !snapshot.skipped.contains(&object(secret))
+    let (mut stored, others): (Vec<_>, Vec<_>) =
+        swarm.secrets(&[]).await?.into_iter().partition(|secret| {
+            secret.spec.driver.name.is_empty() && !snapshot.skipped.contains(&object(secret))
         });
 
     if !stored.is_empty() {
@@ -39,18 +33,22 @@ pub(super) async fn read(
     Ok(stored
         .iter()
         .chain(&others)
-        .map(|secret| at(secret, "/Spec").clone())
+        .map(|secret| secret.spec.clone())
         .collect())
 }
 
 async fn add_data(
     swarm: &Swarm,
     snapshot: &Snapshot,
-    secrets: &mut [Value],
+    secrets: &mut [SecretView],
     report: &mut Report,
 ) -> Result<(), MigrateError> {
     let helper = Helper::install(swarm, &snapshot.nodes).await?;
-    let plain = plain_references("Secret", secrets);
+    let plain: Vec<SecretReference> = secrets
+        .iter()
+        .filter(|secret| !is_template(secret))
+        .map(|secret| reference(&secret.id, &secret.spec.name, &secret.spec.name))
+        .collect();
     let container = helper.start("plain", &plain, &[]).await?;
 
     for secret in secrets {
@@ -61,14 +59,12 @@ async fn add_data(
                 result => result?,
             }
         } else {
-            helper
-                .read_secret(&container, text(secret, "/Spec/Name"))
-                .await?
+            helper.read_secret(&container, &secret.spec.name).await?
         };
 
         let data = BASE64_STANDARD.encode(content);
         if !data.is_empty() && swarm.secret_has(secret, &data).await? {
-            set(secret, "/Spec/Data", data);
+            secret.spec.data = data;
         } else if is_template(secret) {
             let detail = "the source of this template could not be read; skip it, and create it from your own copy";
             report.add(Status::Lost, &object(secret), detail);
@@ -86,68 +82,80 @@ async fn add_data(
 async fn read_template(
     swarm: &Swarm,
     helper: &Helper<'_>,
-    secret: &Value,
-    plain: &[Value],
+    secret: &SecretView,
+    plain: &[SecretReference],
 ) -> Result<Vec<u8>, MigrateError> {
-    let id = text(secret, "/ID");
+    let id = &secret.id;
 
     // The original is expanded too, so it must find the files that it includes under the usual targets.
-    let services = swarm.list("/services", &[]).await?;
+    let services = swarm.services(&[]).await?;
     let user = services
-        .iter()
-        .map(|service| at(service, "/Spec"))
-        .find(|spec| {
-            items(spec, SECRETS)
-                .iter()
-                .any(|reference| text(reference, "/SecretID") == id)
-        });
+        .into_iter()
+        .filter_map(|service| service.spec.task_template.container_spec)
+        .find(|container| container.secrets.iter().any(|used| used.secret_id == *id));
     let (mut secrets, configs) = match user {
-        Some(spec) => (items(spec, SECRETS).to_vec(), items(spec, CONFIGS).to_vec()),
-        None => (
-            plain.to_vec(),
-            plain_references("Config", &swarm.list("/configs", &[]).await?),
-        ),
+        Some(container) => (container.secrets, container.configs),
+        None => (plain.to_vec(), plain_configs(swarm.configs(&[]).await?)),
     };
 
     let name = format!("{NAME}-{id}");
-    let spec = json!({
-        "Name": name,
-        "Labels": {NAME: ""},
-        "Templating": {"Name": "golang"},
-        "Data": BASE64_STANDARD.encode(format!("{{{{secret \"{id}\"}}}}")),
-    });
-    let mut wrapper = swarm.client.post("/secrets/create", &spec).await?;
-    set(&mut wrapper, "/Spec", spec);
+    let spec = SecretSpec {
+        name: name.clone(),
+        labels: labels(),
+        templating: Driver {
+            name: "golang".to_owned(),
+            ..Driver::default()
+        },
+        data: BASE64_STANDARD.encode(format!("{{{{secret \"{id}\"}}}}")),
+        ..SecretSpec::default()
+    };
+    let wrapper: CreateResponse = swarm.client.post_as("/secrets/create", &spec).await?;
     secrets.extend([
-        reference("Secret", secret, id),
-        reference("Secret", &wrapper, &name),
+        reference(id, &secret.spec.name, id),
+        reference(&wrapper.id, &name, &name),
     ]);
 
     let container = helper.start(id, &secrets, &configs).await?;
     Ok(helper.read_secret(&container, &name).await?)
 }
 
-/// Mounts all secrets or configs that are not templates under their own names.
-fn plain_references(kind: &str, files: &[Value]) -> Vec<Value> {
-    files
-        .iter()
-        .filter(|file| !is_template(file))
-        .map(|file| reference(kind, file, text(file, "/Spec/Name")))
+/// Mounts all configs that are not templates under their own names.
+fn plain_configs(configs: Vec<ConfigView>) -> Vec<ConfigReference> {
+    configs
+        .into_iter()
+        .filter(|config| config.spec.templating.name.is_empty())
+        .map(|config| ConfigReference {
+            file: Some(file(&config.spec.name)),
+            config_id: config.id,
+            config_name: config.spec.name,
+            ..ConfigReference::default()
+        })
         .collect()
 }
 
-fn reference(kind: &str, file: &Value, target: &str) -> Value {
-    json!({
-        format!("{kind}ID"): text(file, "/ID"),
-        format!("{kind}Name"): text(file, "/Spec/Name"),
-        "File": {"Name": target, "UID": "0", "GID": "0", "Mode": 0o400},
-    })
+fn reference(id: &str, name: &str, target: &str) -> SecretReference {
+    SecretReference {
+        file: Some(file(target)),
+        secret_id: id.to_owned(),
+        secret_name: name.to_owned(),
+        ..SecretReference::default()
+    }
 }
 
-fn is_template(file: &Value) -> bool {
-    !text(file, "/Spec/Templating/Name").is_empty()
+fn file(target: &str) -> FileTarget {
+    FileTarget {
+        name: target.to_owned(),
+        uid: "0".to_owned(),
+        gid: "0".to_owned(),
+        mode: 0o400,
+        ..FileTarget::default()
+    }
 }
 
-fn object(secret: &Value) -> String {
-    Kind::Secret.object(at(secret, "/Spec"))
+fn is_template(secret: &SecretView) -> bool {
+    !secret.spec.templating.name.is_empty()
+}
+
+fn object(secret: &SecretView) -> String {
+    Spec::Secret(&secret.spec).object()
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::api::text;
+use swarm_state::spec::{Availability, NodeRole};
+
 use crate::daemon_address::DEFAULT_SOCKET;
 use crate::migrate::snapshot::{Node, Snapshot, init_options};
 use crate::migrate::swarm::Swarm;
@@ -17,12 +18,7 @@ pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<
     let file = file.display();
     let manager = &swarm.host;
     let mut nodes = snapshot.current_nodes();
-    nodes.sort_by_key(|node| {
-        (
-            node.host != *manager,
-            text(&node.spec, "/Role") != "manager",
-        )
-    });
+    nodes.sort_by_key(|node| (node.host != *manager, node.spec.role != NodeRole::Manager));
 
     let mut leave =
         "Only if the file is safe and current, keep the tasks from moving, and leave. The downtime begins:"
@@ -32,7 +28,7 @@ pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<
     );
     for node in &nodes {
         let host = &node.host;
-        if text(&node.spec, "/Availability") == "active" {
+        if node.spec.availability == Availability::Active {
             let id = &node.id;
             leave += &format!(
                 "\n{manager}# docker -H unix://{old} node update --availability pause {id}"
@@ -94,9 +90,9 @@ fn remove_engine_networks(snapshot: &Snapshot) -> String {
     let mut commands = String::new();
     let mut removals = BTreeSet::new();
     for network in &snapshot.networks {
-        let name = text(network, "/Name");
+        let name = &network.name;
         for container in &snapshot.containers {
-            if text(network, "/Driver") != "overlay" && container.networks.contains_key(name) {
+            if network.driver != "overlay" && container.networks.contains_key(name) {
                 let host = &container.host;
                 let prefix = format!("\n{host}# docker -H unix://{DOCKER_SOCKET} network");
                 commands += &format!("{prefix} disconnect {name} {}", container.name);
@@ -110,15 +106,15 @@ fn remove_engine_networks(snapshot: &Snapshot) -> String {
 
 fn init_or_join(node: &Node, first: &Node, snapshot: &Snapshot) -> String {
     let mut options = format!("--advertise-addr {}", node.addr);
-    let availability = text(&node.spec, "/Availability");
-    if availability != "active" {
+    let availability = node.spec.availability;
+    if availability != Availability::Active {
         options += &format!(" --availability {availability}");
     }
 
     if node.id == first.id {
         return format!("init {options}{}", init_options(&snapshot.swarm));
     }
-    let role = text(&node.spec, "/Role").to_uppercase();
+    let role = node.spec.role.as_str().to_uppercase();
     format!("join {options} --token {role}-TOKEN {}", first.addr)
 }
 

@@ -1,44 +1,44 @@
 //! Imports the settings of the swarm and of its nodes. Only defaults are ever overwritten.
 
-use serde_json::Value;
+use swarm_api::NodeView;
+use swarm_state::spec::{Availability, NodeSpec, SwarmSpec};
 
 use super::docker_placement::PAUSED_LABEL;
 use super::pass::{Comparison, Mode, Pass};
-use crate::api::text;
+use crate::migrate::difference::difference;
 use crate::migrate::error::MigrateError;
-use crate::migrate::json::{at, difference, entries, object_mut, set};
 use crate::migrate::report::Status;
-use crate::migrate::snapshot::{Node, init_options, settings};
+use crate::migrate::snapshot::{Node, init_options};
 
 pub(super) async fn import_settings(pass: &mut Pass<'_>) -> Result<(), MigrateError> {
     let Pass {
         swarm, snapshot, ..
     } = *pass;
-    for (pointer, default) in settings() {
-        let wanted = at(at(&snapshot.swarm, "/Spec"), pointer);
-        if wanted.is_null() || difference(wanted, &default).is_none() {
+    let default = SwarmSpec::default().with_defaults();
+    let wanted = snapshot.swarm.spec.clone().with_defaults();
+    for (name, copy) in SETTINGS {
+        if agree(copy, &wanted, &default) {
             continue;
         }
 
         let compare = async || {
-            let current = swarm.client.get("/swarm").await?;
-            let current = at(at(&current, "/Spec"), pointer);
-            Ok(if difference(current, wanted).is_none() {
+            let current = swarm.settings().await?.spec.with_defaults();
+            Ok(if agree(copy, &current, &wanted) {
                 Comparison::Same
-            } else if difference(current, &default).is_none() {
+            } else if agree(copy, &current, &default) {
                 Comparison::Missing
             } else {
                 Comparison::Different("its value".to_owned())
             })
         };
-        let change = |spec: &mut Value| set(spec, pointer, wanted.clone());
+        let change = |spec: &mut SwarmSpec| copy(spec, wanted.clone());
         let update = async || Ok(swarm.update("/swarm", change).await?);
-        pass.ensure(&format!("setting{pointer}"), compare, update)
+        pass.ensure(&format!("setting/{name}"), compare, update)
             .await?;
     }
 
     let wanted = init_options(&snapshot.swarm);
-    let current = init_options(&swarm.client.get("/swarm").await?);
+    let current = init_options(&swarm.settings().await?);
     if pass.mode != Mode::Rehearse && !wanted.is_empty() && wanted != current {
         let detail = format!("unlike this swarm, the old one was created with{wanted}");
         pass.report.add(Status::Differs, "swarm", detail);
@@ -71,8 +71,8 @@ pub(super) async fn import_nodes(pass: &mut Pass<'_>) -> Result<(), MigrateError
             continue;
         };
 
-        let role = text(&old.spec, "/Role");
-        if role != text(&new.spec, "/Role") {
+        let role = old.spec.role;
+        if role != new.spec.role {
             let detail = format!(
                 "was a {role}; use `docker node update --role {role} {}`",
                 old.host
@@ -82,10 +82,8 @@ pub(super) async fn import_nodes(pass: &mut Pass<'_>) -> Result<(), MigrateError
 
         let path = format!("/nodes/{}", new.id);
         let compare = async || {
-            Ok(compare_node(
-                at(&swarm.client.get(&path).await?, "/Spec"),
-                &old.spec,
-            ))
+            let current: NodeView = swarm.client.get_as(&path).await?;
+            Ok(compare_node(&current.spec, &old.spec))
         };
         let update = async || {
             Ok(swarm
@@ -97,17 +95,17 @@ pub(super) async fn import_nodes(pass: &mut Pass<'_>) -> Result<(), MigrateError
     Ok(())
 }
 
-fn compare_node(current: &Value, wanted: &Value) -> Comparison {
-    let labels = at(current, "/Labels");
-    for (key, value) in entries(wanted, "/Labels") {
+fn compare_node(current: &NodeSpec, wanted: &NodeSpec) -> Comparison {
+    let labels = &current.labels;
+    for (key, value) in &wanted.labels {
         if labels.get(key).is_some_and(|other| other != value) {
             return Comparison::Different(format!("the label {key}"));
         }
     }
 
-    let availability = text(current, "/Availability");
-    let is_chosen = availability != "active" && labels.get(PAUSED_LABEL).is_none();
-    if is_chosen && availability != text(wanted, "/Availability") {
+    let availability = current.availability;
+    let is_chosen = availability != Availability::Active && !labels.contains_key(PAUSED_LABEL);
+    if is_chosen && availability != wanted.availability {
         return Comparison::Different("its availability".to_owned());
     }
 
@@ -116,9 +114,53 @@ fn compare_node(current: &Value, wanted: &Value) -> Comparison {
     difference(current, &merged).map_or(Comparison::Same, |_| Comparison::Missing)
 }
 
-fn merge_node(spec: &mut Value, wanted: &Value) {
-    set(spec, "/Availability", text(wanted, "/Availability"));
-    let labels = object_mut(spec, "/Labels");
-    labels.extend(entries(wanted, "/Labels").map(|(key, value)| (key.clone(), value.clone())));
-    labels.remove(PAUSED_LABEL);
+fn merge_node(spec: &mut NodeSpec, wanted: &NodeSpec) {
+    spec.availability = wanted.availability;
+    spec.labels.extend(wanted.labels.clone());
+    spec.labels.remove(PAUSED_LABEL);
 }
+
+/// Whether two specifications have the same value for one setting.
+fn agree(copy: CopySetting, a: &SwarmSpec, b: &SwarmSpec) -> bool {
+    let mut changed = a.clone();
+    copy(&mut changed, b.clone());
+    changed == *a
+}
+
+type CopySetting = fn(&mut SwarmSpec, SwarmSpec);
+
+/// The settings that can be changed in a running swarm, by their names in reports.
+const SETTINGS: [(&str, CopySetting); 11] = [
+    ("Labels", |to, from| to.labels = from.labels),
+    ("Orchestration/TaskHistoryRetentionLimit", |to, from| {
+        to.orchestration.task_history_retention_limit =
+            from.orchestration.task_history_retention_limit;
+    }),
+    ("Raft/SnapshotInterval", |to, from| {
+        to.raft.snapshot_interval = from.raft.snapshot_interval;
+    }),
+    ("Raft/KeepOldSnapshots", |to, from| {
+        to.raft.keep_old_snapshots = from.raft.keep_old_snapshots;
+    }),
+    ("Raft/LogEntriesForSlowFollowers", |to, from| {
+        to.raft.log_entries_for_slow_followers = from.raft.log_entries_for_slow_followers;
+    }),
+    ("Raft/ElectionTick", |to, from| {
+        to.raft.election_tick = from.raft.election_tick;
+    }),
+    ("Raft/HeartbeatTick", |to, from| {
+        to.raft.heartbeat_tick = from.raft.heartbeat_tick;
+    }),
+    ("Dispatcher/HeartbeatPeriod", |to, from| {
+        to.dispatcher.heartbeat_period = from.dispatcher.heartbeat_period;
+    }),
+    ("CAConfig/NodeCertExpiry", |to, from| {
+        to.ca_config.node_cert_expiry = from.ca_config.node_cert_expiry;
+    }),
+    ("CAConfig/ExternalCAs", |to, from| {
+        to.ca_config.external_cas = from.ca_config.external_cas;
+    }),
+    ("TaskDefaults", |to, from| {
+        to.task_defaults = from.task_defaults;
+    }),
+];

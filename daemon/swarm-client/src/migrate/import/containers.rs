@@ -1,11 +1,11 @@
 //! Reconnects standalone containers, which also brings back their published ports.
 
-use serde_json::{Value, json};
+use swarm_api::{ConnectRequest, ContainerDetails, EndpointIpamConfig, EndpointSettings};
+use swarm_node::Network;
 
 use super::pass::{Comparison, Pass};
-use crate::api::{ApiError, Client, encode, items, text};
+use crate::api::{ApiError, Client, encode};
 use crate::migrate::error::MigrateError;
-use crate::migrate::json::{at, set};
 use crate::migrate::report::Status;
 use crate::migrate::snapshot::Container;
 use crate::migrate::swarm::{Swarm, found};
@@ -21,7 +21,7 @@ pub(super) async fn import(pass: &mut Pass<'_>) -> Result<(), MigrateError> {
         container
             .networks
             .values()
-            .all(|endpoint| at(endpoint, "/IPAMConfig").is_null())
+            .all(|endpoint| endpoint.ipam_config == EndpointIpamConfig::default())
     });
 
     for container in containers {
@@ -48,11 +48,11 @@ pub(super) async fn import(pass: &mut Pass<'_>) -> Result<(), MigrateError> {
                     if !swarm.is_docker {
                         let path = format!("/networks/{}/disconnect", encode(network));
                         let _ = engine
-                            .post(&path, &json!({"Container": container.id}))
+                            .post(&path, &ConnectRequest::disconnect(&container.id))
                             .await;
                     }
 
-                    let body = json!({"Container": container.id, "EndpointConfig": endpoint});
+                    let body = ConnectRequest::connect(&container.id, endpoint);
                     engine
                         .post(&format!("/networks/{}/connect", encode(network)), &body)
                         .await?;
@@ -61,10 +61,10 @@ pub(super) async fn import(pass: &mut Pass<'_>) -> Result<(), MigrateError> {
             };
             pass.ensure(&object, compare, connect).await?;
         } else if swarm.is_manager {
-            let tasks = swarm.list("/tasks", &[("runtime", "attachment")]).await?;
-            let attached = tasks.iter().filter(|task| {
-                text(task, "/Spec/NetworkAttachmentSpec/ContainerID") == container.id
-            });
+            let tasks = swarm.tasks(&[("runtime", "attachment")]).await?;
+            let attached = tasks
+                .iter()
+                .filter(|task| task.container_id() == container.id);
             if attached.count() >= container.networks.len() {
                 pass.report.add(Status::Present, &object, "");
             } else {
@@ -84,33 +84,35 @@ async fn missing_endpoints<'a>(
     swarm: &Swarm,
     engine: &Client,
     container: &'a Container,
-) -> Result<Vec<(&'a str, Value)>, ApiError> {
-    let details = engine
-        .get(&format!("/containers/{}/json", encode(&container.id)))
+) -> Result<Vec<(&'a str, EndpointSettings)>, ApiError> {
+    let details: ContainerDetails = engine
+        .get_as(&format!("/containers/{}/json", encode(&container.id)))
         .await?;
-    let compose_service = text(&details, "/Config/Labels/com.docker.compose.service");
+    let compose_service = details.config.labels.get("com.docker.compose.service");
 
     let mut missing = Vec::new();
     for (network, endpoint) in &container.networks {
-        if let Some(current) = at(&details, "/NetworkSettings/Networks").get(network) {
+        if let Some(current) = details.network_settings.networks.get(network) {
             // A stopped container still lists the old swarm's network, which only Docker finds by name.
-            if swarm.is_docker || !text(current, "/IPAddress").is_empty() {
+            if swarm.is_docker || !current.ip_address.is_empty() {
                 continue;
             }
-            let new = found(
+            let new: Option<Network> = found(
                 engine
-                    .get(&format!("/attachments/networks/{}", encode(network)))
+                    .get_as(&format!("/attachments/networks/{}", encode(network)))
                     .await,
             )?;
-            if new.is_some_and(|new| at(&new, "/Id") == text(current, "/NetworkID")) {
+            if new.is_some_and(|new| new.id.as_str() == current.network_id) {
                 continue;
             }
         }
 
         // The export may not have seen the aliases, but the one that Compose adds is in a label.
         let mut endpoint = endpoint.clone();
-        if items(&endpoint, "/Aliases").is_empty() && !compose_service.is_empty() {
-            set(&mut endpoint, "/Aliases", json!([compose_service]));
+        if endpoint.aliases.is_empty() {
+            endpoint
+                .aliases
+                .extend(compose_service.filter(|name| !name.is_empty()).cloned());
         }
         missing.push((network.as_str(), endpoint));
     }

@@ -3,11 +3,11 @@
 //! A node label restricts the service to the hosts that have its data. It is then scaled up one
 //! replica at a time, while all of those hosts but the right one are paused.
 
-use serde_json::Value;
+use swarm_api::{ServiceView, TaskView};
+use swarm_state::object::TaskState;
+use swarm_state::spec::{Availability, NodeSpec, ServiceMode, ServiceSpec};
 
-use crate::api::{ApiError, encode, number, text};
-use crate::migrate::json::{at, object_mut, set};
-use crate::migrate::portable::REPLICAS;
+use crate::api::{ApiError, encode};
 use crate::migrate::snapshot::{Node, Replica, Service, Snapshot};
 use crate::migrate::swarm::{MANAGER_POLLS, MAX_POLLS, Swarm, pause};
 
@@ -23,17 +23,18 @@ pub(super) fn data_label(service: &Service) -> String {
     format!("migrated.data.{}", service.name())
 }
 
-pub(super) fn initial_spec(spec: &Value) -> Value {
+pub(super) fn initial_spec(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
-    if let Some(replicas) = spec.pointer_mut(REPLICAS) {
-        *replicas = 0.into();
+    if spec.replicas().is_some() {
+        spec.mode = ServiceMode::replicated(0);
     }
-    object_mut(&mut spec, "/Labels").insert(UNFINISHED_LABEL.to_owned(), "true".into());
+    spec.labels
+        .insert(UNFINISHED_LABEL.to_owned(), "true".into());
     spec
 }
 
-pub(super) fn is_unfinished(current: &Value) -> bool {
-    at(current, "/Spec/Labels").get(UNFINISHED_LABEL).is_some()
+pub(super) fn is_unfinished(current: &ServiceView) -> bool {
+    current.spec.labels.contains_key(UNFINISHED_LABEL)
 }
 
 /// Why the replicas cannot be placed yet.
@@ -51,7 +52,11 @@ pub(super) async fn obstacle(swarm: &Swarm, service: &Service) -> Result<Option<
 }
 
 /// Continues from the replicas that already have a node.
-pub(super) async fn place(swarm: &Swarm, service: &Service, spec: &Value) -> Result<(), ApiError> {
+pub(super) async fn place(
+    swarm: &Swarm,
+    service: &Service,
+    spec: &ServiceSpec,
+) -> Result<(), ApiError> {
     let nodes = data_nodes(swarm, service).await?;
 
     for (slot, replica) in slots(service, spec) {
@@ -66,9 +71,9 @@ pub(super) async fn place(swarm: &Swarm, service: &Service, spec: &Value) -> Res
     }
 
     admit_only(swarm, service, &nodes, "").await?;
-    let finish = |current: &mut Value| {
-        set(current, "/Mode", at(spec, "/Mode").clone());
-        object_mut(current, "/Labels").remove(UNFINISHED_LABEL);
+    let finish = |current: &mut ServiceSpec| {
+        current.mode = spec.mode.clone();
+        current.labels.remove(UNFINISHED_LABEL);
     };
     swarm.update(&path(service), finish).await
 }
@@ -76,10 +81,10 @@ pub(super) async fn place(swarm: &Swarm, service: &Service, spec: &Value) -> Res
 /// Settles the replica that an interrupted import added last. No host may be resumed before that.
 pub(super) async fn recover(swarm: &Swarm, snapshot: &Snapshot) -> Result<(), ApiError> {
     let filters = [("label", UNFINISHED_LABEL)];
-    for current in swarm.list("/services", &filters).await? {
-        let spec = at(&current, "/Spec");
+    for current in swarm.services(&filters).await? {
+        let spec = &current.spec;
         let mut services = snapshot.services.iter();
-        if let Some(service) = services.find(|service| service.name() == text(spec, "/Name"))
+        if let Some(service) = services.find(|service| service.name() == spec.name)
             && let Some((slot, replica)) = slots(service, spec).last()
         {
             settle(swarm, service, slot, replica).await?;
@@ -89,9 +94,9 @@ pub(super) async fn recover(swarm: &Swarm, snapshot: &Snapshot) -> Result<(), Ap
 }
 
 /// The slots that `spec` asks for, each with the replica that it continues.
-fn slots<'a>(service: &'a Service, spec: &Value) -> impl Iterator<Item = (u64, &'a Replica)> {
+fn slots<'a>(service: &'a Service, spec: &ServiceSpec) -> impl Iterator<Item = (u64, &'a Replica)> {
     let replicas = service.replicas.iter();
-    (1..=number(spec, REPLICAS)).zip(replicas.filter(|replica| !replica.is_finished))
+    (1..=spec.replicas().unwrap_or(0)).zip(replicas.filter(|replica| !replica.is_finished))
 }
 
 /// Waits until the newest replica is on its host, and returns whether it got there.
@@ -123,7 +128,7 @@ async fn settle(
 }
 
 async fn scale(swarm: &Swarm, service: &Service, count: u64) -> Result<(), ApiError> {
-    let change = |spec: &mut Value| set(spec, REPLICAS, count);
+    let change = |spec: &mut ServiceSpec| spec.mode = ServiceMode::replicated(count);
     swarm.update(&path(service), change).await
 }
 
@@ -134,8 +139,8 @@ fn path(service: &Service) -> String {
 async fn data_nodes(swarm: &Swarm, service: &Service) -> Result<Vec<Node>, ApiError> {
     let mut nodes = swarm.nodes().await?;
     nodes.retain(|node| {
-        let is_active = text(&node.spec, "/Availability") == "active"
-            || at(&node.spec, "/Labels").get(PAUSED_LABEL).is_some();
+        let is_active = node.spec.availability == Availability::Active
+            || node.spec.labels.contains_key(PAUSED_LABEL);
         node.is_ready && is_active && service.pinned().any(|replica| replica.host == node.host)
     });
     Ok(nodes)
@@ -149,15 +154,15 @@ async fn admit_only(
     host: &str,
 ) -> Result<(), ApiError> {
     for node in nodes {
-        let change = |spec: &mut Value| {
-            let labels = object_mut(spec, "/Labels");
+        let change = |spec: &mut NodeSpec| {
+            let labels = &mut spec.labels;
             labels.insert(data_label(service), "true".into());
             if host.is_empty() || node.host == host {
                 labels.remove(PAUSED_LABEL);
-                set(spec, "/Availability", "active");
+                spec.availability = Availability::Active;
             } else {
                 labels.insert(PAUSED_LABEL.to_owned(), "true".into());
-                set(spec, "/Availability", "pause");
+                spec.availability = Availability::Pause;
             }
         };
         swarm.update(&format!("/nodes/{}", node.id), change).await?;
@@ -167,15 +172,17 @@ async fn admit_only(
 
 async fn has_node(swarm: &Swarm, service: &Service, slot: u64) -> Result<bool, ApiError> {
     let tasks = tasks_in(swarm, service, slot).await?;
-    Ok(tasks.iter().any(|task| !text(task, "/NodeID").is_empty()))
+    Ok(tasks.iter().any(|task| !task.node_id.is_empty()))
 }
 
 /// A host rejects tasks while it still tears down an earlier network in their subnet. The other hosts have to
 /// stay paused until then, or they could get the replacement.
 async fn wait_until_accepted(swarm: &Swarm, service: &Service, slot: u64) -> Result<(), ApiError> {
-    let is_accepted = |task: &Value| {
-        let state = text(task, "/Status/State");
-        matches!(state, "starting" | "running" | "complete" | "failed")
+    let is_accepted = |task: &TaskView| {
+        matches!(
+            task.status.state,
+            TaskState::Starting | TaskState::Running | TaskState::Complete | TaskState::Failed
+        )
     };
 
     for _ in 0..MAX_POLLS {
@@ -188,9 +195,9 @@ async fn wait_until_accepted(swarm: &Swarm, service: &Service, slot: u64) -> Res
     Ok(())
 }
 
-async fn tasks_in(swarm: &Swarm, service: &Service, slot: u64) -> Result<Vec<Value>, ApiError> {
-    let mut tasks = swarm.list("/tasks", &[("service", service.name())]).await?;
-    tasks.retain(|task| number(task, "/Slot") == slot);
+async fn tasks_in(swarm: &Swarm, service: &Service, slot: u64) -> Result<Vec<TaskView>, ApiError> {
+    let mut tasks = swarm.tasks(&[("service", service.name())]).await?;
+    tasks.retain(|task| task.slot == slot);
     Ok(tasks)
 }
 

@@ -1,22 +1,23 @@
 //! Imports networks, configs, secrets and services.
 
-use serde_json::Value;
+use swarm_api::{ConfigView, NetworkView, SecretView, ServiceView};
+use swarm_state::spec::{NetworkSpec, ServiceSpec};
 
 use super::pass::{Comparison, Pass};
 use super::{docker_placement, translate};
-use crate::api::{ApiError, items, text};
+use crate::api::ApiError;
+use crate::migrate::difference::difference;
 use crate::migrate::error::MigrateError;
-use crate::migrate::json::{at, difference, entries, items_mut, set};
-use crate::migrate::portable::{self, FILE_REFERENCES};
-use crate::migrate::snapshot::{Kind, Service};
+use crate::migrate::portable::{self, is_ipv6};
+use crate::migrate::snapshot::{Service, Spec};
 use crate::migrate::swarm::{MANAGER_POLLS, MAX_POLLS, Swarm, found, pause};
 
 pub(super) async fn import_networks(pass: &mut Pass<'_>) -> Result<(), MigrateError> {
     let Pass {
         swarm, snapshot, ..
     } = *pass;
-    let (ingress, others): (Vec<&Value>, Vec<&Value>) =
-        snapshot.networks.iter().partition(|spec| is_ingress(spec));
+    let (ingress, others): (Vec<_>, Vec<_>) =
+        snapshot.networks.iter().partition(|spec| spec.ingress);
 
     // This comes first, because the ingress network of a new swarm may occupy another network's subnet.
     let wanted = ingress
@@ -25,14 +26,14 @@ pub(super) async fn import_networks(pass: &mut Pass<'_>) -> Result<(), MigrateEr
     let object = wanted
         .as_ref()
         .map_or("network/ingress".to_owned(), |spec| {
-            Kind::Network.object(spec)
+            Spec::Network(spec).object()
         });
     let replace = async || {
-        if let Some(current) = swarm.networks().await?.into_iter().find(is_ingress) {
-            remove_network(swarm, text(&current, "/Id")).await?;
+        if let Some(current) = find_ingress(swarm).await? {
+            remove_network(swarm, &current.id).await?;
         }
         match &wanted {
-            Some(spec) => create(swarm, Kind::Network, spec).await,
+            Some(spec) => create_network(swarm, spec).await,
             None => Ok(()),
         }
     };
@@ -44,12 +45,8 @@ pub(super) async fn import_networks(pass: &mut Pass<'_>) -> Result<(), MigrateEr
     .await?;
 
     for spec in others {
-        import(
-            pass,
-            Kind::Network,
-            &translate::network(spec, swarm.is_docker),
-        )
-        .await?;
+        let spec = translate::network(spec, swarm.is_docker);
+        import(pass, Spec::Network(&spec)).await?;
     }
     Ok(())
 }
@@ -57,10 +54,10 @@ pub(super) async fn import_networks(pass: &mut Pass<'_>) -> Result<(), MigrateEr
 pub(super) async fn import_files(pass: &mut Pass<'_>) -> Result<(), MigrateError> {
     let snapshot = pass.snapshot;
     for spec in &snapshot.configs {
-        import(pass, Kind::Config, spec).await?;
+        import(pass, Spec::Config(spec)).await?;
     }
     for spec in &snapshot.secrets {
-        import(pass, Kind::Secret, spec).await?;
+        import(pass, Spec::Secret(spec)).await?;
     }
     Ok(())
 }
@@ -73,11 +70,14 @@ pub(super) async fn import_services(pass: &mut Pass<'_>) -> Result<(), MigrateEr
     // Other services must not take fixed addresses, or the resources on the only host that suits a replica.
     let mut services: Vec<&Service> = snapshot.services.iter().collect();
     services.sort_by_key(|service| {
-        let has_fixed_addresses = entries(&service.spec, "/Labels")
-            .any(|(key, _)| key == "virtual-ip" || key == "task-addresses");
+        let has_fixed_addresses = service
+            .spec
+            .labels
+            .keys()
+            .any(|key| key == "virtual-ip" || key == "task-addresses");
         (
             !has_fixed_addresses,
-            !service.has_local_data(),
+            !service.is_tied_to_host(),
             service.name(),
         )
     });
@@ -90,18 +90,18 @@ pub(super) async fn import_services(pass: &mut Pass<'_>) -> Result<(), MigrateEr
         if swarm.is_docker && docker_placement::is_needed(service) {
             import_in_steps(pass, service, &spec).await?;
         } else {
-            import(pass, Kind::Service, &spec).await?;
+            import(pass, Spec::Service(&spec)).await?;
         }
     }
     Ok(())
 }
 
-async fn import(pass: &mut Pass<'_>, kind: Kind, spec: &Value) -> Result<(), MigrateError> {
+async fn import(pass: &mut Pass<'_>, spec: Spec<'_>) -> Result<(), MigrateError> {
     let swarm = pass.swarm;
     pass.ensure(
-        &kind.object(spec),
-        async || compare(swarm, kind, spec).await,
-        async || create(swarm, kind, spec).await,
+        &spec.object(),
+        async || compare(swarm, spec).await,
+        async || create(swarm, spec).await,
     )
     .await
 }
@@ -109,12 +109,12 @@ async fn import(pass: &mut Pass<'_>, kind: Kind, spec: &Value) -> Result<(), Mig
 async fn import_in_steps(
     pass: &mut Pass<'_>,
     service: &Service,
-    spec: &Value,
+    spec: &ServiceSpec,
 ) -> Result<(), MigrateError> {
     let swarm = pass.swarm;
-    let check = async || match find(swarm, Kind::Service, service.name()).await? {
+    let check = async || match find_service(swarm, service.name()).await? {
         Some(current) if !docker_placement::is_unfinished(&current) => {
-            compare(swarm, Kind::Service, spec).await
+            compare(swarm, Spec::Service(spec)).await
         }
         Some(_) | None => {
             let obstacle = docker_placement::obstacle(swarm, service).await?;
@@ -122,8 +122,8 @@ async fn import_in_steps(
         }
     };
     let place = async || {
-        if find(swarm, Kind::Service, service.name()).await?.is_none() {
-            create(swarm, Kind::Service, &docker_placement::initial_spec(spec)).await?;
+        if find_service(swarm, service.name()).await?.is_none() {
+            create_service(swarm, docker_placement::initial_spec(spec)).await?;
         }
         Ok(docker_placement::place(swarm, service, spec).await?)
     };
@@ -133,25 +133,23 @@ async fn import_in_steps(
 /// Every swarm starts with an ingress network, which counts as missing until it is customised or used.
 async fn compare_ingress(
     swarm: &Swarm,
-    wanted: Option<&Value>,
+    wanted: Option<&NetworkSpec>,
 ) -> Result<Comparison, MigrateError> {
-    let Some(current) = swarm.networks().await?.into_iter().find(is_ingress) else {
+    let Some(current) = find_ingress(swarm).await? else {
         return Ok(wanted.map_or(Comparison::Same, |_| Comparison::Missing));
     };
-    let current = portable::network(&current);
-    let Some(field) = difference(&current, wanted.unwrap_or(&Value::Null)) else {
+    let current = portable::network(current);
+    let Some(field) = difference(&current, &wanted) else {
         return Ok(Comparison::Same);
     };
 
-    let services = swarm.list("/services", &[]).await?;
-    let is_pristine = text(&current, "/Name") == "ingress"
-        && entries(&current, "/Options")
-            .chain(entries(&current, "/Labels"))
-            .next()
-            .is_none()
+    let services = swarm.services(&[]).await?;
+    let is_pristine = current.name == "ingress"
+        && current.options.is_empty()
+        && current.labels.is_empty()
         && services
             .iter()
-            .all(|service| items(service, "/Endpoint/Ports").is_empty());
+            .all(|service| service.endpoint.ports.is_empty());
     Ok(if is_pristine {
         Comparison::Missing
     } else {
@@ -175,68 +173,113 @@ async fn remove_network(swarm: &Swarm, id: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-async fn compare(swarm: &Swarm, kind: Kind, wanted: &Value) -> Result<Comparison, MigrateError> {
-    let Some(object) = find(swarm, kind, text(wanted, "/Name")).await? else {
-        return Ok(Comparison::Missing);
+async fn compare(swarm: &Swarm, wanted: Spec<'_>) -> Result<Comparison, MigrateError> {
+    let field = match wanted {
+        Spec::Network(wanted) => {
+            let Some(current) = find_network(swarm, &wanted.name).await? else {
+                return Ok(Comparison::Missing);
+            };
+            let mut current = portable::network(current);
+
+            // The new swarm chooses a subnet for any IP version in which the old one had none.
+            if let Some(ipam) = &mut current.ipam {
+                let old = wanted.subnets();
+                ipam.config
+                    .retain(|new| old.iter().any(|old| is_ipv6(old) == is_ipv6(new)));
+            }
+            difference(&current, wanted)
+        }
+        Spec::Config(wanted) => {
+            let Some(current) = find_config(swarm, &wanted.name).await? else {
+                return Ok(Comparison::Missing);
+            };
+            difference(&current.spec, wanted)
+        }
+        Spec::Secret(wanted) => {
+            let Some(mut current) = find_secret(swarm, &wanted.name).await? else {
+                return Ok(Comparison::Missing);
+            };
+            if swarm.secret_has(&current, &wanted.data).await? {
+                current.spec.data.clone_from(&wanted.data);
+            }
+            difference(&current.spec, wanted)
+        }
+        Spec::Service(wanted) => {
+            let Some(current) = find_service(swarm, &wanted.name).await? else {
+                return Ok(Comparison::Missing);
+            };
+            difference(&portable::service(swarm, &current).await?, wanted)
+        }
     };
-
-    let mut current = portable::spec(swarm, kind, &object).await?;
-    let data = text(wanted, "/Data");
-    if kind == Kind::Secret && swarm.secret_has(&object, data).await? {
-        set(&mut current, "/Data", data);
-    }
-
-    // The new swarm chooses a subnet for any IP version in which the old one had none.
-    if let Some(Value::Array(subnets)) = current.pointer_mut("/IPAM/Config") {
-        let is_ipv6 = |subnet: &Value| text(subnet, "/Subnet").contains(':');
-        let old = items(wanted, "/IPAM/Config");
-        subnets.retain(|subnet| old.iter().any(|old| is_ipv6(old) == is_ipv6(subnet)));
-    }
-    Ok(difference(&current, wanted).map_or(Comparison::Same, Comparison::Different))
+    Ok(field.map_or(Comparison::Same, Comparison::Different))
 }
 
-async fn create(swarm: &Swarm, kind: Kind, spec: &Value) -> Result<(), MigrateError> {
-    let mut spec = spec.clone();
-    for references in FILE_REFERENCES {
-        for reference in items_mut(&mut spec, references.list) {
-            let name = text(reference, references.name);
-            let Some(file) = find(swarm, references.kind, name).await? else {
-                let object = format!("{}/{name}", references.kind.word());
-                return Err(MigrateError::MissingDependency { object });
-            };
-            set(reference, references.id, text(&file, "/ID"));
-        }
+async fn create(swarm: &Swarm, spec: Spec<'_>) -> Result<(), MigrateError> {
+    match spec {
+        Spec::Network(spec) => create_network(swarm, spec).await?,
+        Spec::Config(spec) => drop(swarm.client.post("/configs/create", spec).await?),
+        Spec::Secret(spec) => drop(swarm.client.post("/secrets/create", spec).await?),
+        Spec::Service(spec) => create_service(swarm, spec.clone()).await?,
     }
-    swarm
-        .client
-        .post(&format!("/{}s/create", kind.word()), &spec)
-        .await?;
+    Ok(())
+}
+
+async fn create_network(swarm: &Swarm, spec: &NetworkSpec) -> Result<(), MigrateError> {
+    swarm.client.post("/networks/create", spec).await?;
 
     // Docker allocates a network in the background, and reports no driver until then.
-    if kind == Kind::Network {
-        for _ in 0..MANAGER_POLLS {
-            match find(swarm, kind, text(&spec, "/Name")).await? {
-                Some(network) if !text(&network, "/Driver").is_empty() => break,
-                Some(_) | None => pause().await,
-            }
+    for _ in 0..MANAGER_POLLS {
+        match find_network(swarm, &spec.name).await? {
+            Some(network) if !network.driver.is_empty() => break,
+            Some(_) | None => pause().await,
         }
     }
     Ok(())
 }
 
-/// Looks for the exact name, whereas `inspect` would also accept the prefix of an ID.
-async fn find(swarm: &Swarm, kind: Kind, name: &str) -> Result<Option<Value>, ApiError> {
-    let (candidates, pointer) = if kind == Kind::Network {
-        (swarm.networks().await?, "/Name")
-    } else {
-        let path = format!("/{}s", kind.word());
-        (swarm.list(&path, &[("name", name)]).await?, "/Spec/Name")
+async fn create_service(swarm: &Swarm, mut spec: ServiceSpec) -> Result<(), MigrateError> {
+    let missing = |kind: &str, name: &str| MigrateError::MissingDependency {
+        object: format!("{kind}/{name}"),
     };
-    Ok(candidates
-        .into_iter()
-        .find(|object| text(object, pointer) == name))
+    if let Some(container) = &mut spec.task_template.container_spec {
+        for secret in &mut container.secrets {
+            let name = &secret.secret_name;
+            let found = find_secret(swarm, name).await?;
+            secret.secret_id = found.ok_or_else(|| missing("secret", name))?.id;
+        }
+        for config in &mut container.configs {
+            let name = &config.config_name;
+            let found = find_config(swarm, name).await?;
+            config.config_id = found.ok_or_else(|| missing("config", name))?.id;
+        }
+    }
+
+    swarm.client.post("/services/create", &spec).await?;
+    Ok(())
 }
 
-fn is_ingress(network: &Value) -> bool {
-    at(network, "/Ingress") == true
+/// Looks for the exact name, whereas `inspect` would also accept the prefix of an ID.
+async fn find_service(swarm: &Swarm, name: &str) -> Result<Option<ServiceView>, ApiError> {
+    let all = swarm.services(&[("name", name)]).await?;
+    Ok(all.into_iter().find(|service| service.spec.name == name))
+}
+
+async fn find_secret(swarm: &Swarm, name: &str) -> Result<Option<SecretView>, ApiError> {
+    let all = swarm.secrets(&[("name", name)]).await?;
+    Ok(all.into_iter().find(|secret| secret.spec.name == name))
+}
+
+async fn find_config(swarm: &Swarm, name: &str) -> Result<Option<ConfigView>, ApiError> {
+    let all = swarm.configs(&[("name", name)]).await?;
+    Ok(all.into_iter().find(|config| config.spec.name == name))
+}
+
+async fn find_network(swarm: &Swarm, name: &str) -> Result<Option<NetworkView>, ApiError> {
+    let all = swarm.networks().await?;
+    Ok(all.into_iter().find(|network| network.name == name))
+}
+
+async fn find_ingress(swarm: &Swarm) -> Result<Option<NetworkView>, ApiError> {
+    let all = swarm.networks().await?;
+    Ok(all.into_iter().find(|network| network.ingress))
 }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use swarm_api::TaskView;
+use swarm_state::object::TaskState;
 
-use crate::api::{ApiError, number, text};
+use crate::api::ApiError;
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Node, Replica, Service, Snapshot};
 use crate::migrate::swarm::{Swarm, pause};
@@ -20,22 +21,22 @@ pub(super) async fn wait(
     let mut announced = Vec::new();
     loop {
         let nodes = swarm.nodes().await?;
-        let services = swarm.list("/services", &[]).await?;
-        let tasks = swarm.list("/tasks", &[]).await?;
+        let services = swarm.services(&[]).await?;
+        let tasks = swarm.tasks(&[]).await?;
 
         let mut report = Report::default();
         let mut starting = Vec::new();
         for service in &snapshot.services {
             let current = services
                 .iter()
-                .find(|current| text(current, "/Spec/Name") == service.name());
+                .find(|current| current.spec.name == service.name());
             let Some(current) = current.filter(|_| !snapshot.skipped.contains(&service.object()))
             else {
                 continue;
             };
-            let tasks: Vec<&Value> = tasks
+            let tasks: Vec<&TaskView> = tasks
                 .iter()
-                .filter(|task| text(task, "/ServiceID") == text(current, "/ID"))
+                .filter(|task| task.service_id == current.id)
                 .collect();
 
             let absent = absent_replicas(service, &tasks, &nodes, swarm.is_docker);
@@ -67,18 +68,18 @@ pub(super) async fn wait(
 
 fn absent_replicas<'a>(
     service: &'a Service,
-    tasks: &[&Value],
+    tasks: &[&TaskView],
     nodes: &[Node],
     is_docker: bool,
 ) -> Vec<&'a Replica> {
     let mut unclaimed = tasks.to_vec();
     unclaimed.retain(|task| {
-        let state = text(task, "/Status/State");
-        state == "running" || (state == "complete" && service.runs_once())
+        let state = task.status.state;
+        state == TaskState::Running || (state == TaskState::Complete && service.runs_once())
     });
 
     // Docker cannot reproduce gaps between slot numbers.
-    let needs_host = service.is_global() || service.has_local_data();
+    let needs_host = service.is_global() || service.is_tied_to_host();
     let needs_slot = needs_host && !is_docker;
 
     // Where any task will do, blame a shortfall on the hosts that are not there.
@@ -92,8 +93,8 @@ fn absent_replicas<'a>(
         let position = unclaimed.iter().position(|task| {
             let is_on_host = nodes
                 .iter()
-                .any(|node| node.host == replica.host && node.id == text(task, "/NodeID"));
-            (!needs_host || is_on_host) && (!needs_slot || number(task, "/Slot") == replica.slot)
+                .any(|node| node.host == replica.host && node.id == task.node_id);
+            (!needs_host || is_on_host) && (!needs_slot || task.slot == replica.slot)
         });
         position
             .map(|position| unclaimed.swap_remove(position))
@@ -103,16 +104,16 @@ fn absent_replicas<'a>(
 }
 
 fn can_start_on(nodes: &[Node], host: &str) -> bool {
-    nodes.iter().any(|node| {
-        node.host == host && node.is_ready && text(&node.spec, "/Availability") == "active"
-    })
+    nodes
+        .iter()
+        .any(|node| node.host == host && node.is_active())
 }
 
-fn describe(absent: &[&Replica], tasks: &[&Value]) -> String {
+fn describe(absent: &[&Replica], tasks: &[&TaskView]) -> String {
     let hosts: Vec<&str> = absent.iter().map(|replica| replica.host.as_str()).collect();
     let reason = tasks
         .iter()
-        .map(|task| text(task, "/Status/Err"))
+        .map(|task| task.status.err.as_str())
         .find(|error| !error.is_empty())
         .unwrap_or("see `docker service ps`");
     format!(

@@ -3,19 +3,17 @@
 //! Our managers understand the `migrated.*` labels, and keep them when a stack is deployed. Docker
 //! gets the nearest thing that constraints and replica counts can express.
 
-use serde_json::Value;
+use swarm_state::spec::migrated::{FINISHED, MIGRATED, NODE_IDS, NODES, PORTS};
+use swarm_state::spec::{EndpointSpec, NetworkSpec, PortConfig, PublishMode, ServiceSpec};
 
 use super::docker_placement;
-use crate::api::{items, number, text};
-use crate::migrate::json::{items_mut, object_mut, set};
-use crate::migrate::portable::{CONSTRAINTS, REPLICAS};
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Service, Snapshot};
 
-pub(super) fn network(spec: &Value, for_docker: bool) -> Value {
+pub(super) fn network(spec: &NetworkSpec, for_docker: bool) -> NetworkSpec {
     let mut spec = spec.clone();
-    if for_docker && let Some(Value::Object(options)) = spec.get_mut("Options") {
-        options.remove("plane");
+    if for_docker {
+        spec.options.remove("plane");
     }
     spec
 }
@@ -25,7 +23,7 @@ pub(super) fn service(
     snapshot: &Snapshot,
     for_docker: bool,
     report: &mut Report,
-) -> Value {
+) -> ServiceSpec {
     let mut spec = service.spec.clone();
     let ports = fix_ports(&mut spec, &service.ports);
     let node_ids = replace_node_ids(&mut spec, snapshot);
@@ -38,11 +36,10 @@ pub(super) fn service(
     }
 
     // An earlier migration's ports and IDs may still be in the stack file, so those labels stay.
-    let labels = object_mut(&mut spec, "/Labels");
-    labels.remove("migrated.nodes");
-    labels.remove("migrated.finished");
-    add_label(&mut spec, "ports", &ports);
-    add_label(&mut spec, "node-ids", &node_ids);
+    spec.labels.remove(NODES);
+    spec.labels.remove(FINISHED);
+    add_label(&mut spec, PORTS, &ports);
+    add_label(&mut spec, NODE_IDS, &node_ids);
 
     keep_with_data(&mut spec, service, for_docker, report);
     keep_finished(&mut spec, service, for_docker, report);
@@ -50,54 +47,63 @@ pub(super) fn service(
 }
 
 /// Requests the ports that the old swarm had assigned, and returns them as `TARGET/PROTOCOL=PORT`.
-fn fix_ports(spec: &mut Value, published: &[Value]) -> Vec<String> {
-    let requested = items_mut(spec, "/EndpointSpec/Ports");
-    let key = |port: &Value, pointer: &str| match text(port, "/Protocol") {
-        "" => format!("{}/tcp", number(port, pointer)),
-        protocol => format!("{}/{protocol}", number(port, pointer)),
+fn fix_ports(spec: &mut ServiceSpec, published: &[PortConfig]) -> Vec<String> {
+    let Some(EndpointSpec {
+        ports: requested, ..
+    }) = &mut spec.endpoint_spec
+    else {
+        return Vec::new();
     };
 
     // Docker reorders the ports, and a target can be published more than once.
     let mut fixed = Vec::new();
     for assigned in published {
+        let protocol = assigned.protocol();
+        let number = assigned.published_port;
         if requested
             .iter()
-            .any(|port| key(port, PUBLISHED) == key(assigned, PUBLISHED))
+            .any(|port| port.protocol() == protocol && port.published_port == number)
         {
             continue;
         }
 
-        let target = key(assigned, "/TargetPort");
         let open = requested.iter_mut().find(|port| {
-            number(port, PUBLISHED) == 0
-                && text(port, "/PublishMode") != "host"
-                && key(port, "/TargetPort") == target
+            port.published_port == 0
+                && port.mode() == PublishMode::Ingress
+                && port.protocol() == protocol
+                && port.target_port == assigned.target_port
         });
         if let Some(port) = open {
-            set(port, PUBLISHED, number(assigned, PUBLISHED));
-            fixed.push(format!("{target}={}", number(assigned, PUBLISHED)));
+            port.published_port = number;
+            fixed.push(format!("{}/{protocol}={number}", port.target_port));
         }
     }
     fixed
 }
 
 /// Uses host names, because a node that has not joined has no ID yet. Returns `ID=HOST` for each.
-fn replace_node_ids(spec: &mut Value, snapshot: &Snapshot) -> Vec<String> {
+fn replace_node_ids(spec: &mut ServiceSpec, snapshot: &Snapshot) -> Vec<String> {
     let mut replaced = Vec::new();
-    for constraint in items_mut(spec, CONSTRAINTS) {
-        let compact = text(constraint, "").replace(' ', "").to_ascii_lowercase();
+    let placement = spec.task_template.placement.iter_mut();
+    for constraint in placement.flat_map(|placement| &mut placement.constraints) {
+        let compact = constraint.replace(' ', "").to_ascii_lowercase();
         if let Some(rest) = compact.strip_prefix("node.id")
             && let Some((operator, id)) = rest.split_at_checked(2)
             && let Some(host) = snapshot.host_of(id)
         {
-            *constraint = format!("node.hostname{operator}{host}").into();
+            *constraint = format!("node.hostname{operator}{host}");
             replaced.push(format!("{id}={host}"));
         }
     }
     replaced
 }
 
-fn keep_with_data(spec: &mut Value, service: &Service, for_docker: bool, report: &mut Report) {
+fn keep_with_data(
+    spec: &mut ServiceSpec,
+    service: &Service,
+    for_docker: bool,
+    report: &mut Report,
+) {
     let Some(first) = service.pinned().next() else {
         return;
     };
@@ -121,7 +127,7 @@ fn keep_with_data(spec: &mut Value, service: &Service, for_docker: bool, report:
             format!("--constraint-rm {constraint}"),
         )
     } else {
-        add_label(spec, "nodes", &places);
+        add_label(spec, NODES, &places);
         (
             "a label that survives `stack deploy`",
             "--label-rm migrated.nodes".to_owned(),
@@ -136,7 +142,7 @@ fn keep_with_data(spec: &mut Value, service: &Service, for_docker: bool, report:
     report.add(Status::Placed, &service.object(), detail);
 }
 
-fn keep_finished(spec: &mut Value, service: &Service, for_docker: bool, report: &mut Report) {
+fn keep_finished(spec: &mut ServiceSpec, service: &Service, for_docker: bool, report: &mut Report) {
     let finished: Vec<String> = service
         .finished()
         .map(|replica| {
@@ -152,67 +158,91 @@ fn keep_finished(spec: &mut Value, service: &Service, for_docker: bool, report: 
     }
 
     let condition = if !for_docker {
-        add_label(spec, "finished", &finished);
+        add_label(spec, FINISHED, &finished);
         format!(
             "you change the service, or run `docker service update --force {}`",
             service.name()
         )
-    } else if service.is_global() {
+    } else if let Some(count) = spec.mode.scale_mut() {
+        let remaining = count.unwrap_or(0).saturating_sub(finished.len() as u64);
+        *count = Some(remaining);
+        format!("you deploy it again, or scale it up from {remaining}")
+    } else {
         for host in &finished {
             add_constraint(spec, &format!("node.hostname!={host}"));
         }
         "you deploy it again, or remove the constraints that exclude their hosts".to_owned()
-    } else {
-        let pointer = if service.is_job() {
-            "/Mode/ReplicatedJob/TotalCompletions"
-        } else {
-            REPLICAS
-        };
-        let remaining = number(spec, pointer).saturating_sub(finished.len() as u64);
-        set(spec, pointer, remaining);
-        format!("you deploy it again, or scale it up from {remaining}")
     };
 
     let detail = format!("its finished tasks do not run again until {condition}");
     report.add(Status::Differs, &service.object(), detail);
 }
 
-fn add_label(spec: &mut Value, name: &str, entries: &[String]) {
+fn add_label(spec: &mut ServiceSpec, name: &str, entries: &[String]) {
     if !entries.is_empty() {
-        set(spec, &format!("/Labels/migrated.{name}"), entries.join(","));
-        object_mut(spec, "/Labels")
-            .entry("migrated")
-            .or_insert("true".into());
+        spec.labels.insert(name.to_owned(), entries.join(","));
+        spec.labels
+            .entry(MIGRATED.to_owned())
+            .or_insert_with(|| "true".to_owned());
     }
 }
 
-fn add_constraint(spec: &mut Value, constraint: &str) {
-    let mut constraints = items(spec, CONSTRAINTS).to_vec();
+fn add_constraint(spec: &mut ServiceSpec, constraint: &str) {
+    let placement = spec.task_template.placement.get_or_insert_default();
+    let constraints = &mut placement.constraints;
     if constraints.iter().all(|other| other != constraint) {
         constraints.push(constraint.into());
-        set(spec, CONSTRAINTS, constraints);
     }
 }
-
-const PUBLISHED: &str = "/PublishedPort";
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
+    use crate::migrate::snapshot::Replica;
 
     #[test]
     fn assigned_ports_are_matched_in_any_order() {
         let port = |published: u16, protocol: &str| json!({"TargetPort": 53, "PublishedPort": published, "Protocol": protocol});
-        let mut spec =
+        let spec =
             json!({"EndpointSpec": {"Ports": [port(0, "udp"), port(0, ""), port(53, "tcp")]}});
-        let published = [port(53, "tcp"), port(30_004, "tcp"), port(30_004, "udp")];
+        let mut spec = from_value(spec).unwrap();
+        let published = [port(53, "tcp"), port(30_004, "tcp"), port(30_004, "udp")]
+            .map(|port| from_value(port).unwrap());
 
         assert_eq!(
             fix_ports(&mut spec, &published),
             ["53/tcp=30004", "53/udp=30004"]
         );
-        assert_eq!(spec["EndpointSpec"]["Ports"][1], port(30_004, ""));
+        assert_eq!(json!(spec.endpoint().ports[1]), port(30_004, "tcp"));
+    }
+
+    #[test]
+    fn only_a_replica_whose_content_is_on_its_host_is_pinned() {
+        for (mount, expected) in [
+            (json!({"Source": "/var/run/docker.sock"}), None),
+            (json!({"Source": "/etc/localtime", "ReadOnly": true}), None),
+            (json!({"Type": "volume", "Source": "db"}), Some("1=a")),
+        ] {
+            let spec = json!({"TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}});
+            let replica = Replica {
+                slot: 1,
+                host: "a".to_owned(),
+                ..Replica::default()
+            };
+            let old = Service {
+                spec: from_value(spec).unwrap(),
+                ports: Vec::new(),
+                replicas: vec![replica],
+            };
+
+            let new = service(&old, &Snapshot::default(), false, &mut Report::default());
+            assert_eq!(
+                new.labels.get(NODES).map(String::as_str),
+                expected,
+                "{mount}"
+            );
+        }
     }
 }

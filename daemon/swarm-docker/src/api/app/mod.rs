@@ -7,7 +7,7 @@ pub(crate) mod sockets;
 use std::sync::Arc;
 
 use axum::extract::FromRef;
-use ring::digest;
+use swarm_api::sha256_hex;
 use swarm_io::Spawner;
 use swarm_node::Node;
 use swarm_state::{NodeId, Operation, Reply, ReplyValue, RequestError, State, Timestamp};
@@ -97,18 +97,6 @@ pub(crate) fn warning(reply: Reply) -> Option<String> {
         | ReplyValue::Revision(_)
         | ReplyValue::Refused(_) => None,
     }
-}
-
-/// The SHA-256 digest of some byte strings, as 64 hexadecimal digits.
-pub(crate) fn sha256_hex(parts: &[&[u8]]) -> String {
-    let mut hash = digest::Context::new(&digest::SHA256);
-    for part in parts {
-        hash.update(part);
-        // Without a separator, ("ab", "c") and ("a", "bc") would have the same digest.
-        hash.update(&[0]);
-    }
-
-    hex::encode(hash.finish())
 }
 
 impl FromRef<AppState> for Arc<EventLog> {

@@ -8,14 +8,13 @@ use std::{fs, io};
 
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use swarm_api::{ContainerConfig, EndpointSettings};
 use swarm_io::files;
 use swarm_node::{HostPort, MacAddr, Network};
 use swarm_state::object::NetworkAttachment;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 use crate::api::error::{ApiError, truncated};
-use crate::api::json::Fields as _;
 
 /// A container with overlay networks.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -33,9 +32,9 @@ pub(crate) struct Record {
     pub(crate) engine_endpoints: BTreeMap<String, EngineEndpoint>,
     /// The requested `NetworkMode`, if it is an engine network.
     pub(crate) engine_mode: Option<String>,
-    /// The settings that we removed from the create request, at their original JSON paths. `None` if the
+    /// The settings that we removed from the create request. `None` if the
     /// container has no pause container.
-    pub(crate) settings: Option<Value>,
+    pub(crate) settings: Option<ContainerConfig>,
     /// The ports published for the current run.
     pub(crate) ports: Vec<HostPort>,
     /// The exposed ports, which the engine leaves out of its list of containers.
@@ -62,11 +61,11 @@ pub(crate) struct Endpoint {
 #[serde(default)]
 pub(crate) struct EngineEndpoint {
     /// The client's `EndpointSettings`.
-    pub(crate) request: Value,
+    pub(crate) request: EndpointSettings,
     /// The container's name at the time when the pause container joined; empty before that.
     pub(crate) joined_as: String,
     /// The `EndpointSettings` that the engine has last reported.
-    pub(crate) state: Value,
+    pub(crate) state: EndpointSettings,
 }
 
 /// The records of a node.
@@ -96,37 +95,38 @@ impl Record {
         self.settings.is_some()
     }
 
-    /// Looks up a JSON pointer in the saved [`settings`](Self::settings).
-    pub(crate) fn setting(&self, place: &str) -> &Value {
-        self.settings.as_ref().unwrap_or(&Value::Null).at(place)
+    /// The settings that we removed from the create request, which are empty without a pause container.
+    pub(crate) fn settings(&self) -> ContainerConfig {
+        self.settings.clone().unwrap_or_default()
     }
 }
 
 impl Endpoint {
     /// Reads Docker's `EndpointSettings`.
-    pub(crate) fn parse(network: Network, settings: &Value) -> Result<Self, ApiError> {
-        for (place, flag) in [
-            ("/Links", "--link"),
-            ("/IPAMConfig/LinkLocalIPs", "--link-local-ip"),
-            ("/DriverOpts", "--driver-opt"),
-            ("/GwPriority", "--gw-priority"),
+    pub(crate) fn parse(network: Network, settings: &EndpointSettings) -> Result<Self, ApiError> {
+        let fixed = &settings.ipam_config;
+        for (is_set, flag) in [
+            (!settings.links.is_empty(), "--link"),
+            (!fixed.link_local_ips.is_empty(), "--link-local-ip"),
+            (!settings.driver_opts.is_empty(), "--driver-opt"),
+            (settings.gw_priority != 0, "--gw-priority"),
         ] {
-            if settings.is_set(place) {
+            if is_set {
                 return Err(unsupported(flag, &network));
             }
         }
 
         let mut addresses = Vec::new();
-        for place in ["/IPAMConfig/IPv4Address", "/IPAMConfig/IPv6Address"] {
-            addresses.extend(parse_optional::<IpAddr>(settings.text(place), "address")?);
+        for text in [&fixed.ipv4_address, &fixed.ipv6_address] {
+            addresses.extend(parse_optional::<IpAddr>(text, "address")?);
         }
         let mut endpoint = Self {
             network,
-            aliases: settings.texts("/Aliases").map(str::to_owned).collect(),
+            aliases: settings.aliases.clone(),
             addresses,
             mac: None,
         };
-        endpoint.request_mac(settings.text("/MacAddress"))?;
+        endpoint.request_mac(&settings.mac_address)?;
         Ok(endpoint)
     }
 
@@ -156,16 +156,16 @@ impl Endpoint {
 impl EngineEndpoint {
     /// Keeps only the configurable fields of `EndpointSettings`. The rest, if copied from `inspect` output,
     /// describe the old container.
-    pub(crate) fn parse(settings: &Value) -> Self {
-        let mut request = json!({});
-        for field in ["Aliases", "DriverOpts", "GwPriority", "IPAMConfig", "Links"] {
-            if let Some(value) = settings.get(field) {
-                request.set(&[field], value.clone());
-            }
-        }
-        if let Some(mac) = chosen_mac(settings) {
-            request.set(&["MacAddress"], mac);
-        }
+    pub(crate) fn parse(settings: &EndpointSettings) -> Self {
+        let request = EndpointSettings {
+            aliases: settings.aliases.clone(),
+            driver_opts: settings.driver_opts.clone(),
+            gw_priority: settings.gw_priority,
+            ipam_config: settings.ipam_config.clone(),
+            links: settings.links.clone(),
+            mac_address: chosen_mac(settings).unwrap_or_default().to_owned(),
+            ..EndpointSettings::default()
+        };
         Self {
             request,
             ..Self::default()
@@ -175,12 +175,12 @@ impl EngineEndpoint {
 
 /// The MAC address in `EndpointSettings`, unless the engine has derived it from their IP address. A
 /// container that kept such a MAC address would share it with the next owner of that IP address.
-pub(crate) fn chosen_mac(settings: &Value) -> Option<&str> {
-    let mac = settings.text("/MacAddress");
+pub(crate) fn chosen_mac(settings: &EndpointSettings) -> Option<&str> {
+    let mac = &settings.mac_address;
     let pair = mac
         .parse::<MacAddr>()
         .ok()
-        .zip(settings.text("/IPAddress").parse().ok());
+        .zip(settings.ip_address.parse().ok());
     let is_derived = pair.is_some_and(|(mac, addr)| NetworkAttachment::is_generated_mac(mac, addr));
     (!mac.is_empty() && !is_derived).then_some(mac)
 }
@@ -251,7 +251,7 @@ impl Records {
         // A directory without a record is left over from an interrupted create or remove. Give it a
         // placeholder with no container, so that the watcher cleans up its pause container and files.
         let mut record = record.unwrap_or_else(|| Record {
-            settings: Some(Value::Null),
+            settings: Some(ContainerConfig::default()),
             ..Record::default()
         });
         record.key.clone_from(&key);
@@ -397,6 +397,8 @@ const FILE: &str = "record.json";
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[tokio::test]
@@ -445,6 +447,7 @@ mod tests {
             ("06:00:0a:00:01:04", true),
         ] {
             let settings = json!({"MacAddress": mac, "IPAddress": "10.0.1.4", "EndpointID": "ab"});
+            let settings = from_value(settings).unwrap();
             let endpoint = Endpoint::parse(network.clone(), &settings).unwrap();
             assert_eq!(endpoint.mac.is_some(), is_chosen, "{mac}");
             assert!(endpoint.addresses.is_empty());
@@ -454,7 +457,10 @@ mod tests {
             } else {
                 json!({})
             };
-            assert_eq!(EngineEndpoint::parse(&settings).request, expected);
+            assert_eq!(
+                EngineEndpoint::parse(&settings).request,
+                from_value(expected).unwrap()
+            );
         }
     }
 

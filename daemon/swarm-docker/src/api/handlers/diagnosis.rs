@@ -4,22 +4,12 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use serde::Serialize;
 use swarm_node::{
     diagnosis::{Diagnosis, Trace, TraceRequest},
-    unstable::diagnosis::{ConnectionMap, NodeReport, WorkloadNetwork, policies::PolicyStatus},
+    unstable::diagnosis::{ConnectionMap, LocalReport, WorkloadNetwork, policies::PolicyStatus},
 };
 
 use crate::api::{app::AppState, error::ApiError, extract::RawBody, view::state_name};
-
-/// The response to `GET /diagnosis/node`.
-#[derive(Debug, Serialize)]
-pub(crate) struct NodeReportView {
-    /// The `LocalNodeState` of `docker info`, repeated here because that request waits for a leader.
-    state: &'static str,
-    #[serde(flatten)]
-    report: NodeReport,
-}
 
 /// What all nodes of the swarm observe.
 pub(crate) async fn swarm(State(app): State<AppState>) -> Result<Json<Diagnosis>, ApiError> {
@@ -27,9 +17,9 @@ pub(crate) async fn swarm(State(app): State<AppState>) -> Result<Json<Diagnosis>
 }
 
 /// Returns this node's own observations, even without a leader.
-pub(crate) async fn node(State(app): State<AppState>) -> Json<NodeReportView> {
-    Json(NodeReportView {
-        state: state_name(app.node.raw().local_status().state),
+pub(crate) async fn node(State(app): State<AppState>) -> Json<LocalReport> {
+    Json(LocalReport {
+        state: state_name(app.node.raw().local_status().state).to_owned(),
         report: app.node.raw().report(),
     })
 }

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 
 use axum::Json;
 use axum::extract::State;
+use swarm_api::{AuditView, ExplanationView};
 
 use crate::api::app::AppState;
 use crate::api::error::{ApiError, truncated};
 use crate::api::extract::Params;
-use crate::api::view::{AuditView, ExplanationView};
 
 /// Checks that every address, VXLAN ID and published port has exactly one holder.
 pub(crate) async fn audit(State(app): State<AppState>) -> Result<Json<AuditView>, ApiError> {

@@ -3,13 +3,14 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
+use swarm_api::NodeView;
 use swarm_state::spec::NodeSpec;
 use swarm_state::{NodeId, Operation};
 
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::{Params, Spec};
-use crate::api::view::NodeView;
+use crate::api::view::node_view;
 
 /// `docker node ls`.
 pub(crate) async fn list(
@@ -30,7 +31,7 @@ pub(crate) async fn list(
                 && filters.labels("node.label", &node.spec.labels)
                 && filters.labels("label", &node.description.engine.labels)
         });
-        matching.map(|node| NodeView::new(node, &health)).collect()
+        matching.map(|node| node_view(node, &health)).collect()
     })?;
     Ok(Json(nodes))
 }
@@ -42,7 +43,7 @@ pub(crate) async fn inspect(
 ) -> Result<Json<NodeView>, ApiError> {
     let health = app.node.raw().managers();
     let id = find(&app, &term)?;
-    let view = app.read(|state| state.node(id).map(|node| NodeView::new(node, &health)))?;
+    let view = app.read(|state| state.node(id).map(|node| node_view(node, &health)))?;
     view.map(Json)
         .ok_or_else(|| ApiError::not_found(format!("node {term} not found")))
 }

@@ -4,16 +4,15 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use serde::Serialize;
+use swarm_api::{ConfigView, CreateResponse, SecretView};
 use swarm_state::object::{Config, Secret};
-use swarm_state::spec::{ConfigSpec, Labels, SecretSpec, is_template};
+use swarm_state::spec::{ConfigSpec, Labels, SecretSpec};
 use swarm_state::{ConfigId, Operation, RequestError, SecretId};
 
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::{Params, Spec};
-use crate::api::handlers::services::CreateResponse;
 use crate::api::schema::Specification;
-use crate::api::view::{ConfigView, SecretView};
 
 /// A secret or a config.
 pub(crate) trait Kind: Clone + 'static {
@@ -153,7 +152,7 @@ impl Kind for Secret {
             name: &spec.name,
             labels: &spec.labels,
             data: &spec.data,
-            is_template: is_template(&spec.extra),
+            is_template: !spec.templating.name.is_empty(),
         }
     }
 
@@ -208,7 +207,7 @@ impl Kind for Config {
             name: &spec.name,
             labels: &spec.labels,
             data: &spec.data,
-            is_template: is_template(&spec.extra),
+            is_template: !spec.templating.name.is_empty(),
         }
     }
 

@@ -3,7 +3,9 @@
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
-use serde::Serialize;
+use swarm_api::{
+    CreateResponse, ServiceView, UpdateResponse, move_networks_into_template, without_fixed_values,
+};
 use swarm_node::Finding;
 use swarm_state::object::Service;
 use swarm_state::spec::{RegistryAuth, ServiceSpec, TaskSpec};
@@ -16,7 +18,6 @@ use crate::api::handlers::networks;
 use crate::api::schema::with_newer_fields;
 use crate::api::validate::check_service;
 use crate::api::version::ApiVersion;
-use crate::api::view::{ServiceView, move_networks_into_template, without_fixed_values};
 
 /// `docker service ls`.
 pub(crate) async fn list(
@@ -86,6 +87,7 @@ pub(crate) async fn create(
     let response = CreateResponse {
         id: id.to_string(),
         warnings: warnings(reply, rejection, unencrypted),
+        ..CreateResponse::default()
     };
     Ok((StatusCode::CREATED, Json(response)))
 }
@@ -137,6 +139,7 @@ pub(crate) async fn update(
         .await?;
     Ok(Json(UpdateResponse {
         warnings: warnings(reply, rejection, unencrypted),
+        ..UpdateResponse::default()
     }))
 }
 
@@ -175,16 +178,11 @@ fn rejection_warning(app: &AppState, spec: &ServiceSpec) -> Option<String> {
 /// Warns about container options that a built-in image ignores but can still run with.
 fn ignored_options_warning(template: &TaskSpec) -> Option<String> {
     let container = template.container_spec.as_ref()?;
-    let log_driver = template.extra.get("LogDriver");
-    let log_options = log_driver.and_then(|driver| driver.get("Options")?.as_object());
+    let log_driver = template.log_driver.as_ref();
 
-    let option = if log_options.is_some_and(|options| !options.is_empty()) {
+    let option = if log_driver.is_some_and(|driver| !driver.options.is_empty()) {
         "--log-opt"
-    } else if container
-        .extra
-        .get("OpenStdin")
-        .is_some_and(|value| value == true)
-    {
+    } else if container.open_stdin {
         "OpenStdin"
     } else {
         return None;
@@ -223,14 +221,9 @@ fn stored_registry_auth(service: &Service, from: &str) -> Result<Option<Registry
 const MAX_REGISTRY_AUTH_LEN: usize = 64 << 10;
 
 /// Combines the managers' warning with our own warnings about the spec.
-fn warnings(
-    reply: Reply,
-    rejection: Option<String>,
-    finding: Option<Finding>,
-) -> Option<Vec<String>> {
+fn warnings(reply: Reply, rejection: Option<String>, finding: Option<Finding>) -> Vec<String> {
     let finding = finding.map(|finding| finding.to_string());
-    let warnings = Vec::from_iter([warning(reply), rejection, finding].into_iter().flatten());
-    (!warnings.is_empty()).then_some(warnings)
+    Vec::from_iter([warning(reply), rejection, finding].into_iter().flatten())
 }
 
 /// Checks a specification, replaces the names of networks by their IDs, and removes the values that
@@ -245,32 +238,6 @@ fn normalise(app: &AppState, spec: ServiceSpec) -> Result<ServiceSpec, ApiError>
         network.target = networks::service_network(app, &network.target)?;
     }
     Ok(spec)
-}
-
-/// The response to creating a service, secret or config.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct CreateResponse {
-    #[serde(rename = "ID")]
-    id: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warnings: Option<Vec<String>>,
-}
-
-impl CreateResponse {
-    pub(crate) fn new(id: &impl ToString) -> Self {
-        Self {
-            id: id.to_string(),
-            warnings: None,
-        }
-    }
-}
-
-/// The response from [`update`].
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct UpdateResponse {
-    warnings: Option<Vec<String>>,
 }
 
 #[cfg(test)]

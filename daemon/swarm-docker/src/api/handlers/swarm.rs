@@ -4,8 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use ipnet::IpNet;
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use swarm_api::{InitBody, JoinBody, SwarmView, UnlockKeyBody};
 use swarm_node::unstable::security::{JoinToken, UnlockKey};
 use swarm_node::unstable::{InitRequest, JoinRequest};
 use swarm_state::object::Cluster;
@@ -15,8 +14,7 @@ use swarm_state::{Operation, RequestError, RequestErrorKind};
 use crate::api::app::AppState;
 use crate::api::error::{ApiError, truncated};
 use crate::api::extract::{Body, Params, Spec};
-use crate::api::schema::Specification;
-use crate::api::view::SwarmView;
+use crate::api::view::swarm_with_tokens;
 
 /// `docker swarm init`. Returns this node's ID.
 pub(crate) async fn init(
@@ -24,7 +22,7 @@ pub(crate) async fn init(
     headers: HeaderMap,
     Spec(body): Spec<InitBody>,
 ) -> Result<Json<String>, ApiError> {
-    match app.node.raw().init_with(body.request()?).await {
+    match app.node.raw().init_with(init_request(body)?).await {
         Ok(node_id) => Ok(Json(node_id.to_string())),
         Err(error) => Err(without_repeated_advice(error.into(), &headers)),
     }
@@ -73,7 +71,7 @@ pub(crate) async fn leave(
 
 /// `GET /swarm`: the settings of the swarm and its join tokens.
 pub(crate) async fn inspect(State(app): State<AppState>) -> Result<Json<SwarmView>, ApiError> {
-    Ok(Json(SwarmView::new(&cluster(&app)?)))
+    Ok(Json(swarm_with_tokens(&cluster(&app)?)))
 }
 
 /// `docker swarm update`, `docker swarm join-token --rotate`.
@@ -135,6 +133,7 @@ pub(crate) async fn unlock_key(
         .and_then(|key| UnlockKey::try_from(key).ok());
     Ok(Json(UnlockKeyBody {
         unlock_key: key.map(|key| key.to_string()).unwrap_or_default(),
+        ..UnlockKeyBody::default()
     }))
 }
 
@@ -162,7 +161,7 @@ fn new_token(cluster: &Cluster) -> String {
 
 /// Fails if the specification contains settings that this daemon would ignore.
 fn check_spec(spec: &SwarmSpec) -> Result<(), ApiError> {
-    if has_pem(spec, "SigningCACert") || has_pem(spec, "SigningCAKey") {
+    if !spec.ca_config.signing_ca_cert.is_empty() || !spec.ca_config.signing_ca_key.is_empty() {
         return Err(ApiError::unimplemented(OWN_CA));
     }
 
@@ -183,25 +182,12 @@ fn check_spec(spec: &SwarmSpec) -> Result<(), ApiError> {
         ));
     }
 
-    let external = spec
-        .ca_config
-        .extra
-        .get("ExternalCAs")
-        .and_then(Value::as_array);
-    if external.is_some_and(|list| !list.is_empty()) {
+    if !spec.ca_config.external_cas.is_empty() {
         return Err(ApiError::unimplemented(
             "external certificate authorities are not supported",
         ));
     }
     Ok(())
-}
-
-fn has_pem(spec: &SwarmSpec, name: &str) -> bool {
-    spec.ca_config
-        .extra
-        .get(name)
-        .and_then(Value::as_str)
-        .is_some_and(|pem| !pem.is_empty())
 }
 
 fn check_availability(text: &str) -> Result<(), ApiError> {
@@ -214,109 +200,45 @@ fn check_availability(text: &str) -> Result<(), ApiError> {
     }
 }
 
-/// The body of `POST /swarm/init`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct InitBody {
-    #[serde(deserialize_with = "nullable")]
-    listen_addr: String,
-    #[serde(deserialize_with = "nullable")]
-    advertise_addr: String,
-    #[serde(deserialize_with = "nullable")]
-    data_path_addr: String,
-    #[serde(deserialize_with = "nullable")]
-    data_path_port: u32,
-    #[serde(deserialize_with = "nullable")]
-    default_addr_pool: Vec<String>,
-    #[serde(deserialize_with = "nullable")]
-    subnet_size: u32,
-    #[serde(deserialize_with = "nullable")]
-    force_new_cluster: bool,
-    #[serde(deserialize_with = "nullable")]
-    auto_lock_managers: bool,
-    #[serde(deserialize_with = "nullable")]
-    availability: String,
-    #[serde(deserialize_with = "nullable")]
-    spec: SwarmSpec,
-}
+fn init_request(body: InitBody) -> Result<InitRequest, ApiError> {
+    let mut spec = body.spec;
+    spec.encryption_config.auto_lock_managers |= body.auto_lock_managers;
+    check_spec(&spec)?;
+    check_availability(&body.availability)?;
 
-impl Specification for InitBody {
-    const TYPE: &str = "InitRequest";
-}
-
-impl InitBody {
-    fn request(self) -> Result<InitRequest, ApiError> {
-        let mut spec = self.spec;
-        spec.encryption_config.auto_lock_managers |= self.auto_lock_managers;
-        check_spec(&spec)?;
-        check_availability(&self.availability)?;
-
-        let default_pools = self.default_addr_pool.iter().map(|text| {
-            text.parse::<IpNet>().map_err(|_| {
-                let text = truncated(text);
-                ApiError::bad_request(format!(
-                    "invalid default address pool: invalid CIDR address: {text}"
-                ))
-            })
-        });
-        let default_pools = default_pools.collect::<Result<_, _>>()?;
-
-        // In both fields, 0 means the default.
-        let Ok(data_path_port @ (0 | 1024..=49151)) = u16::try_from(self.data_path_port) else {
-            return Err(ApiError::bad_request(
-                "Datapath port must be between 1024 and 49151",
-            ));
-        };
-        let Ok(subnet_size @ 0..=29) = u8::try_from(self.subnet_size) else {
-            return Err(ApiError::bad_request(
-                "subnet size must be between 1 and 29",
-            ));
-        };
-
-        Ok(InitRequest {
-            default_pools,
-            data_path_port,
-            subnet_size,
-            listen_addr: self.listen_addr,
-            advertise_addr: self.advertise_addr,
-            data_path_addr: self.data_path_addr,
-            availability: self.availability,
-            spec,
-            force_new_cluster: self.force_new_cluster,
+    let default_pools = body.default_addr_pool.iter().map(|text| {
+        text.parse::<IpNet>().map_err(|_| {
+            let text = truncated(text);
+            ApiError::bad_request(format!(
+                "invalid default address pool: invalid CIDR address: {text}"
+            ))
         })
-    }
-}
+    });
+    let default_pools = default_pools.collect::<Result<_, _>>()?;
 
-/// The body of `POST /swarm/join`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct JoinBody {
-    #[serde(deserialize_with = "nullable")]
-    listen_addr: String,
-    #[serde(deserialize_with = "nullable")]
-    advertise_addr: String,
-    #[serde(deserialize_with = "nullable")]
-    data_path_addr: String,
-    #[serde(deserialize_with = "nullable")]
-    remote_addrs: Vec<String>,
-    #[serde(deserialize_with = "nullable")]
-    join_token: String,
-    #[serde(deserialize_with = "nullable")]
-    availability: String,
-}
+    // In both fields, 0 means the default.
+    let Ok(data_path_port @ (0 | 1024..=49151)) = u16::try_from(body.data_path_port) else {
+        return Err(ApiError::bad_request(
+            "Datapath port must be between 1024 and 49151",
+        ));
+    };
+    let Ok(subnet_size @ 0..=29) = u8::try_from(body.subnet_size) else {
+        return Err(ApiError::bad_request(
+            "subnet size must be between 1 and 29",
+        ));
+    };
 
-/// The response from [`unlock_key`] and the request body for [`unlock`].
-#[derive(Default, Deserialize, Serialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct UnlockKeyBody {
-    unlock_key: String,
-}
-
-/// Deserialises `null` as the default value.
-pub(crate) fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
-    deserializer: D,
-) -> Result<T, D::Error> {
-    Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
+    Ok(InitRequest {
+        default_pools,
+        data_path_port,
+        subnet_size,
+        listen_addr: body.listen_addr,
+        advertise_addr: body.advertise_addr,
+        data_path_addr: body.data_path_addr,
+        availability: body.availability,
+        spec,
+        force_new_cluster: body.force_new_cluster,
+    })
 }
 
 /// One hour, as in Docker.
@@ -329,7 +251,7 @@ mod tests {
     use super::*;
 
     fn request(json: &str) -> Result<InitRequest, ApiError> {
-        serde_json::from_str::<InitBody>(json).unwrap().request()
+        init_request(serde_json::from_str(json).unwrap())
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Response};
-use serde_json::{Value, json};
+use swarm_api::TaskView;
 use swarm_state::object::{AttachmentGrant, Task, TaskState};
 use swarm_state::{NodeId, ServiceId, State as SwarmState};
 
@@ -12,7 +12,6 @@ use crate::api::error::ApiError;
 use crate::api::extract::Params;
 use crate::api::filters::Filters;
 use crate::api::handlers::nodes;
-use crate::api::view::TaskView;
 
 /// `docker service ps`, `docker node ps`, `docker stack ps`.
 pub(crate) async fn list(
@@ -37,27 +36,14 @@ pub(crate) async fn list(
 }
 
 /// As in Docker, this is how a manager's clients find the standalone containers of other nodes.
-fn attachment_tasks(state: &SwarmState) -> Vec<Value> {
+fn attachment_tasks(state: &SwarmState) -> Vec<TaskView> {
     let mut tasks = Vec::new();
     for network in state.networks().values() {
         for attachment in state
             .attachments_in(network.id)
             .filter(|attachment| attachment.is_active())
         {
-            tasks.push(json!({
-                "ID": attachment.id,
-                "NodeID": attachment.node_id,
-                "Spec": {
-                    "Runtime": "attachment",
-                    "NetworkAttachmentSpec": {"ContainerID": attachment.owner},
-                },
-                "DesiredState": "running",
-                "Status": {"State": "running"},
-                "NetworksAttachments": [{
-                    "Network": {"ID": network.id, "Spec": {"Name": network.spec.name}},
-                    "Addresses": attachment.interface.addresses,
-                }],
-            }));
+            tasks.push(TaskView::of_attachment(state, attachment));
         }
     }
     tasks

@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use swarm_api::InitBody;
 use swarm_state::spec::{
     ConfigSpec, IpamConfig, NetworkSpec, NodeSpec, SecretSpec, ServiceSpec, SwarmSpec,
 };
@@ -19,16 +20,31 @@ use swarm_state::spec::{
 use crate::api::error::ApiError;
 use crate::api::version::ApiVersion;
 
-pub(crate) use unsupported::refuse_unsupported;
-
 /// A request body that is stored in the cluster state.
 pub(crate) trait Specification: DeserializeOwned {
     /// The type's name in [`types::TYPES`].
     const TYPE: &str;
+
+    /// Fails if a field is set that we would not honour.
+    fn refuse_unsupported(&self) -> Result<(), ApiError> {
+        Ok(())
+    }
 }
 
 impl Specification for ConfigSpec {
     const TYPE: &str = "ConfigSpec";
+
+    fn refuse_unsupported(&self) -> Result<(), ApiError> {
+        unsupported::in_templating(&self.templating, Self::TYPE)
+    }
+}
+
+impl Specification for InitBody {
+    const TYPE: &str = "InitRequest";
+
+    fn refuse_unsupported(&self) -> Result<(), ApiError> {
+        unsupported::in_swarm(&self.spec)
+    }
 }
 
 impl Specification for IpamConfig {
@@ -37,6 +53,10 @@ impl Specification for IpamConfig {
 
 impl Specification for NetworkSpec {
     const TYPE: &str = "NetworkSpec";
+
+    fn refuse_unsupported(&self) -> Result<(), ApiError> {
+        unsupported::in_network(self)
+    }
 }
 
 impl Specification for NodeSpec {
@@ -45,14 +65,26 @@ impl Specification for NodeSpec {
 
 impl Specification for SecretSpec {
     const TYPE: &str = "SecretSpec";
+
+    fn refuse_unsupported(&self) -> Result<(), ApiError> {
+        unsupported::in_secret(self)
+    }
 }
 
 impl Specification for ServiceSpec {
     const TYPE: &str = "ServiceSpec";
+
+    fn refuse_unsupported(&self) -> Result<(), ApiError> {
+        unsupported::in_service(self)
+    }
 }
 
 impl Specification for SwarmSpec {
     const TYPE: &str = "SwarmSpec";
+
+    fn refuse_unsupported(&self) -> Result<(), ApiError> {
+        unsupported::in_swarm(self)
+    }
 }
 
 /// The names of the fields of all objects.

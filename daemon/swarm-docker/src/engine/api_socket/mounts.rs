@@ -6,25 +6,26 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use axum::http::StatusCode;
-use serde_json::{Value, json};
+use swarm_api::{ContainerConfig, ContainerDetails, HostConfig};
 use swarm_io::blocking;
 use swarm_io::socket_paths::{cleaned, is_engine_socket, socket_id};
+use swarm_state::spec::Mount;
 
 use crate::api::app::AppState;
 use crate::api::app::sockets::{ContainerSockets, Original};
 use crate::api::error::ApiError;
-use crate::api::json::Fields as _;
 use crate::engine::Engine;
+use crate::engine::mount_lists::MountLists;
 
 /// Rewrites the mounts through which a new container would reach the engine's socket or the daemon's.
 pub(crate) async fn substitute(
     app: &AppState,
     engine: &Engine,
-    mut body: Value,
-) -> Result<Value, ApiError> {
+    mut body: ContainerConfig,
+) -> Result<ContainerConfig, ApiError> {
     // With remapped users, the engine cannot mount anything from our data directory.
     let status = app.node.raw().engine().unwrap_or_default();
-    if status.incompatibility.is_some() && body.text("/HostConfig/UsernsMode") != "host" {
+    if status.incompatibility.is_some() && body.host_config.userns_mode != "host" {
         return Ok(body);
     }
 
@@ -40,33 +41,29 @@ pub(crate) async fn substitute(
 }
 
 /// Whether an existing container has a mount that [`substitute`] would act on.
-pub(crate) async fn is_bypassed_by(app: &AppState, engine: &Engine, details: &Value) -> bool {
+pub(crate) async fn is_bypassed_by(
+    app: &AppState,
+    engine: &Engine,
+    details: &ContainerDetails,
+) -> bool {
     let host = Host::new(app, engine);
-    let mounts = details.items("/Mounts").to_vec();
+    let mounts = details.mounts.clone();
     blocking(move || {
         mounts
             .iter()
-            .filter_map(Bind::parse)
+            .filter(|mount| mount.kind == "bind")
+            .map(|mount| Bind::new(&mount.source, &mount.destination, ""))
             .any(|bind| host.original(bind.source).is_some() || host.socket_below(&bind).is_some())
     })
     .await
 }
 
 /// Shows the requested mounts in `inspect` output or a list entry, from which tools recreate containers.
-pub(crate) fn restore(app: &AppState, container: &mut Value) {
-    for place in ["/Mounts", BINDS, MOUNTS] {
-        let Some(Value::Array(entries)) = container.pointer_mut(place) else {
-            continue;
-        };
-        entries.retain_mut(|entry| {
-            let requested = Bind::parse(entry).and_then(|bind| app.sockets.requested(bind.source));
-            let Some(requested) = requested else {
-                return true;
-            };
-            set_source(entry, &requested);
-            !requested.is_empty()
-        });
-    }
+pub(crate) fn restore(app: &AppState, mounts: &mut MountLists<'_>) {
+    mounts.rewrite_sources(|source| match app.sockets.requested(source) {
+        Some(requested) => (!requested.is_empty()).then_some(requested),
+        None => Some(source.to_owned()),
+    });
 }
 
 /// A bind mount in either of the API's notations.
@@ -86,31 +83,33 @@ struct Host {
 }
 
 impl<'a> Bind<'a> {
-    fn parse(entry: &'a Value) -> Option<Self> {
-        let bind = if let Some(text) = entry.as_str() {
-            let (source, rest) = text.split_once(':')?;
-            let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
-            Self {
-                source,
-                target,
-                is_read_only: options.split(',').any(|option| option == "ro"),
-                is_shared: options.contains("shared"),
-                is_recursive: true,
-            }
-        } else if entry.text("/Type") == "bind" {
-            Self {
-                source: entry.text("/Source"),
-                target: entry.text("/Target"),
-                is_read_only: entry.is_set("/ReadOnly"),
-                is_shared: entry.text("/BindOptions/Propagation").contains("shared"),
-                is_recursive: !entry.is_set("/BindOptions/NonRecursive"),
-            }
-        } else {
-            return None;
-        };
+    fn new(source: &'a str, target: &'a str, options: &str) -> Self {
+        Self {
+            source,
+            target,
+            is_read_only: options.split(',').any(|option| option == "ro"),
+            is_shared: options.contains("shared"),
+            is_recursive: true,
+        }
+    }
 
-        // Anything else is the name of a volume.
-        bind.source.starts_with('/').then_some(bind)
+    /// Reads an entry of `Binds`, unless its source is the name of a volume.
+    fn parse(text: &'a str) -> Option<Self> {
+        let (source, rest) = text.split_once(':')?;
+        let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
+        source
+            .starts_with('/')
+            .then(|| Self::new(source, target, options))
+    }
+
+    fn of(mount: &'a Mount) -> Option<Self> {
+        let options = mount.bind_options.clone().unwrap_or_default();
+        let is_bind = mount.type_name == "bind" && mount.source.starts_with('/');
+        is_bind.then(|| Self {
+            is_read_only: mount.read_only,
+            is_recursive: !options.non_recursive,
+            ..Self::new(&mount.source, &mount.target, &options.propagation)
+        })
     }
 }
 
@@ -123,37 +122,49 @@ impl Host {
         }
     }
 
-    fn rewrite(&self, body: &mut Value) -> io::Result<()> {
+    fn rewrite(&self, body: &mut ContainerConfig) -> io::Result<()> {
         let targets = targets(body);
+        let HostConfig { binds, mounts, .. } = &mut body.host_config;
 
-        for place in [BINDS, MOUNTS] {
-            let Some(Value::Array(entries)) = body.pointer_mut(place) else {
+        let mut added = Vec::new();
+        for entry in binds.iter_mut() {
+            let Some(bind) = Bind::parse(entry) else {
                 continue;
             };
-
-            let mut added = Vec::new();
-            for entry in entries.iter_mut() {
-                let Some(bind) = Bind::parse(entry) else {
-                    continue;
-                };
-                if let Some(original) = self.original(bind.source) {
-                    let source = self.source_for(original, bind.source)?;
-                    set_source(entry, &source);
-                } else if let Some(socket) = self.socket_below(&bind)
-                    && !is_covered(&socket, &bind, &targets)
-                {
-                    let source = self.source_for(Original::Engine, "")?;
-                    added.push(new_entry(
-                        place,
-                        &source,
-                        &socket.to_string_lossy(),
-                        bind.is_read_only,
-                    ));
-                }
+            if let Some(original) = self.original(bind.source) {
+                let source = self.source_for(original, bind.source)?;
+                entry.replace_range(..bind.source.len(), &source);
+            } else if let Some(cover) = self.cover_for(&bind, &targets)? {
+                let access = if cover.read_only { "ro" } else { "rw" };
+                added.push(format!("{}:{}:{access}", cover.source, cover.target));
             }
-            entries.extend(added);
         }
+        binds.extend(added);
+
+        let mut added = Vec::new();
+        for mount in mounts.iter_mut() {
+            let Some(bind) = Bind::of(mount) else {
+                continue;
+            };
+            match self.original(bind.source) {
+                Some(original) => mount.source = self.source_for(original, bind.source)?,
+                None => added.extend(self.cover_for(&bind, &targets)?),
+            }
+        }
+        mounts.extend(added);
         Ok(())
+    }
+
+    /// The mount that puts our socket over Docker's, if `bind` would bring that along.
+    fn cover_for(&self, bind: &Bind<'_>, targets: &[PathBuf]) -> io::Result<Option<Mount>> {
+        match self.socket_below(bind) {
+            Some(socket) if !is_covered(&socket, bind, targets) => {
+                let source = self.source_for(Original::Engine, "")?;
+                let target = socket.to_string_lossy();
+                Ok(Some(Mount::bind(&source, &target, bind.is_read_only)))
+            }
+            Some(_) | None => Ok(None),
+        }
     }
 
     fn source_for(&self, original: Original, requested: &str) -> io::Result<String> {
@@ -199,18 +210,18 @@ impl Host {
 }
 
 /// The targets of all mounts in a request, of whatever type.
-fn targets(body: &Value) -> Vec<PathBuf> {
-    let binds = body
-        .texts(BINDS)
+fn targets(body: &ContainerConfig) -> Vec<PathBuf> {
+    let host = &body.host_config;
+    let binds = host
+        .binds
+        .iter()
         .map(|bind| bind.split(':').nth(1).unwrap_or(bind));
-    let mounts = body.items(MOUNTS).iter().map(|mount| mount.text("/Target"));
-    let others = body
-        .entries("/HostConfig/Tmpfs")
-        .chain(body.entries("/Volumes"));
-    let all = binds
-        .chain(mounts)
-        .chain(others.map(|(target, _)| target.as_str()));
-    all.map(cleaned).collect()
+    let mounts = host.mounts.iter().map(|mount| &mount.target);
+    let others = mounts.chain(host.tmpfs.keys()).chain(body.volumes.keys());
+    binds
+        .chain(others.map(String::as_str))
+        .map(cleaned)
+        .collect()
 }
 
 /// Whether another mount hides the socket that `bind` brings along, which is a way to withhold it.
@@ -229,21 +240,3 @@ fn without_var_run(path: &Path) -> PathBuf {
         .replace("/var/run/", "/run/")
         .into()
 }
-
-fn new_entry(place: &str, source: &str, target: &str, is_read_only: bool) -> Value {
-    if place == MOUNTS {
-        return json!({"Type": "bind", "Source": source, "Target": target, "ReadOnly": is_read_only});
-    }
-    let access = if is_read_only { "ro" } else { "rw" };
-    format!("{source}:{target}:{access}").into()
-}
-
-fn set_source(entry: &mut Value, source: &str) {
-    match entry.text("").split_once(':') {
-        Some((_, rest)) => *entry = format!("{source}:{rest}").into(),
-        None => entry.set(&["Source"], source),
-    }
-}
-
-const BINDS: &str = "/HostConfig/Binds";
-const MOUNTS: &str = "/HostConfig/Mounts";

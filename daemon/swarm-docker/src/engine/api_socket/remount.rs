@@ -10,12 +10,11 @@ use axum::body::Body;
 use axum::extract::Request;
 use futures_util::StreamExt as _;
 use overlay_linux::mount::replace_socket;
-use serde_json::Value;
+use swarm_api::{ContainerDetails, Event, MountPoint};
 use swarm_io::blocking;
 use tokio::time::sleep;
 
 use crate::api::app::AppState;
-use crate::api::json::Fields as _;
 use crate::engine::kind::{is_hidden, is_running, is_task, process_dir};
 use crate::engine::{Engine, events, with_params};
 
@@ -51,18 +50,18 @@ async fn follow(app: &AppState, engine: &Engine) -> Option<()> {
         .await
         .ok()?;
 
-    let listed = engine.get("/containers/json?all=1").await.ok()?;
-    for container in listed.items("") {
-        if !own_mounts(app, container).is_empty() {
-            repair(app, engine, container.text("/Id")).await?;
+    let listed = engine.containers().await.ok()?;
+    for container in listed {
+        if !own_mounts(app, &container.mounts).is_empty() {
+            repair(app, engine, &container.id).await?;
         }
     }
 
-    let mut events = std::pin::pin!(events::objects(response.into_body()));
+    let mut events = std::pin::pin!(events::objects::<Event>(response.into_body()));
     while let Some(event) = events.next().await {
-        let container = event.at("/Actor");
+        let container = &event.actor;
         if !is_task(container) && !is_hidden(app, container) {
-            repair(app, engine, container.text("/ID")).await?;
+            repair(app, engine, &container.id).await?;
         }
     }
     Some(())
@@ -75,7 +74,7 @@ async fn repair(app: &AppState, engine: &Engine, container: &str) -> Option<()> 
         return Some(());
     }
 
-    for mount in own_mounts(app, &details) {
+    for mount in own_mounts(app, &details.mounts) {
         let details = details.clone();
         if let Err(error) = blocking(move || replace(&details, &mount)).await {
             tracing::warn!(container, %error, "cannot renew the Docker socket of a container; restart the container");
@@ -84,13 +83,13 @@ async fn repair(app: &AppState, engine: &Engine, container: &str) -> Option<()> 
     Some(())
 }
 
-fn own_mounts(app: &AppState, container: &Value) -> Vec<Value> {
-    let mut mounts = container.items("/Mounts").to_vec();
-    mounts.retain(|mount| app.sockets.requested(mount.text("/Source")).is_some());
+fn own_mounts(app: &AppState, mounts: &[MountPoint]) -> Vec<MountPoint> {
+    let mut mounts = mounts.to_vec();
+    mounts.retain(|mount| app.sockets.requested(&mount.source).is_some());
     mounts
 }
 
-fn replace(details: &Value, mount: &Value) -> io::Result<()> {
+fn replace(details: &ContainerDetails, mount: &MountPoint) -> io::Result<()> {
     let Some(process) = process_dir(details) else {
         return Ok(());
     };
@@ -101,9 +100,9 @@ fn replace(details: &Value, mount: &Value) -> io::Result<()> {
         return Ok(());
     }
 
-    let source = Path::new(mount.text("/Source"));
-    let target = Path::new(mount.text("/Destination"));
-    replace_socket(&namespace?, source, target, !mount.is_set("/RW"))
+    let source = Path::new(&mount.source);
+    let target = Path::new(&mount.destination);
+    replace_socket(&namespace?, source, target, !mount.is_writable)
 }
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

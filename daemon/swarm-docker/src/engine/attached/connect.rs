@@ -1,9 +1,9 @@
 //! `docker network connect` and `disconnect`.
 
 use axum::extract::Request;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use serde_json::Value;
+use swarm_api::{ConnectRequest, ContainerDetails, EndpointSettings};
 use swarm_node::Network;
 
 use super::lifecycle::{find_namespace, make_way_for_engine, reconcile, reconcile_or_log};
@@ -12,13 +12,12 @@ use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, EngineEndpoint, Locked, Record};
 use crate::api::error::{ApiError, truncated};
 use crate::api::handlers::networks::lookup::{find_own, is_predefined};
-use crate::api::json::Fields as _;
 use crate::engine::instances;
 use crate::engine::lookup;
 use crate::engine::lookup::is_of_engine;
 use crate::engine::{Engine, json_request, read_request};
 use crate::engine::{
-    kind::{is_running, is_task, name_of},
+    kind::{Labelled as _, is_running, is_task},
     lookup::Container,
 };
 
@@ -29,13 +28,20 @@ pub(crate) async fn change_network(
     action: &str,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (_, body) = read_request(request).await?;
-    let found = lookup::find(app, body.text("/Container")).await?;
+    let (_, body) = read_request::<ConnectRequest>(request).await?;
+    let found = lookup::find(app, &body.container).await?;
 
     match found {
         Container::OfEngine(engine, details) if !is_task(&details) => {
             if action == "connect" {
-                connect(app, &engine, term, &details, body.at("/EndpointConfig")).await?;
+                connect(
+                    app,
+                    &engine,
+                    term,
+                    &details,
+                    &body.endpoint_config.unwrap_or_default(),
+                )
+                .await?;
             } else {
                 disconnect(app, &engine, term, &details).await?;
             }
@@ -56,16 +62,16 @@ pub(crate) async fn change_engine_network(
     action: &str,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (parts, body) = read_request(request).await?;
+    let (parts, body) = read_request::<ConnectRequest>(request).await?;
     let request = json_request(parts, &body);
 
     // `disconnect --force` also takes the name of a container that no longer exists.
-    let details = match lookup::find(app, body.text("/Container")).await {
+    let details = match lookup::find(app, &body.container).await {
         Ok(Container::OfEngine(_, details)) => details,
         Err(error) if action == "connect" => return Err(error),
         _ => return engine.forward(request).await,
     };
-    let Some(record) = app.containers.of(details.text("/Id")) else {
+    let Some(record) = app.containers.of(&details.id) else {
         return engine.forward(request).await;
     };
     let Some(mut locked) = app.containers.lock(&record.key).await else {
@@ -73,7 +79,7 @@ pub(crate) async fn change_engine_network(
     };
 
     if action == "connect" {
-        policy::check(details.at("/Config"), [&truncated(term)])?;
+        policy::check(&details.config, [&truncated(term)])?;
     }
 
     let namespace = find_namespace(app, &locked.record, &details).await.ok();
@@ -86,7 +92,7 @@ pub(crate) async fn change_engine_network(
 
         // If a pause container owns the namespace, it joins or leaves in the container's place.
         let network = engine_networks::name(engine, term).await?;
-        let settings = body.at("/EndpointConfig");
+        let settings = &body.endpoint_config.unwrap_or_default();
         if action == "disconnect" {
             disconnect_pause(app, engine, &mut locked, &network).await?;
         } else if record.has_pause() {
@@ -106,22 +112,17 @@ async fn connect_owner(
     engine: &Engine,
     locked: &mut Locked<'_>,
     network: &str,
-    settings: &Value,
-    details: &Value,
+    settings: &EndpointSettings,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
     // Scripts often repeat `connect` and ignore the error, and that must not interrupt anything.
-    if is_running(details)
-        && details
-            .at("/NetworkSettings/Networks")
-            .get(network)
-            .is_some()
-    {
+    if is_running(details) && details.network_settings.networks.contains_key(network) {
         return Err(already_connected(details, network));
     }
 
     make_way_for_engine(app, &mut locked.record, details).await?;
     let interfaces = engine_networks::overlay_interfaces(app, &locked.record);
-    let id = details.text("/Id");
+    let id = &details.id;
     let joined = engine_networks::join(engine, id, network, settings.clone(), interfaces).await;
 
     let reconciled = reconcile(app, engine, locked).await;
@@ -150,7 +151,7 @@ async fn connect_pause(
     locked: &mut Locked<'_>,
     network: String,
     endpoint: EngineEndpoint,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
     engine_networks::check_possible(&locked.record, &network)?;
     if is_running(details) && locked.record.engine_endpoints.contains_key(&network) {
@@ -161,7 +162,7 @@ async fn connect_pause(
         .record
         .engine_endpoints
         .insert(network.clone(), endpoint);
-    let joined = engine_networks::join_outdated(app, engine, locked, name_of(details)).await;
+    let joined = engine_networks::join_outdated(app, engine, locked, details.name()).await;
 
     if joined.is_err() {
         locked.record.engine_endpoints.remove(&network);
@@ -199,8 +200,8 @@ async fn connect(
     app: &AppState,
     engine: &Engine,
     term: &str,
-    details: &Value,
-    settings: &Value,
+    details: &ContainerDetails,
+    settings: &EndpointSettings,
 ) -> Result<(), ApiError> {
     let Some(network) = overlay_network(app, term).await? else {
         let text = format!("network {} not found", truncated(term));
@@ -209,25 +210,21 @@ async fn connect(
     let endpoint = Endpoint::parse(network, settings)?;
     let network = endpoint.network.name.clone();
 
-    let id = details.text("/Id");
+    let id = &details.id;
     let record = match app.containers.of(id) {
         Some(record) => record,
         None => record_without_pause(details)?,
     };
     let joined = engine_networks::joined(&record, details);
-    policy::check(details.at("/Config"), joined.map(|(name, _)| name))?;
+    policy::check(&details.config, joined.map(|(name, _)| name))?;
 
     // A container that was stopped when Docker left its own swarm still refers to that swarm's
     // network, and Docker would refuse to start it.
-    if !is_running(details)
-        && details
-            .at("/NetworkSettings/Networks")
-            .get(&network)
-            .is_some()
-    {
-        let body = serde_json::json!({"Container": id, "Force": true});
-        let path = format!("/networks/{network}/disconnect");
-        engine.call(Method::POST, &path, Some(&body)).await?;
+    if !is_running(details) && details.network_settings.networks.contains_key(&network) {
+        let request = ConnectRequest::force_disconnect(id);
+        engine
+            .change_network(&network, "disconnect", &request)
+            .await?;
     }
 
     app.containers.check_loaded(&record.key)?;
@@ -258,8 +255,8 @@ async fn connect(
 }
 
 /// Creates the record for a container that was created without overlay networks, if its network mode allows them.
-fn record_without_pause(details: &Value) -> Result<Record, ApiError> {
-    let mode = details.text("/HostConfig/NetworkMode");
+fn record_without_pause(details: &ContainerDetails) -> Result<Record, ApiError> {
+    let mode = &details.host_config.network_mode;
     if mode == "host" || mode.contains(':') {
         return Err(ApiError::bad_request(
             "container sharing network namespace with another container or host cannot be \
@@ -267,7 +264,7 @@ fn record_without_pause(details: &Value) -> Result<Record, ApiError> {
         ));
     }
 
-    let id = details.text("/Id");
+    let id = &details.id;
     Ok(Record {
         // The key becomes a directory name, so it must not contain anything special.
         key: id.chars().filter(char::is_ascii_alphanumeric).collect(),
@@ -280,9 +277,9 @@ async fn disconnect(
     app: &AppState,
     engine: &Engine,
     term: &str,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
-    let id = details.text("/Id");
+    let id = &details.id;
     if let Some(record) = app.containers.of(id)
         && let Some(mut locked) = app.containers.lock(&record.key).await
     {
@@ -303,8 +300,8 @@ async fn disconnect(
     Err(not_connected(id, term))
 }
 
-fn already_connected(details: &Value, network: &str) -> ApiError {
-    let name = name_of(details);
+fn already_connected(details: &ContainerDetails, network: &str) -> ApiError {
+    let name = details.name();
     ApiError::forbidden(format!(
         "endpoint with name {name} already exists in network {network}"
     ))

@@ -2,6 +2,8 @@
 //! engine rejects most network settings in that mode, so we take them out of the request and apply them
 //! ourselves.
 
+use std::collections::BTreeMap;
+use std::mem::take;
 use std::net::IpAddr;
 
 use axum::Json;
@@ -9,7 +11,9 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
-use serde_json::{Value, json};
+use swarm_api::{
+    ConnectRequest, ContainerConfig, Created, EndpointSettings, HostConfig, NetworkingConfig,
+};
 use swarm_node::runtime::{EtcDir, HeldNamespace, NameDefaults};
 use swarm_state::spec::LabelPlace;
 
@@ -21,8 +25,7 @@ use crate::api::app::records::{
 };
 use crate::api::error::ApiError;
 use crate::api::handlers::unsupported as without_engine;
-use crate::api::json::Fields as _;
-use crate::engine::kind::name_of;
+use crate::engine::kind::Labelled as _;
 use crate::engine::{Engine, json_request, labels, read_json, read_request};
 
 /// `docker create`, `docker run`.
@@ -50,22 +53,18 @@ pub(crate) async fn create(
 async fn requested_networks(
     app: &AppState,
     engine: &Engine,
-    body: &Value,
+    body: &ContainerConfig,
 ) -> Result<Option<Record>, ApiError> {
-    let mode = body.text(MODE);
-    let mut requests: Vec<(&str, &Value)> = Vec::new();
-    requests.extend(
-        body.entries(ENDPOINTS)
-            .map(|(name, endpoint)| (name.as_str(), endpoint)),
-    );
+    let mode = body.host_config.network_mode.as_str();
+    let mut requests = Vec::from_iter(&body.networking_config.endpoints_config);
     requests.sort_by_key(|(name, _)| *name != mode); // the mode's network sorts first
 
     let mut overlays = Vec::new();
     let mut of_engine = Vec::new();
     for (term, settings) in requests {
         match overlay_network(app, term).await? {
-            Some(network) => overlays.push((network, settings)),
-            None if matches!(term, "" | "default") => {}
+            Some(network) => overlays.push((network, settings.clone())),
+            None if matches!(term.as_str(), "" | "default") => {}
             None => of_engine.push((term, settings)),
         }
     }
@@ -73,7 +72,7 @@ async fn requested_networks(
     // `NetworkMode` can name a network that `EndpointsConfig` does not list, so it is looked up as well.
     let overlay_mode = overlay_network(app, mode).await?;
     let is_engine_mode = overlay_mode.is_none() && !matches!(mode, "" | "default");
-    overlays.extend(overlay_mode.map(|network| (network, &Value::Null)));
+    overlays.extend(overlay_mode.map(|network| (network, EndpointSettings::default())));
     if overlays.is_empty() {
         policy::check_absent(body)?;
         return Ok(None);
@@ -107,18 +106,17 @@ async fn requested_networks(
     let has_engine_links = record
         .engine_endpoints
         .values()
-        .any(|endpoint| endpoint.request.is_set("/Links"));
-    for (network, settings) in overlays {
-        if body.is_set("/HostConfig/Links") && !has_engine_links {
+        .any(|endpoint| !endpoint.request.links.is_empty());
+    for (network, mut settings) in overlays {
+        if !body.host_config.links.is_empty() && !has_engine_links {
             return Err(unsupported("--link", &network));
         }
-        if body.is_set("/NetworkDisabled") {
+        if body.network_disabled {
             return Err(unsupported("NetworkDisabled", &network));
         }
 
-        let mut settings = settings.clone();
         if has_engine_links {
-            settings.set(&["Links"], Value::Null);
+            settings.links.clear();
         }
 
         // Deduplicate, since the same network may be given once by name and once by ID.
@@ -131,7 +129,7 @@ async fn requested_networks(
         }
     }
 
-    request_mac(&mut record, body.text("/MacAddress"))?;
+    request_mac(&mut record, &body.mac_address)?;
     Ok(Some(record))
 }
 
@@ -143,7 +141,7 @@ fn request_mac(record: &mut Record, mac: &str) -> Result<(), ApiError> {
 
     if let Some(mode) = &record.engine_mode {
         if let Some(endpoint) = record.engine_endpoints.get_mut(mode) {
-            endpoint.request.set(&["MacAddress"], mac);
+            mac.clone_into(&mut endpoint.request.mac_address);
         }
     } else if let Some(first) = record
         .endpoints
@@ -160,34 +158,33 @@ fn request_mac(record: &mut Record, mac: &str) -> Result<(), ApiError> {
 /// Since API 1.44, clients can request several networks and per-network MAC addresses here. Older Docker
 /// versions reject the former and ignore the latter, so we create with one network and connect the rest
 /// afterwards.
-async fn create_plain(engine: &Engine, parts: Parts, mut body: Value) -> Result<Value, ApiError> {
-    let mut later = serde_json::Map::new();
-    if engine.is_older_than(1, 44) && !engine.is_podman() && body.entries(ENDPOINTS).count() > 0 {
-        later.extend(
-            body.entries(ENDPOINTS)
-                .map(|(name, endpoint)| (name.clone(), endpoint.clone())),
-        );
+async fn create_plain(
+    engine: &Engine,
+    parts: Parts,
+    mut body: ContainerConfig,
+) -> Result<Created, ApiError> {
+    let mut later = BTreeMap::new();
+    if engine.is_older_than(1, 44) && !engine.is_podman() {
+        let endpoints = &mut body.networking_config.endpoints_config;
+        later.append(endpoints);
 
         // The container is created in the network of its `NetworkMode`, or else in any of them.
         let first = later
-            .remove_entry(body.text(MODE))
-            .or_else(|| later.remove_entry(&later.keys().next()?.clone()));
+            .remove_entry(&body.host_config.network_mode)
+            .or_else(|| later.pop_first());
 
         if let Some((name, settings)) = first {
             if let Some(mac) = chosen_mac(&settings) {
-                body.set(&["MacAddress"], mac);
+                mac.clone_into(&mut body.mac_address);
             }
-            body.set(
-                &["NetworkingConfig", "EndpointsConfig"],
-                json!({name: settings}),
-            );
+            endpoints.insert(name, settings);
         }
     }
 
-    let created = read_json(engine.forward(json_request(parts, &body)).await?).await?;
-    let id = created.text("/Id");
+    let created: Created = read_json(engine.forward(json_request(parts, &body)).await?).await?;
+    let id = &created.id;
     for (network, settings) in later {
-        let request = json!({"Container": id, "EndpointConfig": settings});
+        let request = ConnectRequest::connect(id, settings);
         if let Err(error) = engine.change_network(&network, "connect", &request).await {
             engine.discard_container(id).await;
             return Err(error);
@@ -200,9 +197,9 @@ async fn create_attached(
     app: &AppState,
     engine: &Engine,
     parts: Parts,
-    mut body: Value,
+    mut body: ContainerConfig,
     mut record: Record,
-) -> Result<Value, ApiError> {
+) -> Result<Created, ApiError> {
     if let Some(reason) = app
         .node
         .raw()
@@ -237,8 +234,8 @@ async fn create_with_pause(
     engine: &Engine,
     locked: &mut Locked<'_>,
     parts: Parts,
-    mut body: Value,
-) -> Result<Value, ApiError> {
+    mut body: ContainerConfig,
+) -> Result<Created, ApiError> {
     // Save the record before anything else exists, so that `reconcile` can clean up after a failure or a
     // crash.
     locked.save().await?;
@@ -255,25 +252,24 @@ async fn create_with_pause(
 
     // The engine would give the container the `/etc` files of its pause container. Mount our own instead,
     // unless the user mounts something there.
-    let mut binds = body.items("/HostConfig/Binds").to_vec();
     let etc = EtcDir::new(&dir).path();
     for name in EtcDir::FILES {
         let target = format!("/etc/{name}");
         if !has_mount(&body, &target) {
-            binds.push(format!("{}:{target}:z", etc.join(name).display()).into());
+            let bind = format!("{}:{target}:z", etc.join(name).display());
+            body.host_config.binds.push(bind);
         }
     }
 
-    body.set(&["HostConfig", "Binds"], binds);
-    body.set(&["HostConfig", "NetworkMode"], format!("container:{pause}"));
-    body.set(&["NetworkingConfig"], json!({}));
+    body.host_config.network_mode = format!("container:{pause}");
+    body.networking_config = NetworkingConfig::default();
 
-    if engine.is_podman() && matches!(body.text("/HostConfig/UTSMode"), "" | "private") {
-        body.set(&["Hostname"], locked.record.setting("/Hostname").clone());
+    if engine.is_podman() && matches!(body.host_config.uts_mode.as_str(), "" | "private") {
+        body.hostname = locked.record.settings().hostname;
     }
 
-    let created = read_json(engine.forward(json_request(parts, &body)).await?).await?;
-    created.text("/Id").clone_into(&mut locked.record.container);
+    let created: Created = read_json(engine.forward(json_request(parts, &body)).await?).await?;
+    created.id.clone_into(&mut locked.record.container);
     if let Err(error) = complete(app, engine, locked).await {
         engine.discard_container(&locked.record.container).await;
         return Err(error);
@@ -293,9 +289,9 @@ async fn complete(
     if let Some(settings) = record
         .settings
         .as_mut()
-        .filter(|settings| !settings.is_set("/Hostname"))
+        .filter(|settings| settings.hostname.is_empty())
     {
-        settings.set(&["Hostname"], format!("{:.12}", record.container));
+        settings.hostname = format!("{:.12}", record.container);
     }
     locked.save().await?;
 
@@ -321,50 +317,49 @@ async fn join_engine_networks(
         .inspect(&locked.record.container)
         .await?
         .unwrap_or_default();
-    engine_networks::join_outdated(app, engine, locked, name_of(&details)).await?;
+    engine_networks::join_outdated(app, engine, locked, details.name()).await?;
     engine_networks::refresh(app, engine, &mut locked.record).await?;
     locked.save().await
 }
 
-/// Removes the network settings from the request and validates them.
-fn take_settings(body: &mut Value) -> Result<Value, ApiError> {
-    let mut settings = json!({"HostConfig": {"Binds": body.at("/HostConfig/Binds")}});
-    settings.set(&["Domainname"], body.at("/Domainname").clone());
-    for names in SETTINGS {
-        if let Some(value) = body.pointer_mut(&format!("/{}", names.join("/"))) {
-            settings.set(names, value.take());
-        }
-    }
+/// Removes the settings that conflict with the network mode `container:` from the request, and validates them.
+fn take_settings(body: &mut ContainerConfig) -> Result<ContainerConfig, ApiError> {
+    let host = &mut body.host_config;
+    let settings = ContainerConfig {
+        hostname: take(&mut body.hostname),
+        domain_name: body.domain_name.clone(),
+        exposed_ports: take(&mut body.exposed_ports),
+        mac_address: take(&mut body.mac_address),
+        host_config: HostConfig {
+            binds: host.binds.clone(),
+            dns: take(&mut host.dns),
+            dns_options: take(&mut host.dns_options),
+            dns_search: take(&mut host.dns_search),
+            extra_hosts: take(&mut host.extra_hosts),
+            links: take(&mut host.links),
+            port_bindings: take(&mut host.port_bindings),
+            publish_all_ports: take(&mut host.publish_all_ports),
+            ..HostConfig::default()
+        },
+        ..ContainerConfig::default()
+    };
 
     ports::check(&settings)?;
-    for server in settings.texts("/HostConfig/Dns") {
+    for server in &settings.host_config.dns {
         parse_optional::<IpAddr>(server, "DNS server")?;
     }
     Ok(settings)
 }
 
 /// Whether a request to create a container mounts something at `target`.
-pub(crate) fn has_mount(body: &Value, target: &str) -> bool {
-    body.texts("/HostConfig/Binds")
+pub(crate) fn has_mount(body: &ContainerConfig, target: &str) -> bool {
+    body.host_config
+        .binds
+        .iter()
         .any(|bind| bind.split(':').nth(1) == Some(target))
         || body
-            .items("/HostConfig/Mounts")
+            .host_config
+            .mounts
             .iter()
-            .any(|mount| mount.text("/Target") == target)
+            .any(|mount| mount.target == target)
 }
-
-const MODE: &str = "/HostConfig/NetworkMode";
-const ENDPOINTS: &str = "/NetworkingConfig/EndpointsConfig";
-/// The fields that conflict with the network mode `container:`.
-const SETTINGS: [&[&str]; 10] = [
-    &["Hostname"],
-    &["ExposedPorts"],
-    &["MacAddress"],
-    &["HostConfig", "Dns"],
-    &["HostConfig", "DnsOptions"],
-    &["HostConfig", "DnsSearch"],
-    &["HostConfig", "ExtraHosts"],
-    &["HostConfig", "Links"],
-    &["HostConfig", "PortBindings"],
-    &["HostConfig", "PublishAllPorts"],
-];

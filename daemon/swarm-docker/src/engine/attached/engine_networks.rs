@@ -8,15 +8,15 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use axum::http::StatusCode;
-use serde_json::{Value, json};
+use swarm_api::{ConnectRequest, ContainerDetails, EndpointSettings, sha256_hex};
 use swarm_node::runtime::remove_default_route;
+use swarm_state::api_objects;
 
 use super::pause;
+use crate::api::app::AppState;
 use crate::api::app::records::{EngineEndpoint, Locked, Record};
-use crate::api::app::{AppState, sha256_hex};
 use crate::api::error::ApiError;
-use crate::api::json::Fields as _;
-use crate::engine::{Engine, encoded};
+use crate::engine::Engine;
 
 /// Resolves `term` to the name under which the engine lists the network when a container is inspected.
 pub(super) async fn name(engine: &Engine, term: &str) -> Result<String, ApiError> {
@@ -25,8 +25,8 @@ pub(super) async fn name(engine: &Engine, term: &str) -> Result<String, ApiError
         return Err(exclusive_mode(term));
     }
 
-    let network = engine.get(&format!("/networks/{}", encoded(term))).await?;
-    match network.text("/Name") {
+    let network = engine.network(term).await?;
+    match network.name.as_str() {
         name @ ("host" | "none") => Err(exclusive_mode(name)),
         "bridge" if engine.is_podman() => Ok("podman".to_owned()),
         name => Ok(name.to_owned()),
@@ -79,10 +79,10 @@ pub(super) async fn join_outdated(
 
         let mut settings = endpoint.request.clone();
         if has_dns(&network) {
-            let mut aliases: Vec<&str> = endpoint.request.texts("/Aliases").collect();
-            aliases.retain(|alias| *alias != container_name);
-            aliases.extend([container_name, &short_id]);
-            settings.set(&["Aliases"], aliases);
+            settings.aliases.retain(|alias| alias != container_name);
+            settings
+                .aliases
+                .extend([container_name.to_owned(), short_id.clone()]);
         }
 
         // Aliases cannot be changed, so a renamed container has to leave and join again.
@@ -112,7 +112,7 @@ pub(super) async fn join(
     engine: &Engine,
     container: &str,
     network: &str,
-    mut settings: Value,
+    mut settings: EndpointSettings,
     overlay_interfaces: usize,
 ) -> Result<(), ApiError> {
     let mut retries = 0;
@@ -126,12 +126,15 @@ pub(super) async fn join(
         if engine.is_older_than(1, 48) {
             // Before Docker 28, each attempt uses the next number, even if the last one has failed.
             retries = overlay_interfaces;
-        } else if settings.at("/DriverOpts").get(INTERFACE_OPTION).is_none() {
-            settings.set(&["DriverOpts", INTERFACE_OPTION], interface);
+        } else {
+            settings
+                .driver_opts
+                .entry(INTERFACE_OPTION.to_owned())
+                .or_insert(interface);
         }
     }
 
-    let request = json!({"Container": container, "EndpointConfig": settings});
+    let request = ConnectRequest::connect(container, settings);
     loop {
         match engine.change_network(network, "connect", &request).await {
             Err(error) if retries > 0 && error.status == StatusCode::INTERNAL_SERVER_ERROR => {
@@ -143,26 +146,35 @@ pub(super) async fn join(
 }
 
 /// Translates the `EndpointSettings` that Podman's compatible API reads.
-fn libpod_request(container: &str, settings: &Value, interface: &str) -> Value {
-    let places = [
-        "/IPAddress",
-        "/IPAMConfig/IPv4Address",
-        "/IPAMConfig/IPv6Address",
+fn libpod_request(container: &str, settings: &EndpointSettings, interface: &str) -> LibpodConnect {
+    let fixed = settings.ipam_config.clone();
+    let mut static_ips = vec![
+        settings.ip_address.clone(),
+        fixed.ipv4_address,
+        fixed.ipv6_address,
     ];
-    let mut addresses = places.map(|place| settings.text(place)).to_vec();
-    addresses.retain(|address| !address.is_empty());
-    addresses.dedup();
+    static_ips.retain(|address| !address.is_empty());
+    static_ips.dedup();
 
-    let mut request = json!({
-        "container": container,
-        "interface_name": interface,
-        "aliases": settings.at("/Aliases"),
-        "static_ips": addresses,
-    });
-    if settings.is_set("/MacAddress") {
-        request.set(&["static_mac"], settings.text("/MacAddress"));
+    LibpodConnect {
+        container: container.to_owned(),
+        interface_name: interface.to_owned(),
+        aliases: settings.aliases.clone(),
+        static_ips,
+        static_mac: settings.mac_address.clone(),
+        ..LibpodConnect::default()
     }
-    request
+}
+
+api_objects! {
+    /// The body of `connect` in Podman's own API.
+    struct LibpodConnect {
+        container: String = "container",
+        interface_name: String = "interface_name",
+        aliases: Vec<String> = "aliases",
+        static_ips: Vec<String> = "static_ips",
+        static_mac: String = "static_mac",
+    }
 }
 
 /// Disconnects the pause container from `network` if it is connected, and from `none`, which Docker won't
@@ -173,9 +185,9 @@ pub(super) async fn disconnect_pause(
     network: &str,
 ) -> Result<(), ApiError> {
     let details = engine.inspect(pause).await?.unwrap_or_default();
-    for (joined, _) in details.entries(NETWORKS) {
+    for joined in details.network_settings.networks.keys() {
         if joined == network || joined == "none" {
-            let request = json!({"Container": pause, "Force": true});
+            let request = ConnectRequest::force_disconnect(pause);
             engine
                 .change_network(joined, "disconnect", &request)
                 .await?;
@@ -199,34 +211,47 @@ pub(super) async fn refresh(
         .await?
         .unwrap_or_default();
     for (network, endpoint) in &mut record.engine_endpoints {
-        let state = pause.at(NETWORKS).get(network);
+        let state = pause.network_settings.networks.get(network);
         endpoint.state = state.cloned().unwrap_or_default();
     }
     Ok(())
 }
 
 /// Docker's `EndpointSettings`, without the names of the pause container and of its interface.
-pub(super) fn settings(endpoint: &EngineEndpoint, record: &Record, container_name: &str) -> Value {
-    let mut settings = endpoint.state.clone();
-    settings.set(&["Aliases"], endpoint.request.at("/Aliases").clone());
-    settings.set(&["DriverOpts"], endpoint.request.at("/DriverOpts").clone());
+pub(super) fn settings(
+    endpoint: &EngineEndpoint,
+    record: &Record,
+    container_name: &str,
+) -> EndpointSettings {
+    let aliases = endpoint.request.aliases.clone();
+    let mut dns_names = vec![container_name.to_owned()];
+    dns_names.extend(
+        aliases
+            .iter()
+            .filter(|alias| *alias != container_name)
+            .cloned(),
+    );
+    dns_names.push(format!("{:.12}", record.container));
 
-    let short_id = format!("{:.12}", record.container);
-    let mut dns_names = vec![container_name];
-    let aliases = endpoint.request.texts("/Aliases");
-    dns_names.extend(aliases.filter(|alias| *alias != container_name));
-    dns_names.push(&short_id);
-    settings.set(&["DNSNames"], dns_names);
-    settings
+    EndpointSettings {
+        aliases,
+        driver_opts: endpoint.request.driver_opts.clone(),
+        dns_names,
+        ..endpoint.state.clone()
+    }
 }
 
 /// The engine's DNS servers for the networks of a running container, as seen from its namespace.
-pub(super) fn dns_servers(engine: &Engine, record: &Record, details: &Value) -> Vec<IpAddr> {
+pub(super) fn dns_servers(
+    engine: &Engine,
+    record: &Record,
+    details: &ContainerDetails,
+) -> Vec<IpAddr> {
     let mut networks = joined(record, details).filter(|(network, _)| has_dns(network));
 
     // Podman's server listens at the gateway of each network.
     if engine.is_podman() {
-        let gateways = networks.filter_map(|(_, endpoint)| endpoint.text("/Gateway").parse().ok());
+        let gateways = networks.filter_map(|(_, endpoint)| endpoint.gateway.parse().ok());
         return gateways.collect();
     }
 
@@ -240,9 +265,11 @@ pub(super) async fn default_host_addr(
     record: &Record,
 ) -> Result<Option<IpAddr>, ApiError> {
     for name in record.engine_endpoints.keys() {
-        let network = engine.get(&format!("/networks/{}", encoded(name))).await?;
-        let addr = network.text("/Options/com.docker.network.bridge.host_binding_ipv4");
-        if let Ok(addr) = addr.parse::<IpAddr>()
+        let network = engine.network(name).await?;
+        if let Some(addr) = network
+            .options
+            .get("com.docker.network.bridge.host_binding_ipv4")
+            && let Ok(addr) = addr.parse::<IpAddr>()
             && !addr.is_unspecified()
         {
             return Ok(Some(addr));
@@ -257,8 +284,8 @@ pub(super) async fn has_external_bridge(
     record: &Record,
 ) -> Result<bool, ApiError> {
     for name in record.engine_endpoints.keys() {
-        let network = engine.get(&format!("/networks/{}", encoded(name))).await?;
-        if network.text("/Driver") == "bridge" && !network.is_set("/Internal") {
+        let network = engine.network(name).await?;
+        if network.driver == "bridge" && !network.internal {
             return Ok(true);
         }
     }
@@ -270,7 +297,7 @@ pub(super) async fn has_external_bridge(
 pub(super) async fn remove_dead_ends(
     engine: &Engine,
     record: &Record,
-    details: &Value,
+    details: &ContainerDetails,
     namespace: &Path,
 ) -> Result<(), ApiError> {
     let mut gateways: Vec<IpAddr> = Vec::new();
@@ -279,10 +306,10 @@ pub(super) async fn remove_dead_ends(
         if engine.is_podman() || !has_dns(name) {
             continue;
         }
-        let network = engine.get(&format!("/networks/{}", encoded(name))).await?;
-        if network.is_set("/Internal") {
-            gateways.extend(settings.text("/Gateway").parse::<IpAddr>());
-            gateways.extend(settings.text("/IPv6Gateway").parse::<IpAddr>());
+        let network = engine.network(name).await?;
+        if network.internal {
+            gateways.extend(settings.gateway.parse::<IpAddr>());
+            gateways.extend(settings.ipv6_gateway.parse::<IpAddr>());
         }
     }
 
@@ -298,13 +325,13 @@ pub(super) async fn remove_dead_ends(
 /// The engine's networks that the container's namespace is in, with their `EndpointSettings`.
 pub(super) fn joined<'a>(
     record: &'a Record,
-    details: &'a Value,
-) -> impl Iterator<Item = (&'a String, &'a Value)> {
+    details: &'a ContainerDetails,
+) -> impl Iterator<Item = (&'a String, &'a EndpointSettings)> {
     let of_pause = record
         .engine_endpoints
         .iter()
         .map(|(network, endpoint)| (network, &endpoint.state));
-    let own = (!record.has_pause()).then(|| details.entries(NETWORKS));
+    let own = (!record.has_pause()).then_some(&details.network_settings.networks);
     of_pause.chain(own.into_iter().flatten())
 }
 
@@ -314,5 +341,4 @@ fn has_dns(network: &str) -> bool {
 }
 
 const INTERFACE_OPTION: &str = "com.docker.network.endpoint.ifname";
-const NETWORKS: &str = "/NetworkSettings/Networks";
 const DOCKER_DNS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);

@@ -8,14 +8,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use overlay_linux::resolv_conf::{ResolvConf, Setting};
-use serde_json::Value;
+use swarm_api::ContainerDetails;
 use swarm_io::files;
 use swarm_node::AttachmentStatus;
 use swarm_node::runtime::{EtcDir, NameDefaults};
 
 use crate::api::app::records::{Record, cannot_write};
 use crate::api::error::ApiError;
-use crate::api::json::Fields as _;
 
 /// Writes all three files for a container that has a pause container.
 pub(super) async fn write_own(
@@ -34,7 +33,7 @@ pub(super) async fn write_own(
         }
     }
 
-    let hostname = format!("{}\n", record.setting("/Hostname").text(""));
+    let hostname = format!("{}\n", record.settings().hostname);
     let contents = [resolv_conf, hosts(record, attachments, defaults), hostname];
     let written = files::with(dir, |dir| {
         let dir = EtcDir::new(dir).path();
@@ -60,10 +59,10 @@ pub(super) async fn name_after(dir: &Path, container: &str) -> Result<(), ApiErr
 /// Puts our DNS servers into the `resolv.conf` that the engine has made for a container.
 pub(super) async fn replace_dns_servers(
     record: &mut Record,
-    details: &Value,
+    details: &ContainerDetails,
     attachments: &[AttachmentStatus],
 ) -> Result<(), ApiError> {
-    let path = Path::new(details.text("/ResolvConfPath"));
+    let path = Path::new(&details.resolv_conf_path);
     let present = files::with(path, |path| fs::read_to_string(path))
         .await
         .map_err(cannot_write)?;
@@ -89,8 +88,8 @@ pub(super) async fn replace_dns_servers(
 }
 
 /// The servers that the engine has written into the `resolv.conf` of a container.
-pub(super) async fn engine_dns_servers(record: &Record, details: &Value) -> Vec<IpAddr> {
-    let path = Path::new(details.text("/ResolvConfPath"));
+pub(super) async fn engine_dns_servers(record: &Record, details: &ContainerDetails) -> Vec<IpAddr> {
+    let path = Path::new(&details.resolv_conf_path);
     let present = files::with(path, |path| fs::read_to_string(path)).await;
 
     // If we have rewritten the file, the engine's version is in the record.
@@ -103,8 +102,8 @@ pub(super) async fn engine_dns_servers(record: &Record, details: &Value) -> Vec<
 }
 
 /// The reverse of [`replace_dns_servers`].
-pub(super) async fn restore_dns_servers(record: &mut Record, details: &Value) {
-    let path = Path::new(details.text("/ResolvConfPath"));
+pub(super) async fn restore_dns_servers(record: &mut Record, details: &ContainerDetails) {
+    let path = Path::new(&details.resolv_conf_path);
     let Some(original) = record.replaced_resolv_conf.take() else {
         return;
     };
@@ -123,17 +122,18 @@ fn resolv_conf(
     attachments: &[AttachmentStatus],
     defaults: &NameDefaults,
 ) -> String {
+    let host = record.settings().host_config;
     let mut content = nameservers(attachments);
 
     // `--dns-search .` means none.
-    let mut search = own_or(record.setting("/HostConfig/DnsSearch"), &defaults.search);
+    let mut search = own_or(&host.dns_search, &defaults.search);
     search.retain(|domain| *domain != ".");
     if !search.is_empty() {
         let _ = writeln!(content, "search {}", search.join(" "));
     }
 
     // Docker sets `ndots:0` too, so that service names are looked up before the search domains are tried.
-    let mut options = own_or(record.setting("/HostConfig/DnsOptions"), &defaults.options);
+    let mut options = own_or(&host.dns_options, &defaults.options);
     if !options.iter().any(|option| option.starts_with("ndots:")) {
         options.push("ndots:0");
     }
@@ -142,11 +142,9 @@ fn resolv_conf(
 }
 
 /// The container's own list, or the engine's if that is empty.
-fn own_or<'a>(own: &'a Value, default: &'a [String]) -> Vec<&'a str> {
-    if own.is_set("") {
-        return own.texts("").collect();
-    }
-    default.iter().map(String::as_str).collect()
+fn own_or<'a>(own: &'a [String], default: &'a [String]) -> Vec<&'a str> {
+    let list = if own.is_empty() { default } else { own };
+    list.iter().map(String::as_str).collect()
 }
 
 fn nameservers(attachments: &[AttachmentStatus]) -> String {
@@ -158,6 +156,7 @@ fn nameservers(attachments: &[AttachmentStatus]) -> String {
 }
 
 fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefaults) -> String {
+    let settings = record.settings();
     let mut content = String::from(
         "127.0.0.1\tlocalhost\n\
          ::1\tlocalhost ip6-localhost ip6-loopback\n\
@@ -176,7 +175,7 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
                 .find_map(|attachment| attachment.gateways.first()),
         );
     }
-    for entry in record.setting("/HostConfig/ExtraHosts").texts("") {
+    for entry in &settings.host_config.extra_hosts {
         match entry.split_once([':', '=']) {
             Some((name, "host-gateway")) => {
                 for addr in &gateways {
@@ -191,8 +190,8 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
     }
 
     // The container's hostname resolves to all of its addresses.
-    let hostname = record.setting("/Hostname").text("");
-    let hostname = match record.setting("/Domainname").text("") {
+    let hostname = &settings.hostname;
+    let hostname = match settings.domain_name.as_str() {
         "" => hostname.to_owned(),
         domain => format!("{hostname}.{domain} {hostname}"),
     };
@@ -203,9 +202,12 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
         let _ = writeln!(content, "{}\t{hostname}", address.addr());
     }
     for endpoint in record.engine_endpoints.values() {
-        for place in ["/IPAddress", "/GlobalIPv6Address"] {
-            if endpoint.state.is_set(place) {
-                let _ = writeln!(content, "{}\t{hostname}", endpoint.state.text(place));
+        for addr in [
+            &endpoint.state.ip_address,
+            &endpoint.state.global_ipv6_address,
+        ] {
+            if !addr.is_empty() {
+                let _ = writeln!(content, "{addr}\t{hostname}");
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use serde_json::Value;
+use swarm_api::ContainerDetails;
 
 use super::catch_up;
 use super::lifecycle::{
@@ -12,7 +12,6 @@ use super::resolver_gate::ResolverGate;
 use crate::api::app::AppState;
 use crate::api::app::records::{Locked, Record};
 use crate::api::error::ApiError;
-use crate::api::json::Fields as _;
 use crate::engine::Engine;
 use crate::engine::kind::is_running;
 
@@ -21,7 +20,7 @@ pub(crate) async fn forward(
     app: &AppState,
     engine: &Engine,
     record: &Record,
-    details: &Value,
+    details: &ContainerDetails,
     action: &str,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -53,7 +52,7 @@ pub(crate) async fn forward(
         && let Err(error) = prepare_start(app, engine, locked, details).await
     {
         // Auto-remove after a failed start, as Docker does. `docker run --rm` waits for the removal.
-        if details.at("/HostConfig/AutoRemove") == true && !is_running(details) {
+        if details.host_config.auto_remove && !is_running(details) {
             engine.discard_container(&record.container).await;
         }
         if !is_running(details) {
@@ -91,7 +90,7 @@ async fn start_without_pause(
     app: &AppState,
     engine: &Engine,
     locked: &mut Locked<'_>,
-    details: &Value,
+    details: &ContainerDetails,
     request: Request,
 ) -> Result<Response, ApiError> {
     if !is_running(details) {

@@ -4,16 +4,16 @@ use std::fs;
 use std::path::PathBuf;
 
 use axum::http::{Method, StatusCode};
-use serde_json::Value;
+use swarm_api::{ContainerConfig, ContainerDetails, ContainerState};
 use swarm_node::{AttachOptions, Attachment, AttachmentStatus};
+use swarm_state::api_objects;
 
 use super::{engine_networks, files, pause, policy, ports};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Locked, Record};
 use crate::api::error::ApiError;
-use crate::api::json::Fields as _;
 use crate::engine::Engine;
-use crate::engine::kind::{is_running, name_of, process_dir};
+use crate::engine::kind::{Labelled as _, is_running, process_dir};
 
 /// Brings a container's networking in line with its current state in the engine.
 pub(super) async fn reconcile(
@@ -22,7 +22,7 @@ pub(super) async fn reconcile(
     locked: &mut Locked<'_>,
 ) -> Result<(), ApiError> {
     let Some(details) = engine.inspect(&locked.record.container).await? else {
-        return remove(app, engine, locked, &Value::Null).await;
+        return remove(app, engine, locked, &ContainerDetails::default()).await;
     };
 
     // A container with a pause container always needs its record. Any other needs it only while it is in an
@@ -66,7 +66,7 @@ pub(super) fn attachments(app: &AppState, record: &Record) -> Vec<Attachment> {
 }
 
 /// The path of the network namespace of a running container.
-pub(super) fn namespace_of(details: &Value) -> Option<PathBuf> {
+pub(super) fn namespace_of(details: &ContainerDetails) -> Option<PathBuf> {
     let path = process_dir(details)?.join("ns/net");
     fs::metadata(&path).is_ok().then_some(path)
 }
@@ -75,7 +75,7 @@ pub(super) async fn prepare_start(
     app: &AppState,
     engine: &Engine,
     locked: &mut Locked<'_>,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
     start_pause(app, engine, locked, details).await?;
     connect(app, engine, locked, details).await
@@ -95,12 +95,10 @@ pub(super) async fn prepare_own_namespace(
     // This fails if the container is already initialized. `start` reports all other errors.
     let id = &locked.record.container;
     let path = format!("/v4.0.0/libpod/containers/{id}/init");
-    let _ = engine.call(Method::POST, &path, None).await;
+    let _ = engine.call(Method::POST, &path).await;
 
     match engine.inspect(id).await? {
-        Some(details) if details.is_set("/State/Pid") => {
-            connect(app, engine, locked, &details).await
-        }
+        Some(details) if details.state.pid != 0 => connect(app, engine, locked, &details).await,
         _ => Ok(()),
     }
 }
@@ -109,12 +107,12 @@ pub(super) async fn start_pause(
     app: &AppState,
     engine: &Engine,
     locked: &mut Locked<'_>,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
     if !pause::of(app, &locked.record).is_running().await {
         detach_all(app, &locked.record).await?;
-        engine_networks::join_outdated(app, engine, locked, name_of(details)).await?;
-        let settings = locked.record.setting("");
+        engine_networks::join_outdated(app, engine, locked, details.name()).await?;
+        let settings = &locked.record.settings();
         let default_addr = engine_networks::default_host_addr(engine, &locked.record).await?;
         locked.record.ports = ports::select(settings, details, default_addr).await?;
         locked.record.is_up = true;
@@ -129,12 +127,12 @@ async fn connect(
     app: &AppState,
     engine: &Engine,
     locked: &mut Locked<'_>,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
     // A renamed container has to join all of its networks again.
-    if !engine_networks::outdated(&locked.record, name_of(details)).is_empty() {
+    if !engine_networks::outdated(&locked.record, details.name()).is_empty() {
         detach_all(app, &locked.record).await?;
-        engine_networks::join_outdated(app, engine, locked, name_of(details)).await?;
+        engine_networks::join_outdated(app, engine, locked, details.name()).await?;
     }
 
     let before = locked.record.clone();
@@ -148,7 +146,8 @@ async fn connect(
             record.ports.clear();
         } else if record.ports.is_empty() {
             let default_addr = engine_networks::default_host_addr(engine, record).await?;
-            record.ports = ports::select(details, details, default_addr).await?;
+            let settings = &requested_settings(record, details);
+            record.ports = ports::select(settings, details, default_addr).await?;
         }
     }
 
@@ -183,7 +182,7 @@ async fn connect(
     let attached = attach_all(app, engine, record, &shared, details).await?;
 
     record.is_up = true;
-    record.exposed_ports = ports::exposed(record.setting(""), details);
+    record.exposed_ports = ports::exposed(&record.settings(), details);
     if record.has_pause() {
         files::write_own(
             &app.containers.dir_of(record),
@@ -210,7 +209,7 @@ async fn attach_all(
     engine: &Engine,
     record: &Record,
     shared: &AttachOptions,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<Vec<AttachmentStatus>, ApiError> {
     if needs_gateway_alone(app, engine, record).await? {
         let gateway = app.node.raw().attach_gateway(shared.clone()).await;
@@ -249,7 +248,7 @@ async fn needs_gateway_alone(
 pub(super) async fn find_namespace(
     app: &AppState,
     record: &Record,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<PathBuf, ApiError> {
     let mut namespace = None;
     if record.has_pause() {
@@ -282,7 +281,7 @@ async fn detach_disconnected(app: &AppState, record: &Record) -> Result<(), ApiE
 pub(super) async fn make_way_for_engine(
     app: &AppState,
     record: &mut Record,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
     files::restore_dns_servers(record, details).await;
 
@@ -300,15 +299,17 @@ pub(super) async fn make_way_for_engine(
 fn shared_options(
     record: &Record,
     namespace: PathBuf,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<AttachOptions, ApiError> {
-    let mut options = AttachOptions::namespace(name_of(details), namespace, "");
+    let mut options = AttachOptions::namespace(details.name(), namespace, "");
     options.owner = Some(record.container.clone());
-    options.access = policy::parse(details.at("/Config"))?;
+    options.access = policy::parse(&details.config)?;
 
-    let settings = record.settings.as_ref().unwrap_or(details);
-    let servers = settings.texts("/HostConfig/Dns");
-    options.dns_servers = servers.filter_map(|addr| addr.parse().ok()).collect();
+    let servers = requested_settings(record, details).host_config.dns;
+    options.dns_servers = servers
+        .iter()
+        .filter_map(|addr| addr.parse().ok())
+        .collect();
 
     // All attachments share the ports, so that any of them can be detached.
     options.host_ports.clone_from(&record.ports);
@@ -320,52 +321,53 @@ fn endpoint_options(
     mut options: AttachOptions,
     record: &Record,
     endpoint: &Endpoint,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> AttachOptions {
     options.network = endpoint.network.as_ref().to_owned();
     options.addresses.clone_from(&endpoint.addresses);
     options.mac = endpoint.mac;
 
     // As in Docker, the short ID and the hostname resolve too.
-    let settings = record.settings.as_ref().unwrap_or(details);
-    let hostname = settings
-        .get("Hostname")
-        .unwrap_or(details.at("/Config/Hostname"));
+    let hostname = requested_settings(record, details).hostname;
     options.aliases.clone_from(&endpoint.aliases);
     options.aliases_are_optional = true; // Docker starts the container even if a service has one
     options.aliases.push(format!("{:.12}", record.container));
-    options.aliases.extend(
-        hostname
-            .as_str()
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned),
-    );
+    if !hostname.is_empty() {
+        options.aliases.push(hostname);
+    }
     options
 }
 
+/// The network settings that the user has asked for. The engine has them, unless we took them out of the request.
+fn requested_settings(record: &Record, details: &ContainerDetails) -> ContainerConfig {
+    record.settings.clone().unwrap_or_else(|| ContainerConfig {
+        host_config: details.host_config.clone(),
+        ..details.config.clone()
+    })
+}
+
 /// Whether Podman is about to restart the container, or has initialized it but not yet started it.
-async fn may_start_soon(engine: &Engine, details: &Value) -> Result<bool, ApiError> {
-    let has_policy = !matches!(details.text(RESTART_POLICY), "" | "no");
+async fn may_start_soon(engine: &Engine, details: &ContainerDetails) -> Result<bool, ApiError> {
+    let has_policy = !matches!(details.host_config.restart_policy.name.as_str(), "" | "no");
     if !engine.is_podman() || !has_policy {
-        return Ok(engine.is_podman() && details.is_set("/State/Pid"));
+        return Ok(engine.is_podman() && details.state.pid != 0);
     }
 
     // Only the libpod API distinguishes `stopped` (restart policy not applied yet) from `exited`.
-    let path = format!("/v4.0.0/libpod/containers/{}/json", details.text("/Id"));
-    let own = engine.get(&path).await?;
+    let path = format!("/v4.0.0/libpod/containers/{}/json", details.id);
+    let own: LibpodContainer = engine.get(&path).await?;
     Ok(matches!(
-        own.text("/State/Status"),
+        own.state.status.as_str(),
         "stopped" | "initialized" | "running"
     ))
 }
 
 /// Whether a host or engine restart killed a container that should always run. The engine cannot restart it
 /// itself, because the pause container that held its namespace is gone too.
-async fn was_interrupted(app: &AppState, record: &Record, details: &Value) -> bool {
-    let policy = details.text(RESTART_POLICY);
-    // A container that has never run has Go's zero time, in the year 1, as its start.
-    let has_run = !details.text("/State/StartedAt").starts_with("0001");
-    let should_run = record.is_up && has_run && matches!(policy, "always" | "unless-stopped");
+async fn was_interrupted(app: &AppState, record: &Record, details: &ContainerDetails) -> bool {
+    let policy = details.host_config.restart_policy.name.as_str();
+    let should_run =
+        record.is_up && details.state.has_run() && matches!(policy, "always" | "unless-stopped");
     should_run && record.has_pause() && !pause::of(app, record).is_running().await
 }
 
@@ -373,7 +375,7 @@ async fn start_again(
     app: &AppState,
     engine: &Engine,
     locked: &mut Locked<'_>,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
     if let Err(error) = prepare_start(app, engine, locked, details).await {
         // Stop the pause container so that this still counts as interrupted and is retried, for example once
@@ -383,14 +385,14 @@ async fn start_again(
     }
 
     let path = format!("/containers/{}/start", locked.record.container);
-    engine.call(Method::POST, &path, None).await.map(drop)
+    engine.call(Method::POST, &path).await
 }
 
 async fn disconnect(
     app: &AppState,
     engine: &Engine,
     locked: &mut Locked<'_>,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
     // Save this before stopping the pause container, or a crash in between would look like an interruption.
     // If saving fails, the cleanup still goes ahead and the error is returned afterwards.
@@ -414,7 +416,7 @@ async fn remove(
     app: &AppState,
     engine: &Engine,
     locked: &mut Locked<'_>,
-    details: &Value,
+    details: &ContainerDetails,
 ) -> Result<(), ApiError> {
     files::restore_dns_servers(&mut locked.record, details).await;
     detach_all(app, &locked.record).await?;
@@ -432,4 +434,9 @@ pub(super) async fn detach_all(app: &AppState, record: &Record) -> Result<(), Ap
     Ok(app.node.raw().detach_gateway(&record.container).await?)
 }
 
-const RESTART_POLICY: &str = "/HostConfig/RestartPolicy/Name";
+api_objects! {
+    /// A container in Podman's own API, where the other fields differ from Docker's.
+    struct LibpodContainer {
+        state: ContainerState = "State",
+    }
+}

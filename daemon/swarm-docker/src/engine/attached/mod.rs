@@ -33,5 +33,7 @@ pub(crate) use self::create::{create, has_mount};
 pub(crate) use self::forward::forward;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::ports::check as check_port_bindings;
-pub(crate) use self::view::{network_addition, replace_pause_containers, restore_request};
+pub(crate) use self::view::{
+    hide_own_files, network_addition, replace_pause_containers, restore_request,
+};
 pub(crate) use self::watch::{catch_up, watch};

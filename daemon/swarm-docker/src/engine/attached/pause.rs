@@ -1,13 +1,12 @@
 //! Manages the pause container that holds a container's network namespace.
 
 use axum::http::{Method, StatusCode};
-use serde_json::{Value, json};
-use swarm_node::runtime::{HeldNamespace, RuntimeError};
+use swarm_api::ConnectRequest;
+use swarm_node::runtime::{HeldNamespace, InitialNetwork, RuntimeError};
 
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
 use crate::api::error::ApiError;
-use crate::api::json::Fields as _;
 use crate::engine::Engine;
 use crate::engine::kind::is_running;
 
@@ -20,20 +19,18 @@ pub(super) async fn create(
     engine: &Engine,
     record: &Record,
 ) -> Result<(), ApiError> {
-    let hostname = record.setting("/Hostname").text("");
+    let hostname = &record.settings().hostname;
     let network = record
         .has_engine_namespace
         .then(|| initial_network(engine, record));
     let pause = of(app, record);
-    let created = pause
-        .create(engine.socket(), hostname, network.as_ref())
-        .await;
+    let created = pause.create(engine.socket(), hostname, network).await;
     let id = created.map_err(|error| failed(&error))?;
 
     // Podman cannot connect a container that was created without a network, so it was created in the default
     // one. Leave that again.
     if record.has_engine_namespace && engine.is_podman() {
-        let request = json!({"Container": id});
+        let request = ConnectRequest::disconnect(&id);
         engine
             .change_network("podman", "disconnect", &request)
             .await?;
@@ -42,18 +39,14 @@ pub(super) async fn create(
 }
 
 /// Returns create-time network settings that allow the pause container to be connected to other networks later.
-fn initial_network(engine: &Engine, record: &Record) -> Value {
-    // These become the upstreams of the engine's own DNS server.
-    let mut request = json!({"HostConfig": {"Dns": record.setting("/HostConfig/Dns")}});
-
-    // Docker copies the domain name to any container that joins this namespace.
-    request.set(&["Domainname"], record.setting("/Domainname").text(""));
+fn initial_network(engine: &Engine, record: &Record) -> InitialNetwork {
+    let settings = record.settings();
+    let mut request = InitialNetwork::default();
+    request.dns_servers = settings.host_config.dns;
+    request.domain_name = settings.domain_name;
     if engine.is_podman() {
-        request.set(&["HostConfig", "NetworkMode"], "bridge");
-        request.set(
-            &["NetworkingConfig", "EndpointsConfig", "podman"],
-            json!({}),
-        );
+        request.mode = "bridge".to_owned();
+        request.networks.push("podman".to_owned());
         return request;
     }
 
@@ -61,13 +54,15 @@ fn initial_network(engine: &Engine, record: &Record) -> Value {
     match record
         .engine_endpoints
         .iter()
-        .find(|(_, endpoint)| endpoint.request.is_set("/MacAddress"))
+        .find(|(_, endpoint)| !endpoint.request.mac_address.is_empty())
     {
         Some((network, endpoint)) if engine.is_older_than(1, 44) => {
-            request.set(&["HostConfig", "NetworkMode"], network.as_str());
-            request.set(&["MacAddress"], endpoint.request.text("/MacAddress"));
+            request.mode.clone_from(network);
+            request
+                .mac_address
+                .clone_from(&endpoint.request.mac_address);
         }
-        _ => request.set(&["HostConfig", "NetworkMode"], "none"),
+        _ => request.mode = "none".to_owned(),
     }
     request
 }
@@ -90,7 +85,7 @@ pub(super) async fn stop(app: &AppState, engine: &Engine, record: &Record) -> Re
         .is_some_and(|details| is_running(&details))
     {
         let path = format!("/containers/{name}/stop?t=0");
-        engine.call(Method::POST, &path, None).await?;
+        engine.call(Method::POST, &path).await?;
     }
     pause.release().await;
     Ok(())

@@ -1,23 +1,19 @@
 //! The access policy in the labels of a container.
 
-use serde_json::Value;
+use swarm_api::ContainerConfig;
 use swarm_state::spec::{AccessPolicy, parse_access};
 
 use crate::api::error::ApiError;
-use crate::api::json::Fields as _;
 
 /// Parses the policy in a container's config.
-pub(super) fn parse(config: &Value) -> Result<AccessPolicy, ApiError> {
-    let labels = config.entries("/Labels");
-    let labels = labels.map(|(key, value)| (key.clone(), value.text("").to_owned()));
-
-    parse_access(&labels.collect()).map_err(|error| ApiError::bad_request(error.to_string()))
+pub(super) fn parse(config: &ContainerConfig) -> Result<AccessPolicy, ApiError> {
+    parse_access(&config.labels).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
 /// Checks that the policy is valid, and can be enforced while the container is also in these networks of
 /// the engine. Their traffic bypasses our gateway, where `allow-to` and `publish-from` are checked.
 pub(super) fn check<'a>(
-    config: &Value,
+    config: &ContainerConfig,
     engine_networks: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), ApiError> {
     let policy = parse(config)?;
@@ -35,7 +31,7 @@ pub(super) fn check<'a>(
 }
 
 /// Rejects a policy on a container without an overlay network, whose traffic we never see.
-pub(super) fn check_absent(config: &Value) -> Result<(), ApiError> {
+pub(super) fn check_absent(config: &ContainerConfig) -> Result<(), ApiError> {
     if parse(config)?.is_open() {
         return Ok(());
     }
@@ -48,16 +44,16 @@ pub(super) fn check_absent(config: &Value) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
     #[test]
     fn a_policy_needs_an_overlay_network() {
         for key in ["allow-from", "allow-to", "publish-from"] {
-            assert!(check_absent(&json!({"Labels": {key: "none"}})).is_err());
+            assert!(check_absent(&labelled(key, "none")).is_err());
         }
-        assert!(check_absent(&json!({"Labels": {"team": "shop"}})).is_ok());
+        assert!(check_absent(&labelled("team", "shop")).is_ok());
     }
 
     #[test]
@@ -70,9 +66,13 @@ mod tests {
             ("allow-from", "bridge", true),
             ("allow_to", "none", false),
         ] {
-            let config = json!({"Labels": {key: "none"}});
+            let config = labelled(key, "none");
             let result = check(&config, [&network.to_owned()]);
             assert_eq!(result.is_ok(), is_accepted, "{key} in {network}");
         }
+    }
+
+    fn labelled(key: &str, value: &str) -> ContainerConfig {
+        from_value(json!({"Labels": {key: value}})).unwrap()
     }
 }

@@ -5,13 +5,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use axum::http::StatusCode;
-use serde_json::{Value, json};
+use swarm_api::{ContainerConfig, ContainerDetails, NetworkSettings, PortBinding, PortMap};
 use swarm_node::{HostPort, unstable::Protocol};
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::api::app::records::parse_optional;
 use crate::api::error::{ApiError, truncated};
-use crate::api::json::Fields as _;
 
 /// One entry of `PortBindings`.
 #[derive(Debug, Eq, PartialEq)]
@@ -24,42 +23,48 @@ struct Binding {
 }
 
 /// Checks the ports in a request to create a container.
-pub(crate) fn check(settings: &Value) -> Result<(), ApiError> {
-    parse(settings.at(BINDINGS)).map(drop)
+pub(crate) fn check(settings: &ContainerConfig) -> Result<(), ApiError> {
+    parse(&settings.host_config.port_bindings).map(drop)
 }
 
 /// Whether the engine has opened any port of a running container.
-pub(super) fn are_published_by_engine(details: &Value) -> bool {
+pub(super) fn are_published_by_engine(details: &ContainerDetails) -> bool {
     // Check the networks too, because Podman lists bindings even for a container that is in none of them.
-    details.is_set("/NetworkSettings/Networks")
-        && details
-            .entries("/NetworkSettings/Ports")
-            .any(|(_, bindings)| bindings.is_set(""))
+    let NetworkSettings {
+        networks, ports, ..
+    } = &details.network_settings;
+    !networks.is_empty()
+        && ports
+            .values()
+            .flatten()
+            .any(|bindings| !bindings.is_empty())
 }
 
 /// The ports that the request or the image exposes, such as `80/tcp`.
-pub(super) fn exposed(settings: &Value, details: &Value) -> BTreeSet<String> {
-    let of_request = settings.entries("/ExposedPorts");
-    let all = of_request.chain(details.entries("/Config/ExposedPorts"));
-    all.map(|(port, _)| port.clone()).collect()
+pub(super) fn exposed(settings: &ContainerConfig, details: &ContainerDetails) -> BTreeSet<String> {
+    let of_request = settings.exposed_ports.keys();
+    of_request
+        .chain(details.config.exposed_ports.keys())
+        .cloned()
+        .collect()
 }
 
 /// Picks the host ports for one run. `details` is the `inspect` output, which lists the image's exposed
 /// ports, and `default_addr` applies to bindings that have no host address.
 pub(super) async fn select(
-    settings: &Value,
-    details: &Value,
+    settings: &ContainerConfig,
+    details: &ContainerDetails,
     default_addr: Option<IpAddr>,
 ) -> Result<Vec<HostPort>, ApiError> {
-    let mut requested = settings.at(BINDINGS).clone();
+    let mut requested = settings.host_config.port_bindings.clone();
 
     // `-P` publishes every exposed port that has no binding yet. An empty binding asks for any free host
     // port.
-    if settings.at("/HostConfig/PublishAllPorts") == true {
-        for port in &exposed(settings, details) {
-            if requested.get(port).is_none() {
-                requested.set(&[port], json!([{}]));
-            }
+    if settings.host_config.publish_all_ports {
+        for port in exposed(settings, details) {
+            requested
+                .entry(port)
+                .or_insert_with(|| Some(vec![PortBinding::default()]));
         }
     }
 
@@ -80,9 +85,9 @@ pub(super) async fn select(
     Ok(ports)
 }
 
-fn parse(requested: &Value) -> Result<Vec<Binding>, ApiError> {
+fn parse(requested: &PortMap) -> Result<Vec<Binding>, ApiError> {
     let mut bindings = Vec::new();
-    for (key, entries) in requested.entries("") {
+    for (key, entries) in requested {
         let (number, protocol) = key.split_once('/').unwrap_or((key, "tcp"));
         let protocol = match protocol {
             "tcp" => Protocol::Tcp,
@@ -95,13 +100,13 @@ fn parse(requested: &Value) -> Result<Vec<Binding>, ApiError> {
             }
         };
 
-        for entry in entries.items("") {
-            let range = entry.text("/HostPort");
+        for entry in entries.iter().flatten() {
+            let range = &entry.host_port;
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             bindings.push(Binding {
                 protocol,
                 target_port: parse_port(number)?,
-                host_addr: parse_optional(entry.text("/HostIp"), "host address")?,
+                host_addr: parse_optional(&entry.host_ip, "host address")?,
                 host_ports: parse_port(first)?..=parse_port(last)?,
             });
         }
@@ -148,19 +153,20 @@ async fn try_port(protocol: Protocol, port: u16) -> Option<u16> {
     Some(bound.ok()?.port())
 }
 
-const BINDINGS: &str = "/HostConfig/PortBindings";
 /// The test socket is closed right away, so the kernel may offer a port that we have just picked for this
 /// container.
 const EPHEMERAL_ATTEMPTS: usize = 8;
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
     fn bindings_have_ranges_addresses_and_defaults() {
         let requested = json!({"53/udp": [{"HostIp": "::1", "HostPort": "10-12"}], "80": [{}]});
-        let [udp, tcp] = &parse(&requested).unwrap()[..] else {
+        let [udp, tcp] = &parse(&from_value(requested).unwrap()).unwrap()[..] else {
             panic!("not two bindings");
         };
         assert_eq!((udp.protocol, &udp.host_ports), (Protocol::Udp, &(10..=12)));
@@ -171,7 +177,10 @@ mod tests {
             json!({"1/sctp": [{}]}),
             json!({"1": [{"HostPort": "70000"}]}),
         ] {
-            assert_eq!(parse(&invalid).unwrap_err().status, 400);
+            assert_eq!(
+                parse(&from_value(invalid).unwrap()).unwrap_err().status,
+                400
+            );
         }
     }
 }

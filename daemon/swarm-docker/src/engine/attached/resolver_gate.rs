@@ -16,7 +16,7 @@ use std::{fs, io};
 use nix::sys::fanotify::{
     EventFFlags, Fanotify, FanotifyResponse, InitFlags, MarkFlags, MaskFlags, Response,
 };
-use serde_json::Value;
+use swarm_api::{ContainerDetails, SystemInfo};
 use swarm_io::blocking;
 use swarm_node::Attachment;
 use tokio::io::unix::AsyncFd;
@@ -25,7 +25,6 @@ use tokio::time::{sleep, timeout};
 use super::lifecycle;
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
-use crate::api::json::Fields as _;
 use crate::engine::Engine;
 
 /// Intercepts opens in the engine's directory for one container. Dropping it lets all blocked calls proceed.
@@ -37,7 +36,11 @@ pub(super) struct ResolverGate {
 
 impl ResolverGate {
     /// Installs the gate. Returns `None` if it isn't needed, or if fanotify is unavailable to us.
-    pub(super) async fn close(engine: &Engine, record: &Record, details: &Value) -> Option<Self> {
+    pub(super) async fn close(
+        engine: &Engine,
+        record: &Record,
+        details: &ContainerDetails,
+    ) -> Option<Self> {
         if record.has_pause() {
             return None;
         }
@@ -63,7 +66,7 @@ impl ResolverGate {
     }
 
     /// Exempts the container's current run, which may need DNS while it shuts down for a restart.
-    pub(super) fn except_present_run(self, details: &Value) -> Self {
+    pub(super) fn except_present_run(self, details: &ContainerDetails) -> Self {
         let exempt = lifecycle::namespace_of(details).and_then(|path| fs::File::open(path).ok());
         Self { exempt, ..self }
     }
@@ -143,15 +146,15 @@ fn has_new_attachment(app: &AppState, record: &Record, previous: &[Attachment]) 
 }
 
 /// The directory in which the engine keeps the container's `resolv.conf`.
-async fn directory(engine: &Engine, details: &Value) -> Option<PathBuf> {
-    if let Some(dir) = Path::new(details.text("/ResolvConfPath")).parent() {
+async fn directory(engine: &Engine, details: &ContainerDetails) -> Option<PathBuf> {
+    if let Some(dir) = Path::new(&details.resolv_conf_path).parent() {
         return Some(dir.to_owned());
     }
 
     // The path is empty before the first start, so derive it. Only Docker needs the gate at that point.
-    let info = engine.get("/info").await.ok()?;
-    let root = Path::new(info.text("/DockerRootDir"));
-    Some(root.join("containers").join(details.text("/Id")))
+    let info: SystemInfo = engine.get("/info").await.ok()?;
+    let root = Path::new(&info.docker_root_dir);
+    Some(root.join("containers").join(&details.id))
 }
 
 /// Watches the directory instead of the file, which may not exist yet.

@@ -2,14 +2,13 @@
 
 use std::path::Path;
 
-use serde_json::{Value, json};
+use swarm_api::{ContainerDetails, EndpointSettings, MountPoint, NetworkView};
 use swarm_node::{Attachment, MacAddr};
 use swarm_state::object::NetworkAttachment;
 
 use super::{engine_networks, lifecycle, pause};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record};
-use crate::api::json::Fields as _;
 use crate::engine::endpoints::{NetworkAddition, endpoint_settings};
 
 /// The overlay networks and ports of the container with this name.
@@ -54,57 +53,62 @@ pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> N
 
 /// Rewrites an engine network's `inspect` output, replacing each pause container with the container it stands
 /// for, or hiding it if there is none.
-pub(crate) fn replace_pause_containers(app: &AppState, network: &mut Value) {
-    let network_name = network.text("/Name").to_owned();
-    let Some(Value::Object(containers)) = network.get_mut("Containers") else {
+pub(crate) fn replace_pause_containers(app: &AppState, network: &mut NetworkView) {
+    let Some(containers) = &mut network.containers else {
         return;
     };
 
     let records = app.containers.all();
     for (id, mut entry) in std::mem::take(containers) {
-        let name = entry.text("/Name");
+        let name = entry.name.as_str();
         if !name.starts_with("swarm-pause.") {
             containers.insert(id, entry);
         } else if let Some(record) = records
             .iter()
             .find(|record| pause::of(app, record).name() == name)
-            && let Some(endpoint) = record.engine_endpoints.get(&network_name)
+            && let Some(endpoint) = record.engine_endpoints.get(&network.name)
         {
-            entry.set(&["Name"], endpoint.joined_as.as_str());
+            entry.name.clone_from(&endpoint.joined_as);
             containers.insert(record.container.clone(), entry);
         }
     }
 }
 
+/// Hides the files that we mount in `/etc`.
+pub(crate) fn hide_own_files(app: &AppState, record: &Record, mounts: &mut Vec<MountPoint>) {
+    let dir = app.containers.dir_of(record);
+    mounts.retain(|mount| !Path::new(&mount.source).starts_with(&dir));
+}
+
 /// Restores the settings that we took over and hides our mounts in an engine response. This matters because
 /// tools such as Portainer recreate containers from it.
-pub(crate) fn restore_request(app: &AppState, record: &Record, container: &mut Value) {
-    let dir = app.containers.dir_of(record);
-    if let Some(Value::Array(mounts)) = container.get_mut("Mounts") {
-        mounts.retain(|mount| !Path::new(mount.text("/Source")).starts_with(&dir));
-    }
-
-    // List entries have no `Config`, so there is nothing more to restore.
-    if !record.has_pause() || container.get("Config").is_none() {
+pub(crate) fn restore_request(app: &AppState, record: &Record, container: &mut ContainerDetails) {
+    hide_own_files(app, record, &mut container.mounts);
+    let Some(settings) = record.settings.clone() else {
         return;
-    }
-    for (name, value) in record.setting("/HostConfig").entries("") {
-        container.set(&["HostConfig", name], value.clone());
-    }
-    container.set(&["Config", "Hostname"], record.setting("/Hostname").clone());
-    if record.setting("").is_set("/MacAddress") {
-        container.set(
-            &["Config", "MacAddress"],
-            record.setting("/MacAddress").clone(),
-        );
-    }
-    for (port, value) in record.setting("/ExposedPorts").entries("") {
-        container.set(&["Config", "ExposedPorts", port], value.clone());
+    };
+
+    let requested = settings.host_config;
+    let host = &mut container.host_config;
+    host.binds = requested.binds;
+    host.dns = requested.dns;
+    host.dns_options = requested.dns_options;
+    host.dns_search = requested.dns_search;
+    host.extra_hosts = requested.extra_hosts;
+    host.links = requested.links;
+    host.port_bindings = requested.port_bindings;
+    host.publish_all_ports = requested.publish_all_ports;
+
+    let config = &mut container.config;
+    config.hostname = settings.hostname;
+    config.exposed_ports.extend(settings.exposed_ports);
+    if !settings.mac_address.is_empty() {
+        config.mac_address = settings.mac_address;
     }
 }
 
 /// Builds the `EndpointSettings` for one network. `attachment` is `None` while the container is stopped.
-fn settings(name: &str, endpoint: &Endpoint, attachment: Option<&Attachment>) -> Value {
+fn settings(name: &str, endpoint: &Endpoint, attachment: Option<&Attachment>) -> EndpointSettings {
     let interface = NetworkAttachment {
         network_id: attachment
             .map_or(endpoint.network.id, |attachment| attachment.network_id())
@@ -119,16 +123,15 @@ fn settings(name: &str, endpoint: &Endpoint, attachment: Option<&Attachment>) ->
     let mut settings = endpoint_settings(name, &interface);
     if attachment.is_none() {
         let requested = endpoint.mac.map(|mac| mac.to_string());
-        settings.set(&["MacAddress"], requested.unwrap_or_default());
-        settings.set(&["EndpointID"], "");
+        settings.mac_address = requested.unwrap_or_default();
+        settings.endpoint_id.clear();
     }
     for address in &endpoint.addresses {
-        let field = if address.is_ipv4() {
-            "IPv4Address"
+        if address.is_ipv4() {
+            settings.ipam_config.ipv4_address = address.to_string();
         } else {
-            "IPv6Address"
-        };
-        settings.set(&["IPAMConfig", field], json!(address));
+            settings.ipam_config.ipv6_address = address.to_string();
+        }
     }
     settings
 }

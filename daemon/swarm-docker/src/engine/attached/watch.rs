@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use serde_json::Value;
+use swarm_api::{ContainerSummary, Event};
 use swarm_io::Task;
 use tokio::time::{sleep, timeout};
 
@@ -16,7 +16,6 @@ use super::resolver_gate::ResolverGate;
 use super::{lifecycle, pause};
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
-use crate::api::json::Fields as _;
 use crate::engine::{Engine, events, with_params};
 
 /// Starts the watcher, which runs until the server stops. It leaves the engine alone until a container joins
@@ -70,20 +69,20 @@ async fn follow_events(app: &AppState, engine: &Engine) -> Option<()> {
     let request = with_params(request, &[("filters", r#"{"type":["container"]}"#)]);
     let response = engine.forward(request).await.ok()?;
 
-    let mut events = std::pin::pin!(events::objects(response.into_body()));
+    let mut events = std::pin::pin!(events::objects::<Event>(response.into_body()));
     while let Some(event) = events.next().await {
         // Docker and Podman have different names for the same events.
-        let delay = match event.text("/Action") {
+        let delay = match event.action.as_str() {
             "start" | "rename" | "destroy" | "remove" => Duration::ZERO,
             "die" | "died" | "cleanup" => RESTART_GRACE,
             _ => continue,
         };
-        let Some(record) = app.containers.of(event.text("/Actor/ID")) else {
+        let Some(record) = app.containers.of(&event.actor.id) else {
             continue;
         };
 
         let tasks = &app.tasks;
-        if event.text("/Action") == "die" && !record.has_pause() {
+        if event.action == "die" && !record.has_pause() {
             let gate = guard_restart(app.clone(), engine.clone(), record.clone());
             tasks.spawn("resolver gate", gate);
         }
@@ -101,7 +100,7 @@ async fn follow_events(app: &AppState, engine: &Engine) -> Option<()> {
 /// Closes the gate of a container that the engine's restart policy will start in a new namespace.
 async fn guard_restart(app: AppState, engine: Engine, record: Record) {
     if let Ok(Some(details)) = engine.inspect(&record.container).await
-        && details.at("/State/Restarting") == true
+        && details.state.restarting
         && let Some(gate) = ResolverGate::close(&engine, &record, &details).await
     {
         gate.until_attached_again(&app, &record).await;
@@ -127,16 +126,15 @@ fn spawn_comparison(app: &AppState, engine: &Engine, with_running: bool) -> Task
 /// Reconciles the containers whose networks do not agree with the engine's list. Running containers are
 /// included only if `with_running` is set.
 async fn compare(app: &AppState, engine: &Engine, with_running: bool) {
-    let Ok(listed) = engine.get("/containers/json?all=1").await else {
+    let Ok(listed) = engine.containers().await else {
         return;
     };
 
     let mut outdated = Vec::new();
     for record in app.containers.all() {
         let is_outdated = match listed
-            .items("")
             .iter()
-            .find(|container| container.text("/Id") == record.container)
+            .find(|container| container.id == record.container)
         {
             None => true,
             Some(container) if is_alive(container) => {
@@ -166,9 +164,9 @@ async fn reconcile(app: &AppState, engine: &Engine, record: &Record) {
     }
 }
 
-fn is_alive(summary: &Value) -> bool {
+fn is_alive(summary: &ContainerSummary) -> bool {
     matches!(
-        summary.text("/State"),
+        summary.state.as_str(),
         "running" | "paused" | "restarting" | "stopping"
     )
 }

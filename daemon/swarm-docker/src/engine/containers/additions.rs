@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use swarm_api::{
+    ContainerDetails, ContainerSummary, EndpointIpamConfig, EndpointSettings, Health,
+    HealthLogEntry, HostConfig, PortBinding, PortMap, PortSummary,
+};
 use swarm_node::{
     HostPort,
     unstable::{HealthStatus, OwnTask, TaskHealth},
@@ -16,9 +19,9 @@ use swarm_state::{AssignedNetwork, Assignment};
 
 use super::mounts::restore_task_mounts;
 use crate::api::app::AppState;
-use crate::api::json::Fields as _;
 use crate::engine::endpoints::{NetworkAddition, endpoint_settings};
-use crate::engine::kind::{is_running, is_task, name_of, task_of};
+use crate::engine::kind::{Labelled, is_running, is_task, task_of};
+use crate::engine::mount_lists::MountLists;
 use crate::engine::{api_socket, attached};
 
 /// A snapshot of the node's state, shared by all containers in one response.
@@ -28,6 +31,16 @@ pub(super) struct Additions<'a> {
     tasks: BTreeMap<String, OwnTask>,
     networks: Vec<AssignedNetwork>,
     assignment: Option<Arc<Assignment>>,
+}
+
+/// What a list entry and `inspect` output both say about a container.
+struct Subject<'a> {
+    container: &'a dyn Labelled,
+    id: &'a str,
+    /// Empty in lists.
+    hostname: &'a str,
+    network_mode: &'a str,
+    is_alive: bool,
 }
 
 impl<'a> Additions<'a> {
@@ -48,15 +61,41 @@ impl<'a> Additions<'a> {
     }
 
     /// Augments a `docker ps` entry.
-    pub(super) fn add_to_summary(&self, container: &mut Value) {
-        let network = self.network(container);
-        api_socket::restore(self.app, container);
-        network.add_endpoints(container);
+    pub(super) fn add_to_summary(&self, container: &mut ContainerSummary) {
+        let is_alive = matches!(container.state.as_str(), "running" | "paused");
+        let network = self.network(&Subject {
+            container,
+            id: &container.id,
+            hostname: "",
+            network_mode: &container.host_config.network_mode,
+            is_alive,
+        });
 
-        let mut ports = container.items("/Ports").to_vec();
+        let record = self.app.containers.of(&container.id);
+        let task_labels = is_task(container).then_some(&container.labels);
+        let mut mounts = MountLists {
+            points: &mut container.mounts,
+            host: &mut container.host_config,
+        };
+        if let Some(labels) = task_labels {
+            restore_task_mounts(labels, &mut mounts);
+        } else if let Some(record) = &record {
+            attached::hide_own_files(self.app, record, mounts.points);
+        }
+        api_socket::restore(self.app, &mut mounts);
+
+        // Podman has `null` where Docker's clients expect an empty list or map.
+        container.rest.reset_forms();
+        container.network_settings.rest.reset_forms();
+        network.add_endpoints(
+            &mut container.host_config,
+            &mut container.network_settings.networks,
+        );
+
+        let ports = &mut container.ports;
         if ports.is_empty()
-            && is_alive(container)
-            && let Some(record) = self.app.containers.of(container.text("/Id"))
+            && is_alive
+            && let Some(record) = record
         {
             ports.extend(
                 record
@@ -70,143 +109,150 @@ impl<'a> Additions<'a> {
 
             // The engine lists an exposed port without a public one. Our published port replaces that entry.
             ports.retain(|listed| {
-                let is_same = listed.at("/PrivatePort") == port.target_port
-                    && listed.at("/Type") == protocol.as_str();
-                !is_same || !listed.at("/PublicPort").is_null()
+                let is_same =
+                    listed.private_port == port.target_port && listed.protocol == protocol;
+                !is_same || listed.public_port.is_some()
             });
-            ports.push(json!({
-                "IP": host_addr(port),
-                "PrivatePort": port.target_port,
-                "PublicPort": port.host_port,
-                "Type": protocol,
-            }));
+            ports.push(PortSummary {
+                ip: host_addr(port).to_string(),
+                private_port: port.target_port,
+                public_port: Some(port.host_port),
+                protocol,
+                ..PortSummary::default()
+            });
         }
-        container.set(&["Ports"], ports);
 
         if let Some(health) = self.health(container)
-            && is_alive(container)
+            && is_alive
         {
-            let health = health_state(&health, true);
-            let word = health.text("/Status");
+            let word = health.status.as_str();
             let prefix = if word == "starting" { "health: " } else { "" };
-            let status = format!("{} ({prefix}{word})", container.text("/Status"));
-            container.set(&["Status"], status);
-            container.set(&["Health", "Status"], word);
-            container.set(
-                &["Health", "FailingStreak"],
-                health.at("/FailingStreak").clone(),
-            );
+            container.status += &format!(" ({prefix}{word})");
+            container.health = Some(Health {
+                log: None,
+                ..health_state(&health, true)
+            });
         }
     }
 
     /// Augments a `docker inspect` response.
-    pub(super) fn add_to_details(&self, container: &mut Value) {
-        let network = self.network(container);
-        api_socket::restore(self.app, container);
-        network.add_endpoints(container);
+    pub(super) fn add_to_details(&self, container: &mut ContainerDetails) {
+        let subject = Subject {
+            container,
+            id: &container.id,
+            hostname: &container.config.hostname,
+            network_mode: &container.host_config.network_mode,
+            is_alive: is_running(container),
+        };
+        let network = self.network(&subject);
+        let task = self.task(&subject);
+
+        let record = self.app.containers.of(&container.id);
+        if is_task(container) {
+            let labels = container.config.labels.clone();
+            restore_task_mounts(&labels, &mut MountLists::of(container));
+            self.add_task_settings(task, container);
+        } else if let Some(record) = &record {
+            attached::restore_request(self.app, record, container);
+        }
+        api_socket::restore(self.app, &mut MountLists::of(container));
+
+        if network.mode.is_some() {
+            container.network_settings.rest.reset_forms();
+        }
+        network.add_endpoints(
+            &mut container.host_config,
+            &mut container.network_settings.networks,
+        );
 
         // Reverse proxies look here for the image's exposed ports. The engine omits them for a container that
         // shares another's network.
-        let has_record = self.app.containers.of(container.text("/Id")).is_some();
-        if (is_task(container) || has_record)
-            && is_alive(container)
+        if (is_task(container) || record.is_some())
+            && is_running(container)
             && network.mode.as_deref() != Some(NetworkTarget::HOST)
         {
-            let exposed = container.at("/Config/ExposedPorts").clone();
-            for (port, _) in exposed.entries("") {
-                if container.at("/NetworkSettings/Ports").get(port).is_none() {
-                    container.set(&["NetworkSettings", "Ports", port], Value::Null);
-                }
+            for port in container.config.exposed_ports.keys() {
+                container
+                    .network_settings
+                    .ports
+                    .entry(port.clone())
+                    .or_default();
             }
         }
 
-        let mut ports: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+        let mut ports = PortMap::new();
         for port in &network.ports {
             let key = format!("{}/{}", port.target_port, port.protocol);
-            let binding =
-                json!({"HostIp": host_addr(port), "HostPort": port.host_port.to_string()});
-            ports.entry(key).or_default().push(binding);
+            let bindings = ports.entry(key).or_default().get_or_insert_default();
+            bindings.push(PortBinding {
+                host_ip: host_addr(port).to_string(),
+                host_port: port.host_port.to_string(),
+                ..PortBinding::default()
+            });
         }
-        for (key, bindings) in ports {
-            container.set(&["NetworkSettings", "Ports", &key], bindings);
-        }
-
-        if is_task(container) {
-            self.add_task_settings(container);
-        }
+        container.network_settings.ports.append(&mut ports);
     }
 
     /// Fills in the task settings that the node implements in place of the engine.
-    fn add_task_settings(&self, container: &mut Value) {
-        let task = self.task(container);
+    fn add_task_settings(&self, task: Option<&Task>, container: &mut ContainerDetails) {
         let spec = task.and_then(|task| task.spec.container_spec.as_ref());
 
-        let mut check = spec.and_then(|spec| spec.health_check());
+        container.config.health_check = spec.and_then(|spec| spec.health_check.clone());
         if let Some(health) = self.health(container) {
-            let state = health_state(&health, is_alive(container));
-            container.set(&["State", "Health"], state);
-            check = Some(health.check);
-        }
-        if let Some(check) = check {
-            container.set(&["Config", "Healthcheck"], json!(check));
-        } else if let Some(Value::Object(config)) = container.get_mut("Config") {
-            config.remove("Healthcheck");
+            container.state.health = Some(health_state(&health, is_running(container)));
+            container.config.health_check = Some(health.check);
         }
 
         let Some(spec) = spec else {
             return;
         };
-        if let Some(dns) = &spec.dns_config {
-            container.set(&["HostConfig", "Dns"], json!(dns.nameservers));
-            container.set(&["HostConfig", "DnsSearch"], json!(dns.search));
-            container.set(&["HostConfig", "DnsOptions"], json!(dns.options));
+        if let Some(dns) = spec.dns_config.clone() {
+            container.host_config.dns = dns.nameservers;
+            container.host_config.dns_search = dns.search;
+            container.host_config.dns_options = dns.options;
         }
 
         // Services use `ADDRESS NAME`, whereas containers use `NAME:ADDRESS`.
         let entries = spec.hosts.iter().filter_map(|line| line.split_once(' '));
         let hosts = Vec::from_iter(entries.map(|(address, name)| format!("{name}:{address}")));
         if !hosts.is_empty() {
-            container.set(&["HostConfig", "ExtraHosts"], hosts);
+            container.host_config.extra_hosts = hosts;
         }
     }
 
-    fn task(&self, container: &Value) -> Option<&Task> {
-        if let Some(own) = self.tasks.get(container.text("/Id")) {
+    fn task(&self, subject: &Subject<'_>) -> Option<&Task> {
+        if let Some(own) = self.tasks.get(subject.id) {
             return Some(&own.task);
         }
 
         // Fall back on the labels, since a container can inspect itself before the node has learned its ID.
-        if !is_alive(container) {
+        if !subject.is_alive {
             return None;
         }
-        let id = task_of(container)?;
+        let id = task_of(subject.container)?;
         Some(&self.assignment.as_ref()?.task(id)?.task)
     }
 
-    /// Returns the container's overlay networking, and hides the changes that we made to its create request.
-    fn network(&self, container: &mut Value) -> NetworkAddition {
-        if is_task(container) {
-            restore_task_mounts(container);
-        }
-        if let Some(task) = self.task(container) {
-            return self.network_of_task(task, container);
+    /// Returns the container's overlay networking.
+    fn network(&self, subject: &Subject<'_>) -> NetworkAddition {
+        if let Some(task) = self.task(subject) {
+            return self.network_of_task(task, subject);
         }
 
-        if let Some(record) = self.app.containers.of(container.text("/Id")) {
-            attached::restore_request(self.app, &record, container);
-            return attached::network_addition(self.app, &record, name_of(container));
+        if let Some(record) = self.app.containers.of(subject.id) {
+            return attached::network_addition(self.app, &record, subject.container.name());
         }
 
         // This may be an exited task that the worker has already forgotten. Its pause container must still be
         // hidden.
-        let is_in_host = container.text("/HostConfig/NetworkMode") == NetworkTarget::HOST;
+        let is_in_host = subject.network_mode == NetworkTarget::HOST;
         NetworkAddition {
-            mode: (is_task(container) && !is_in_host).then(|| "default".to_owned()),
+            mode: (is_task(subject.container) && !is_in_host).then(|| "default".to_owned()),
             ..NetworkAddition::default()
         }
     }
 
-    fn network_of_task(&self, task: &Task, container: &Value) -> NetworkAddition {
+    fn network_of_task(&self, task: &Task, subject: &Subject<'_>) -> NetworkAddition {
         let is_in_host = task.spec.networks.iter().any(NetworkTarget::is_host);
         let mode = if is_in_host {
             NetworkTarget::HOST
@@ -229,12 +275,12 @@ impl<'a> Additions<'a> {
                 .find(|network| network.id == interface.network_id)
             {
                 let mut endpoint = endpoint_settings(&name, interface);
-                let assigned = json!({
-                    "IPv4Address": endpoint.at("/IPAddress"),
-                    "IPv6Address": endpoint.at("/GlobalIPv6Address"),
-                });
-                endpoint.set(&["IPAMConfig"], assigned);
-                add_own_names(&mut endpoint, container);
+                endpoint.ipam_config = EndpointIpamConfig {
+                    ipv4_address: endpoint.ip_address.clone(),
+                    ipv6_address: endpoint.global_ipv6_address.clone(),
+                    ..EndpointIpamConfig::default()
+                };
+                add_own_names(&mut endpoint.dns_names, subject);
                 addition.endpoints.insert(network.name.clone(), endpoint);
             }
         }
@@ -247,38 +293,38 @@ impl<'a> Additions<'a> {
         addition
     }
 
-    fn health(&self, container: &Value) -> Option<TaskHealth> {
+    fn health(&self, container: &dyn Labelled) -> Option<TaskHealth> {
         self.app.node.raw().task_health(task_of(container)?)
     }
 }
 
 impl NetworkAddition {
-    fn add_endpoints(&self, container: &mut Value) {
+    fn add_endpoints(
+        &self,
+        host: &mut HostConfig,
+        networks: &mut BTreeMap<String, EndpointSettings>,
+    ) {
         if let Some(mode) = &self.mode {
-            container.set(&["HostConfig", "NetworkMode"], mode.as_str());
-            container.set(&["NetworkSettings", "Networks"], json!({}));
+            host.network_mode.clone_from(mode);
+            networks.clear();
         }
-        for (name, endpoint) in &self.endpoints {
-            container.set(&["NetworkSettings", "Networks", name], endpoint.clone());
-        }
+        networks.extend(self.endpoints.clone());
     }
 }
 
 /// Adds the container's short ID and its host name to the `DNSNames` of one of its endpoints.
-fn add_own_names(endpoint: &mut Value, container: &Value) {
-    let id = container.text("/Id");
+fn add_own_names(names: &mut Vec<String>, subject: &Subject<'_>) {
+    let id = subject.id;
     let short_id = id.get(..12).unwrap_or(id);
-    let mut names = endpoint.items("/DNSNames").to_vec();
-    for name in [short_id, container.text("/Config/Hostname")] {
+    for name in [short_id, subject.hostname] {
         if !name.is_empty() && !names.iter().any(|known| known == name) {
             names.push(name.into());
         }
     }
-    endpoint.set(&["DNSNames"], names);
 }
 
 /// Builds `State.Health`. As in Docker, a stopped container is always unhealthy.
-fn health_state(health: &TaskHealth, is_alive: bool) -> Value {
+fn health_state(health: &TaskHealth, is_alive: bool) -> Health {
     let status = if is_alive {
         health.status
     } else {
@@ -287,20 +333,30 @@ fn health_state(health: &TaskHealth, is_alive: bool) -> Value {
 
     let mut log = Vec::new();
     for result in &health.log {
-        log.push(json!({"Start": result.start, "End": result.end, "ExitCode": result.exit_code, "Output": result.output}));
+        log.push(HealthLogEntry {
+            start: result.start.to_string(),
+            end: result.end.to_string(),
+            exit_code: result.exit_code,
+            output: result.output.clone(),
+            ..HealthLogEntry::default()
+        });
     }
-    json!({"Status": status.as_str(), "FailingStreak": health.failing_streak, "Log": log})
-}
-
-/// Accepts both `inspect` output and list entries.
-fn is_alive(container: &Value) -> bool {
-    is_running(container) || matches!(container.text("/State"), "running" | "paused")
+    Health {
+        status: status.as_str().to_owned(),
+        failing_streak: health.failing_streak,
+        log: Some(log),
+        ..Health::default()
+    }
 }
 
 /// The `docker ps` entry for a port such as `80/tcp` that is not published.
-fn exposed_entry(port: &str) -> Option<Value> {
+fn exposed_entry(port: &str) -> Option<PortSummary> {
     let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
-    Some(json!({"PrivatePort": number.parse::<u16>().ok()?, "Type": protocol}))
+    Some(PortSummary {
+        private_port: number.parse().ok()?,
+        protocol: protocol.to_owned(),
+        ..PortSummary::default()
+    })
 }
 
 fn host_addr(port: &HostPort) -> IpAddr {

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use axum::Json;
 use axum::extract::{Request, State};
-use serde_json::{Value, json};
+use swarm_api::{ContainerSummary, DiskUsage};
 use swarm_node::unstable::OwnTask;
 
 use super::additions::Additions;
@@ -15,7 +15,6 @@ use crate::api::app::AppState;
 use crate::api::error::{ApiError, truncated};
 use crate::api::extract::Params;
 use crate::api::filters::Filters;
-use crate::api::json::Fields as _;
 use crate::engine::kind::{self, is_hidden};
 use crate::engine::lookup::is_default_hostname;
 use crate::engine::{read_json, with_params};
@@ -25,7 +24,7 @@ pub(crate) async fn list(
     State(app): State<AppState>,
     params: Params,
     request: Request,
-) -> Result<Json<Vec<Value>>, ApiError> {
+) -> Result<Json<Vec<ContainerSummary>>, ApiError> {
     let filters = params.filters(&[OWN_FILTERS, COMMON_FILTERS, ENGINE_FILTERS].concat())?;
     filters.check_values("health", &["starting", "healthy", "unhealthy", "none"])?;
     let is_task = filters.boolean("is-task")?;
@@ -35,7 +34,7 @@ pub(crate) async fn list(
     // As in Docker, `--last` and a status filter imply `--all`.
     let with_ended = params.flag("all") || limit.is_some() || filters.has("status");
 
-    let mut all = Vec::new();
+    let mut all: Vec<ContainerSummary> = Vec::new();
     if let Some(engine) = app.engine() {
         // Apply the limit ourselves, after hiding and filtering containers.
         let changes = [
@@ -43,8 +42,8 @@ pub(crate) async fn list(
             ("limit", ""),
             ("filters", &filters.to_json_without(OWN_FILTERS)),
         ];
-        let answer = read_json(engine.forward(with_params(request, &changes)).await?).await?;
-        all = visible(&app, answer.items(""));
+        all = read_json(engine.forward(with_params(request, &changes)).await?).await?;
+        all.retain(|container| !is_hidden(&app, container));
     }
 
     let additions = Additions::new(&app);
@@ -60,7 +59,7 @@ pub(crate) async fn list(
     all.retain(|container| matches_own(&filters, is_task, container));
     // As in Docker, it is enough for either `expose` or `publish` to match.
     all.retain(|container| ports.is_empty() || ports.iter().any(|port| port.matches(container)));
-    all.sort_by_key(|container| Reverse(container.at("/Created").as_i64()));
+    all.sort_by_key(|container| Reverse(container.created));
     all.truncate(limit.unwrap_or(usize::MAX));
     Ok(Json(all))
 }
@@ -69,29 +68,19 @@ pub(crate) async fn list(
 pub(crate) async fn disk_usage(
     State(app): State<AppState>,
     request: Request,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Json<DiskUsage>, ApiError> {
     let mut usage = match app.engine() {
         Some(engine) => read_json(engine.forward(request).await?).await?,
-        None => {
-            json!({"LayersSize": 0, "Images": [], "Containers": [], "Volumes": [], "BuildCache": []})
-        }
+        None => DiskUsage::default(),
     };
 
     // API 1.52 moved the list, so check both places.
-    for place in ["/Containers", "/ContainerUsage/Items"] {
-        if let Some(Value::Array(containers)) = usage.pointer_mut(place) {
-            *containers = visible(&app, containers);
-        }
+    usage.containers.retain(|item| !is_hidden(&app, item));
+    if let Some(summary) = &mut usage.container_usage {
+        summary.items.retain(|item| !is_hidden(&app, item));
     }
     add_summaries(&mut usage);
     Ok(Json(usage))
-}
-
-fn visible(app: &AppState, containers: &[Value]) -> Vec<Value> {
-    let visible = containers
-        .iter()
-        .filter(|container| !is_hidden(app, container));
-    visible.cloned().collect()
 }
 
 fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
@@ -115,8 +104,8 @@ fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
         && !ENGINE_FILTERS.iter().any(|key| filters.has(key))
 }
 
-fn matches_own(filters: &Filters, is_task: Option<bool>, container: &Value) -> bool {
-    let status = container.text("/Status");
+fn matches_own(filters: &Filters, is_task: Option<bool>, container: &ContainerSummary) -> bool {
+    let status = &container.status;
 
     // The status ends in `(healthy)`, `(unhealthy)` or `(health: starting)`. Check `unhealthy` first, because it also
     // ends in `healthy`.
@@ -128,27 +117,27 @@ fn matches_own(filters: &Filters, is_task: Option<bool>, container: &Value) -> b
         && filters.exact("health", health.unwrap_or("none"))
         && filters.any_value("network", |term| {
             container
-                .entries("/NetworkSettings/Networks")
-                .any(|(name, endpoint)| {
-                    name == term || endpoint.text("/NetworkID").starts_with(term)
-                })
+                .network_settings
+                .networks
+                .iter()
+                .any(|(name, endpoint)| name == term || endpoint.network_id.starts_with(term))
         })
 }
 
 /// A value of the filter `expose` or `publish`.
 struct PortFilter {
-    /// Where an entry of `Ports` has the number to compare.
-    place: &'static str,
-    numbers: RangeInclusive<u64>,
+    /// Whether to compare the port of the host rather than the container's.
+    is_public: bool,
+    numbers: RangeInclusive<u16>,
     protocol: String,
 }
 
 impl PortFilter {
     fn parse_all(filters: &Filters) -> Result<Vec<Self>, ApiError> {
         let mut all = Vec::new();
-        for (key, place) in [("expose", "/PrivatePort"), ("publish", "/PublicPort")] {
+        for (key, is_public) in [("expose", false), ("publish", true)] {
             for text in filters.values(key) {
-                let Some(filter) = Self::parse(place, text) else {
+                let Some(filter) = Self::parse(is_public, text) else {
                     return Err(ApiError::bad_request(format!(
                         "invalid filter '{key}={}': use a port or a range, such as 80 or 8000-8080/udp",
                         truncated(text)
@@ -160,23 +149,27 @@ impl PortFilter {
         Ok(all)
     }
 
-    fn parse(place: &'static str, text: &str) -> Option<Self> {
+    fn parse(is_public: bool, text: &str) -> Option<Self> {
         let (range, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let first: u16 = first.parse().ok()?;
         let last: u16 = last.parse().ok()?;
 
         (first <= last).then(|| Self {
-            place,
-            numbers: u64::from(first)..=u64::from(last),
+            is_public,
+            numbers: first..=last,
             protocol: protocol.to_owned(),
         })
     }
 
-    fn matches(&self, container: &Value) -> bool {
-        container.items("/Ports").iter().any(|port| {
-            let number = port.at(self.place).as_u64();
-            port.text("/Type").eq_ignore_ascii_case(&self.protocol)
+    fn matches(&self, container: &ContainerSummary) -> bool {
+        container.ports.iter().any(|port| {
+            let number = if self.is_public {
+                port.public_port
+            } else {
+                Some(port.private_port)
+            };
+            port.protocol.eq_ignore_ascii_case(&self.protocol)
                 && number.is_some_and(|number| self.numbers.contains(&number))
         })
     }
@@ -191,11 +184,14 @@ const ENGINE_FILTERS: &[&str] = &["before", "isolation", "since", "volume"];
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
     fn a_port_filter_has_a_range_and_a_protocol() {
         let container = json!({"Ports": [{"PrivatePort": 80, "PublicPort": 8080, "Type": "tcp"}]});
+        let container = from_value(container).unwrap();
         for (text, expected) in [
             ("80", Some(true)),
             ("70-80/tcp", Some(true)),
@@ -204,7 +200,7 @@ mod tests {
             ("8080:80", None),
             ("80-70", None),
         ] {
-            let filter = PortFilter::parse("/PrivatePort", text);
+            let filter = PortFilter::parse(false, text);
             let found = filter.map(|filter| filter.matches(&container));
             assert_eq!(found, expected, "{text}");
         }

@@ -16,7 +16,7 @@ use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use serde_json::Value;
+use swarm_api::ContainerDetails;
 use swarm_state::TaskId;
 use swarm_state::spec::Availability;
 
@@ -28,7 +28,6 @@ use super::lookup::{Container, find};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::Params;
-use crate::api::json::Fields as _;
 use crate::engine::{Engine, api_socket, decoded, json_request, read_json, read_request};
 use crate::{api::handlers::unsupported, engine::attached};
 
@@ -39,7 +38,6 @@ pub(crate) async fn create(
 ) -> Result<Response, ApiError> {
     if let Some(engine) = app.engine() {
         let (parts, mut body) = read_request(request).await?;
-        mounts::restore_case(&mut body);
         mounts::expand_volumes_from(&app, &engine, &mut body).await?;
         let body = api_socket::substitute(&app, &engine, body).await?;
         request = json_request(parts, &body);
@@ -76,19 +74,19 @@ pub(crate) async fn request(
 async fn forward(
     app: &AppState,
     engine: &Engine,
-    details: &Value,
+    details: &ContainerDetails,
     action: &str,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let record = app.containers.of(details.text("/Id"));
-    let is_joined = details
-        .text("/HostConfig/NetworkMode")
-        .starts_with("container:");
+    let record = app.containers.of(&details.id);
+    let is_joined = details.host_config.network_mode.starts_with("container:");
 
-    // A task container that has never run is about to be started by the node, so it needs no replacement. The
-    // engine reports Go's zero time, in the year 1, as its start.
-    let has_run = !details.text("/State/StartedAt").starts_with("0001");
-    let task = if has_run { task_of(details) } else { None };
+    // A task container that has never run is about to be started by the node, so it needs no replacement.
+    let task = if details.state.has_run() {
+        task_of(details)
+    } else {
+        None
+    };
 
     match (request.method().as_str(), action, task) {
         ("GET", "json", _) => {
@@ -107,8 +105,8 @@ async fn forward(
         ("POST", "restart", Some(task)) => {
             check_restart(app, task)?;
             let query = request.uri().query().unwrap_or_default();
-            let stop = format!("/containers/{}/stop?{query}", details.text("/Id"));
-            engine.call(Method::POST, &stop, None).await?;
+            let stop = format!("/containers/{}/stop?{query}", details.id);
+            engine.call(Method::POST, &stop).await?;
             start_again(app, task, request).await
         }
         _ => match record {

@@ -5,7 +5,10 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use serde_json::{Value, json};
+use swarm_api::{
+    ContainerConfig, ContainerDetails, ContainerRestartPolicy, ContainerState, ContainerSummary,
+    HostConfig, LogConfig,
+};
 use swarm_node::unstable::OwnTask;
 use swarm_state::Timestamp;
 use swarm_state::spec::{ContainerSpec, NetworkTarget};
@@ -55,7 +58,7 @@ pub(super) async fn answer(
 }
 
 /// Builds the `docker ps` entry, before [`Additions`] are applied.
-pub(super) fn summary(own: &OwnTask) -> Value {
+pub(super) fn summary(own: &OwnTask) -> ContainerSummary {
     let now = clock::now();
     let status = if own.task.has_ended() {
         let ago = in_words(now.since(own.task.status.timestamp));
@@ -64,26 +67,25 @@ pub(super) fn summary(own: &OwnTask) -> Value {
         format!("Up {}", in_words(now.since(started_at(own))))
     };
 
-    json!({
-        "Id": own.container.id,
-        "Names": [format!("/{}", own.task.container_name())],
-        "Image": image(own),
-        "ImageID": "",
-        "Command": command(own).join(" "),
-        "Created": own.task.meta.created_at.as_millis() / 1000,
-        "Ports": [],
-        "Labels": own.labels,
-        "State": state(own),
-        "Status": status,
-        "HostConfig": {"NetworkMode": network_mode(own)},
-        "NetworkSettings": {"Networks": {}},
-        "Mounts": [],
-    })
+    ContainerSummary {
+        id: own.container.id.clone(),
+        names: vec![format!("/{}", own.task.container_name())],
+        image: image(own).to_owned(),
+        command: command(own).join(" "),
+        created: own.task.meta.created_at.as_nanos() / 1_000_000_000,
+        labels: own.labels.clone(),
+        state: state(own).to_owned(),
+        status,
+        host_config: HostConfig {
+            network_mode: network_mode(own).to_owned(),
+            ..HostConfig::default()
+        },
+        ..ContainerSummary::default()
+    }
 }
 
 pub(super) fn image(own: &OwnTask) -> &str {
-    let spec = own.task.spec.container_spec.as_ref();
-    spec.map_or("", |spec| &spec.image)
+    own.task.spec.image()
 }
 
 pub(super) fn state(own: &OwnTask) -> &'static str {
@@ -95,9 +97,9 @@ pub(super) fn state(own: &OwnTask) -> &'static str {
 }
 
 /// Builds the `docker inspect` response, before [`Additions`] are applied.
-fn details(own: &OwnTask) -> Value {
+fn details(own: &OwnTask) -> ContainerDetails {
     let spec = spec(own);
-    let command = command(own);
+    let mut command = command(own).into_iter();
     let specified = own.task.filled_hostname.as_ref().unwrap_or(&spec.hostname);
     let hostname = match specified.as_str() {
         "" => format!("{:.12}", own.task.id.as_str()),
@@ -110,47 +112,47 @@ fn details(own: &OwnTask) -> Value {
         own.task.status.timestamp.to_string()
     };
 
-    json!({
-        "Id": own.container.id,
-        "Name": format!("/{}", own.task.container_name()),
-        "Created": own.task.meta.created_at,
-        "Path": command.first(),
-        "Args": command.get(1..),
-        "Image": "",
-        "Platform": "linux",
-        "RestartCount": 0,
-        "State": {
-            "Status": state(own),
-            "Running": is_running,
-            "Paused": false,
-            "Restarting": false,
-            "OOMKilled": false,
-            "Dead": false,
-            "Pid": if is_running { own.container.pid } else { 0 },
-            "ExitCode": own.container.exit_code,
-            "Error": "",
-            "StartedAt": started_at(own),
-            "FinishedAt": finished_at,
+    ContainerDetails {
+        id: own.container.id.clone(),
+        name: format!("/{}", own.task.container_name()),
+        created: own.task.meta.created_at.to_string(),
+        path: command.next().unwrap_or_default(),
+        args: command.collect(),
+        platform: "linux".to_owned(),
+        state: ContainerState {
+            status: state(own).to_owned(),
+            running: is_running,
+            pid: if is_running { own.container.pid } else { 0 },
+            exit_code: own.container.exit_code,
+            started_at: started_at(own).to_string(),
+            finished_at,
+            ..ContainerState::default()
         },
-        "Config": {
-            "Hostname": hostname,
-            "User": spec.user,
-            "Tty": false,
-            "Env": spec.env,
-            "Entrypoint": spec.command,
-            "Cmd": spec.args,
-            "Image": spec.image,
-            "WorkingDir": spec.dir,
-            "Labels": own.labels,
+        config: ContainerConfig {
+            hostname,
+            user: spec.user,
+            env: spec.env,
+            entrypoint: spec.command,
+            cmd: spec.args,
+            image: spec.image,
+            working_dir: spec.dir,
+            labels: own.labels.clone(),
+            ..ContainerConfig::default()
         },
-        "HostConfig": {
-            "NetworkMode": network_mode(own),
-            "LogConfig": {"Type": "local", "Config": {}},
-            "RestartPolicy": {"Name": "no", "MaximumRetryCount": 0},
+        host_config: HostConfig {
+            network_mode: network_mode(own).to_owned(),
+            log_config: LogConfig {
+                driver: "local".to_owned(),
+                ..LogConfig::default()
+            },
+            restart_policy: ContainerRestartPolicy {
+                name: "no".to_owned(),
+                ..ContainerRestartPolicy::default()
+            },
+            ..HostConfig::default()
         },
-        "Mounts": [],
-        "NetworkSettings": {"Ports": {}, "Networks": {}},
-    })
+        ..ContainerDetails::default()
+    }
 }
 
 async fn stop(app: &AppState, own: &OwnTask, params: &Params) -> StatusCode {

@@ -9,33 +9,41 @@ use axum::http::header;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use serde_json::{Map, Value, json};
+use swarm_api::ContainerDetails;
 use swarm_io::blocking;
+use swarm_state::api_objects;
 
-use crate::api::json::Fields as _;
 use crate::engine::events::objects;
 
+api_objects! {
+    /// A line of the response.
+    struct Sample {
+        networks: Map<String, Value> = "networks",
+    }
+}
+
 /// Replaces `networks` in each sample of the engine's response. `details` is the result of `inspect`.
-pub(super) fn with_interfaces(mut response: Response, details: &Value) -> Response {
+pub(super) fn with_interfaces(mut response: Response, details: &ContainerDetails) -> Response {
     if !response.status().is_success() {
         return response;
     }
 
     // `interfaces` identifies the process by its mounts, and a sidecar's /etc files come from the container
     // whose network it shares, so accept either ID.
-    let mode = details.text("/HostConfig/NetworkMode");
-    let mut ids = vec![details.text("/Id").to_owned()];
+    let mode = &details.host_config.network_mode;
+    let mut ids = vec![details.id.to_owned()];
     ids.extend(mode.strip_prefix("container:").map(str::to_owned));
-    let pid = details.at("/State/Pid").as_u64().unwrap_or(0);
+    let pid = details.state.pid;
 
     response.headers_mut().remove(header::CONTENT_LENGTH);
     response.map(|body| {
-        Body::from_stream(objects(body).then(move |mut sample| {
+        Body::from_stream(objects(body).then(move |mut sample: Sample| {
             let ids = ids.clone();
             async move {
                 if let Some(networks) = blocking(move || interfaces(pid, &ids)).await {
-                    sample.set(&["networks"], networks);
+                    sample.networks = networks;
                 }
-                Ok::<_, Infallible>(format!("{sample}\n"))
+                Ok::<_, Infallible>(format!("{}\n", json!(sample)))
             }
         }))
     })
@@ -43,7 +51,7 @@ pub(super) fn with_interfaces(mut response: Response, details: &Value) -> Respon
 
 /// Reads a process's interface counters. Returns `None` if we cannot see it or, as in Docker, if it uses host
 /// networking.
-fn interfaces(pid: u64, ids: &[String]) -> Option<Map<String, Value>> {
+fn interfaces(pid: u32, ids: &[String]) -> Option<Map<String, Value>> {
     // The engine may be in another PID namespace, so make sure that this PID really is the container.
     let mounts = fs::read(format!("/proc/{pid}/mountinfo")).ok()?;
     let mounts = String::from_utf8_lossy(&mounts);

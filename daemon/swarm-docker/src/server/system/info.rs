@@ -5,41 +5,40 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
+use swarm_api::{EngineView, SystemInfo, sha256_hex};
+use swarm_state::spec::Extra;
 use tokio::time::{sleep, timeout};
 
 use super::swarm_info::{swarm_info, warnings};
 use super::{kernel_release, server_version};
-use crate::api::app::{AppState, sha256_hex};
+use crate::api::app::AppState;
 use crate::api::error::ApiError;
-use crate::api::json::Fields as _;
 use crate::clock;
 use crate::engine::Engine;
 use crate::engine::kind::is_hidden;
 
 /// `docker info`.
-pub(crate) async fn info(State(app): State<AppState>) -> Json<Map<String, Value>> {
+pub(crate) async fn info(State(app): State<AppState>) -> Json<SystemInfo> {
     let (swarm, (mut info, engine_warnings)) = tokio::join!(swarm_info(&app), runtime_fields(&app));
-    info.extend(host_fields(&app));
+    add_host_fields(&mut info, &app);
     count_processes(&mut info, &app);
 
     // `DriverStatus` is the only list of free text that the Docker CLI prints.
-    if let Some(fast_path) = app.node.fast_path()
-        && let Some(Value::Array(status)) = info.get_mut("DriverStatus")
-    {
-        status.push(json!(["Fast path", fast_path.to_string()]));
+    if let Some(fast_path) = app.node.fast_path() {
+        info.driver_status
+            .push(vec!["Fast path".to_owned(), fast_path.to_string()]);
     }
 
-    let warnings = [warnings(&app), engine_warnings].concat();
-    info.extend(fields(json!({"Swarm": swarm, "Warnings": warnings})));
+    info.swarm = swarm;
+    info.warnings = [warnings(&app), engine_warnings].concat();
     Json(info)
 }
 
 /// The fields about containers and images, and the warnings of the container engine.
-async fn runtime_fields(app: &AppState) -> (Map<String, Value>, Vec<String>) {
+async fn runtime_fields(app: &AppState) -> (SystemInfo, Vec<String>) {
     let mut info = fields_without_engine();
-    let data_dir = app.node.data_dir().to_string_lossy();
-    info.insert("DockerRootDir".to_owned(), data_dir.into());
+    info.docker_root_dir = app.node.data_dir().to_string_lossy().into_owned();
     let Some(engine) = app.node.raw().engine() else {
         return (info, Vec::new());
     };
@@ -56,26 +55,25 @@ async fn runtime_fields(app: &AppState) -> (Map<String, Value>, Vec<String>) {
     // The Docker CLI doesn't print our `ContainerEngine` extension, so mention the engine in `DriverStatus`
     // as well.
     let description = format!("{} {}", engine.name, engine.version);
-    if let Some(Value::Array(status)) = info.get_mut("DriverStatus") {
-        let place = format!("{description} at {}", engine.socket.display());
-        status.push(json!(["Container engine", place.trim_start()]));
-    }
-    info.extend(fields(json!({"ContainerEngine": {
-        "Name": engine.name,
-        "Version": engine.version,
-        "ApiVersion": engine.api_version,
-        "Socket": engine.socket.to_string_lossy(),
-        "Error": engine.failure.unwrap_or_default(),
-    }})));
+    let place = format!("{description} at {}", engine.socket.display());
+    info.driver_status.push(vec![
+        "Container engine".to_owned(),
+        place.trim_start().to_owned(),
+    ]);
+    info.container_engine = Some(EngineView {
+        name: engine.name,
+        version: engine.version,
+        api_version: engine.api_version,
+        socket: engine.socket.to_string_lossy().into_owned(),
+        error: engine.failure.unwrap_or_default(),
+        ..EngineView::default()
+    });
     (info, warnings)
 }
 
 /// The node polls for the engine's own swarm mode, so its finding can lag behind the engine's response.
-async fn until_swarm_mode_is_known(app: &AppState, theirs: &Map<String, Value>) {
-    let state = theirs
-        .get("Swarm")
-        .map(|swarm| swarm.text("/LocalNodeState"));
-    let is_active = !matches!(state, None | Some("" | "inactive"));
+async fn until_swarm_mode_is_known(app: &AppState, theirs: &SystemInfo) {
+    let is_active = theirs.swarm.is_member();
 
     let node = app.node.raw();
     while node
@@ -87,7 +85,7 @@ async fn until_swarm_mode_is_known(app: &AppState, theirs: &Map<String, Value>) 
 }
 
 /// Fetches the engine's own `/info`, with a timeout.
-async fn engine_info(app: &AppState) -> Result<Map<String, Value>, String> {
+async fn engine_info(app: &AppState) -> Result<SystemInfo, String> {
     let engine = app
         .working_engine()
         .ok_or("the container engine does not work")?;
@@ -99,23 +97,27 @@ async fn engine_info(app: &AppState) -> Result<Map<String, Value>, String> {
     }
 }
 
-async fn ask_engine(app: &AppState, engine: &Engine) -> Result<Map<String, Value>, ApiError> {
-    let (info, containers) =
-        tokio::try_join!(engine.get("/info"), engine.get("/containers/json?all=1"))?;
+async fn ask_engine(app: &AppState, engine: &Engine) -> Result<SystemInfo, ApiError> {
+    let (info, containers) = tokio::try_join!(engine.get("/info"), engine.containers())?;
 
     // Recount, because the engine's totals include the containers that we hide.
-    let mut info = fields(info);
-    info.retain(|name, _| !name.starts_with("Containers"));
-    for container in containers.items("") {
+    let mut info = SystemInfo {
+        containers: 0,
+        containers_running: 0,
+        containers_paused: 0,
+        containers_stopped: 0,
+        ..info
+    };
+    for container in &containers {
         if !is_hidden(app, container) {
-            count_container(&mut info, container.text("/State"));
+            count_container(&mut info, &container.state);
         }
     }
     Ok(info)
 }
 
 /// Adds process tasks to the container counts, because `docker ps` lists them.
-fn count_processes(info: &mut Map<String, Value>, app: &AppState) {
+fn count_processes(info: &mut SystemInfo, app: &AppState) {
     for process in app
         .node
         .raw()
@@ -128,37 +130,36 @@ fn count_processes(info: &mut Map<String, Value>, app: &AppState) {
     }
 }
 
-fn count_container(info: &mut Map<String, Value>, state: &str) {
-    let of_state = match state {
-        "running" | "restarting" => "ContainersRunning",
-        "paused" => "ContainersPaused",
-        _ => "ContainersStopped",
-    };
-    for name in ["Containers", of_state] {
-        let count = info.get(name).and_then(Value::as_u64).unwrap_or(0);
-        info.insert(name.to_owned(), (count + 1).into());
+fn count_container(info: &mut SystemInfo, state: &str) {
+    info.containers += 1;
+    match state {
+        "running" | "restarting" => info.containers_running += 1,
+        "paused" => info.containers_paused += 1,
+        _ => info.containers_stopped += 1,
     }
 }
 
 /// Overwrites our defaults with the engine's values, and returns its warnings.
-fn copy_engine_fields(info: &mut Map<String, Value>, theirs: Map<String, Value>) -> Vec<String> {
+fn copy_engine_fields(info: &mut SystemInfo, mut theirs: SystemInfo) -> Vec<String> {
     let mut warnings = unapplied_settings(&theirs);
-    for (name, value) in theirs {
-        if name == "Warnings" {
-            warnings.extend(value.texts("").map(str::to_owned));
-        } else if !value.is_null() && (info.contains_key(&name) || OPTIONAL.contains(&&*name)) {
-            info.insert(name, value);
+    warnings.append(&mut theirs.warnings);
+
+    let mut passed_on = std::mem::take(&mut info.rest.unknown);
+    for (name, value) in theirs.rest.unknown {
+        if !value.is_null() && (passed_on.contains_key(&name) || OPTIONAL.contains(&&*name)) {
+            passed_on.insert(name, value);
         }
     }
+    *info = SystemInfo {
+        generic_resources: Vec::new(),
+        rest: passed_on.into(),
+        ..theirs
+    };
 
     // We provide the overlay driver, whichever engine is in use.
-    let drivers = info
-        .get_mut("Plugins")
-        .and_then(|plugins| plugins.get_mut("Network"));
-    if let Some(Value::Array(drivers)) = drivers
-        && !drivers.contains(&json!("overlay"))
-    {
-        drivers.push(json!("overlay"));
+    let drivers = &mut info.plugins.network;
+    if !drivers.iter().any(|driver| driver == "overlay") {
+        drivers.push("overlay".to_owned());
     }
 
     // Docker warns if the `bridge-nf-call-*` sysctls are off, but our networks do not need them.
@@ -167,15 +168,9 @@ fn copy_engine_fields(info: &mut Map<String, Value>, theirs: Map<String, Value>)
 }
 
 /// Warnings about the settings that Docker's swarm mode applies and we cannot.
-fn unapplied_settings(engine: &Map<String, Value>) -> Vec<String> {
-    let is_set = |name, place| {
-        engine
-            .get(name)
-            .is_some_and(|section| section.is_set(place))
-    };
-
+fn unapplied_settings(engine: &SystemInfo) -> Vec<String> {
     let mut warnings = Vec::new();
-    if is_set("Plugins", "/Authorization") {
+    if !engine.plugins.authorization.is_empty() {
         warnings.push(
             "WARNING: the engine's authorization-plugins do not see the requests for services, \
              nodes, secrets and other objects of the swarm"
@@ -186,16 +181,10 @@ fn unapplied_settings(engine: &Map<String, Value>) -> Vec<String> {
 }
 
 /// The defaults for a node without an engine, where tasks are plain processes with no resource limits.
-fn fields_without_engine() -> Map<String, Value> {
-    let mut info = fields(json!({
-        "Containers": 0,
-        "ContainersRunning": 0,
-        "ContainersPaused": 0,
-        "ContainersStopped": 0,
+fn fields_without_engine() -> SystemInfo {
+    let mut unread = fields(json!({
         "Images": 0,
         "Driver": "none",
-        "DriverStatus": [],
-        "Plugins": {"Volume": [], "Network": ["overlay"], "Authorization": null, "Log": ["local"]},
         "LoggingDriver": "local",
         "CgroupDriver": "none",
         "IndexServerAddress": "https://index.docker.io/v1/",
@@ -210,35 +199,39 @@ fn fields_without_engine() -> Map<String, Value> {
         "ContainerdCommit": {"ID": ""},
         "RuncCommit": {"ID": ""},
         "InitCommit": {"ID": ""},
-        "SecurityOptions": [],
         "CDISpecDirs": [],
-        "Labels": [],
     }));
+    unread.extend(LIMITS.map(|name| (name.to_owned(), Value::Bool(false))));
 
-    info.extend(LIMITS.map(|name| (name.to_owned(), Value::Bool(false))));
+    let mut info = SystemInfo {
+        rest: unread.into(),
+        ..SystemInfo::default()
+    };
+    info.plugins.network.push("overlay".to_owned());
+    info.plugins.log.push("local".to_owned());
     info
 }
 
-/// The fields that do not depend on the engine.
-fn host_fields(app: &AppState) -> Map<String, Value> {
+/// Sets the fields that do not depend on the engine.
+fn add_host_fields(info: &mut SystemInfo, app: &AppState) {
     let config = app.node.raw().config();
     let description = app.node.raw().description();
     let (operating_system, os_version) = operating_system();
 
-    fields(json!({
+    info.name.clone_from(&config.hostname);
+    info.server_version = server_version(app);
+    info.kernel_version = kernel_release();
+    info.operating_system = operating_system;
+    info.cpus = description.resources.nano_cpus / 1_000_000_000;
+    info.swarm_data_dir = config.data_dir.to_string_lossy().into_owned();
+
+    info.rest.unknown.extend(fields(json!({
         "ID": host_id(&app.local_id("daemon")),
-        "Name": config.hostname,
-        "ServerVersion": server_version(app),
         "SystemTime": clock::now(),
-        "KernelVersion": kernel_release(),
-        "OperatingSystem": operating_system,
         "OSVersion": os_version,
         "OSType": "linux",
         "Architecture": description.platform.architecture,
-        "NCPU": description.resources.nano_cpus / 1_000_000_000,
         "MemTotal": description.resources.memory_bytes,
-        "GenericResources": null,
-        "SwarmDataDir": config.data_dir.to_string_lossy(), // an extension
         "Debug": false,
         "ExperimentalBuild": false,
         "Isolation": "",
@@ -247,7 +240,7 @@ fn host_fields(app: &AppState) -> Map<String, Value> {
         // Old clients warn if these are false. Our networks work with both values.
         "BridgeNfIptables": true,
         "BridgeNfIp6tables": true,
-    }))
+    })));
 }
 
 /// The node enables forwarding when it joins a swarm, so report it as missing only after that.
@@ -256,7 +249,8 @@ fn has_ipv4_forwarding(app: &AppState) -> bool {
     app.node.status().state != swarm_node::State::Active || setting.trim() != "0"
 }
 
-fn fields(object: Value) -> Map<String, Value> {
+/// Fields that only Docker's clients read, so that [`SystemInfo`] does not declare them.
+fn fields(object: Value) -> Extra {
     serde_json::from_value(object).unwrap_or_default()
 }
 
@@ -317,32 +311,34 @@ const OPTIONAL: [&str; 6] = [
 
 #[cfg(test)]
 mod tests {
+    use serde_json::from_value;
+
     use super::*;
 
     #[test]
     fn settings_that_do_not_apply_to_the_swarm_are_reported() {
         let unset = json!({"GenericResources": null, "Plugins": {"Authorization": []}});
-        assert!(unapplied_settings(&fields(unset)).is_empty());
+        assert!(unapplied_settings(&from_value(unset).unwrap()).is_empty());
 
-        let set = json!({"GenericResources": [{}], "Plugins": {"Authorization": ["opa"]}});
-        assert_eq!(unapplied_settings(&fields(set)).len(), 1);
+        let set = json!({"GenericResources": [], "Plugins": {"Authorization": ["opa"]}});
+        assert_eq!(unapplied_settings(&from_value(set).unwrap()).len(), 1);
     }
 
     #[test]
     fn only_the_fields_about_containers_come_from_the_engine() {
-        let mut info = fields(json!({"Images": 0, "DriverStatus": [], "Plugins": {}}));
-        let theirs = fields(json!({
+        let mut info = from_value(json!({"Images": 0})).unwrap();
+        let theirs = json!({
             "Images": 3, "DriverStatus": null, "Plugins": {"Network": ["bridge"]},
-            "CgroupVersion": "2", "Swarm": {}, "ServerVersion": "20.10.24",
-            "Warnings": ["WARNING: No swap limit support", "WARNING: bridge-nf-call-iptables is disabled"],
-        }));
+            "CgroupVersion": "2", "NGoroutines": 7, "ID": "theirs",
+            "Warnings": ["WARNING: No swap limit support", "WARNING: bridge-nf-call-iptables is disabled"]});
 
-        let warnings = copy_engine_fields(&mut info, theirs);
+        let warnings = copy_engine_fields(&mut info, from_value(theirs).unwrap());
         assert_eq!(warnings, ["WARNING: No swap limit support"]);
         let expected = json!({
             "Images": 3, "DriverStatus": [], "Plugins": {"Network": ["bridge", "overlay"]},
             "CgroupVersion": "2",
         });
-        assert_eq!(info, fields(expected));
+        assert_eq!(info, from_value(expected).unwrap());
+        assert_eq!(json!(info)["DriverStatus"], json!([]));
     }
 }

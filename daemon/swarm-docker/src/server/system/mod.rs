@@ -3,14 +3,13 @@
 pub(super) mod info;
 mod swarm_info;
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use serde::Serialize;
+use swarm_api::{ComponentView, SystemVersion};
 use swarm_node::unstable::{LocalState, LocalStatus};
+use swarm_state::spec::Extra;
 
 use crate::api::app::AppState;
 use crate::api::version::{MAX_API_VERSION, MIN_API_VERSION};
@@ -44,7 +43,7 @@ fn ping_headers(local: &LocalStatus) -> [(&'static str, &'static str); 4] {
 }
 
 /// `docker version`.
-pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
+pub(crate) async fn version(State(app): State<AppState>) -> Json<SystemVersion> {
     let version = server_version(&app);
     let min_api_version = min_api_version(&app);
     let details = [
@@ -55,37 +54,41 @@ pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
         ("MinAPIVersion", min_api_version.clone()),
         ("Os", "linux".to_owned()),
     ]
-    .map(|(name, value)| (name.to_owned(), value));
+    .map(|(name, value)| (name.to_owned(), value.into()));
 
     let mut components = vec![ComponentView {
-        name: "Engine",
-        version: version.clone(),
-        details: details.into(),
+        name: "Engine".to_owned(),
+        version: Some(version.clone()),
+        details: Extra::from_iter(details),
+        ..ComponentView::default()
     }];
     if let Some(engine) = app.node.raw().engine() {
         let details = [
-            ("Name".to_owned(), engine.name),
-            ("ApiVersion".to_owned(), engine.api_version),
+            ("Name".to_owned(), engine.name.into()),
+            ("ApiVersion".to_owned(), engine.api_version.into()),
         ];
         components.push(ComponentView {
-            name: "Container engine",
-            version: engine.version,
-            details: details.into(),
+            name: "Container engine".to_owned(),
+            version: Some(engine.version),
+            details: Extra::from_iter(details),
+            ..ComponentView::default()
         });
     }
 
-    Json(VersionView {
-        platform: PlatformView { name: PLATFORM },
+    Json(SystemVersion {
+        platform: ComponentView {
+            name: PLATFORM.to_owned(),
+            ..ComponentView::default()
+        },
         components,
         version,
-        api_version: MAX_API_VERSION,
+        api_version: MAX_API_VERSION.to_owned(),
         min_api_version,
-        git_commit: "",
-        go_version: "none (Rust)",
-        os: "linux",
-        arch: arch(),
+        go_version: "none (Rust)".to_owned(),
+        os: "linux".to_owned(),
+        arch: arch().to_owned(),
         kernel_version: kernel_release(),
-        build_time: "",
+        ..SystemVersion::default()
     })
 }
 
@@ -116,38 +119,6 @@ fn arch() -> &'static str {
         "aarch64" => "arm64",
         other => other,
     }
-}
-
-/// The response to `GET /version`.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct VersionView {
-    platform: PlatformView,
-    components: Vec<ComponentView>,
-    version: String,
-    api_version: &'static str,
-    #[serde(rename = "MinAPIVersion")]
-    min_api_version: String,
-    git_commit: &'static str,
-    go_version: &'static str,
-    os: &'static str,
-    arch: &'static str,
-    kernel_version: String,
-    build_time: &'static str,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct PlatformView {
-    name: &'static str,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ComponentView {
-    name: &'static str,
-    version: String,
-    details: BTreeMap<String, String>,
 }
 
 /// A release of Docker that has [`MAX_API_VERSION`].

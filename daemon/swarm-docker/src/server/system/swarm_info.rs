@@ -1,10 +1,10 @@
 //! The parts of `docker info` that are about the swarm.
 
-use serde::Serialize;
+use swarm_api::{RemoteManagerView, SwarmInfoView};
 
 use crate::api::{
     app::AppState,
-    view::{SwarmSettingsView, state_name},
+    view::{state_name, swarm_settings},
 };
 
 /// The swarm part of `docker info`. Without a quorum, it contains the error instead of the swarm's
@@ -23,7 +23,7 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
     let mut managers = local.managers;
     if local.error.is_empty() {
         let _ = app.node.raw().read(|state| {
-            cluster = state.cluster().map(SwarmSettingsView::new);
+            cluster = state.cluster().map(swarm_settings);
             nodes = state.nodes().len();
             managers = state
                 .nodes()
@@ -39,19 +39,21 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
         .map(|(id, addr)| RemoteManagerView {
             node_id: id.to_string(),
             addr: addr.to_string(),
+            ..RemoteManagerView::default()
         })
         .collect();
 
     SwarmInfoView {
         node_id: local.node_id.map(|id| id.to_string()).unwrap_or_default(),
         node_addr: local.addr.map(|addr| addr.to_string()).unwrap_or_default(),
-        local_node_state: state_name(local.state),
+        local_node_state: state_name(local.state).to_owned(),
         control_available: local.is_manager,
         error: local.error,
-        remote_managers: (!remote_managers.is_empty()).then_some(remote_managers),
+        remote_managers,
         nodes,
         managers: manager_count,
         cluster,
+        ..SwarmInfoView::default()
     }
 }
 
@@ -62,35 +64,4 @@ pub(super) fn warnings(app: &AppState) -> Vec<String> {
         .iter()
         .map(|finding| format!("WARNING: {finding}"))
         .collect()
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct SwarmInfoView {
-    #[serde(rename = "NodeID")]
-    node_id: String,
-    node_addr: String,
-    local_node_state: &'static str,
-    control_available: bool,
-    error: String,
-    remote_managers: Option<Vec<RemoteManagerView>>,
-    #[serde(skip_serializing_if = "is_zero")]
-    nodes: usize,
-    #[serde(skip_serializing_if = "is_zero")]
-    managers: usize,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cluster: Option<SwarmSettingsView>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RemoteManagerView {
-    #[serde(rename = "NodeID")]
-    node_id: String,
-    addr: String,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
-fn is_zero(number: &usize) -> bool {
-    *number == 0
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use swarm_state::spec::Storage;
 use swarm_state::{
     State,
     object::{Service, Task, TaskState},
@@ -89,21 +89,10 @@ fn local_volumes(state: &State, service: &Service, task: &Task) -> BTreeSet<Stri
         values.expand(&mut container)
     });
 
-    let mounts = container.extra.get("Mounts").and_then(Value::as_array);
-    mounts
+    container
+        .mounts
         .into_iter()
-        .flatten()
-        .filter_map(local_volume)
+        .filter(|mount| Storage::of(mount) == Storage::LocalVolume)
+        .map(|mount| mount.source)
         .collect()
-}
-
-fn local_volume(mount: &Value) -> Option<String> {
-    let text = |pointer| mount.pointer(pointer).and_then(Value::as_str).unwrap_or("");
-
-    // With a device, the local driver mounts something that already exists, such as an NFS export.
-    let is_local = text("/Type").eq_ignore_ascii_case("volume")
-        && matches!(text("/VolumeOptions/DriverConfig/Name"), "" | "local")
-        && text("/VolumeOptions/DriverConfig/Options/device").is_empty();
-    let name = text("/Source");
-    (is_local && !name.is_empty()).then(|| name.to_owned())
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use swarm_state::{
     AssignedTask, Assignment,
-    spec::{ContainerSpec, Extra, FileTarget, TemplateData, is_template},
+    spec::{ContainerSpec, Driver, FileTarget, TemplateData},
 };
 
 use super::launch_spec::with_placeholders;
@@ -88,7 +88,7 @@ fn sources<'a>(
                 true,
                 target,
                 &secret.spec.data,
-                &secret.spec.extra,
+                &secret.spec.templating,
             )?);
         }
     }
@@ -106,7 +106,7 @@ fn sources<'a>(
                 false,
                 target,
                 &config.spec.data,
-                &config.spec.extra,
+                &config.spec.templating,
             )?);
         }
     }
@@ -118,7 +118,7 @@ impl<'a> Source<'a> {
         is_secret: bool,
         target: &'a FileTarget,
         base64: &str,
-        extra: &Extra,
+        templating: &Driver,
     ) -> Result<Self, String> {
         let content = STANDARD
             .decode(base64)
@@ -128,7 +128,7 @@ impl<'a> Source<'a> {
             is_secret,
             target,
             content,
-            is_template: is_template(extra),
+            is_template: !templating.name.is_empty(),
         })
     }
 }

@@ -84,7 +84,7 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
     let mut launch = blocking(move || name_resolution::with_defaults(launch, defaults)).await;
 
     // The image's own health check is only known now that the image has been pulled.
-    let own_check = container.health_check();
+    let own_check = container.health_check.clone();
     launch.health_check = HealthCheck::merge(own_check.as_ref(), prepared.health_check.as_ref());
     Ok(Prepared {
         launch,

@@ -2,13 +2,13 @@
 
 pub(super) mod mounts;
 
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use swarm_api::{ContainerConfig, HostConfig, LogConfig, SystemInfo};
+use swarm_state::spec::{ContainerSpec, HealthCheck, Resources};
 
 use self::mounts::HostMounts;
 use super::{
     discovery::Engine,
-    options::{Options, Resources, remove_nulls},
+    options::{seccomp_profile, security_options},
     shared::Shared,
     task::Task,
 };
@@ -23,41 +23,31 @@ pub(super) struct CreateRequest<'a> {
     pub(super) shared: &'a Shared,
     pub(super) engine: &'a Engine,
     pub(super) launch: &'a LaunchSpec,
-    pub(super) options: &'a Options,
+    pub(super) container: &'a ContainerSpec,
     pub(super) task: &'a Task,
     /// The sources of the bind mounts that get the swarm's API instead.
     pub(super) api_sources: &'a [String],
 }
 
-/// The body of `POST /containers/create`.
-pub(super) struct CreateBody {
-    config: Map<String, Value>,
-    host_config: Map<String, Value>,
-}
-
 impl CreateRequest<'_> {
     /// Builds the request, creating any volumes that the container needs along the way.
-    pub(super) async fn build(&self) -> Result<CreateBody, RuntimeError> {
-        let mut host_config = self.host_config(HostMounts::create(self).await?).await?;
-        host_config.append(&mut limits(&self.options.resources, self.cores().await?));
-
-        Ok(CreateBody {
-            config: self.config(),
-            host_config,
+    pub(super) async fn build(&self) -> Result<ContainerConfig, RuntimeError> {
+        Ok(ContainerConfig {
+            host_config: self.host_config().await?,
+            ..self.config()
         })
     }
 
-    fn config(&self) -> Map<String, Value> {
+    fn config(&self) -> ContainerConfig {
         let launch = self.launch;
-        let container = &self.options.container;
+        let container = self.container;
 
         let mut labels = launch.labels.clone();
         labels.remove(super::shared::ROLE_LABEL);
         labels.append(&mut self.shared.labels(&launch.task));
 
         // Pass the grace period on for when the engine stops the container itself, during its shutdown.
-        let spec = launch.spec.container_spec.as_ref();
-        let grace = spec.map(|spec| spec.stop_grace_period().duration().as_secs());
+        let grace = container.stop_grace_period().duration().as_secs();
 
         // Docker uses the pause container's hostname and rejects one given here.
         let hostname = if self.engine.is_podman() {
@@ -66,48 +56,60 @@ impl CreateRequest<'_> {
             None
         };
 
-        fields(json!({
-            "Image": launch.image,
-            "Entrypoint": non_empty(&launch.command),
-            "Cmd": non_empty(&launch.args),
-            "Env": launch.env,
-            "WorkingDir": launch.dir,
-            "User": launch.user,
-            "Hostname": hostname,
-            "Labels": labels,
-            "Tty": container.tty,
-            "OpenStdin": container.open_stdin,
-            "StopSignal": Some(&container.stop_signal).filter(|name| !name.is_empty()),
-            "StopTimeout": grace,
+        ContainerConfig {
+            image: launch.image.clone(),
+            entrypoint: launch.command.clone(),
+            cmd: launch.args.clone(),
+            env: launch.env.clone(),
+            working_dir: launch.dir.clone().unwrap_or_default(),
+            user: launch.user.clone(),
+            hostname: hostname.unwrap_or_default().to_owned(),
+            labels,
+            tty: container.tty,
+            open_stdin: container.open_stdin,
+            stop_signal: container.stop_signal.clone(),
+            stop_timeout: grace.try_into().ok(),
             // The node runs health checks itself, because Podman cannot without systemd.
-            "Healthcheck": {"Test": ["NONE"]},
-        }))
+            health_check: Some(HealthCheck {
+                test: vec!["NONE".to_owned()],
+                ..HealthCheck::default()
+            }),
+            ..ContainerConfig::default()
+        }
     }
 
-    async fn host_config(&self, mounts: HostMounts) -> Result<Map<String, Value>, RuntimeError> {
-        let container = &self.options.container;
-        let security_options = self.security_options().await?;
-        Ok(fields(json!({
-            "Mounts": mounts.mounts,
-            "Binds": mounts.binds,
-            "Tmpfs": mounts.tmpfs,
-            "GroupAdd": container.groups,
-            "ReadonlyRootfs": container.read_only,
-            "Init": container.init,
-            "Sysctls": container.sysctls,
-            "CapAdd": container.capability_add,
-            "CapDrop": container.capability_drop,
-            "Ulimits": non_empty(&container.ulimits),
-            "OomScoreAdj": container.oom_score_adj,
-            "SecurityOpt": security_options,
-            "LogConfig": self.log_config(),
-        })))
+    async fn host_config(&self) -> Result<HostConfig, RuntimeError> {
+        let container = self.container.clone();
+        let resources = self.launch.spec.resources.clone().unwrap_or_default();
+        let cores = self.cores(&resources).await?;
+        let HostMounts {
+            mounts,
+            binds,
+            tmpfs,
+        } = HostMounts::create(self).await?;
+
+        Ok(HostConfig {
+            mounts,
+            binds,
+            tmpfs,
+            group_add: container.groups,
+            readonly_rootfs: container.read_only,
+            init: container.init,
+            sysctls: container.sysctls,
+            cap_add: container.capability_add,
+            cap_drop: container.capability_drop,
+            ulimits: container.ulimits,
+            oom_score_adj: container.oom_score_adj,
+            security_opt: self.security_options().await?,
+            log_config: self.log_config(),
+            ..limits(resources, cores)
+        })
     }
 
     async fn security_options(&self) -> Result<Vec<String>, RuntimeError> {
-        let privileges = &self.options.container.privileges;
-        let mut options = privileges.security_options();
-        let Some(profile) = privileges.seccomp_profile() else {
+        let privileges = self.container.privileges.clone().unwrap_or_default();
+        let mut options = security_options(&privileges);
+        let Some(profile) = seccomp_profile(&privileges) else {
             return Ok(options);
         };
 
@@ -123,48 +125,33 @@ impl CreateRequest<'_> {
         Ok(options)
     }
 
-    fn log_config(&self) -> Value {
-        let driver = &self.options.log_driver;
+    fn log_config(&self) -> LogConfig {
+        let driver = self.launch.spec.log_driver.clone().unwrap_or_default();
 
         // Podman has only one driver that writes a file.
         let name = match driver.name.as_str() {
             "local" if self.engine.is_podman() => "json-file",
             name => name,
         };
-        json!({"Type": name, "Config": driver.options})
+        LogConfig {
+            driver: name.to_owned(),
+            options: driver.options,
+            ..LogConfig::default()
+        }
     }
 
     /// The engine's CPU count, for capping the limit. The request is skipped if the limit is at
     /// most one CPU.
-    async fn cores(&self) -> Result<i64, RuntimeError> {
-        #[derive(Deserialize)]
-        struct Host {
-            #[serde(rename = "NCPU")]
-            cores: i64,
-        }
-
-        if self.options.resources.limits.nano_cpus <= ONE_CORE {
+    async fn cores(&self, resources: &Resources) -> Result<i64, RuntimeError> {
+        if resources
+            .limits
+            .as_ref()
+            .is_none_or(|limits| limits.nano_cpus <= ONE_CORE)
+        {
             return Ok(1);
         }
-        let host = self.engine.client.get("/info").parse::<Host>().await;
-        Ok(host.map_err(engine_error("count the processors"))?.cores)
-    }
-}
-
-impl CreateBody {
-    /// Makes the container join the network namespace of another one.
-    pub(super) fn set_network_of(&mut self, container: &str) {
-        let mode = format!("container:{container}");
-        self.host_config
-            .insert("NetworkMode".to_owned(), mode.into());
-    }
-}
-
-impl From<CreateBody> for Value {
-    fn from(mut body: CreateBody) -> Self {
-        let host_config = body.host_config.into();
-        body.config.insert("HostConfig".to_owned(), host_config);
-        body.config.into()
+        let host = self.engine.client.get("/info").parse::<SystemInfo>().await;
+        Ok(host.map_err(engine_error("count the processors"))?.cpus)
     }
 }
 
@@ -175,8 +162,8 @@ pub(super) fn fixed_hostname(launch: &LaunchSpec) -> Option<&str> {
     (is_specified || launch.host_network).then_some(&launch.hostname)
 }
 
-fn limits(resources: &Resources, cores: i64) -> Map<String, Value> {
-    let limits = &resources.limits;
+fn limits(resources: Resources, cores: i64) -> HostConfig {
+    let limits = resources.limits.unwrap_or_default();
 
     // The engine's limit is for memory and swap together.
     let memory_and_swap = resources.swap_bytes.map(|swap| match swap {
@@ -184,30 +171,23 @@ fn limits(resources: &Resources, cores: i64) -> Map<String, Value> {
         _ => limits.memory_bytes.saturating_add(swap),
     });
 
-    fields(json!({
-        "Memory": limits.memory_bytes,
-        "MemorySwap": memory_and_swap,
-        "MemorySwappiness": resources.memory_swappiness.filter(|value| *value >= 0),
+    HostConfig {
+        memory: limits.memory_bytes,
+        memory_swap: memory_and_swap.unwrap_or(0),
+        memory_swappiness: resources.memory_swappiness.filter(|value| *value >= 0),
         // Docker rejects a limit above the CPU count.
-        "NanoCpus": limits.nano_cpus.min(cores.saturating_mul(ONE_CORE)),
-        "PidsLimit": Some(limits.pids).filter(|pids| *pids > 0),
-    }))
-}
-
-fn fields(mut object: Value) -> Map<String, Value> {
-    remove_nulls(&mut object);
-    object.as_object().cloned().unwrap_or_default()
-}
-
-/// Omits an empty list, which would override the image's or engine's default.
-fn non_empty<T>(items: &[T]) -> Option<&[T]> {
-    (!items.is_empty()).then_some(items)
+        nano_cpus: limits.nano_cpus.min(cores.saturating_mul(ONE_CORE)),
+        pids_limit: Some(limits.pids).filter(|pids| *pids > 0),
+        ..HostConfig::default()
+    }
 }
 
 const ONE_CORE: i64 = 1_000_000_000;
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -217,10 +197,10 @@ mod tests {
             "SwapBytes": 20,
             "MemorySwappiness": -1,
         });
-        let limits = limits(&serde_json::from_value(resources).unwrap(), 2);
+        let limits = limits(serde_json::from_value(resources).unwrap(), 2);
 
         let expected =
             json!({"NanoCpus": 2 * ONE_CORE, "Memory": 100, "MemorySwap": 120, "PidsLimit": 7});
-        assert_eq!(Value::from(limits), expected);
+        assert_eq!(limits, serde_json::from_value(expected).unwrap());
     }
 }

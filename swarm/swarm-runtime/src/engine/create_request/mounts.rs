@@ -6,17 +6,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde::Deserialize;
-use serde_json::{Value, json};
+use swarm_api::{Image, Volume};
 use swarm_io::{blocking, engine::ApiVersion, socket_paths::cleaned};
+use swarm_state::spec::{Driver, Mount, MountKind, Rest, TmpfsOptions, VolumeOptions};
 
 use crate::engine::{
     create_request::CreateRequest,
     discovery::Engine,
-    images::Image,
     memory_dir::MemoryDir,
-    options::mounts::{Mount, MountKind, TmpfsOptions, VolumeOptions},
-    options::{Driver, require},
+    options::{self, require},
     own_mounts::EtcDir,
     pause_process::API_SOCKET,
 };
@@ -29,7 +27,7 @@ use crate::{
 /// options that the others lack or that Podman ignores.
 #[derive(Debug, Default)]
 pub(in crate::engine) struct HostMounts {
-    pub(in crate::engine) mounts: Vec<Value>,
+    pub(in crate::engine) mounts: Vec<Mount>,
     pub(in crate::engine) binds: Vec<String>,
     pub(in crate::engine) tmpfs: BTreeMap<String, String>,
 }
@@ -65,7 +63,7 @@ impl HostMounts {
         request: &CreateRequest<'_>,
     ) -> Result<Self, RuntimeError> {
         let CreateRequest { engine, task, .. } = *request;
-        let mounts = &request.options.container.mounts;
+        let mounts = &request.container.mounts;
         let files = &request.launch.files;
         let mut result = Self::default();
 
@@ -88,7 +86,7 @@ impl HostMounts {
                     .any(|mount| Path::new(&mount.target) == target);
             if !is_replaced {
                 let source = EtcDir::new(task.dir.path()).path().join(name);
-                let read_only = request.options.container.read_only;
+                let read_only = request.container.read_only;
                 result.add_own_file(engine, &source, &target, read_only);
             }
         }
@@ -115,22 +113,21 @@ impl HostMounts {
             }
             Some(MountKind::Volume) => self.add_volume(request, mount).await?,
             Some(MountKind::Tmpfs) => self.add_tmpfs(engine, mount),
-            Some(MountKind::Image) => self.mounts.push(json!({
-                "Type": "image",
-                "Source": mount.source,
-                "Target": mount.target,
-                "ReadOnly": mount.read_only,
-                "ImageOptions": mount.image_options,
-            })),
-            None => mount.check()?,
+            Some(MountKind::Image) => self.mounts.push(Mount {
+                type_name: "image".to_owned(),
+                ..mount.clone()
+            }),
+            None => options::mounts::check(mount)?,
         }
         Ok(())
     }
 
     async fn add_bind(&mut self, mount: &Mount) -> Result<(), RuntimeError> {
         // Create the source ourselves, because engines before API 1.42 ignore this option.
-        let options = mount.bind_options.as_ref();
-        if options.is_some_and(|options| options.create_mountpoint) {
+        let mut bind_options = mount.bind_options.clone();
+        if let Some(options) = &mut bind_options
+            && std::mem::take(&mut options.create_mountpoint)
+        {
             // The path is user-supplied and may be on a slow network file system.
             let source = PathBuf::from(&mount.source);
             let created = blocking(move || {
@@ -144,13 +141,10 @@ impl HostMounts {
                 .map_err(system_error("source of a bind mount"))?;
         }
 
-        self.mounts.push(json!({
-            "Type": "bind",
-            "Source": mount.source,
-            "Target": mount.target,
-            "ReadOnly": mount.read_only,
-            "BindOptions": options,
-        }));
+        self.mounts.push(Mount {
+            bind_options,
+            ..Mount::bind(&mount.source, &mount.target, mount.read_only)
+        });
         Ok(())
     }
 
@@ -162,7 +156,6 @@ impl HostMounts {
         let engine = request.engine;
         let defaults = VolumeOptions::default();
         let options = mount.volume_options.as_ref().unwrap_or(&defaults);
-        let driver = &options.driver_config;
 
         // Podman ignores `VolumeOptions`, so it needs a name for an anonymous volume.
         let name = if mount.source.is_empty() && engine.is_podman() {
@@ -182,20 +175,19 @@ impl HostMounts {
             return Ok(());
         }
 
-        let has_driver = !driver.name.is_empty() || !driver.options.is_empty();
-        let driver = json!({"Name": driver.name, "Options": driver.options});
-        self.mounts.push(json!({
-            "Type": "volume",
-            "Source": name,
-            "Target": mount.target,
-            "ReadOnly": mount.read_only,
-            "VolumeOptions": {
-                "NoCopy": options.no_copy,
-                "Labels": options.labels,
-                "Subpath": options.subpath,
-                "DriverConfig": has_driver.then_some(driver),
-            },
-        }));
+        // Without the client's spelling, an empty `DriverConfig` is left out.
+        let options = VolumeOptions {
+            rest: Rest::default(),
+            ..options.clone()
+        };
+        self.mounts.push(Mount {
+            type_name: "volume".to_owned(),
+            source: name,
+            target: mount.target.clone(),
+            read_only: mount.read_only,
+            volume_options: Some(options),
+            ..Mount::default()
+        });
         Ok(())
     }
 
@@ -230,9 +222,7 @@ impl HostMounts {
 
         // `Binds` is colon-separated, so such a path has to go in `Mounts`.
         if source.contains(':') || target.contains(':') {
-            let mount =
-                json!({"Type": "bind", "Source": source, "Target": target, "ReadOnly": read_only});
-            return self.mounts.push(mount);
+            return self.mounts.push(Mount::bind(&source, &target, read_only));
         }
 
         // `z` relabels the file so that SELinux lets containers read it. `exec` is needed because a
@@ -262,9 +252,13 @@ pub(in crate::engine) async fn missing_volumes(engine: &Engine, mounts: &[Mount]
 /// The paths of the anonymous volumes that the image adds, where the service mounts nothing else.
 pub(in crate::engine) fn image_volumes(image: &Image, mounts: &[Mount]) -> Vec<String> {
     let targets: Vec<PathBuf> = mounts.iter().map(|mount| cleaned(&mount.target)).collect();
-    let mut paths = image.volumes();
-    paths.retain(|path| !targets.contains(&cleaned(path)));
-    paths
+    image
+        .config
+        .volumes
+        .keys()
+        .map(|path| format!("/{}", path.trim_start_matches('/')))
+        .filter(|path| !targets.contains(&cleaned(path)))
+        .collect()
 }
 
 /// Creates a volume, or checks that an existing one matches. Docker would silently reuse a volume
@@ -280,78 +274,69 @@ async fn create_volume(
 
     let existing = client.get(&path).find::<Volume>().await;
     if let Some(existing) = existing.map_err(engine_error("inspect a volume"))? {
-        return existing.check(name, wanted);
+        return check_volume(existing, name, wanted);
     }
 
-    let body = json!({
-        "Name": name,
-        "Driver": wanted.name,
-        "DriverOpts": wanted.options,
-        "Labels": options.labels,
-    });
+    let body = Volume {
+        name: name.to_owned(),
+        driver: wanted.name.clone(),
+        driver_opts: wanted.options.clone(),
+        labels: options.labels.clone(),
+        ..Volume::default()
+    };
     let Err(error) = client.post("/volumes/create").json(&body).send().await else {
         return Ok(());
     };
 
     // Podman fails if another task created the volume in the meantime.
     match client.get(&path).parse::<Volume>().await {
-        Ok(existing) => existing.check(name, wanted),
+        Ok(existing) => check_volume(existing, name, wanted),
         Err(_) => Err(engine_error("create a volume")(error)),
     }
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Volume {
-    driver: String,
-    options: Option<BTreeMap<String, String>>,
-}
+/// Checks the volume against the service's driver and options. Leaving either unspecified
+/// accepts anything.
+fn check_volume(volume: Volume, name: &str, wanted: &Driver) -> Result<(), RuntimeError> {
+    // Podman duplicates parts of the `o` option under its own keys.
+    let mut options = volume.options;
+    options
+        .retain(|key, _| wanted.options.contains_key(key) || !PODMAN_KEYS.contains(&key.as_str()));
 
-impl Volume {
-    /// Checks the volume against the service's driver and options. Leaving either unspecified
-    /// accepts anything.
-    fn check(self, name: &str, wanted: &Driver) -> Result<(), RuntimeError> {
-        // Podman duplicates parts of the `o` option under its own keys.
-        let mut options = self.options.unwrap_or_default();
-        options.retain(|key, _| {
-            wanted.options.contains_key(key) || !PODMAN_KEYS.contains(&key.as_str())
-        });
+    let driver = short_name(&volume.driver);
+    let wanted_driver = match short_name(&wanted.name) {
+        "" => driver,
+        other => other,
+    };
 
-        let driver = short_name(&self.driver);
-        let wanted_driver = match short_name(&wanted.name) {
-            "" => driver,
-            other => other,
-        };
-
-        // A plugin's volume may be shared by all nodes, but only the engine that created it has its
-        // options. Just warn, so that whether a task starts does not depend on the node that it
-        // lands on.
-        let has_other_options = !wanted.options.is_empty() && wanted.options != options;
-        if driver == wanted_driver && driver != "local" {
-            if has_other_options && !options.is_empty() {
-                // Log only the keys, since any value could be a credential.
-                tracing::warn!(
-                    volume = name,
-                    existing = ?options.keys(),
-                    specified = ?wanted.options.keys(),
-                    "the volume already exists with different options, which stay in effect"
-                );
-            }
-            return Ok(());
+    // A plugin's volume may be shared by all nodes, but only the engine that created it has its
+    // options. Just warn, so that whether a task starts does not depend on the node that it
+    // lands on.
+    let has_other_options = !wanted.options.is_empty() && wanted.options != options;
+    if driver == wanted_driver && driver != "local" {
+        if has_other_options && !options.is_empty() {
+            // Log only the keys, since any value could be a credential.
+            tracing::warn!(
+                volume = name,
+                existing = ?options.keys(),
+                specified = ?wanted.options.keys(),
+                "the volume already exists with different options, which stay in effect"
+            );
         }
+        return Ok(());
+    }
 
-        // We cannot know who else needs the volume's data, so the message never suggests removing it.
-        require(
-            driver == wanted_driver && !has_other_options,
-            format!(
-                "volume {name} exists on this node with {}, but the service specifies {}; \
+    // We cannot know who else needs the volume's data, so the message never suggests removing it.
+    require(
+        driver == wanted_driver && !has_other_options,
+        format!(
+            "volume {name} exists on this node with {}, but the service specifies {}; \
                  specify the same driver and options to keep using its data, or use another name \
                  for a new volume",
-                describe(driver, &options),
-                describe(wanted_driver, &wanted.options),
-            ),
-        )
-    }
+            describe(driver, &options),
+            describe(wanted_driver, &wanted.options),
+        ),
+    )
 }
 
 const PODMAN_KEYS: [&str; 5] = ["UID", "GID", "SIZE", "INODES", "NOQUOTA"];
@@ -414,9 +399,10 @@ mod tests {
 
             let existing = Volume {
                 driver: driver.to_owned(),
-                options,
+                options: options.unwrap_or_default(),
+                ..Volume::default()
             };
-            let checked = existing.check("data", &wanted);
+            let checked = check_volume(existing, "data", &wanted);
             assert_eq!(checked.is_ok(), is_usable, "{driver}: {checked:?}");
         }
     }

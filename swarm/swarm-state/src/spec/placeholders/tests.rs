@@ -189,7 +189,7 @@ fn host_names_and_mounts_are_templates() {
 
     values(&Labels::new()).expand(&mut spec).unwrap();
     assert_eq!(spec.hostname, "02");
-    assert_eq!(spec.extra["Mounts"], mount("02"));
+    assert_eq!(serde_json::to_value(spec.mounts).unwrap(), mount("02"));
 
     assert!(
         values(&Labels::new())

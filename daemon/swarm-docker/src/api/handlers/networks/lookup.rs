@@ -1,16 +1,15 @@
 //! The networks of the swarm and of this node, by name or ID.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
+use swarm_api::NetworkView;
 use swarm_state::NetworkId;
 use swarm_state::object::EngineNetwork;
-use swarm_state::spec::{Labels, NetworkTarget};
+use swarm_state::spec::{IpamConfig, Labels, NetworkTarget};
 
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
-use crate::api::view::{NetworkView, SubnetView};
 
 /// Returns this node's local networks plus the swarm's. A worker only knows the swarm networks that it uses.
 pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
@@ -149,11 +148,10 @@ fn local_network(app: &AppState, name: &str, driver: &str) -> NetworkView {
 /// The gateway bridge; `subnet` contains its address.
 fn gateway_bridge(app: &AppState, subnet: Ipv4Net) -> NetworkView {
     let mut bridge = local_network(app, GATEWAY_BRIDGE, "bridge");
-    bridge.ipam.config.push(SubnetView {
-        subnet: subnet.trunc().into(),
-        ip_range: None,
-        gateway: Some(subnet.addr().into()),
-        auxiliary_addresses: BTreeMap::new(),
+    bridge.ipam.config.push(IpamConfig {
+        subnet: subnet.trunc().to_string(),
+        gateway: subnet.addr().to_string(),
+        ..IpamConfig::default()
     });
     bridge.options = gateway_options();
     bridge

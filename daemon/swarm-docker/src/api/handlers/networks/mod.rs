@@ -4,6 +4,7 @@ mod gateway;
 pub(crate) mod lookup;
 
 use std::borrow::Borrow;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::Json;
@@ -11,20 +12,20 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use overlay_core::mtu;
 use overlay_core::wire::IpVersion;
-use serde::{Deserialize, Serialize};
+use swarm_api::{
+    ConnectRequest, ContainerView, NetworkResponse, NetworkStatusView, NetworkView, NetworksPruned,
+    PeerView, assigned_network_services, network_services, sha256_hex,
+};
+use swarm_node::{MacAddr, unstable::GatewayEndpoint};
 use swarm_state::spec::{
     IpamConfig, NETWORK_OPTIONS, NetworkSpec, NetworkTarget, PolicyDefault, max_mtu,
 };
-use swarm_state::{NetworkId, Operation, RequestErrorKind};
+use swarm_state::{NetworkId, Operation, RequestErrorKind, Timestamp};
 
 use crate::api::app::{AppState, warning};
 use crate::api::error::{ApiError, truncated};
 use crate::api::extract::{Body, Params, Spec};
 use crate::api::filters::Filters;
-use crate::api::handlers::swarm::nullable;
-use crate::api::view::{
-    NetworkStatusView, NetworkView, PeerView, assigned_network_services, network_services,
-};
 use crate::clock;
 
 pub(crate) use lookup::service_network;
@@ -50,7 +51,7 @@ pub(crate) async fn list(
         filters.exact("driver", &network.driver)
             && filters.substring("id", &network.id)
             && filters.substring("name", &network.name)
-            && filters.exact("scope", network.scope)
+            && filters.exact("scope", &network.scope)
             && filters.exact("type", kind)
             && filters.labels("label", &network.labels)
             && dangling.is_none_or(|wanted| is_dangling(&app, network) == wanted)
@@ -75,7 +76,7 @@ pub(crate) async fn inspect(
 
     if view.name == lookup::GATEWAY_BRIDGE {
         let endpoints = app.node.raw().gateway_endpoints();
-        return Ok(Json(view.with_gateway_endpoints(endpoints)));
+        return Ok(Json(with_gateway_endpoints(view, endpoints)));
     }
 
     // The remaining local networks, whose IDs don't parse, have no details to add.
@@ -89,14 +90,15 @@ pub(crate) async fn inspect(
 pub(crate) async fn create(
     State(app): State<AppState>,
     Spec(spec): Spec<NetworkSpec>,
-) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
+) -> Result<(StatusCode, Json<NetworkResponse>), ApiError> {
     // As in Docker, creating this bridge by hand is how an operator chooses its subnet. It is local to the node, so
     // nothing is proposed to the managers.
     if spec.name == lookup::GATEWAY_BRIDGE && matches!(spec.driver.as_str(), "" | "bridge") {
         let id = gateway::create(&app, &spec).await?;
-        let created = CreateResponse {
+        let created = NetworkResponse {
             id,
             warning: String::new(),
+            ..NetworkResponse::default()
         };
         return Ok((StatusCode::CREATED, Json(created)));
     }
@@ -105,9 +107,10 @@ pub(crate) async fn create(
     let id = NetworkId::from_random(rand::random());
     let reply = app.propose(Operation::CreateNetwork { id, spec }).await?;
 
-    let created = CreateResponse {
+    let created = NetworkResponse {
         id: id.to_string(),
         warning: warning(reply).unwrap_or_default(),
+        ..NetworkResponse::default()
     };
     Ok((StatusCode::CREATED, Json(created)))
 }
@@ -185,7 +188,7 @@ pub(crate) async fn grow(
     State(app): State<AppState>,
     Path(term): Path<String>,
     Spec(subnet): Spec<IpamConfig>,
-) -> Result<Json<UpdateResponse>, ApiError> {
+) -> Result<Json<NetworkResponse>, ApiError> {
     let network = lookup::find(lookup::all(&app), &term, "")?;
     let Some(id) = overlay_id(&network) else {
         let text = format!(
@@ -201,8 +204,9 @@ pub(crate) async fn grow(
             subnet: Box::new(subnet),
         })
         .await?;
-    Ok(Json(UpdateResponse {
+    Ok(Json(NetworkResponse {
         warning: warning(reply).unwrap_or_default(),
+        ..NetworkResponse::default()
     }))
 }
 
@@ -212,7 +216,7 @@ pub(crate) async fn set_default(
     State(app): State<AppState>,
     Path(term): Path<String>,
     Body(body): Body<serde_json::Value>,
-) -> Result<Json<UpdateResponse>, ApiError> {
+) -> Result<Json<NetworkResponse>, ApiError> {
     let Some(&default) = PolicyDefault::ALL
         .iter()
         .find(|default| body == default.as_str())
@@ -233,8 +237,9 @@ pub(crate) async fn set_default(
     let reply = app
         .propose(Operation::SetPolicyDefault { id, default })
         .await?;
-    Ok(Json(UpdateResponse {
+    Ok(Json(NetworkResponse {
         warning: warning(reply).unwrap_or_default(),
+        ..NetworkResponse::default()
     }))
 }
 
@@ -243,7 +248,7 @@ pub(crate) async fn set_default(
 pub(crate) async fn prune(
     State(app): State<AppState>,
     params: Params,
-) -> Result<Json<PruneResponse>, ApiError> {
+) -> Result<Json<NetworksPruned>, ApiError> {
     let filters = params.filters(&["label", "label!", "until"])?;
 
     let is_manager = app.node.status().role == Some(swarm_node::Role::Manager);
@@ -252,7 +257,10 @@ pub(crate) async fn prune(
     } else {
         None
     };
-    Ok(Json(PruneResponse { networks_deleted }))
+    Ok(Json(NetworksPruned {
+        networks_deleted: networks_deleted.unwrap_or_default(),
+        ..NetworksPruned::default()
+    }))
 }
 
 /// `docker network connect` on a node without a container engine, where it can only fail.
@@ -319,7 +327,8 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
         .into_iter()
         .map(|peer| PeerView {
             name: peer.name,
-            ip: peer.addr,
+            ip: peer.addr.to_string(),
+            ..PeerView::default()
         })
         .collect();
     view
@@ -399,20 +408,14 @@ fn check_is_manager(app: &AppState) -> Result<(), ApiError> {
 
 /// Removes the fields that describe the request rather than the network, so that they are not stored.
 fn remove_request_fields(spec: &mut NetworkSpec) -> Result<(), ApiError> {
-    spec.extra.remove("CheckDuplicate");
-    let config_only = spec
-        .extra
-        .remove("ConfigOnly")
-        .is_some_and(|value| value == true);
-    if config_only {
+    spec.check_duplicate = false;
+    if spec.config_only.take() == Some(true) {
         return Err(ApiError::bad_request(
             "a configuration-only network belongs to the engine of one node; leave out --driver and --scope",
         ));
     }
 
-    if spec.config_from().is_none() {
-        spec.extra.remove("ConfigFrom");
-    } else if !spec.is_of_engine() {
+    if spec.config_from().is_some() && !spec.is_of_engine() {
         return Err(ApiError::unimplemented(
             "an overlay network has the same configuration on all nodes; leave out --config-from",
         ));
@@ -473,7 +476,8 @@ async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<S
 
     let mut unused = lookup::all(app);
     unused.retain(|network| {
-        let is_old_enough = until.is_none_or(|until| network.created < until);
+        let created = network.created.parse::<Timestamp>();
+        let is_old_enough = until.is_none_or(|until| created.is_ok_and(|created| created < until));
         is_old_enough && filters.selects_for_prune(&network.labels) && is_dangling(app, network)
     });
 
@@ -506,6 +510,28 @@ pub(crate) fn incomplete_prune(mut error: ApiError, deleted: &[impl Borrow<str>]
     error
 }
 
+/// Adds the tasks on the gateway bridge, by their IDs.
+fn with_gateway_endpoints(mut bridge: NetworkView, endpoints: Vec<GatewayEndpoint>) -> NetworkView {
+    let containers = bridge.containers.get_or_insert_default();
+
+    for endpoint in endpoints {
+        let Some(&IpAddr::V4(ipv4)) = endpoint.addresses.first() else {
+            continue;
+        };
+        let ipv6 = endpoint.addresses.get(1);
+        let view = ContainerView {
+            endpoint_id: sha256_hex(&[endpoint.name.as_bytes(), bridge.id.as_bytes()]),
+            mac_address: MacAddr::from_ipv4(ipv4).to_string(),
+            ipv4_address: format!("{ipv4}/32"),
+            ipv6_address: ipv6.map(|addr| format!("{addr}/128")).unwrap_or_default(),
+            name: endpoint.name,
+            ..ContainerView::default()
+        };
+        containers.insert(endpoint.task.to_string(), view);
+    }
+    bridge
+}
+
 /// Errors that mean a network came back into use, or was removed, after we found it unused.
 const CHANGED_SINCE_CHECK: [RequestErrorKind; 2] = [
     RequestErrorKind::FailedPrecondition,
@@ -527,37 +553,6 @@ fn is_dangling(app: &AppState, network: &NetworkView) -> bool {
 
 fn no_container(body: &ConnectRequest) -> ApiError {
     ApiError::not_found(format!("No such container: {}", truncated(&body.container)))
-}
-
-/// The body of requests to [`connect`] and [`disconnect`].
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct ConnectRequest {
-    #[serde(deserialize_with = "nullable")]
-    container: String,
-}
-
-/// The response from [`grow`] and [`set_default`].
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct UpdateResponse {
-    /// Describes any correction made to the request, such as clearing host bits.
-    warning: String,
-}
-
-/// The response from [`create`].
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct CreateResponse {
-    id: String,
-    warning: String,
-}
-
-/// The response from [`prune`].
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct PruneResponse {
-    networks_deleted: Option<Vec<String>>,
 }
 
 const NOT_ON_WORKERS: &str = "Cannot create a multi-host network from a worker node. Please create the network from a manager node.";

@@ -1,57 +1,14 @@
-//! Edits and compares specifications as JSON, so that fields unknown to us are carried along.
+//! Compares specifications as JSON, so that fields unknown to us count too.
 
 use std::collections::BTreeSet;
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
-
-/// The value at a JSON pointer, or `Null`.
-pub(super) fn at<'a>(value: &'a Value, pointer: &str) -> &'a Value {
-    value.pointer(pointer).unwrap_or(&Value::Null)
-}
-
-pub(super) fn entries<'a>(
-    value: &'a Value,
-    pointer: &str,
-) -> impl Iterator<Item = (&'a String, &'a Value)> + use<'a> {
-    at(value, pointer).as_object().into_iter().flatten()
-}
-
-pub(super) fn items_mut<'a>(value: &'a mut Value, pointer: &str) -> &'a mut [Value] {
-    let list = value.pointer_mut(pointer).and_then(Value::as_array_mut);
-    list.map(Vec::as_mut_slice).unwrap_or_default()
-}
-
-/// The object at a JSON pointer, which is created if necessary.
-pub(super) fn object_mut<'a>(value: &'a mut Value, pointer: &str) -> &'a mut Map<String, Value> {
-    let value = match pointer.rsplit_once('/') {
-        Some((parent, key)) => object_mut(value, parent).entry(key).or_insert(Value::Null),
-        None => value,
-    };
-    if !value.is_object() {
-        *value = json!({});
-    }
-    value.as_object_mut().expect("it was made an object")
-}
-
-pub(super) fn set(value: &mut Value, pointer: &str, new: impl Into<Value>) {
-    let (parent, key) = pointer
-        .rsplit_once('/')
-        .expect("pointers begin with a slash");
-    object_mut(value, parent).insert(key.to_owned(), new.into());
-}
-
-/// Copies the named fields that an object has.
-pub(super) fn pick(value: &Value, keys: &[&str]) -> Value {
-    entries(value, "")
-        .filter(|(key, _)| keys.contains(&key.as_str()))
-        .map(|(key, value)| (key.clone(), value.clone()))
-        .collect()
-}
 
 /// Names the first field in which two specifications differ, ignoring defaults. It never returns a
 /// value, because that could be a password.
-pub(super) fn difference(a: &Value, b: &Value) -> Option<String> {
-    difference_at("", a, b).map(|path| path.trim_start_matches('.').to_owned())
+pub(super) fn difference(a: &impl Serialize, b: &impl Serialize) -> Option<String> {
+    difference_at("", &json!(a), &json!(b)).map(|path| path.trim_start_matches('.').to_owned())
 }
 
 fn difference_at(path: &str, a: &Value, b: &Value) -> Option<String> {
@@ -60,9 +17,10 @@ fn difference_at(path: &str, a: &Value, b: &Value) -> Option<String> {
         let is_presence_significant = [".Labels", ".Options", ".Mode"]
             .iter()
             .any(|end| path.ends_with(end));
-        let keys: BTreeSet<&String> = entries(a, "")
-            .chain(entries(b, ""))
-            .map(|(key, _)| key)
+        let keys: BTreeSet<&String> = [a, b]
+            .into_iter()
+            .filter_map(Value::as_object)
+            .flat_map(Map::keys)
             .collect();
         return keys.into_iter().find_map(|key| {
             let path = format!("{path}.{key}");

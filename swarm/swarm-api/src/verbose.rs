@@ -3,48 +3,33 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use serde::Serialize;
 use swarm_state::object::{AttachmentGrant, Network, Task, TaskState};
-use swarm_state::spec::PortConfig;
-use swarm_state::{Assignment, NetworkId, NodeId, ServiceTask, State};
+use swarm_state::spec::{Labels, PortConfig};
+use swarm_state::{Assignment, NetworkId, NodeId, ServiceTask, State, api_objects};
 
-use super::node_attachment::node_attachment;
-use super::or_empty;
-use crate::api::app::sha256_hex;
+use crate::common::{or_empty, sha256_hex};
+use crate::node_attachment::node_attachment;
 
-/// A service in a network.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct NetworkServiceView {
-    #[serde(rename = "VIP", serialize_with = "or_empty")]
-    pub vip: Option<IpAddr>,
-    pub ports: Vec<String>,
-    #[serde(rename = "LocalLBIndex")]
-    pub local_lb_index: u32,
-    pub tasks: Vec<BackendView>,
-}
+api_objects! {
+    /// A service in a network.
+    pub struct NetworkServiceView {
+        vip: String = "VIP" or Zero,
+        ports: Vec<String> = "Ports" or Zero,
+        local_lb_index: i64 = "LocalLBIndex" or Zero,
+        tasks: Vec<BackendView> = "Tasks" or Zero,
+    }
 
-/// A task of a service, or a node's own endpoint.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct BackendView {
-    pub name: String,
-    #[serde(rename = "EndpointID")]
-    pub endpoint_id: String,
-    #[serde(rename = "EndpointIP")]
-    pub endpoint_ip: IpAddr,
-    pub info: InfoView,
-}
-
-/// Location of a [`BackendView`].
-#[derive(Clone, Debug, Serialize)]
-pub struct InfoView {
-    #[serde(rename = "Host IP", serialize_with = "or_empty")]
-    pub host_ip: Option<IpAddr>,
+    /// A task of a service, or a node's own endpoint.
+    pub struct BackendView {
+        name: String = "Name" or Zero,
+        endpoint_id: String = "EndpointID" or Zero,
+        endpoint_ip: String = "EndpointIP" or Zero,
+        info: Labels = "Info" or Zero,
+    }
 }
 
 /// Returns the services of a network by name. The nodes' own endpoints have an empty name.
-pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, NetworkServiceView> {
+pub fn network_services(state: &State, network: &Network) -> BTreeMap<String, NetworkServiceView> {
     let mut all: BTreeMap<String, NetworkServiceView> = BTreeMap::new();
     for service in state.services().values() {
         let mut tasks: Vec<BackendView> = state
@@ -58,10 +43,10 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
         let vip = service.virtual_ip(network.id);
         if vip.is_some() || !tasks.is_empty() {
             let view = NetworkServiceView {
-                vip: vip.map(|vip| vip.addr()),
+                vip: or_empty(vip.map(|vip| vip.addr())),
                 ports: ports(&service.endpoint.ports, network.is_ingress()),
-                local_lb_index: 0,
                 tasks,
+                ..NetworkServiceView::default()
             };
             all.insert(service.spec.name.clone(), view);
         }
@@ -72,10 +57,8 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
         .keys()
         .filter_map(|node| node_backend(state, network, *node));
     let nodes = NetworkServiceView {
-        vip: None,
-        ports: Vec::new(),
-        local_lb_index: 0,
         tasks: backends.collect(),
+        ..NetworkServiceView::default()
     };
     if !nodes.tasks.is_empty() {
         all.insert(String::new(), nodes);
@@ -84,9 +67,9 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
     all
 }
 
-/// Like [`services`], but for a worker, which doesn't know the states of remote tasks and so lists all
+/// Like [`network_services`], but for a worker, which doesn't know the states of remote tasks and so lists all
 /// unfinished ones.
-pub(crate) fn assigned_services(
+pub fn assigned_network_services(
     assignment: &Assignment,
     network: NetworkId,
 ) -> BTreeMap<String, NetworkServiceView> {
@@ -109,10 +92,10 @@ pub(crate) fn assigned_services(
             .find(|vip| vip.network == network);
         if !service.is_removed && (vip.is_some() || !tasks.is_empty()) {
             let view = NetworkServiceView {
-                vip: vip.map(|vip| vip.addr.addr()),
+                vip: or_empty(vip.map(|vip| vip.addr.addr())),
                 ports: ports(&service.ports, is_ingress),
-                local_lb_index: 0,
                 tasks,
+                ..NetworkServiceView::default()
             };
             all.insert(service.name.clone(), view);
         }
@@ -135,10 +118,9 @@ fn assigned_backend(
     Some(BackendView {
         endpoint_id: sha256_hex(&[name.as_bytes(), network.as_str().as_bytes()]),
         name,
-        endpoint_ip: attachment.addresses.first()?.addr(),
-        info: InfoView {
-            host_ip: node.data_path_addr.or(node.addr),
-        },
+        endpoint_ip: attachment.addresses.first()?.addr().to_string(),
+        info: location(node.data_path_addr.or(node.addr)),
+        ..BackendView::default()
     })
 }
 
@@ -152,10 +134,9 @@ fn backend(state: &State, network: &Network, task: &Task) -> Option<BackendView>
     Some(BackendView {
         endpoint_id: sha256_hex(&[name.as_bytes(), network.id.as_str().as_bytes()]),
         name,
-        endpoint_ip: addr.addr(),
-        info: InfoView {
-            host_ip: underlay_address(state, task.node_id?),
-        },
+        endpoint_ip: addr.addr().to_string(),
+        info: location(underlay_address(state, task.node_id?)),
+        ..BackendView::default()
     })
 }
 
@@ -169,10 +150,9 @@ fn member_backend(
     Some(BackendView {
         endpoint_id: sha256_hex(&[member.name.as_bytes(), network.id.as_str().as_bytes()]),
         name: member.name.clone(),
-        endpoint_ip: addr.addr(),
-        info: InfoView {
-            host_ip: underlay_address(state, member.node_id),
-        },
+        endpoint_ip: addr.addr().to_string(),
+        info: location(underlay_address(state, member.node_id)),
+        ..BackendView::default()
     })
 }
 
@@ -190,10 +170,9 @@ fn node_backend(state: &State, network: &Network, node: NodeId) -> Option<Backen
             network.id.as_str().as_bytes(),
         ]),
         name,
-        endpoint_ip: addr,
-        info: InfoView {
-            host_ip: underlay_address(state, node),
-        },
+        endpoint_ip: addr.to_string(),
+        info: location(underlay_address(state, node)),
+        ..BackendView::default()
     })
 }
 
@@ -219,18 +198,17 @@ fn ports(published: &[PortConfig], is_ingress: bool) -> Vec<String> {
         .collect()
 }
 
+fn location(host: Option<IpAddr>) -> Labels {
+    Labels::from([("Host IP".to_owned(), or_empty(host))])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn an_absent_vip_is_a_text_that_go_can_parse() {
-        let view = NetworkServiceView {
-            vip: None,
-            ports: Vec::new(),
-            local_lb_index: 0,
-            tasks: Vec::new(),
-        };
+        let view = NetworkServiceView::default();
         assert_eq!(serde_json::to_value(view).unwrap()["VIP"], "");
     }
 }

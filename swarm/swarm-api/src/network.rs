@@ -4,103 +4,70 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay_core::MacAddr;
 use overlay_ipam::Subnet;
-use serde::Serialize;
-use swarm_node::unstable::GatewayEndpoint;
 use swarm_state::object::{AttachmentGrant, EngineNetwork, Network, NetworkAttachment, Task};
-use swarm_state::spec::{IpamConfig, Labels};
-use swarm_state::{AssignedNetwork, Assignment, NetworkId, NodeId, State, Timestamp};
+use swarm_state::spec::{ConfigFrom, IpamConfig, IpamSpec, Labels};
+use swarm_state::{AssignedNetwork, Assignment, NetworkId, NodeId, State, Timestamp, api_objects};
 
-use super::ipam::NetworkStatusView;
-use super::node_attachment::node_attachment;
-use super::or_empty;
-use super::verbose::NetworkServiceView;
-use crate::api::app::sha256_hex;
+use crate::common::{or_empty, sha256_hex};
+use crate::ipam::NetworkStatusView;
+use crate::node_attachment::node_attachment;
+use crate::verbose::NetworkServiceView;
 
-/// A network.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct NetworkView {
-    pub name: String,
-    pub id: String,
-    pub created: Timestamp,
-    pub scope: &'static str,
-    pub driver: String,
-    #[serde(rename = "EnableIPv4")]
-    pub enable_ipv4: bool,
-    #[serde(rename = "EnableIPv6")]
-    pub enable_ipv6: bool,
-    #[serde(rename = "IPAM")]
-    pub ipam: IpamView,
-    pub internal: bool,
-    pub attachable: bool,
-    pub ingress: bool,
-    pub config_from: ConfigFromView,
-    pub config_only: bool,
-    /// This node's endpoints; `None` in lists.
-    pub containers: Option<BTreeMap<String, ContainerView>>,
-    pub options: Labels,
-    pub labels: Labels,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub peers: Vec<PeerView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub services: Option<BTreeMap<String, NetworkServiceView>>,
-    /// `None` in lists, and on workers.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub status: Option<NetworkStatusView>,
-}
+api_objects! {
+    /// A network of the swarm or of an engine.
+    pub struct NetworkView {
+        name: String = "Name" or Zero,
+        id: String = "Id" or Zero,
+        created: String = "Created" or Zero,
+        scope: String = "Scope" or Zero,
+        driver: String = "Driver" or Zero,
+        /// Absent before API 1.47.
+        enable_ipv4: Option<bool> = "EnableIPv4",
+        enable_ipv6: bool = "EnableIPv6" or Zero,
+        ipam: IpamSpec = "IPAM" or Zero,
+        internal: bool = "Internal" or Zero,
+        attachable: bool = "Attachable" or Zero,
+        ingress: bool = "Ingress" or Zero,
+        config_from: ConfigFrom = "ConfigFrom" or Zero,
+        config_only: bool = "ConfigOnly" or Zero,
+        /// This node's endpoints; `None` in lists.
+        containers: Option<BTreeMap<String, ContainerView>> = "Containers" or Null,
+        options: Labels = "Options" or Zero,
+        labels: Labels = "Labels" or Zero,
+        peers: Vec<PeerView> = "Peers",
+        services: Option<BTreeMap<String, NetworkServiceView>> = "Services",
+        /// `None` in lists, and on workers.
+        status: Option<NetworkStatusView> = "Status",
+    }
 
-/// Address configuration of a network.
-#[derive(Clone, Debug, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct IpamView {
-    pub driver: String,
-    pub options: Option<Labels>,
-    pub config: Vec<SubnetView>,
-}
+    /// An endpoint on this node.
+    pub struct ContainerView {
+        name: String = "Name" or Zero,
+        endpoint_id: String = "EndpointID" or Zero,
+        mac_address: String = "MacAddress" or Zero,
+        ipv4_address: String = "IPv4Address" or Zero,
+        ipv6_address: String = "IPv6Address" or Zero,
+    }
 
-/// A subnet.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct SubnetView {
-    pub subnet: IpNet,
-    #[serde(rename = "IPRange", skip_serializing_if = "Option::is_none")]
-    pub ip_range: Option<IpNet>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub gateway: Option<IpAddr>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub auxiliary_addresses: BTreeMap<String, IpAddr>,
-}
+    /// A node that takes part in the network.
+    pub struct PeerView {
+        name: String = "Name" or Zero,
+        ip: String = "IP" or Zero,
+    }
 
-/// The configuration-only network that a network is based on.
-#[derive(Clone, Debug, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ConfigFromView {
-    pub network: String,
-}
+    /// The response to creating or changing a network.
+    pub struct NetworkResponse {
+        /// Only for a new network.
+        id: String = "Id",
+        /// Describes any correction made to the request, such as clearing host bits.
+        warning: String = "Warning" or Zero,
+    }
 
-/// An endpoint on this node.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ContainerView {
-    pub name: String,
-    #[serde(rename = "EndpointID")]
-    pub endpoint_id: String,
-    pub mac_address: MacAddr,
-    #[serde(rename = "IPv4Address", serialize_with = "or_empty")]
-    pub ipv4_address: Option<IpNet>,
-    #[serde(rename = "IPv6Address", serialize_with = "or_empty")]
-    pub ipv6_address: Option<IpNet>,
-}
-
-/// A node that takes part in the network.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct PeerView {
-    pub name: String,
-    #[serde(rename = "IP")]
-    pub ip: IpAddr,
+    /// The response to `POST /networks/prune`.
+    pub struct NetworksPruned {
+        networks_deleted: Vec<String> = "NetworksDeleted" or Null,
+    }
 }
 
 impl NetworkView {
@@ -110,26 +77,18 @@ impl NetworkView {
         Self {
             name: spec.name.clone(),
             id: network.id.to_string(),
-            created: network.meta.created_at,
-            scope: "swarm",
+            created: network.meta.created_at.to_string(),
+            scope: "swarm".to_owned(),
             driver: spec.driver.clone(),
-            enable_ipv4: has_v4(&network.subnets),
+            enable_ipv4: Some(has_v4(&network.subnets)),
             enable_ipv6: has_v6(&network.subnets),
-            ipam: IpamView {
-                config: subnets(network),
-                ..IpamView::default_driver()
-            },
+            ipam: default_ipam(subnets(network)),
             internal: spec.internal,
             attachable: spec.attachable,
             ingress: spec.ingress,
-            config_from: ConfigFromView::default(),
-            config_only: false,
-            containers: None,
             options: network.driver_options(),
             labels: spec.labels.clone(),
-            peers: Vec::new(),
-            services: None,
-            status: None,
+            ..Self::default()
         }
     }
 
@@ -138,26 +97,18 @@ impl NetworkView {
         Self {
             name: network.name.clone(),
             id: network.id.to_string(),
-            created: network.created_at,
-            scope: "swarm",
+            created: network.created_at.to_string(),
+            scope: "swarm".to_owned(),
             driver: "overlay".to_owned(),
-            enable_ipv4: has_v4(&network.subnets),
+            enable_ipv4: Some(has_v4(&network.subnets)),
             enable_ipv6: has_v6(&network.subnets),
-            ipam: IpamView {
-                config: network.subnets.iter().map(allocated).collect(),
-                ..IpamView::default_driver()
-            },
+            ipam: default_ipam(network.subnets.iter().map(allocated).collect()),
             internal: network.internal,
             attachable: network.attachable,
             ingress: network.ingress,
-            config_from: ConfigFromView::default(),
-            config_only: false,
-            containers: None,
             options: network.options.clone(),
             labels: network.labels.clone(),
-            peers: Vec::new(),
-            services: None,
-            status: None,
+            ..Self::default()
         }
     }
 
@@ -171,17 +122,15 @@ impl NetworkView {
             .collect();
 
         Self {
-            scope: "swarm",
-            enable_ipv4: spec.enable_ipv4.unwrap_or(true),
+            scope: "swarm".to_owned(),
+            enable_ipv4: Some(spec.enable_ipv4.unwrap_or(true)),
             enable_ipv6: spec.enable_ipv6.unwrap_or(false),
-            ipam: IpamView {
-                config,
-                ..IpamView::default_driver()
-            },
+            ipam: default_ipam(config),
             internal: spec.internal,
             attachable: spec.attachable,
-            config_from: ConfigFromView {
+            config_from: ConfigFrom {
                 network: spec.config_from().unwrap_or_default().to_owned(),
+                ..ConfigFrom::default()
             },
             options: spec.options.clone(),
             labels: spec.labels.clone(),
@@ -194,23 +143,13 @@ impl NetworkView {
         Self {
             name: name.to_owned(),
             id,
-            created,
-            scope: "local",
+            created: created.to_string(),
+            scope: "local".to_owned(),
             driver: driver.to_owned(),
-            enable_ipv4: true,
-            enable_ipv6: false,
-            ipam: IpamView::default_driver(),
-            internal: false,
-            attachable: false,
-            ingress: false,
-            config_from: ConfigFromView::default(),
-            config_only: false,
+            enable_ipv4: Some(true),
+            ipam: default_ipam(Vec::new()),
             containers: Some(BTreeMap::new()),
-            options: Labels::new(),
-            labels: Labels::new(),
-            peers: Vec::new(),
-            services: None,
-            status: None,
+            ..Self::default()
         }
     }
 
@@ -246,27 +185,6 @@ impl NetworkView {
         );
         self.add_attachments(network, assignment.node, attachments);
         self.add_node(network, &assignment.addresses);
-        self
-    }
-
-    /// Adds the tasks on the gateway bridge, by their IDs.
-    #[must_use]
-    pub fn with_gateway_endpoints(mut self, endpoints: Vec<GatewayEndpoint>) -> Self {
-        let containers = self.containers.get_or_insert_default();
-
-        for endpoint in endpoints {
-            let Some(&IpAddr::V4(ipv4)) = endpoint.addresses.first() else {
-                continue;
-            };
-            let view = ContainerView {
-                endpoint_id: sha256_hex(&[endpoint.name.as_bytes(), self.id.as_bytes()]),
-                mac_address: MacAddr::from_ipv4(ipv4),
-                ipv4_address: Some(IpAddr::V4(ipv4).into()),
-                ipv6_address: endpoint.addresses.get(1).copied().map(IpNet::from),
-                name: endpoint.name,
-            };
-            containers.insert(endpoint.task.to_string(), view);
-        }
         self
     }
 
@@ -322,12 +240,11 @@ impl NetworkView {
     }
 }
 
-impl IpamView {
-    fn default_driver() -> Self {
-        Self {
-            driver: "default".to_owned(),
-            ..Self::default()
-        }
+fn default_ipam(config: Vec<IpamConfig>) -> IpamSpec {
+    IpamSpec {
+        driver: "default".to_owned(),
+        config,
+        ..IpamSpec::default()
     }
 }
 
@@ -340,17 +257,18 @@ impl ContainerView {
 
         Self {
             endpoint_id,
-            mac_address: attachment.mac,
-            ipv4_address: ipv4.copied(),
-            ipv6_address: ipv6.copied(),
+            mac_address: attachment.mac.to_string(),
+            ipv4_address: or_empty(ipv4),
+            ipv6_address: or_empty(ipv6),
             name,
+            ..Self::default()
         }
     }
 }
 
 /// Returns the subnets of a network as the user has requested them, with allocated values where the
 /// request has none.
-pub(super) fn subnets(network: &Network) -> Vec<SubnetView> {
+pub(super) fn subnets(network: &Network) -> Vec<IpamConfig> {
     let mut requests = network.spec.subnets().iter();
     let views = network.subnets.iter().map(|subnet| match requests.next() {
         Some(request) => requested(request, subnet),
@@ -361,37 +279,41 @@ pub(super) fn subnets(network: &Network) -> Vec<SubnetView> {
 
 /// Merges a requested subnet with its allocation. The request has been validated, so only empty fields fail
 /// to parse.
-fn requested(request: &IpamConfig, subnet: &Subnet) -> SubnetView {
+fn requested(request: &IpamConfig, subnet: &Subnet) -> IpamConfig {
     // A request such as `0.0.0.0/20` only sets the prefix length.
     let net = request.subnet.parse::<IpNet>().ok();
     let fixed_net = net.filter(|net| !net.network().is_unspecified());
 
     let mut view = as_requested(request, fixed_net.unwrap_or(subnet.net));
-    view.gateway.get_or_insert(subnet.gateway);
+    if view.gateway.is_empty() {
+        view.gateway = subnet.gateway.to_string();
+    }
     view
 }
 
-fn as_requested(request: &IpamConfig, subnet: IpNet) -> SubnetView {
+/// Leaves out what is not an address, because Docker's Go client would fail on the whole response.
+fn as_requested(request: &IpamConfig, subnet: IpNet) -> IpamConfig {
     let auxiliary_addresses = request
         .auxiliary_addresses
         .iter()
-        .filter_map(|(name, addr)| Some((name.clone(), addr.parse().ok()?)))
+        .filter_map(|(name, addr)| Some((name.clone(), addr.parse::<IpAddr>().ok()?.to_string())))
         .collect();
 
-    SubnetView {
-        subnet,
-        ip_range: request.ip_range.parse().ok(),
-        gateway: request.gateway.parse().ok(),
+    IpamConfig {
+        subnet: subnet.to_string(),
+        ip_range: or_empty(request.ip_range.parse::<IpNet>().ok()),
+        gateway: or_empty(request.gateway.parse::<IpAddr>().ok()),
         auxiliary_addresses,
+        ..IpamConfig::default()
     }
 }
 
-fn allocated(subnet: &Subnet) -> SubnetView {
-    SubnetView {
-        subnet: subnet.net,
-        ip_range: subnet.range,
-        gateway: Some(subnet.gateway),
-        auxiliary_addresses: BTreeMap::new(),
+fn allocated(subnet: &Subnet) -> IpamConfig {
+    IpamConfig {
+        subnet: subnet.net.to_string(),
+        ip_range: or_empty(subnet.range),
+        gateway: subnet.gateway.to_string(),
+        ..IpamConfig::default()
     }
 }
 
@@ -399,6 +321,6 @@ fn has_v4(subnets: &[Subnet]) -> bool {
     subnets.iter().any(|subnet| subnet.net.addr().is_ipv4())
 }
 
-fn has_v6(subnets: &[Subnet]) -> bool {
+pub(super) fn has_v6(subnets: &[Subnet]) -> bool {
     subnets.iter().any(|subnet| subnet.net.addr().is_ipv6())
 }

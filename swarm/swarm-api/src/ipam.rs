@@ -5,35 +5,30 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use overlay_ipam::{AddressState, NetworkKey, Owner, OwnerKey};
-use serde::Serialize;
-use swarm_state::{NetworkId, NodeId, State, Timestamp};
+use serde::{Deserialize, Serialize};
+use swarm_state::{NetworkId, NodeId, State, Timestamp, api_objects};
 
-/// Status of a network, as in version 1.52 of the API.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
-pub struct NetworkStatusView {
-    #[serde(rename = "IPAM")]
-    pub ipam: IpamStatusView,
-}
+api_objects! {
+    /// Status of a network, as in version 1.52 of the API.
+    pub struct NetworkStatusView {
+        ipam: IpamStatusView = "IPAM" or Zero,
+    }
 
-/// Address usage of a network.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct IpamStatusView {
-    pub subnets: BTreeMap<IpNet, SubnetStatusView>,
-}
+    /// Address usage of a network.
+    pub struct IpamStatusView {
+        subnets: BTreeMap<String, SubnetStatusView> = "Subnets" or Zero,
+    }
 
-/// Address usage of a subnet. Addresses in quarantine count as used.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
-pub struct SubnetStatusView {
-    #[serde(rename = "IPsInUse")]
-    pub ips_in_use: u64,
-    #[serde(rename = "DynamicIPsAvailable")]
-    pub dynamic_ips_available: u64,
+    /// Address usage of a subnet. Addresses in quarantine count as used.
+    pub struct SubnetStatusView {
+        ips_in_use: u64 = "IPsInUse" or Zero,
+        dynamic_ips_available: u64 = "DynamicIPsAvailable" or Zero,
+    }
 }
 
 /// Result of the audit: numbers of checked objects, inconsistencies, and routes of nodes that
 /// overlap with networks.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct AuditView {
     pub networks: usize,
@@ -46,17 +41,17 @@ pub struct AuditView {
 }
 
 /// Description of an address.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ExplanationView {
     pub address: IpAddr,
     /// Name of the network.
-    #[serde(skip_serializing_if = "String::is_empty")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub network: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub subnet: String,
     pub state: AddressStateView,
-    #[serde(skip_serializing_if = "String::is_empty")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub holder: String,
     /// Creation time of the holder.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,7 +64,7 @@ pub struct ExplanationView {
 }
 
 /// State of an address.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AddressStateView {
     /// Not in any network.
@@ -89,13 +84,16 @@ impl NetworkStatusView {
             let view = SubnetStatusView {
                 ips_in_use: saturating(subnet.unavailable()),
                 dynamic_ips_available: saturating(subnet.available),
+                ..SubnetStatusView::default()
             };
-            (subnet.subnet, view)
+            (subnet.subnet.to_string(), view)
         });
         Self {
             ipam: IpamStatusView {
                 subnets: subnets.collect(),
+                ..IpamStatusView::default()
             },
+            ..Self::default()
         }
     }
 }

@@ -1,86 +1,68 @@
 //! Services.
 
-use ipnet::IpNet;
-use serde::Serialize;
-use swarm_state::object::{Service, UpdateStatus};
+use swarm_state::object::{Service, UpdateState, UpdateStatus};
 use swarm_state::spec::{
     EndpointMode, EndpointSpec, FailureAction, Nanos, PortConfig, RestartCondition, ServiceSpec,
     UpdateConfig, UpdateOrder,
 };
-use swarm_state::{State, Timestamp};
+use swarm_state::{State, Timestamp, api_objects};
 
-use super::{MetaView, VersionView};
+use crate::VersionView;
 
-/// A service.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ServiceView {
-    #[serde(flatten)]
-    pub meta: MetaView,
-    pub spec: ServiceSpec,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub previous_spec: Option<ServiceSpec>,
-    pub endpoint: EndpointView,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub update_status: Option<UpdateStatusView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub service_status: Option<ServiceStatusView>,
-    /// Present for jobs only.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub job_status: Option<JobStatusView>,
-}
+api_objects! {
+    /// A service.
+    pub struct ServiceView {
+        id: String = "ID" or Zero,
+        version: VersionView = "Version" or Zero,
+        created_at: Timestamp = "CreatedAt" or Zero,
+        updated_at: Timestamp = "UpdatedAt" or Zero,
+        spec: ServiceSpec = "Spec" or Zero,
+        previous_spec: Option<ServiceSpec> = "PreviousSpec",
+        endpoint: EndpointView = "Endpoint" or Zero,
+        update_status: Option<UpdateStatusView> = "UpdateStatus",
+        service_status: Option<ServiceStatusView> = "ServiceStatus",
+        /// Present for jobs only.
+        job_status: Option<JobStatusView> = "JobStatus",
+    }
 
-/// Ports and virtual IPs of a service.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct EndpointView {
-    pub spec: EndpointSpec,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub ports: Vec<PortConfig>,
-    #[serde(rename = "VirtualIPs", skip_serializing_if = "Vec::is_empty")]
-    pub virtual_ips: Vec<VirtualIpView>,
-}
+    /// Ports and virtual IPs of a service.
+    pub struct EndpointView {
+        spec: EndpointSpec = "Spec" or Zero,
+        ports: Vec<PortConfig> = "Ports",
+        virtual_ips: Vec<VirtualIpView> = "VirtualIPs",
+    }
 
-/// A virtual IP of a service.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct VirtualIpView {
-    #[serde(rename = "NetworkID")]
-    pub network_id: String,
-    pub addr: IpNet,
-}
+    /// A virtual IP of a service.
+    pub struct VirtualIpView {
+        network_id: String = "NetworkID" or Zero,
+        addr: String = "Addr" or Zero,
+    }
 
-/// Status of the last update.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct UpdateStatusView {
-    pub state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub started_at: Option<Timestamp>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub completed_at: Option<Timestamp>,
-    pub message: String,
-}
+    /// Status of the last update.
+    pub struct UpdateStatusView {
+        state: Option<UpdateState> = "State",
+        started_at: Option<Timestamp> = "StartedAt",
+        completed_at: Option<Timestamp> = "CompletedAt",
+        message: String = "Message" or Zero,
+    }
 
-/// Task counts, included for requests with `?status=true`.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ServiceStatusView {
-    pub running_tasks: u64,
-    pub desired_tasks: u64,
-    pub completed_tasks: u64,
-}
+    /// Task counts, included for requests with `?status=true`.
+    pub struct ServiceStatusView {
+        running_tasks: u64 = "RunningTasks" or Zero,
+        desired_tasks: u64 = "DesiredTasks" or Zero,
+        completed_tasks: u64 = "CompletedTasks" or Zero,
+    }
 
-/// The last execution of a job.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct JobStatusView {
-    /// Matches the `JobIteration` of this execution's tasks.
-    pub job_iteration: VersionView,
-    pub last_execution: Timestamp,
+    /// The last execution of a job.
+    pub struct JobStatusView {
+        /// Matches that of this execution's tasks.
+        job_iteration: VersionView = "JobIteration" or Zero,
+        last_execution: Timestamp = "LastExecution" or Zero,
+    }
 }
 
 impl ServiceView {
+    /// Presents a service.
     pub fn new(service: &Service) -> Self {
         // For a service in DNS round-robin mode without ports, Docker allocates no endpoint and
         // shows an empty specification.
@@ -96,27 +78,42 @@ impl ServiceView {
             .iter()
             .map(|vip| VirtualIpView {
                 network_id: vip.network.to_string(),
-                addr: vip.addr,
+                addr: vip.addr.to_string(),
+                ..VirtualIpView::default()
             });
 
         Self {
-            meta: MetaView::new(&service.id, service.meta),
+            id: service.id.to_string(),
+            version: service.meta.version.into(),
+            created_at: service.meta.created_at,
+            updated_at: service.meta.updated_at,
             spec: with_fixed_values(&service.spec),
             previous_spec: service.previous_spec.as_ref().map(with_fixed_values),
             endpoint: EndpointView {
                 spec: endpoint_spec,
                 ports: with_port_defaults(service.endpoint.ports.clone()),
                 virtual_ips: virtual_ips.collect(),
+                ..EndpointView::default()
             },
             update_status: service.update_status.as_ref().map(update_status),
             service_status: None,
             job_status: service.job_status.as_ref().map(|status| JobStatusView {
-                job_iteration: VersionView {
-                    index: status.iteration,
-                },
+                job_iteration: status.iteration.into(),
                 last_execution: status.last_execution,
+                ..JobStatusView::default()
             }),
+            ..Self::default()
         }
+    }
+
+    /// The state of the last update, if there was one.
+    pub fn update_state(&self) -> Option<UpdateState> {
+        self.update_status.as_ref()?.state
+    }
+
+    /// The current run of a job.
+    pub fn job_iteration(&self) -> Option<&VersionView> {
+        Some(&self.job_status.as_ref()?.job_iteration)
     }
 
     /// Adds the task counts, treating member attachments as tasks.
@@ -127,6 +124,7 @@ impl ServiceView {
             running_tasks: counts.running,
             desired_tasks: counts.desired,
             completed_tasks: counts.completed,
+            ..ServiceStatusView::default()
         });
         self
     }
@@ -188,16 +186,15 @@ fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
     }
 
     if let Some(container) = &mut spec.task_template.container_spec {
-        container
-            .extra
-            .entry(ISOLATION)
-            .or_insert_with(|| DEFAULT_ISOLATION.into());
+        if container.isolation.is_empty() {
+            container.isolation = DEFAULT_ISOLATION.to_owned();
+        }
         for secret in &mut container.secrets {
             secret.file.get_or_insert_default();
         }
         for config in &mut container.configs {
             // A config for the runtime, such as a credential spec, is not a file.
-            if !config.extra.contains_key("Runtime") {
+            if config.runtime.is_none() {
                 config.file.get_or_insert_default();
             }
         }
@@ -207,7 +204,7 @@ fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
 
 /// Moves the deprecated top-level `Networks` into the task template. Newer clients don't know the old field,
 /// so their next update would otherwise drop the networks.
-pub(crate) fn move_networks_into_template(spec: &mut ServiceSpec) {
+pub fn move_networks_into_template(spec: &mut ServiceSpec) {
     spec.task_template.networks = spec.task_networks().to_vec();
     spec.networks.clear();
 }
@@ -229,30 +226,29 @@ fn with_port_defaults(mut ports: Vec<PortConfig>) -> Vec<PortConfig> {
 
 /// Removes the values that [`ServiceView`] adds. Clients send them back in updates, where they must
 /// not count as a change.
-pub(crate) fn without_fixed_values(mut spec: ServiceSpec) -> ServiceSpec {
+pub fn without_fixed_values(mut spec: ServiceSpec) -> ServiceSpec {
     if spec.task_template.runtime == RUNTIME {
         spec.task_template.runtime.clear();
     }
     if let Some(container) = &mut spec.task_template.container_spec
-        && let Some(isolation) = container.extra.get(ISOLATION)
-        && (isolation == DEFAULT_ISOLATION || isolation == "")
+        && container.isolation == DEFAULT_ISOLATION
     {
-        container.extra.remove(ISOLATION);
+        container.isolation.clear();
     }
     spec
 }
 
 fn update_status(status: &UpdateStatus) -> UpdateStatusView {
     UpdateStatusView {
-        state: status.state.as_str(),
+        state: Some(status.state),
         started_at: status.started_at,
         completed_at: status.completed_at,
         message: status.message.clone(),
+        ..UpdateStatusView::default()
     }
 }
 
 const RUNTIME: &str = "container";
-const ISOLATION: &str = "Isolation";
 const DEFAULT_ISOLATION: &str = "default";
 
 #[cfg(test)]
@@ -274,5 +270,12 @@ mod tests {
         let shown = serde_json::to_value(with_endpoint_defaults(spec)).unwrap();
         let port = serde_json::json!({"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"});
         assert_eq!(shown, serde_json::json!({"Mode": "vip", "Ports": [port]}));
+    }
+
+    #[test]
+    fn the_zero_values_of_older_dockers_are_read() {
+        let json = r#"{"UpdateStatus":{"StartedAt":"0001-01-01T00:00:00Z"},"Endpoint":{"VirtualIPs":[{}]}}"#;
+        let service: ServiceView = serde_json::from_str(json).unwrap();
+        assert_eq!(service.update_state(), None);
     }
 }
