@@ -32,9 +32,13 @@ pub enum MigrateError {
         "the passphrase is empty, or was not repeated exactly; type it again, or use --passphrase-file"
     )]
     InvalidPassphrase,
-    #[error("cannot encrypt the file, because the system provides no random numbers")]
-    Encryption,
-    #[error("{} exists, and may be all that is left of another swarm; choose another name", path.display())]
+    #[error("the file is not encrypted; if you trust it, import it without --passphrase-file")]
+    NotEncrypted,
+    #[error(
+        "the file was not encrypted by swarm-bin; open it with `age --decrypt`, and import the result"
+    )]
+    OtherEncryption,
+    #[error("{} exists, and may be all that is left of another swarm; choose another name, or give its passphrase if it is an encrypted export of this one", path.display())]
     OtherFile { path: PathBuf },
     #[error("--skip {object} matches nothing; use a name from the report, such as service/web")]
     UnknownSkip { object: String },

@@ -1,14 +1,12 @@
 //! The export file: a line of JSON with the version and a checksum, followed by the content.
+//! An encrypted export is the same file inside an [age](https://age-encryption.org/v1) file.
 
 use std::fs;
 use std::io::{self, IsTerminal as _};
-use std::num::NonZeroU32;
 use std::path::Path;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
-use ring::{digest, pbkdf2, rand};
+use age::{DecryptError, scrypt};
+use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use super::error::MigrateError;
@@ -22,9 +20,6 @@ struct Header {
     version: u32,
     #[serde(default)]
     swarm: String,
-    /// Empty unless the content is encrypted.
-    #[serde(default)]
-    salt: String,
     #[serde(default)]
     sha256: String,
 }
@@ -34,7 +29,7 @@ pub(super) fn write(
     snapshot: &Snapshot,
     passphrase: Option<&str>,
 ) -> Result<(), MigrateError> {
-    write_private(path, &encode(snapshot, passphrase)?).map_err(MigrateError::file(path))
+    write_private(path, &encode(snapshot, passphrase)).map_err(MigrateError::file(path))
 }
 
 pub(super) async fn read(
@@ -42,19 +37,26 @@ pub(super) async fn read(
     passphrase_file: Option<&Path>,
 ) -> Result<Snapshot, MigrateError> {
     let bytes = fs::read(path).map_err(MigrateError::file(path))?;
-    let (header, content) = parse(&bytes)?;
-    if header.salt.is_empty() && passphrase_file.is_none() {
-        return decode(&header, content, None);
+    if !is_encrypted(&bytes) && passphrase_file.is_none() {
+        return decode(&bytes);
     }
-    decode(&header, content, Some(&passphrase(passphrase_file).await?))
+    decode(&decrypt(&bytes, &passphrase(passphrase_file).await?)?)
 }
 
 /// Protects the only copy of the old swarm from an `export` that was meant to be an `import`.
-pub(super) fn check_replaceable(path: &Path, swarm_id: &str) -> Result<(), MigrateError> {
+pub(super) fn check_replaceable(
+    path: &Path,
+    swarm_id: &str,
+    passphrase: Option<&str>,
+) -> Result<(), MigrateError> {
     if !path.is_file() {
         return Ok(());
     }
-    let bytes = fs::read(path).map_err(MigrateError::file(path))?;
+
+    let mut bytes = fs::read(path).map_err(MigrateError::file(path))?;
+    if let Some(Ok(plain)) = passphrase.map(|passphrase| decrypt(&bytes, passphrase)) {
+        bytes = plain;
+    }
     if bytes.is_empty() || parse(&bytes).is_ok_and(|(header, _)| header.swarm == swarm_id) {
         return Ok(());
     }
@@ -90,26 +92,52 @@ async fn ask(prompt: &str) -> Result<String, MigrateError> {
         .map_err(MigrateError::file(Path::new("/dev/stdin")))
 }
 
-fn encode(snapshot: &Snapshot, passphrase: Option<&str>) -> Result<Vec<u8>, MigrateError> {
-    let mut content = serde_json::to_vec_pretty(snapshot).expect("all keys are strings");
-    let mut salt = String::new();
-    if let Some(passphrase) = passphrase {
-        let random = rand::generate::<[u8; 32]>(&rand::SystemRandom::new());
-        salt = BASE64_STANDARD.encode(random.map_err(|_| MigrateError::Encryption)?.expose());
-        let (key, nonce) = derive_key(passphrase, &salt);
-        key.seal_in_place_append_tag(nonce, Aad::empty(), &mut content)
-            .map_err(|_| MigrateError::Encryption)?;
-    }
-
-    let swarm = snapshot.swarm.id.clone();
+fn encode(snapshot: &Snapshot, passphrase: Option<&str>) -> Vec<u8> {
+    let content = serde_json::to_vec_pretty(snapshot).expect("all keys are strings");
     let header = Header {
         version: VERSION,
-        sha256: checksum(&swarm, &salt, &content),
-        swarm,
-        salt,
+        swarm: snapshot.swarm.id.clone(),
+        sha256: checksum(&snapshot.swarm.id, &content),
     };
     let header = serde_json::to_vec(&header).expect("all keys are strings");
-    Ok([header, content].join(&b'\n'))
+    let plain = [header, content].join(&b'\n');
+
+    let Some(passphrase) = passphrase else {
+        return plain;
+    };
+    let mut recipient = scrypt::Recipient::new(passphrase.into());
+    recipient.set_work_factor(WORK_FACTOR);
+    age::encrypt(&recipient, &plain).expect("there is one recipient, and the output is in memory")
+}
+
+fn is_encrypted(bytes: &[u8]) -> bool {
+    bytes.starts_with(b"age-encryption.org/")
+}
+
+/// Rejects a plain export, because anybody could have written it.
+fn decrypt(bytes: &[u8], passphrase: &str) -> Result<Vec<u8>, MigrateError> {
+    if !is_encrypted(bytes) {
+        parse(bytes)?;
+        return Err(MigrateError::NotEncrypted);
+    }
+
+    let mut identity = scrypt::Identity::new(passphrase.into());
+    identity.set_max_work_factor(MAX_WORK_FACTOR);
+    match age::decrypt(&identity, bytes) {
+        Ok(plain) => Ok(plain),
+        Err(DecryptError::DecryptionFailed) => Err(MigrateError::WrongPassphrase),
+        Err(DecryptError::NoMatchingKeys | DecryptError::ExcessiveWork { .. }) => {
+            Err(MigrateError::OtherEncryption)
+        }
+        Err(_) => Err(MigrateError::Damaged),
+    }
+}
+
+fn decode(plain: &[u8]) -> Result<Snapshot, MigrateError> {
+    let (_, content) = parse(plain)?;
+
+    // The parser's message could quote a secret.
+    serde_json::from_slice(content).map_err(|_| MigrateError::Damaged)
 }
 
 fn parse(bytes: &[u8]) -> Result<(Header, &[u8]), MigrateError> {
@@ -124,87 +152,91 @@ fn parse(bytes: &[u8]) -> Result<(Header, &[u8]), MigrateError> {
             version: header.version,
         });
     }
-    if header.sha256 != checksum(&header.swarm, &header.salt, content) {
+    if header.sha256 != checksum(&header.swarm, content) {
         return Err(MigrateError::Damaged);
     }
     Ok((header, content))
 }
 
-/// With a passphrase, unencrypted content is rejected too, because anybody could have written it.
-fn decode(
-    header: &Header,
-    content: &[u8],
-    passphrase: Option<&str>,
-) -> Result<Snapshot, MigrateError> {
-    let mut buffer = content.to_vec();
-    let mut json = buffer.as_mut_slice();
-    if let Some(passphrase) = passphrase {
-        let (key, nonce) = derive_key(passphrase, &header.salt);
-        json = key
-            .open_in_place(nonce, Aad::empty(), json)
-            .map_err(|_| MigrateError::WrongPassphrase)?;
-    }
-
-    // The parser's message could quote a secret.
-    serde_json::from_slice(json).map_err(|_| MigrateError::Damaged)
+fn checksum(swarm: &str, content: &[u8]) -> String {
+    let covered = [swarm.as_bytes(), content].join(&b'\n');
+    hex::encode(digest::digest(&digest::SHA256, &covered))
 }
 
-/// Every file has a random salt and therefore its own key, so the nonce can be constant.
-fn derive_key(passphrase: &str, salt: &str) -> (LessSafeKey, Nonce) {
-    let mut bytes = [0; 32];
-    pbkdf2::derive(
-        pbkdf2::PBKDF2_HMAC_SHA512,
-        ITERATIONS,
-        salt.as_bytes(),
-        passphrase.as_bytes(),
-        &mut bytes,
-    );
-    let key = UnboundKey::new(&CHACHA20_POLY1305, &bytes).expect("the key has 32 bytes");
-    (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
-}
-
-fn checksum(swarm: &str, salt: &str, content: &[u8]) -> String {
-    let covered = [swarm.as_bytes(), salt.as_bytes(), content].join(&b'\n');
-    BASE64_STANDARD.encode(digest::digest(&digest::SHA256, &covered))
-}
-
-const VERSION: u32 = 1;
-/// More than twice what OWASP recommends for PBKDF2-HMAC-SHA512.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(500_000).expect("it is not zero");
+const VERSION: u32 = 2;
+/// The `age` program's cost for scrypt, which takes 256 MiB. The library would choose both limits by the speed
+/// of this machine, so that a busy host would encrypt weakly, or refuse the file of a fast one.
+const WORK_FACTOR: u8 = 18;
+const MAX_WORK_FACTOR: u8 = 20;
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use serde_json::{from_value, json};
 
     use super::*;
 
     #[test]
-    fn an_encrypted_file_needs_its_passphrase_and_all_its_bytes() {
-        let snapshot = Snapshot {
-            swarm: from_value(json!({"ID": "old"})).unwrap(),
-            secrets: vec![from_value(json!({"Data": "swordfish"})).unwrap()],
-            ..Snapshot::default()
-        };
-        let bytes = encode(&snapshot, Some("right")).unwrap();
-        assert!(!String::from_utf8_lossy(&bytes).contains("swordfish"));
-
-        let (header, content) = parse(&bytes).unwrap();
-        assert_eq!(
-            decode(&header, content, Some("right")).unwrap().secrets,
-            snapshot.secrets
-        );
+    fn a_plain_file_needs_all_its_bytes() {
+        let bytes = encode(&snapshot(), None);
+        assert_eq!(decode(&bytes).unwrap().secrets, snapshot().secrets);
         assert!(matches!(
-            decode(&header, content, Some("wrong")),
-            Err(MigrateError::WrongPassphrase)
+            decrypt(&bytes, "right"),
+            Err(MigrateError::NotEncrypted)
         ));
 
         for position in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[position] ^= 1;
-            assert!(
-                parse(&damaged).is_err() && parse(&bytes[..position]).is_err(),
-                "{position}"
-            );
+            assert!(decode(&damaged).is_err(), "{position}");
+            assert!(decode(&bytes[..position]).is_err(), "{position}");
+        }
+    }
+
+    #[test]
+    fn an_encrypted_file_is_read_or_replaced_only_with_its_passphrase() {
+        let bytes = encode(&snapshot(), Some("right"));
+        assert!(!String::from_utf8_lossy(&bytes).contains("swordfish"));
+        assert!(matches!(
+            decrypt(&bytes, "wrong"),
+            Err(MigrateError::WrongPassphrase)
+        ));
+        assert!(matches!(
+            decrypt(&bytes[..bytes.len() - 1], "right"),
+            Err(MigrateError::Damaged)
+        ));
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, bytes).unwrap();
+        check_replaceable(file.path(), "old", Some("right")).unwrap();
+        check_replaceable(file.path(), "new", Some("right")).unwrap_err();
+        check_replaceable(file.path(), "old", None).unwrap_err();
+    }
+
+    #[test(programs("age", "script"))]
+    fn the_standard_tool_opens_an_encrypted_file() {
+        let dir = tempfile::tempdir().unwrap();
+        write(&dir.path().join("export"), &snapshot(), Some("right")).unwrap();
+
+        // It reads a passphrase only from a terminal.
+        let line = "echo right | script -qec 'age --decrypt -o plain export' /dev/null";
+        let status = Command::new("sh")
+            .args(["-c", line])
+            .current_dir(&dir)
+            .status();
+        assert!(status.unwrap().success());
+        assert_eq!(
+            fs::read(dir.path().join("plain")).unwrap(),
+            encode(&snapshot(), None)
+        );
+    }
+
+    fn snapshot() -> Snapshot {
+        Snapshot {
+            swarm: from_value(json!({"ID": "old"})).unwrap(),
+            secrets: vec![from_value(json!({"Data": "swordfish"})).unwrap()],
+            ..Snapshot::default()
         }
     }
 }

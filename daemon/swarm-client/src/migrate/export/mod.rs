@@ -74,12 +74,12 @@ impl ExportArgs {
             });
         }
         let settings = swarm.settings().await?;
-        file::check_replaceable(&self.file, &settings.id)?;
 
         let mut passphrase = None;
         if self.encrypt || self.passphrase_file.is_some() {
             passphrase = Some(file::new_passphrase(self.passphrase_file.as_deref()).await?);
         }
+        file::check_replaceable(&self.file, &settings.id, passphrase.as_deref())?;
 
         let mut report = Report::default();
         let snapshot = self.read(&swarm, &settings, &mut report).await?;
