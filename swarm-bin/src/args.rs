@@ -21,9 +21,9 @@ use crate::migrate::MigrateCommand;
 use crate::raft_log::RaftLogArgs;
 
 /// Parses the command line and runs the command. The process must still be single-threaded.
-pub fn main() -> ExitCode {
+pub fn run() -> ExitCode {
     if swarm_plugins::is_plugin() {
-        return swarm_plugins::main();
+        return swarm_plugins::run();
     }
 
     // Task helpers are this same binary, started with an internal command. In a helper, this call never returns.
@@ -72,7 +72,6 @@ pub(crate) struct Cli {
 }
 
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "a process has only one")]
 enum Command {
     Daemon(DaemonArgs),
     Demo(swarm_demo::DemoArgs),

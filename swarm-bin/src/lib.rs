@@ -16,9 +16,15 @@
 //! | `demo` | runs a whole swarm in namespaces on this computer |
 //! | `doctor` | checks the swarm, or what this computer supports |
 //!
-//! The library only has [`main`], for programs that must contain the daemon, such as the
+//! The library only has [`run`], for programs that must contain the daemon, such as the
 //! benchmarks, and [`command`] for the man pages. To embed a node, use `swarm-node` and `swarm-docker`.
 #![forbid(unsafe_code)]
+
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
 
 mod args;
 mod daemon;
@@ -32,4 +38,4 @@ mod raft_log;
 mod systemd;
 mod web;
 
-pub use args::{command, main};
+pub use args::{command, run};

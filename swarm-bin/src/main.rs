@@ -7,5 +7,5 @@ fn main() -> std::process::ExitCode {
         overlay_linux::nss::use_builtin_services();
     }
 
-    swarm_bin::main()
+    swarm_bin::run()
 }

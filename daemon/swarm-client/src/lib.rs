@@ -6,6 +6,12 @@
 //! ```
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
+
 pub mod api;
 pub mod cli;
 pub mod clock;

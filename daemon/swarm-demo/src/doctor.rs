@@ -1,5 +1,6 @@
 //! `swarm-bin doctor`: checks the daemon's swarm or, if there is none, whether this machine can run one.
 
+use std::error::Error as _;
 use std::io;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -173,13 +174,22 @@ impl ProbeArgs {
 /// Explains how to solve a [`swarm_node::check_kernel`] failure.
 pub fn kernel_remedy(failures: &[DataPlaneFailure]) -> &'static str {
     let is_denied = failures.iter().any(|failure| failure.permission_denied);
-    if is_denied && userns::is_host_root() {
+    if failures.iter().any(is_at_limit) {
+        "the demo needs about 20 namespaces of each kind"
+    } else if is_denied && userns::is_host_root() {
         "check what restricts this process: its capabilities, a container, AppArmor or SELinux"
     } else if is_denied {
         "the kernel does not allow unprivileged users to do this: run swarm-bin with sudo"
     } else {
         "load the kernel's modules as root with `modprobe -a bridge macvlan veth vxlan nf_tables nf_nat nft_socket nft_fwd_netdev nft_dup_netdev nft_fib_inet`, or use a kernel that has them"
     }
+}
+
+fn is_at_limit(failure: &DataPlaneFailure) -> bool {
+    let cause = failure
+        .source()
+        .and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::QuotaExceeded)
 }
 
 fn check_root() -> CheckResult {

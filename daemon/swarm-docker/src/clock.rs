@@ -43,7 +43,7 @@ pub(crate) fn parse_time_or_age(text: &str) -> Option<Timestamp> {
         return Some(time);
     }
 
-    let age = i64::try_from(parse_duration(text)?.as_nanos()).ok()?;
+    let age = i64::try_from(parse_duration(text).ok()?.as_nanos()).ok()?;
     Some(Timestamp::from_nanos(now().as_nanos().saturating_sub(age)))
 }
 
@@ -61,8 +61,6 @@ const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -84,15 +82,6 @@ mod tests {
             "99999999999999999999",
         ] {
             assert_eq!(parse_time(text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn durations_have_hours_minutes_and_seconds() {
-        assert_eq!(parse_duration("24h"), Some(Duration::from_secs(86_400)));
-        assert_eq!(parse_duration("1h30m"), Some(Duration::from_secs(5400)));
-        for text in ["", "h", "10", "5d", "1m1h", "99999999999999999999h"] {
-            assert_eq!(parse_duration(text), None, "{text}");
         }
     }
 

@@ -16,6 +16,12 @@
 //! Each folder imports only from those below it.
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
+
 mod api;
 mod clock;
 mod engine;

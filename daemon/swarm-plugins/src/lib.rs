@@ -11,6 +11,12 @@
 //! kernel and holds all state, so a plugin can safely be killed at any time.
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
+
 mod cni;
 mod daemon;
 mod error;
@@ -23,4 +29,4 @@ mod process;
 mod request;
 
 pub use install::{InstallArgs, InstallError, PluginsCommand, UninstallArgs};
-pub use process::{PLUGIN_NAME, is_plugin, main};
+pub use process::{PLUGIN_NAME, is_plugin, run};

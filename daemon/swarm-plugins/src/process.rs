@@ -16,7 +16,7 @@ pub fn is_plugin() -> bool {
 }
 
 /// Handles a single plugin request, without starting any threads.
-pub fn main() -> ExitCode {
+pub fn run() -> ExitCode {
     let args: Vec<String> = env::args_os()
         .skip(1)
         .map(|arg| arg.to_string_lossy().into_owned())

@@ -38,7 +38,7 @@ pub(crate) fn is_requested() -> bool {
 /// Runs the command line as `swarm-bin`.
 pub(crate) fn run() -> ExitCode {
     let Some(executable) = other_executable() else {
-        return swarm_bin::main();
+        return swarm_bin::run();
     };
 
     // `exec` keeps the PID, which the benchmarks use for signals and to read the CPU time.

@@ -22,6 +22,10 @@
 //! images. This program contains their daemon (daemon). `store` embeds nodes instead.
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+
 mod args;
 mod attach;
 mod churn;
@@ -56,7 +60,14 @@ use clap::Parser as _;
 use swarm_client::out;
 use swarm_demo::signals;
 
-fn main() -> ExitCode {
+#[cfg(test)]
+use test_harness::main;
+
+#[cfg(not(test))]
+use run_benchmark as main;
+
+#[cfg_attr(test, expect(dead_code, reason = "the tests have their own `main`"))]
+fn run_benchmark() -> ExitCode {
     if daemon::is_requested() {
         return daemon::run();
     }

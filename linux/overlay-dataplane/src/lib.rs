@@ -29,6 +29,8 @@
 #[cfg(test)]
 #[macro_use]
 extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
 
 mod connections;
 mod data_plane;
@@ -61,11 +63,6 @@ pub use model::open_files::OpenFileLimit;
 pub use model::peer::Peer;
 pub use model::report::{DataPlaneFailure, FailedObject, FailureSource, Report};
 pub use state::{Refusal, ReplaceError, Resource, State, UpdateError};
-
-#[cfg(test)]
-fn main() -> std::process::ExitCode {
-    test_harness::main()
-}
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -22,6 +22,12 @@
 //! Everything is cleaned up on drop, or by the kernel if the process crashes or is killed.
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
+
 mod error;
 mod guest;
 mod host;

@@ -45,11 +45,13 @@
 //!
 //! This is the only library in the project that contains `unsafe` code.
 
-pub mod address_conflict;
 #[cfg(test)]
 #[macro_use]
 extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
 
+pub mod address_conflict;
 pub mod capture;
 pub mod conntrack;
 pub mod enter;
@@ -75,8 +77,3 @@ pub mod userspace;
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
-
-#[cfg(test)]
-fn main() -> std::process::ExitCode {
-    test_harness::main()
-}

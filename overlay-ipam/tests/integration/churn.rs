@@ -69,7 +69,7 @@ fn a_million_random_steps_keep_all_invariants() {
     );
     world.assert_nothing_leaks();
     let per_million = start.elapsed().as_secs_f64() * 1e6 / steps as f64;
-    println!("{steps} steps, {per_million:.2} s for a million");
+    eprintln!("{steps} steps, {per_million:.2} s for a million");
 }
 
 impl World {

@@ -124,6 +124,34 @@ fn an_interrupted_demo_leaves_nothing_behind() {
     }
 }
 
+#[test(namespaces, programs("unshare"))]
+fn a_limit_on_namespaces_is_named_with_its_remedy() {
+    for (kind, limit) in [
+        ("pid", 0),
+        ("mnt", 0),
+        ("uts", 0),
+        ("ipc", 2),
+        ("net", 0),
+        ("net", 2),
+    ] {
+        // Each user namespace has limits of its own.
+        let script =
+            format!("echo {limit} >/proc/sys/user/max_{kind}_namespaces; exec \"$0\" demo");
+        let mut demo = std::process::Command::new("unshare");
+        demo.args(["-Ur", "sh", "-ec", &script, env!("CARGO_BIN_EXE_swarm-bin")]);
+
+        let error = CommandOutput::run(&mut demo).stderr;
+        assert!(
+            error.contains(&format!("sysctl user.max_{kind}_namespaces=")),
+            "{error}"
+        );
+        assert!(
+            !error.contains("No space") && !error.contains("modprobe"),
+            "{error}"
+        );
+    }
+}
+
 fn every_step_succeeds(user: User) {
     let session = UserSession::start(user);
     let output = session.swarm_bin("demo --json --requests 200 --timeout 180");

@@ -16,6 +16,8 @@
 #[cfg(test)]
 #[macro_use]
 extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
 
 pub mod checks;
 mod clock;
@@ -38,8 +40,3 @@ pub use local_node::LocalNode;
 pub use map::{ConnectionMap, MapEntry, MapPeer, MapService};
 pub use report::{ClusterReport, LocalReport, NodeAnswer, NodeReport};
 pub use trace::{Checkpoint, Loss, Outcome, Step, StepKind, Trace, TraceRequest};
-
-#[cfg(test)]
-fn main() -> std::process::ExitCode {
-    test_harness::main()
-}

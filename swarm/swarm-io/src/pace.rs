@@ -87,7 +87,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    #[tokio::test(start_paused = true)]
+    #[test]
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
     async fn a_burst_passes_at_once_and_further_steps_keep_the_interval() {
         let mut pacer = Pacer::default();
 
@@ -107,7 +108,8 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[test]
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
     async fn loops_that_start_at_different_times_wake_up_together() {
         let wake_up = async |delay| {
             tokio::time::sleep(Duration::from_millis(delay)).await;

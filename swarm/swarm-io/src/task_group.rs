@@ -250,7 +250,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_panic_raises_the_alarm_with_the_name_of_the_task() {
         let alarm = Alarm::default();
         let group = TaskGroup::new(&alarm, Span::none());
@@ -263,7 +264,8 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_job_may_return_but_a_loop_may_not() {
         let alarm = Alarm::default();
         let group = TaskGroup::new(&alarm, Span::none());
@@ -275,7 +277,8 @@ mod tests {
         assert_eq!(alarm.raised().await.task, "loop");
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn stopping_waits_until_the_tasks_have_released_what_they_own() {
         let group = TaskGroup::new(&Alarm::default(), Span::none());
         let resource = Arc::new(());
@@ -291,7 +294,8 @@ mod tests {
         assert_eq!(group.spawn("late", async {}).await, None);
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_spawner_does_not_keep_the_group_alive() {
         let group = TaskGroup::new(&Alarm::default(), Span::none());
         let spawner = group.spawner();

@@ -33,6 +33,8 @@
 #[cfg(test)]
 #[macro_use]
 extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
 
 mod api;
 mod clock;
@@ -98,8 +100,3 @@ pub use worker::attachments::{AttachOptions, AttachmentStatus, Device};
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
-
-#[cfg(test)]
-fn main() -> std::process::ExitCode {
-    test_harness::main()
-}

@@ -22,6 +22,12 @@
 //! losing its output or exit code.
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
+
 mod catalog;
 mod cleanup;
 mod engine;

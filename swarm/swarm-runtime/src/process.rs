@@ -501,7 +501,8 @@ mod tests {
         assert_eq!(parse_signal(""), Signal::SIGTERM);
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_killed_shim_leaves_nothing_behind_even_if_nobody_waits() {
         let root = tempfile::tempdir().unwrap();
         let runtime = ProcessRuntime::new(root.path().into());
@@ -528,7 +529,8 @@ mod tests {
         timeout(Duration::from_secs(60), cleaned).await.unwrap();
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn ended_tasks_are_known_after_a_restart() {
         let root = tempfile::tempdir().unwrap();
         for (task, seconds) in [("running", 1), ("ended-first", 2), ("ended-last", 3)] {

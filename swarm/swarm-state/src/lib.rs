@@ -31,6 +31,12 @@
 //! | [`worker`] | the decisions of each node: its session, its tasks and their endpoints |
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+#[cfg(test)]
+use test_harness::main;
+
 mod access;
 mod apply;
 mod assignment;

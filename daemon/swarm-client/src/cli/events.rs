@@ -2,10 +2,10 @@
 
 use http_body_util::BodyExt as _;
 use swarm_api::Event;
+use swarm_state::spec::parse_duration;
 use time::OffsetDateTime;
 
 use super::list::FilterArgs;
-use super::spec::parse_duration;
 use super::{ClientError, OutputArgs};
 use crate::api::Client;
 use crate::{clock, escape};

@@ -6,12 +6,12 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use swarm_state::spec::{
     EndpointMode, FailureAction, KeywordError, NetworkTarget, RestartCondition, RestartPolicy,
-    ServiceSpec, UpdateConfig, UpdateOrder,
+    ServiceSpec, UpdateConfig, UpdateOrder, parse_duration,
 };
 
 use super::ClientError;
 use super::lookup::network_id;
-use super::spec::{parse_duration, parse_size};
+use super::spec::parse_size;
 use crate::api::Client;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq, clap::Args)]

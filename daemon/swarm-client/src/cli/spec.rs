@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use ipnet::IpNet;
 use swarm_node::HostPort;
@@ -39,29 +38,6 @@ pub(super) fn change_labels(
 
     current.extend(labels(added));
     Ok(())
-}
-
-/// Parses a duration such as `720h` or `1m30s`, or one in milliseconds such as `500ms`.
-pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    if let Some(Ok(millis @ 1..)) = text.strip_suffix("ms").map(str::parse::<u32>) {
-        return Ok(Duration::from_millis(millis.into()));
-    }
-
-    let parts = text.split_inclusive(['h', 'm', 's']).map(|part| {
-        let (number, unit) = part.split_at_checked(part.len() - 1)?;
-        let seconds = match unit {
-            "h" => 3600,
-            "m" => 60,
-            "s" => 1,
-            _ => return None,
-        };
-        Some(Duration::from_secs(number.parse::<u32>().ok()?.into()) * seconds)
-    });
-
-    let total: Option<Duration> = parts.sum();
-    total
-        .filter(|total| !total.is_zero())
-        .ok_or("expected hours, minutes and seconds, such as 720h or 1m30s")
 }
 
 /// Parses a size in bytes such as `512M` or `2GiB`. As in Docker, all units are powers of 1024.
@@ -299,14 +275,6 @@ mod tests {
             "published=1",
         ] {
             assert!(parse_ports(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn durations_need_units() {
-        assert_eq!(parse_duration("1h1m30s"), Ok(Duration::from_secs(3690)));
-        for bad in ["", "5", "h", "ms", "-1s", "1é", "0s"] {
-            assert!(parse_duration(bad).is_err(), "{bad}");
         }
     }
 

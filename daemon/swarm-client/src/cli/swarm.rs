@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use swarm_api::{InitBody, JoinBody, NodeView, SwarmView, SystemInfo};
 use swarm_state::spec::NodeRole;
+use swarm_state::spec::parse_duration;
 
 use super::ClientError;
 use super::security::{self, update_swarm};
-use super::spec::parse_duration;
 use crate::api::Client;
 use crate::out;
 
@@ -106,10 +106,10 @@ Example:
         #[arg(long, group = "settings", num_args = 0..=1, default_missing_value = "true")]
         autolock: Option<bool>,
         /// Lifetime of new node certificates, such as 720h
-        #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_duration)]
+        #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_period)]
         cert_expiry: Option<Duration>,
         /// Interval between node heartbeats, such as 5s
-        #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_duration)]
+        #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_period)]
         dispatcher_heartbeat: Option<Duration>,
     },
     /// Unlocks this manager with the key on standard input
@@ -302,4 +302,12 @@ async fn join_token(
         node.manager_status.unwrap_or_default().addr,
     ));
     Ok(())
+}
+
+/// The API would take zero to mean its default.
+fn parse_period(text: &str) -> Result<Duration, String> {
+    match parse_duration(text) {
+        Ok(Duration::ZERO) => Err("the duration must not be zero".to_owned()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
 }

@@ -76,7 +76,8 @@ const LEN: usize = 32;
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_token_lasts_until_its_file_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("web-token");

@@ -393,7 +393,8 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_subscription_has_recent_and_new_events_until_its_end() {
         let (sender, receiver) = broadcast::channel(16);
         let tasks = swarm_io::TaskGroup::new(&swarm_io::Alarm::default(), tracing::Span::none());

@@ -174,7 +174,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn output_follows_the_end_of_the_input() {
         let (mut client, near) = UnixStream::pair().unwrap();
         let (far, mut engine) = UnixStream::pair().unwrap();

@@ -59,7 +59,8 @@ fn remove_stale(socket: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn only_the_socket_of_an_ended_daemon_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("new").join("docker.sock");

@@ -23,6 +23,7 @@ pub(crate) enum RequestFailure {
 
 /// A request of a user.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "only a few exist at a time")]
 pub(crate) enum Request {
     Operation(Operation),
     /// Adds a node to the Raft group. It replaces the member that the node was before.

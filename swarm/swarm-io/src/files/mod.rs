@@ -105,7 +105,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn missing_unreadable_and_unparsable_files_differ() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
@@ -120,7 +121,8 @@ mod tests {
         assert!(list(&path).await.is_err());
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_cancelled_write_does_not_overtake_later_operations() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");

@@ -464,7 +464,7 @@ pub(super) fn propose_error(error: &ProposeError) -> RequestError {
         ProposeError::TooLarge { .. } => RequestError::rpc(InvalidArgument, error),
         ProposeError::Refused => RequestError::rpc(
             InvalidArgument,
-            "the leader has an older version; update it first",
+            "the leader does not understand this command",
         ),
         ProposeError::Hanging => RequestError::rpc(Unavailable, HANGING),
         ProposeError::LeadershipLost | ProposeError::Timeout => {

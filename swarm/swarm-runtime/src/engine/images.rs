@@ -150,7 +150,7 @@ impl Images {
     async fn is_from_registry(&self, request: &ImageRequest<'_>, local: &Image) -> bool {
         // Docker's classic store only knows a digest from a pull or a push. Podman has one for every
         // image, and so does the containerd store, where it is also the ID.
-        let digests = digests(&local);
+        let digests = digests(local);
         if !request.is_podman && !digests.contains(local.id.as_str()) {
             return !digests.is_empty();
         }

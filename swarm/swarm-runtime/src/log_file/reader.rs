@@ -287,7 +287,8 @@ mod tests {
         *,
     };
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn every_selection_equals_that_of_the_complete_log() {
         let (_dir, path, mut writer) = new_log();
         let mut index = LogIndex::default();
@@ -350,7 +351,8 @@ mod tests {
         assert!(read < 8 * BLOCK_LEN, "{read} bytes");
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_follower_gets_the_tail_and_then_new_lines_in_pieces() {
         let (_dir, path, mut writer) = new_log();
         append_full_lines(&mut writer, 1..3);
@@ -377,7 +379,8 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_slow_follower_loses_nothing_in_two_rotations() {
         let (_dir, path, mut writer) = new_log();
         let options = LogOptions {

@@ -12,7 +12,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn the_files_of_version_0_3_are_loaded() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3/tasks");
     let task = "6s0v70ddw3p5iu0y8kkbc7qsa";
@@ -49,7 +50,8 @@ async fn the_files_of_version_0_3_are_loaded() {
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_directory_that_cannot_be_listed_does_not_count_as_empty() {
     for name in ["tasks", "containers"] {
         let data_dir = tempfile::tempdir().unwrap();
@@ -65,7 +67,8 @@ async fn a_directory_that_cannot_be_listed_does_not_count_as_empty() {
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn dropping_a_runtime_ends_its_background_tasks() {
     let data_dir = tempfile::tempdir().unwrap();
     let runtime = without_a_working_engine(data_dir.path()).await;
@@ -82,7 +85,8 @@ async fn dropping_a_runtime_ends_its_background_tasks() {
     ended.await.unwrap();
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_function_that_has_panicked_is_not_adopted() {
     let runtime = FunctionRuntime::new().with_image("faulty", |_| async { panic!("a bug") });
     let launch = LaunchSpec {

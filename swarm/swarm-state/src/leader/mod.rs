@@ -107,6 +107,10 @@ pub enum Input {
 
 /// Work for the driver.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly all outputs are proposals"
+)]
 pub enum Output {
     /// Commit this operation, then answer with [`Input::Applied`]. If it fails, call
     /// [`Leader::lead`] as after an election.

@@ -6,6 +6,7 @@
 mod access;
 mod attachable;
 mod container;
+mod duration;
 mod endpoint;
 mod fixed_addresses;
 mod generic_resources;
@@ -37,6 +38,7 @@ pub use access::{AccessLabelError, PolicyDefault, PolicyMode, parse_access, set_
 pub use container::{
     ConfigReference, ContainerSpec, DnsConfig, FileTarget, SecretReference, Ulimit,
 };
+pub use duration::{DurationError, parse_duration};
 pub use endpoint::{EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode};
 pub use fixed_addresses::{FixedAddressError, FixedAddresses};
 pub use generic_resources::GenericResource;
@@ -67,8 +69,8 @@ pub use service::{
     FailureAction, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode, ServiceSpec,
     UpdateConfig, UpdateOrder,
 };
+pub use shutdown_delay::SHUTDOWN_DELAY_LABEL;
 pub(crate) use shutdown_delay::shutdown_delay;
-pub use shutdown_delay::{SHUTDOWN_DELAY_LABEL, parse_duration};
 pub use storage::Storage;
 pub use swarm::{
     CaConfig, Dispatcher, EncryptionConfig, Orchestration, RaftSpec, SwarmSpec, TaskDefaults,

@@ -7,6 +7,10 @@
 )]
 #![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
 
+#[macro_use]
+extern crate test_harness;
+use test_harness::main;
+
 // The tests of `swarm-docker` include this file, too.
 #[path = "../support/mod.rs"]
 mod support;

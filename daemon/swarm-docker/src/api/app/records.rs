@@ -401,7 +401,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn the_record_of_version_0_3_is_loaded() {
         let records = Records::new(Path::new(FIXTURES));
         assert!(records.load().await);
@@ -413,7 +414,8 @@ mod tests {
         assert_eq!(record.ports[0].host_port, 8080);
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_record_that_cannot_be_loaded_is_left_alone_until_it_can() {
         let data_dir = tempfile::tempdir().unwrap();
         let records = Records::new(data_dir.path());
@@ -434,7 +436,8 @@ mod tests {
         assert!(records.check_loaded(KEY).is_ok());
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn only_the_choices_in_the_settings_of_a_predecessor_are_requests() {
         let records = Records::new(Path::new(FIXTURES));
         records.load().await;

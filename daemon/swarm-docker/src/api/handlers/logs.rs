@@ -545,7 +545,8 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn an_incomplete_log_ends_with_an_error_that_names_the_missing_tasks() {
         let line = line(Stream::Stdout);
         let gap = LogItem::Gap {
