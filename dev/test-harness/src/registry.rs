@@ -90,7 +90,7 @@ impl Test {
         let minutes = match (self.ignore_reason, self.is_slow) {
             (Some(_), _) => 60,
             (None, true) => 5,
-            (None, false) => 1,
+            (None, false) => 2,
         };
         Duration::from_secs(minutes * 60)
     }

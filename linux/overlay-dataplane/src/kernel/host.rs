@@ -114,8 +114,7 @@ pub fn is_private(net: IpNet) -> bool {
 /// Returns the interfaces on which traffic from clients and other hosts can arrive: every interface
 /// that is up, including tunnels such as WireGuard, except loopback, bridge ports and the data
 /// plane's own links.
-#[must_use]
-pub fn external_interfaces(interfaces: &[Interface]) -> BTreeSet<String> {
+pub(crate) fn external_interfaces(interfaces: &[Interface]) -> BTreeSet<String> {
     interfaces
         .iter()
         .filter(|interface| interface.up && is_external(interface))
@@ -137,13 +136,19 @@ pub fn link_index(name: &LinkName) -> io::Result<Option<u32>> {
     }
 }
 
+/// Whether the links in this group, as `ip link` shows it, are those that the data plane creates.
+#[must_use]
+pub fn is_own_link_group(group: u32) -> bool {
+    let own = netlink::ownership().group();
+    group == u32::from(own) || group == u32::from(own.in_other_namespaces())
+}
+
 pub(crate) fn is_external(interface: &Interface) -> bool {
     interface.master.is_none() && interface.name.as_str() != "lo" && !is_own_link(interface)
 }
 
 pub(crate) fn is_own_link(interface: &Interface) -> bool {
-    let group = netlink::ownership().group();
-    interface.group == group || interface.group == group.in_other_namespaces()
+    is_own_link_group(interface.group.into())
 }
 
 fn existing_gateway_network() -> Option<Ipv4Net> {

@@ -10,11 +10,13 @@ macro_rules! with_each_engine {
             }
 
             #[test(slow, root)]
+            #[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
             fn podman4() {
                 super::$test("podman4");
             }
 
             #[test(slow, root)]
+            #[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
             fn podman5() {
                 super::$test("podman5");
             }

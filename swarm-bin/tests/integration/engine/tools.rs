@@ -32,6 +32,7 @@ fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
 }
 
 #[test(slow, root)]
+#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn podman_settings_apply_and_tasks_look_like_those_of_docker() {
     let host = Host::boot("podman4");
     host.sh(r#"sed -i '/^.containers.$/a dns_servers = ["192.168.99.1"]\ndns_searches = ["corp.test"]\ndns_options = ["attempts:3"]' /etc/containers/containers.conf"#);
@@ -142,7 +143,7 @@ fn check_mounts(host: &Host) {
     }
 
     // The assignment shows what the managers know, which Docker's clients do not see.
-    host.eventually(r#"grep -q 'new volumes: /state"' /var/lib/swarm-bin/assignment.json"#);
+    host.eventually(r#"grep -qF '"new_volumes":["/state"]' /var/lib/swarm-bin/assignment.json"#);
     let message =
         host.sh("docker inspect --type task -f {{.Status.Message}} $(docker service ps -q db)");
     assert_eq!(message, "started");

@@ -28,6 +28,7 @@ fn containers_of_dockerd_are_in_bridge_and_overlay_networks() {
 }
 
 #[test(slow, root)]
+#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn containers_of_podman_are_in_bridge_and_overlay_networks() {
     let node = both_networks("podman5");
     mounted_socket::survives_a_daemon_restart(&node);

@@ -31,6 +31,7 @@ fn tasks_are_containers_of_dockerd_with_their_networks_and_health() {
 }
 
 #[test(slow, root)]
+#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn tasks_are_containers_of_podman_with_their_networks_and_health() {
     tasks(&add_manager(&Site::new(), "podman5"));
 }

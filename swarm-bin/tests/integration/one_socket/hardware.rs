@@ -74,6 +74,7 @@ fn services_are_in_bridge_networks_of_dockerd() {
 }
 
 #[test(slow, root)]
+#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn services_are_in_bridge_networks_of_podman() {
     bridge_networks("podman5");
 }

@@ -9,11 +9,13 @@ fn containers_of_dockerd_use_overlay_networks_on_a_worker() {
 }
 
 #[test(slow, root)]
+#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn containers_of_podman_5_use_overlay_networks_on_a_worker() {
     on_a_worker("podman5");
 }
 
 #[test(slow, root)]
+#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn containers_of_podman_4_use_overlay_networks_on_a_worker() {
     on_a_worker("podman4");
 }
@@ -24,6 +26,7 @@ fn nothing_is_left_of_containers_that_end_without_us_in_dockerd() {
 }
 
 #[test(slow, root)]
+#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn nothing_is_left_of_containers_that_end_without_us_in_podman() {
     without_us(&add_manager(&Site::new(), "podman5"));
 }
@@ -34,6 +37,7 @@ fn a_container_of_dockerd_with_a_restart_policy_runs_again_after_a_reboot() {
 }
 
 #[test(slow, root)]
+#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn a_container_of_podman_with_a_restart_policy_runs_again_after_a_reboot() {
     reboot("podman5");
 }

@@ -12,6 +12,7 @@ fn the_example_runs_with_dockerd() {
 }
 
 #[test(slow, root)]
+#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn the_example_runs_with_podman() {
     the_example_runs("podman4");
 }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use overlay_dataplane::host::external_interfaces;
+use overlay_dataplane::host::is_own_link_group;
 use overlay_linux::link::{Interface, Netlink};
 use swarm_diagnosis::wording::{Setting, wording};
 use swarm_io::{
@@ -488,12 +488,14 @@ pub(super) fn split_port(text: &str) -> (&str, Option<u16>) {
 /// Returns the host's externally reachable address, or an error unless there is exactly one. Tunnels and
 /// container bridges are ignored, and so is IPv6 if the host has IPv4.
 fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
-    let devices = external_interfaces(interfaces);
     let mut candidates: Vec<(&str, IpAddr)> = Vec::new();
     for interface in interfaces {
         let name = interface.name.as_str();
         let is_tunnel = interface.mac.is_none();
-        if devices.contains(name) && !is_tunnel && !is_container_bridge(interface) {
+        let is_internal = name == "lo"
+            || is_own_link_group(interface.group.into())
+            || is_container_bridge(interface);
+        if interface.up && interface.master.is_none() && !is_tunnel && !is_internal {
             candidates.extend(usable_addresses(interface).map(|ip| (name, ip)));
         }
     }

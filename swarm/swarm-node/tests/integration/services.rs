@@ -244,6 +244,17 @@ fn a_running_service_joins_and_leaves_a_network() {
             wait_for_answer(&from, SocketAddr::new(resolve(&from, "live")[0], 8080));
         }
     }
+
+    // A task of the first update may still be starting, and would answer to the alias.
+    wait_until("the tasks have left the network", TIMEOUT, || {
+        cluster.read(0, |state| {
+            state
+                .tasks_of(web)
+                .flat_map(|task| &task.networks)
+                .all(|attachment| attachment.network_id != blue)
+        })
+    });
+
     let mut next = internal_service("next", blue.as_str(), 1);
     next["TaskTemplate"]["Networks"][0]["Aliases"] = json!(["live"]);
     let next = cluster.create_service(next);

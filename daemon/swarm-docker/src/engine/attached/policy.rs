@@ -1,12 +1,21 @@
 //! The access policy in the labels of a container.
 
 use swarm_api::ContainerConfig;
-use swarm_state::spec::{AccessPolicy, parse_access};
+use swarm_state::spec::{AccessPolicy, IgnoredLabelError, LabelPlace, parse_access};
 
 use crate::api::error::ApiError;
 
 /// Parses the policy in a container's config.
 pub(super) fn parse(config: &ContainerConfig) -> Result<AccessPolicy, ApiError> {
+    // A container also inherits labels from its image, which no request has shown us.
+    for (key, value) in &config.labels {
+        if let Err(error @ IgnoredLabelError::Misspelled { .. }) =
+            LabelPlace::Container.check(key, value)
+        {
+            return Err(ApiError::bad_request(error.to_string()));
+        }
+    }
+
     parse_access(&config.labels).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 

@@ -266,12 +266,13 @@ fn tunnels(lab: &Lab) -> Vec<Target> {
         }
     }
 
-    // In the ingress network, node 1 passes frames on by the MAC address of their workload.
+    // In the ingress network, node 1 passes frames on by the MAC address of their workload, which contains a hash
+    // of its id, here `w62`.
     let (vtep, port) = (lab.vtep(1), lab.setup.vxlan_port);
     targets.push(Target {
         inner: Some((
             4096,
-            MacAddr::from_ipv4([10, 0, 0, 62].into()),
+            MacAddr::new([0x0a, 0xf3, 0xbb, 0x96, 0, 62]),
             ip("0.0.0.63"),
         )),
         is_ordinary: matches!(lab.setup.ingress, Kind::Kernel),

@@ -154,10 +154,9 @@ const HOST_OPTIONS: &[&str] = &[
 
 /// Texts about services with tasks, which only Docker's API can create. Most are stored in the replicated
 /// state, so they cannot depend on the program that reads them.
-const ONLY_FOR_TASKS: [(&str, &str); 6] = [
+const ONLY_FOR_TASKS: [(&str, &str); 5] = [
     ("apply/fixed_addresses.rs", "may still be in use on"),
     ("reconcile/start_again.rs", "it belongs to a job"),
-    ("spec/access.rs", "not of its containers"),
     ("worker/task_supervisor.rs", "--update-monitor"),
     ("worker/task_supervisor.rs", "--limit-memory"),
     ("worker/task_supervisor.rs", "--stop-grace-period"),

@@ -111,7 +111,7 @@ fn invalid_templates_are_rejected() {
     for (template, reason) in [
         (
             "a{{.Node.Name}}",
-            "{{.Node.Name}}\" failed: can't evaluate field Name: use .Service.ID",
+            "expanding \"A\" failed: can't evaluate field Name: use .Service.ID",
         ),
         ("{{.Service.Labels.x}}", "can't evaluate field x"),
         ("{{.Task.Slot", "unclosed action"),
