@@ -175,7 +175,7 @@ impl ProbeArgs {
 pub fn kernel_remedy(failures: &[DataPlaneFailure]) -> &'static str {
     let is_denied = failures.iter().any(|failure| failure.permission_denied);
     if failures.iter().any(is_at_limit) {
-        "the demo needs about 20 namespaces of each kind"
+        "each node and task needs namespaces of its own"
     } else if is_denied && userns::is_host_root() {
         "check what restricts this process: its capabilities, a container, AppArmor or SELinux"
     } else if is_denied {

@@ -163,7 +163,7 @@ async fn serve_connection(socket: TcpStream, identity: Arc<Identity>) -> io::Res
         async { Ok::<_, Infallible>(response) }
     });
 
-    // Neither a silent client nor one that stops reading may keep its connection for ever.
+    // Neither a silent client nor one that stops reading may keep its connection indefinitely.
     SockRef::from(&socket).set_tcp_user_timeout(Some(IDLE_TIMEOUT))?;
     http1::Builder::new()
         .timer(TokioTimer::new())
