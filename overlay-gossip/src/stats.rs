@@ -1,5 +1,7 @@
 //! Counters.
 
+use std::net::SocketAddr;
+
 /// A node's cumulative counters and current sizes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -19,6 +21,8 @@ pub struct Stats {
     pub undecryptable: u64,
     /// Datagrams and streams with the label of another cluster.
     pub wrong_label: u64,
+    /// The source of the last such datagram. It is not authenticated.
+    pub wrong_label_from: Option<SocketAddr>,
     /// Datagrams, streams and messages that violate the format.
     pub malformed: u64,
     /// Messages that were ignored, for example because of an unknown type or a different recipient.

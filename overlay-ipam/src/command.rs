@@ -71,6 +71,10 @@ pub enum Command {
     /// Confirms that a node has dropped all state about the addresses released up to and including
     /// this [release sequence](crate::Ipam::release_seq). Unknown nodes are ignored.
     Ack { node: OwnerKey, release_seq: u64 },
+    /// Moves the search for a network's free addresses ahead by half of each subnet. Use it after
+    /// restoring an old snapshot, because the addresses that come next are the most likely to have
+    /// been leased since. Has no effect if there is no such network.
+    SkipAhead { network: NetworkKey },
     /// Advances the clock without changing anything else.
     Tick,
 }

@@ -17,6 +17,7 @@ pub mod cli;
 pub mod clock;
 pub mod connection_args;
 pub mod daemon_address;
+pub mod encryption;
 pub mod escape;
 pub mod migrate;
 pub mod out;

@@ -125,6 +125,8 @@ pub enum Mutation {
     PeersFoundByAddress,
     /// Nodes obey the managers of any epoch.
     FormerManagersObeyed,
+    /// Nodes follow every recovery that they hear of.
+    RecoveriesObeyed,
     /// The leader gives the session of a node to the host that has asked last.
     ClonesAdmitted,
 }

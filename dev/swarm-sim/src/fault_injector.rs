@@ -84,6 +84,9 @@ impl FaultInjector {
         if self.rng.random_bool(0.15) {
             identity_faults::force_new_cluster(world, &mut self.rng)?;
         }
+        if self.rng.random_bool(0.15) {
+            identity_faults::recover_beside_working_cluster(world, &mut self.rng)?;
+        }
         Ok(())
     }
 

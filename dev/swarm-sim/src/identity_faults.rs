@@ -1,4 +1,4 @@
-//! Random faults of addresses and identities: swapped addresses, clones, forced new clusters.
+//! Random faults of addresses and identities: swapped addresses, clones, recoveries.
 
 use std::time::Duration;
 
@@ -90,7 +90,56 @@ pub(crate) fn force_new_cluster(world: &mut World, rng: &mut StdRng) -> Result<(
     pause(world, rng)?;
     pause(world, rng)?;
 
+    // Managers that cannot prove that they were lost wait for the operator.
     world.end_faults();
+    pause(world, rng)?;
+    world.resolve_conflict();
+    Ok(())
+}
+
+/// A manager that is cut off is recovered. The others go on, and later lose their leader or their power.
+pub(crate) fn recover_beside_working_cluster(
+    world: &mut World,
+    rng: &mut StdRng,
+) -> Result<(), Failure> {
+    world.settle(TIME_LIMIT)?;
+    let mut others = world.managers();
+    others.retain(|node| world.is_up(*node));
+    others.shuffle(rng);
+    let Some(stray) = others.pop().filter(|_| others.len() >= 2) else {
+        return Ok(());
+    };
+
+    world.partition(&[stray]);
+    world.run_until(TIME_LIMIT, |world| {
+        let node = world.state().and_then(|state| state.node(stray.node_id()));
+        node.is_some_and(|node| !node.may_be_running())
+    })?;
+    world.recover_by_mistake(stray, rng.random());
+    world.run_for(Duration::from_secs(5))?;
+
+    // The two sides meet in the middle of an election.
+    for node in &others {
+        if rng.random() {
+            world.crash_daemon(*node);
+            world.power_on(*node);
+        }
+    }
+    world.heal_network();
+    world.run_for(Duration::from_secs(3))?;
+
+    // The workers come back first after a power cut.
+    for node in running_nodes(world) {
+        world.power_off(node);
+        if !others.contains(&node) {
+            world.power_on(node);
+        }
+    }
+    pause(world, rng)?;
+    world.end_faults();
+    pause(world, rng)?;
+
+    world.resolve_conflict();
     Ok(())
 }
 

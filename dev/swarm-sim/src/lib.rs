@@ -31,6 +31,7 @@
 
 mod check;
 mod config;
+mod epochs;
 mod fault_injector;
 mod identity_faults;
 mod large;

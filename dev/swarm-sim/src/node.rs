@@ -9,12 +9,14 @@ use overlay_raft::MemberId;
 use rand::Rng;
 use rand::rngs::StdRng;
 use swarm_state::object::Epoch;
+use swarm_state::succession::{Lineage, Takeover};
 use swarm_state::{QuarantinedAddress, TaskId, Timestamp};
 use swarm_state::{
     leader::Move,
     worker::{AbsentMembers, GossipMember, Liveness},
 };
 
+use crate::epochs::{EpochMemory, Epochs};
 use crate::manager::{DiskSpeed, Manager, ManagerDisk, Time};
 use crate::message::{Incarnation, Message};
 use crate::node_index::{GOSSIP_PORT, MANAGER_PORT};
@@ -47,17 +49,6 @@ pub(crate) struct Node {
     pub(crate) tunnel: Option<IpAddr>,
     pub(crate) epochs: Epochs,
     pub(crate) running: Option<RunningNode>,
-}
-
-/// The epochs on the disk of a node.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Epochs {
-    /// The newest one that it has heard of.
-    pub(crate) known: Epoch,
-    /// That of its last Raft group.
-    pub(crate) manager: Epoch,
-    /// That of its last assignment.
-    pub(crate) obeyed: Epoch,
 }
 
 /// The parts of a node that is powered on.
@@ -117,6 +108,10 @@ impl Node {
             return;
         }
         self.incarnation += 1;
+        self.epochs.memory = EpochMemory {
+            known_since: Some(time.now),
+            ..EpochMemory::default()
+        };
 
         let worker_seed = u64::from(rng.random::<u32>());
         let manager_seed = rng.random();
@@ -151,7 +146,6 @@ impl Node {
         seed: u64,
     ) {
         if let Some(running) = &mut self.running {
-            self.epochs.manager = self.epochs.known;
             running.manager = Some(Manager::new(self.index, disk, config, time.now, seed));
             self.set_disk_full(self.is_disk_full);
             self.set_disk_speed(self.disk_speed);
@@ -254,14 +248,26 @@ impl Node {
         running.or(self.worker_disk.ip).unwrap_or(self.index.ip())
     }
 
-    /// Makes the stopped manager the only one of a new epoch.
-    pub(crate) fn begin_epoch(&mut self, epoch: Epoch, at: Timestamp) {
+    /// Makes the stopped manager the only one of a new epoch. Its log stands in for the backup of a restore.
+    pub(crate) fn begin_epoch(&mut self, epoch: Epoch, is_restore: bool, at: Timestamp) {
         let addr = SocketAddr::new(self.ip(), MANAGER_PORT);
-        if let Some(disk) = &mut self.manager_disk {
-            disk.continue_alone(self.index, addr, epoch, at);
-        }
-        self.epochs.known = epoch;
-        self.epochs.manager = epoch;
+        let disk = self.manager_disk.as_mut().expect("the manager has stopped");
+        let end = disk.continue_alone(self.index, addr, epoch, at);
+
+        let takeover = if is_restore {
+            Takeover::Restored
+        } else {
+            Takeover::Continued(end)
+        };
+        self.epochs
+            .enter(self.epochs.lineage.clone().followed_by(epoch, takeover));
+    }
+
+    /// Makes the stopped node a worker of other managers.
+    pub(crate) fn enter_epoch(&mut self, lineage: Lineage, managers: Vec<SocketAddr>) {
+        self.epochs.enter(lineage);
+        self.manager_disk = None;
+        self.set_managers(managers);
     }
 
     /// The address from which the gossip sends, if the node is powered on.

@@ -44,6 +44,9 @@ impl Membership {
         self.decoder = decoder;
         self.send_table_messages();
 
+        if result == Err(WireError::WrongLabel) {
+            self.stats.wrong_label_from = Some(from);
+        }
         result
             .inspect_err(|error| self.stats.count(*error))
             .map_err(InputError::from)

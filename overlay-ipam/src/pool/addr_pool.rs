@@ -296,6 +296,15 @@ impl AddrPool {
         self.cursor
     }
 
+    pub(crate) fn skip_half(&mut self) {
+        let half = self.high.saturating_sub(self.low) / 2;
+        if self.cursor <= self.low + half {
+            self.cursor += half;
+        } else {
+            self.cursor -= half;
+        }
+    }
+
     pub(crate) fn set_cursor(&mut self, cursor: u128) {
         self.cursor = cursor.clamp(self.low, self.high);
     }

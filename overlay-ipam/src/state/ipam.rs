@@ -137,6 +137,7 @@ impl Ipam {
                 self.acks.ack(node, (*release_seq).min(self.release_seq));
                 self.update_acked_seq();
             }
+            Command::SkipAhead { network } => self.skip_ahead(network),
             Command::Tick => {}
         }
 
@@ -206,6 +207,7 @@ impl Ipam {
             | Command::SetExclusions { .. }
             | Command::SetNodes { .. }
             | Command::Ack { .. }
+            | Command::SkipAhead { .. }
             | Command::Tick => Ok(()),
         }
     }
@@ -287,6 +289,16 @@ impl Ipam {
         };
         for subnet in &mut network.subnet_states {
             subnet.pool.end_quarantines(&clock);
+        }
+    }
+
+    fn skip_ahead(&mut self, key: &NetworkKey) {
+        if let Some((id, _)) = self.find(key)
+            && let Some(network) = self.network_mut(id)
+        {
+            for subnet in &mut network.subnet_states {
+                subnet.pool.skip_half();
+            }
         }
     }
 

@@ -126,6 +126,8 @@ pub struct InitRequest {
     /// objects. The addresses, `availability` and any values set in `spec` replace the current ones. Changing
     /// the pools or `data_path_port` is an error.
     pub force_new_cluster: bool,
+    /// Lets a recovery replace managers that are alive.
+    pub replace: bool,
 }
 
 /// The options of `docker swarm join`.

@@ -1,13 +1,15 @@
 //! The node's current certificate and the TLS configurations built from it.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use rustls::{ClientConfig, ServerConfig};
 use swarm_io::addresses::NodeAddresses;
 use swarm_state::{NodeId, Version};
+use tokio::time::timeout;
 
 use crate::{
-    epoch::KnownEpoch,
+    epoch::Epochs,
     rpc::{
         Connection, DialError,
         greeting::{Greeting, Opening, Refusal, Welcome},
@@ -21,7 +23,7 @@ use crate::{
 pub(crate) struct Credentials {
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) addresses: NodeAddresses,
-    pub(crate) epoch: Arc<KnownEpoch>,
+    pub(crate) epochs: Arc<Epochs>,
     client: Arc<ClientConfig>,
     #[cfg_attr(
         not(feature = "manager"),
@@ -32,19 +34,21 @@ pub(crate) struct Credentials {
 
 /// Timeout for connecting to a manager, including the TLS handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shorter, because greetings often go to hosts that are lost.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Credentials {
     pub(crate) fn new(
         identity: NodeIdentity,
         addresses: NodeAddresses,
-        epoch: Arc<KnownEpoch>,
+        epochs: Arc<Epochs>,
     ) -> Result<Self, TlsError> {
         let client = tls::client_config(&identity)?;
         let server = tls::server_config(&identity)?;
         Ok(Self {
             identity: Arc::new(identity),
             addresses,
-            epoch,
+            epochs,
             client,
             server,
         })
@@ -52,7 +56,7 @@ impl Credentials {
 
     /// Returns a copy that uses a new certificate.
     pub(crate) fn with_identity(&self, identity: NodeIdentity) -> Result<Self, TlsError> {
-        Self::new(identity, self.addresses, Arc::clone(&self.epoch))
+        Self::new(identity, self.addresses, Arc::clone(&self.epochs))
     }
 
     /// Returns the id of the manager at `addr`, if it responds and belongs to the current epoch.
@@ -62,18 +66,48 @@ impl Credentials {
     }
 
     /// Connects to a manager and states the purpose of the connection. The epoch is checked here, so that no
-    /// caller can end up following a manager from an older one.
+    /// caller can end up following a manager of another one.
     pub(crate) async fn dial(
         &self,
         addr: SocketAddr,
         hello: &Hello,
     ) -> Result<Connection, DialError> {
+        let (connection, welcome) = self.open(addr, hello).await?;
+        match welcome.refusal {
+            Some(Refusal::Version(error)) => Err(DialError::Version(error)),
+            Some(Refusal::Duplicate) => Err(DialError::Duplicate { addr }),
+            None if welcome.statement.epoch() == self.epochs.own() => {
+                self.epochs.learn_age(welcome.statement.testimony.age);
+                Ok(connection)
+            }
+            Some(Refusal::OtherEpoch | Refusal::Replaced) | None => {
+                self.epochs.greet_later(addr);
+                Err(DialError::OtherEpoch { addr })
+            }
+        }
+    }
+
+    /// Greets these addresses at once, and returns the answers of the managers that stay in their epochs.
+    pub(crate) async fn greet(&self, addrs: &BTreeSet<SocketAddr>) -> Vec<(SocketAddr, Welcome)> {
+        let greetings = addrs.iter().copied().map(|addr| async move {
+            let opened = timeout(GREETING_TIMEOUT, self.open(addr, &Hello::Greet)).await;
+            let (_, welcome) = opened.ok()?.ok()?;
+            (welcome.refusal != Some(Refusal::Replaced)).then_some((addr, welcome))
+        });
+        join_all(greetings).await.into_iter().flatten().collect()
+    }
+
+    async fn open(
+        &self,
+        addr: SocketAddr,
+        hello: &Hello,
+    ) -> Result<(Connection, Welcome), DialError> {
         let target = self.addresses.target(addr);
         let mut connection =
             Connection::dial(target, self.client.clone(), tls::SERVER_NAME, DIAL_TIMEOUT).await?;
 
         let greeting = Greeting {
-            epoch: self.epoch.proven(),
+            statement: self.epochs.statement(),
             addr: self.addresses.manager_addr(),
             version: Version::current(),
         };
@@ -88,15 +122,6 @@ impl Credentials {
             .recv(DIAL_TIMEOUT)
             .await
             .map_err(|source| DialError::Unanswered { addr, source })?;
-
-        // Do this before looking at a refusal, because a manager that rejects us may still know of a newer epoch.
-        self.epoch.learn(welcome.epoch).await;
-
-        match welcome.refusal {
-            Some(Refusal::Version(error)) => Err(DialError::Version(error)),
-            Some(Refusal::Duplicate) => Err(DialError::Duplicate { addr }),
-            None if welcome.epoch.epoch == self.epoch.epoch() => Ok(connection),
-            Some(Refusal::Replaced) | None => Err(DialError::FormerManager { addr }),
-        }
+        Ok((connection, welcome))
     }
 }

@@ -1,208 +1,230 @@
-//! Tracks the newest [`Epoch`] this node has seen. The epoch is persisted before the node acts on it, so that
-//! a restart cannot make the node follow a replaced manager again.
+//! This node's [`Epoch`], and what it has seen of others. A running node stays in one epoch, and enters
+//! another by starting again. [`swarm_state::succession`] has the rules.
 
 use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
-use ring::hmac;
 use serde::{Deserialize, Serialize};
-use swarm_io::files::{self, LoadError};
-use swarm_state::object::{Epoch, StoredCa};
+use swarm_diagnosis::{
+    findings::{Cause, Finding},
+    wording::wording,
+};
+use swarm_io::files;
+use swarm_state::{
+    object::Epoch,
+    succession::{Lineage, Testimony},
+};
 use tokio::sync::watch;
 
-/// An epoch with proof that a manager started it. Workers relay new epochs to replaced managers to make them
-/// stop, so without the proof any worker could forge an epoch and stop the current managers.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct ProvenEpoch {
-    pub(crate) epoch: Epoch,
-    /// An HMAC keyed with the CA's private key, which the replaced managers also hold.
-    proof: Option<[u8; 32]>,
+use crate::clock;
+
+/// The part of `node.json` that concerns epochs.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct StoredEpoch {
+    pub(crate) lineage: Lineage,
+    /// `None` in the first epoch.
+    pub(crate) origin: Option<Origin>,
+    /// The epochs that only an operator can bring this node back to.
+    pub(crate) left: Vec<Epoch>,
+    /// The highest revision of the store that the node has seen in those.
+    pub(crate) seen_revision: u64,
 }
 
-/// The content of `epoch.json`. A node in the first epoch has no such file.
+/// Who has begun an epoch. Workers tell old managers of a recovery, so without the proof any worker
+/// could depose the real ones.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Origin {
+    pub(crate) manager: SocketAddr,
+    /// An HMAC of this address and the lineage under the CA's key, which the old managers also hold.
+    pub(crate) proof: [u8; 32],
+}
+
+/// What a node says about its epoch at the start of every connection.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Statement {
+    pub(crate) testimony: Testimony,
+    pub(crate) origin: Option<Origin>,
+}
+
+/// The epoch that a node is about to enter.
+#[derive(Clone, Debug)]
+pub(crate) struct Successor {
+    pub(crate) statement: Statement,
+    pub(crate) manager: SocketAddr,
+}
+
+/// Shared by the manager and the worker of a running node.
 #[derive(Debug)]
-pub(crate) struct KnownEpoch {
-    file: PathBuf,
-    known: watch::Sender<ProvenEpoch>,
+pub(crate) struct Epochs {
+    pub(crate) stored: StoredEpoch,
+    /// Set once the node has decided to leave its epoch.
+    pub(crate) successor: watch::Sender<Option<Successor>>,
+    /// Contains the epoch if it is contested.
+    contest_file: PathBuf,
+    started: Instant,
+    seen: Mutex<Seen>,
 }
 
-impl ProvenEpoch {
-    /// `ca` is `None` on a manager that has not received the cluster state yet, and there is no proof then.
-    pub(crate) fn new(epoch: Epoch, ca: Option<&StoredCa>) -> Self {
-        let tag = ca.map(|ca| hmac::sign(&key_of(ca), &message(epoch)));
+#[derive(Debug, Default)]
+struct Seen {
+    age_at_start: Duration,
+    last_leader_message: Option<Instant>,
+    replaces_older: bool,
+    is_contested: bool,
+    /// Addresses at which there may be a manager of another epoch.
+    to_greet: BTreeSet<SocketAddr>,
+    /// The other epochs that are alive, and when we last heard of them.
+    rivals: BTreeMap<SocketAddr, (Epoch, Instant)>,
+}
+
+impl StoredEpoch {
+    pub(crate) fn enter(&mut self, lineage: Lineage, origin: Option<Origin>) {
+        self.left.push(self.lineage.epoch);
+        self.left.retain(|left| *left != lineage.epoch);
+        self.lineage = lineage;
+        self.origin = origin;
+    }
+
+    /// Whether the node or its cluster has moved on from `epoch`.
+    pub(crate) fn is_past(&self, epoch: Epoch) -> bool {
+        self.left.contains(&epoch) || self.lineage.takeover_of(epoch).is_some()
+    }
+}
+
+impl Statement {
+    pub(crate) const fn epoch(&self) -> Epoch {
+        self.testimony.lineage.epoch
+    }
+}
+
+impl Epochs {
+    pub(crate) async fn load(stored: StoredEpoch, contest_file: PathBuf) -> Self {
+        // If in doubt, attract no workers.
+        let contested = files::load::<Epoch>(&contest_file).await;
+        let is_contested = !contested.is_ok_and(|epoch| epoch != Some(stored.lineage.epoch));
+
         Self {
-            epoch,
-            proof: tag.and_then(|tag| tag.as_ref().try_into().ok()),
+            stored,
+            successor: watch::Sender::new(None),
+            contest_file,
+            started: clock::instant(),
+            seen: Mutex::new(Seen {
+                is_contested,
+                ..Seen::default()
+            }),
         }
     }
 
-    /// Whether the proof was made with the key of `ca` or, during a root rotation, of its successor.
+    pub(crate) const fn own(&self) -> Epoch {
+        self.stored.lineage.epoch
+    }
+
+    pub(crate) fn statement(&self) -> Statement {
+        let seen = self.seen();
+        let testimony = Testimony {
+            lineage: self.stored.lineage.clone(),
+            age: seen.age_at_start.saturating_add(self.started.elapsed()),
+            leader_silence: seen.last_leader_message.map(|time| time.elapsed()),
+            replaces_older: seen.replaces_older,
+            is_contested: seen.is_contested,
+        };
+        Statement {
+            testimony,
+            origin: self.stored.origin,
+        }
+    }
+
+    /// Takes over the age of our epoch from a manager that has known it for longer.
+    pub(crate) fn learn_age(&self, age: Duration) {
+        let mut seen = self.seen();
+        seen.age_at_start = seen
+            .age_at_start
+            .max(age.saturating_sub(self.started.elapsed()));
+    }
+
+    pub(crate) fn note_leader_message(&self) {
+        self.seen().last_leader_message = Some(clock::instant());
+    }
+
+    /// Call this only right after an operator has begun the epoch as a replacement.
     #[cfg(feature = "manager")]
-    pub(crate) fn is_proven_by(&self, ca: &StoredCa) -> bool {
-        let Some(proof) = &self.proof else {
-            return false;
-        };
-
-        let message = message(self.epoch);
-        [ca, ca.issuer()]
-            .iter()
-            .any(|ca| hmac::verify(&key_of(ca), &message, proof).is_ok())
+    pub(crate) fn replace_older(&self) {
+        self.seen().replaces_older = true;
     }
 
-    /// Whether this should overwrite `known`, because it is newer or carries a new proof of the same epoch.
-    fn replaces(&self, known: &Self) -> bool {
-        let has_new_proof = self.proof.is_some() && self.proof != known.proof;
-        let needs_proof = self.epoch != Epoch::default();
-        self.epoch > known.epoch || (self.epoch == known.epoch && needs_proof && has_new_proof)
+    pub(crate) fn greet_later(&self, addr: SocketAddr) {
+        let mut seen = self.seen();
+        if seen.to_greet.len() < MAX_ADDRESSES {
+            seen.to_greet.insert(addr);
+        }
     }
-}
 
-impl KnownEpoch {
-    /// Loads the stored epoch. `at_least` is a lower bound that the caller has read from another file.
-    ///
-    /// # Errors
-    /// Fails if the file is unreadable. The node must not start then, as it might follow a replaced manager.
-    pub(crate) async fn load(data_dir: &Path, at_least: Epoch) -> Result<Arc<Self>, LoadError> {
-        let file = path(data_dir);
+    pub(crate) fn take_addresses_to_greet(&self) -> BTreeSet<SocketAddr> {
+        std::mem::take(&mut self.seen().to_greet)
+    }
 
-        // A stored epoch below the caller's bound is out of date, and is discarded along with its proof.
-        let stored = match files::load::<ProvenEpoch>(&file).await {
-            Ok(stored) => stored.filter(|stored| stored.epoch >= at_least),
-            // Retrying won't fix a corrupt file, but the next handshake with a manager will.
-            Err(error @ LoadError::Unparsable { .. }) => {
-                tracing::error!(%error, "this node has to learn the swarm's epoch again");
-                None
+    /// Notes that another epoch is alive at `addr`. From then on no worker comes over to ours by itself, not
+    /// even when that epoch falls silent: its managers may only be restarting.
+    pub(crate) async fn note_rival(&self, addr: SocketAddr, epoch: Epoch) {
+        let was_contested = {
+            let mut seen = self.seen();
+            if seen.rivals.len() < MAX_ADDRESSES || seen.rivals.contains_key(&addr) {
+                seen.rivals.insert(addr, (epoch, clock::instant()));
             }
-            Err(error @ LoadError::Unreadable { .. }) => return Err(error),
+            std::mem::replace(&mut seen.is_contested, true)
         };
 
-        Ok(Arc::new(Self {
-            file,
-            known: watch::Sender::new(stored.unwrap_or(ProvenEpoch::new(at_least, None))),
-        }))
-    }
-
-    /// Deletes the file. This blocks.
-    pub(crate) fn delete(data_dir: &Path) {
-        if let Err(error) = files::sync::remove(&path(data_dir)) {
-            tracing::warn!(%error, "cannot delete the swarm's epoch");
+        if !was_contested && let Err(error) = files::save(&self.contest_file, &self.own()).await {
+            tracing::warn!(%error, "cannot record the conflict with another epoch");
         }
     }
 
-    pub(crate) fn proven(&self) -> ProvenEpoch {
-        *self.known.borrow()
+    pub(crate) fn rivals(&self) -> Vec<Epoch> {
+        let mut rivals = Vec::new();
+        for (epoch, _) in self.seen().rivals.values() {
+            if !rivals.contains(epoch) {
+                rivals.push(*epoch);
+            }
+        }
+        rivals
     }
 
-    pub(crate) fn epoch(&self) -> Epoch {
-        self.proven().epoch
+    pub(crate) fn conflict(&self) -> Option<Finding> {
+        let hosts: Vec<String> = self
+            .seen()
+            .rivals
+            .keys()
+            .map(|addr| addr.ip().to_string())
+            .collect();
+        if hosts.is_empty() {
+            return None;
+        }
+
+        let problem = format!(
+            "a recovery has split the cluster: the other side, at {}, has a state of its own, and both keep theirs",
+            hosts.join(", ")
+        );
+        Some(Finding::new(
+            Cause::RecoveryConflict,
+            problem,
+            wording().choose_epoch(),
+        ))
     }
 
-    /// Waits until the node learns of an epoch newer than `epoch`.
-    pub(crate) async fn passed(&self, epoch: Epoch) {
-        let mut known = self.known.subscribe();
-        let _ = known.wait_for(|known| known.epoch > epoch).await; // cannot fail: `self` has the sender
-    }
-
-    /// Stores `epoch` unless a newer one is known. The caller must have authenticated it.
-    pub(crate) async fn learn(self: &Arc<Self>, epoch: ProvenEpoch) {
-        if epoch.replaces(&self.proven()) {
-            let known = Arc::clone(self);
-            files::with(&self.file, move |_| known.replace(epoch)).await;
-        }
-    }
-
-    fn replace(&self, epoch: ProvenEpoch) {
-        // Another call may have stored a greater epoch while this one waited for the file.
-        if !epoch.replaces(&self.proven()) {
-            return;
-        }
-
-        // A full disk must not keep the node from following the new managers, so carry on from memory.
-        if let Err(error) = files::sync::save(&self.file, &epoch) {
-            tracing::warn!(file = %self.file.display(), %error, "cannot save the swarm's epoch");
-        }
-        if epoch.epoch > self.epoch() {
-            tracing::info!("the swarm is in {}", epoch.epoch);
-        }
-        self.known.send_replace(epoch);
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.rivals
+            .retain(|_, (_, time)| time.elapsed() < RIVAL_RETENTION);
+        seen
     }
 }
 
-fn path(data_dir: &Path) -> PathBuf {
-    data_dir.join("epoch.json")
-}
-
-fn key_of(ca: &StoredCa) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, ca.key.as_bytes())
-}
-
-fn message(epoch: Epoch) -> Vec<u8> {
-    serde_json::to_vec(&epoch).unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use swarm_state::Timestamp;
-
-    use super::*;
-
-    fn epoch(millis: i64) -> Epoch {
-        let manager = "10.0.0.1:2377".parse().unwrap();
-        Epoch::default().next(Timestamp::from_millis(millis), manager)
-    }
-
-    fn ca(key: &str) -> StoredCa {
-        StoredCa {
-            key: key.to_owned(),
-            ..StoredCa::default()
-        }
-    }
-
-    #[test]
-    fn a_worker_cannot_invent_an_epoch() {
-        let proven = ProvenEpoch::new(epoch(1), Some(&ca("ours")));
-        assert!(proven.is_proven_by(&ca("ours")));
-
-        let changed = ProvenEpoch {
-            epoch: epoch(2),
-            ..proven
-        };
-        let foreign = ProvenEpoch::new(epoch(2), Some(&ca("theirs")));
-        for forged in [changed, foreign, ProvenEpoch::new(epoch(2), None)] {
-            assert!(!forged.is_proven_by(&ca("ours")), "{forged:?}");
-        }
-    }
-
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
-    async fn the_greatest_epoch_survives_a_restart() {
-        let dir = tempfile::tempdir().unwrap();
-        let known = KnownEpoch::load(dir.path(), Epoch::default())
-            .await
-            .unwrap();
-        for millis in [2, 3, 1] {
-            known
-                .learn(ProvenEpoch::new(epoch(millis), Some(&ca("ours"))))
-                .await;
-        }
-
-        let loaded = KnownEpoch::load(dir.path(), epoch(1))
-            .await
-            .unwrap()
-            .proven();
-        assert_eq!(loaded.epoch, epoch(3));
-        assert!(loaded.is_proven_by(&ca("ours")));
-    }
-
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
-    async fn an_unreadable_file_is_not_taken_for_the_first_epoch() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir(path(dir.path())).unwrap();
-
-        let loaded = KnownEpoch::load(dir.path(), Epoch::default()).await;
-        assert!(matches!(loaded, Err(LoadError::Unreadable { .. })));
-    }
-}
+/// The addresses come from other nodes, so their number has to be bounded.
+const MAX_ADDRESSES: usize = 16;
+/// Rivals greet each other every few seconds, so one that is quiet for this long has gone away.
+const RIVAL_RETENTION: Duration = Duration::from_secs(15);

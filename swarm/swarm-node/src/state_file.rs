@@ -10,14 +10,12 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use swarm_diagnosis::wording::wording;
 use swarm_io::{addresses::NodeAddresses, files};
-use swarm_state::{
-    InstalledVersion, RequestError, Version, VersionError, leader::Move, object::Epoch,
-};
+use swarm_state::{InstalledVersion, RequestError, Version, VersionError, leader::Move};
 
 use crate::{
     config::NodeConfig,
     credentials::Credentials,
-    epoch::KnownEpoch,
+    epoch::{Epochs, StoredEpoch},
     errors::{already_in_swarm, host_error, host_problem},
     security::{DataKey, NodeIdentity, store},
     worker::{
@@ -47,8 +45,7 @@ pub(crate) struct StateFile {
     pub(crate) swarm_networks: Vec<IpNet>,
     /// Id in the Raft group, if the node is a manager.
     pub(crate) raft_id: Option<u64>,
-    /// The epoch of that Raft group. A group never changes its epoch.
-    pub(crate) epoch: Epoch,
+    pub(crate) epoch: StoredEpoch,
     /// Managers known when the node joined.
     pub(crate) managers: Vec<SocketAddr>,
 }
@@ -77,7 +74,6 @@ impl StateFile {
     }
 
     /// Saves the certificate and the unencrypted private key, and then this file.
-    #[cfg(feature = "manager")]
     pub(crate) async fn save_with_identity(
         &self,
         data_dir: &Path,
@@ -111,8 +107,8 @@ impl StateFile {
         config: &NodeConfig,
         identity: NodeIdentity,
     ) -> Result<Credentials, RequestError> {
-        let epoch = KnownEpoch::load(&config.data_dir, self.epoch).await;
-        Credentials::new(identity, self.addresses, epoch.map_err(host_error)?).map_err(host_error)
+        let epochs = Epochs::load(self.epoch.clone(), contest_file(&config.data_dir)).await;
+        Credentials::new(identity, self.addresses, Arc::new(epochs)).map_err(host_error)
     }
 
     pub(crate) fn worker_config(&self, node: &NodeConfig) -> WorkerConfig {
@@ -192,6 +188,10 @@ pub(crate) fn verdict_file(data_dir: &Path) -> PathBuf {
     data_dir.join("clone-of")
 }
 
+fn contest_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("contested")
+}
+
 pub(crate) fn identity_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("certificates")
 }
@@ -259,7 +259,7 @@ pub(crate) async fn delete_membership(data_dir: &Path) {
         if let Err(error) = store::remove(&identity_dir(data_dir)) {
             tracing::warn!(%error, "cannot delete the node's certificate and key");
         }
-        KnownEpoch::delete(data_dir);
+        files::sync::discard(&contest_file(data_dir));
         Records::new(data_dir).remove_all();
         exposed::remove_all(data_dir);
     })

@@ -16,7 +16,7 @@ pub use crate::{
     },
     node::{
         GatewayEndpoint, GossipStats, LocalState, LocalStatus, ManagerStats, NetworkPeer,
-        NodeStats, OwnTask, RawNode, StartError,
+        NodeStats, OwnTask, RawNode, RestoreMode, StartError,
     },
     rpc::{LogItem, LogOptions, TaskLine, TaskLogs},
     worker::tasks::health::{HealthChange, HealthResult, HealthStatus, TaskHealth},

@@ -16,7 +16,9 @@ use crate::spec::{
     NodeState, PolicyDefault, SecretSpec, ServiceSpec, SwarmSpec,
 };
 use crate::store::Batch;
-use crate::{AttachRequest, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
+use crate::{
+    AttachRequest, ConfigId, NetworkId, NodeId, SecretId, ServiceId, Survivor, TaskId, Timestamp,
+};
 
 /// An entry of the replicated log, in JSON.
 ///
@@ -264,11 +266,30 @@ pub enum Operation {
     },
     /// Makes the node the cluster's only manager after quorum was lost. The other managers become
     /// workers, and nodes that were ready are in an unknown state until they register again.
+    ///
+    /// A node that does not exist is added. For a `rehearsal`, the cluster takes the id, CA, tokens and
+    /// gossip keys of the given one and forgets where its other nodes are, so that it cannot meet the original.
     ForceNewCluster {
         node: NodeId,
         raft_id: u64,
         addr: SocketAddr,
         epoch: Epoch,
+        rehearsal: Option<Box<Cluster>>,
+    },
+    /// Like `JoinNode`, for a node that an operator brings over from another epoch.
+    ReadmitNode {
+        node: NewNode,
+    },
+    /// Takes in a workload of a [returning](crate::object::NodeStatus::is_returning) node. The reply
+    /// is [`Refused`](crate::ReplyValue::Refused), and lists the workload if it would lose its network.
+    Salvage {
+        node: NodeId,
+        survivor: Box<Survivor>,
+    },
+    /// Ends a node's return, and moves the store's revisions past the last one that it has seen.
+    FinishReturn {
+        node: NodeId,
+        revision: u64,
     },
     CreateNetwork {
         id: NetworkId,
@@ -394,6 +415,7 @@ impl Operation {
             Self::UpdateCluster { spec, .. } => {
                 usize::from(spec.encryption_config.auto_lock_managers)
             }
+            Self::Salvage { survivor, .. } => survivor.networks.len(),
             Self::Plan { steps } => steps.iter().filter(|step| step.creates_key()).count(),
             _ => 0,
         }

@@ -59,6 +59,8 @@ pub mod spec;
 mod state;
 pub mod store;
 mod stored_tasks;
+pub mod succession;
+mod survivor;
 mod table;
 mod time;
 mod usage;
@@ -81,6 +83,7 @@ pub use reply::{
     Change, ChangeEvent, ErrorSource, ObjectKind, Reply, ReplyValue, RequestError, RequestErrorKind,
 };
 pub use state::State;
+pub use survivor::Survivor;
 pub use table::Table;
 pub use time::{Timestamp, TimestampError};
 pub use usage::SubnetUsage;

@@ -4,11 +4,15 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use http_body_util::BodyExt as _;
+use swarm_node::BackupSummary;
+use swarm_state::Timestamp;
 
 use super::ClientError;
 use crate::api::{Client, encode};
+use crate::encryption::{self, EncryptArgs};
 use crate::out;
 
 /// Saves the swarm's state to a file (managers only)
@@ -17,19 +21,23 @@ use crate::out;
 The file contains all services, networks, secrets and keys. Anybody who has it can control the swarm.
 
 Examples:
-  swarm-bin backup /root/swarm-$(date +%F).backup")]
+  swarm-bin backup /root/swarm-$(date +%F).backup
+  swarm-bin backup swarm.backup --passphrase-file /root/passphrase")]
 pub struct BackupArgs {
     /// The file, which is replaced if it exists; `/dev/stdout` for a pipe
     file: PathBuf,
+    #[command(flatten)]
+    encryption: EncryptArgs,
 }
 
 /// Restores a swarm from a backup, with this node as its only manager
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(after_help = "\
-Restore only if all managers are lost: none of them may still be running, and changes made since the backup are lost.
+Changes made since the backup are lost, so this is refused while one of the swarm's managers answers.
 This node must not be in a swarm. `swarm-bin swarm leave --force` erases its state, so copy its data directory first.
 
 Examples:
+  swarm-bin restore /root/swarm-2026-11-22.backup --check
   swarm-bin restore /root/swarm-2026-11-22.backup
   swarm-bin restore /root/swarm-2026-11-22.backup --advertise-addr eth1")]
 pub struct RestoreArgs {
@@ -43,6 +51,18 @@ pub struct RestoreArgs {
         hide_default_value = true
     )]
     advertise_addr: String,
+    /// Decrypts the file with the passphrase in this file, instead of asking for it
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    /// Only reads the file and says what it contains; needs no daemon
+    #[arg(long, group = "mode", conflicts_with = "advertise_addr")]
+    check: bool,
+    /// Creates a separate swarm with the same content, which runs no tasks and never contacts the original
+    #[arg(long, group = "mode")]
+    rehearse: bool,
+    /// Rolls the swarm back even if it works; its managers become workers, and set their state aside
+    #[arg(long, group = "mode")]
+    replace: bool,
 }
 
 impl BackupArgs {
@@ -52,10 +72,17 @@ impl BackupArgs {
     ///
     /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
+        let passphrase = self.encryption.passphrase().await?;
         let answer = client.post_stream("/swarm/backup").await?.collect().await;
         let backup = answer
             .map_err(|error| file_error(&self.file, io::Error::other(error)))?
             .to_bytes();
+
+        // A daemon of another version may write a backup that this program cannot read.
+        if BackupSummary::check(&backup).is_ok_and(|summary| !summary.is_complete) {
+            out::stderr_line(format_args!("warning: {INCOMPLETE}"));
+        }
+        let backup = encryption::encrypt(backup.into(), passphrase.as_deref());
         write_private(&self.file, &backup).map_err(|error| file_error(&self.file, error))?;
 
         // Use stderr, because the backup itself may be going to stdout.
@@ -110,11 +137,20 @@ impl RestoreArgs {
     ///
     /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
-        let backup = fs::read(&self.file).map_err(|error| file_error(&self.file, error))?;
-        let node = client.post_bytes(&self.path(), backup).await?;
+        let backup = encryption::read(&self.file, self.passphrase_file.as_deref()).await?;
+        if self.check {
+            describe(&BackupSummary::check(&backup).map_err(ClientError::Backup)?);
+            return Ok(());
+        }
 
+        let node = client.post_bytes(&self.path(), backup).await?;
+        let result = if self.rehearse {
+            "a copy of the swarm; `swarm-bin swarm leave --force` ends the rehearsal"
+        } else {
+            "the swarm; `swarm-bin node ls` shows the others"
+        };
         out::line(format_args!(
-            "this node ({}) is now the only manager of the swarm; `swarm-bin node ls` shows the others",
+            "this node ({}) is now the only manager of {result}",
             node.as_str().unwrap_or_default()
         ));
         Ok(())
@@ -122,7 +158,30 @@ impl RestoreArgs {
 
     fn path(&self) -> String {
         let addr = encode(&self.advertise_addr);
-        format!("/swarm/restore?advertiseAddr={addr}")
+        let mode = match (self.rehearse, self.replace) {
+            (true, _) => "&mode=rehearse",
+            (_, true) => "&mode=replace",
+            _ => "",
+        };
+        format!("/swarm/restore?advertiseAddr={addr}{mode}")
+    }
+}
+
+fn describe(summary: &BackupSummary) {
+    let age = summary
+        .created_at
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    out::line(format_args!(
+        "the backup is intact\nswarm: {}\ncreated: {}\nnodes: {}\nnetworks: {}\nservices: {}",
+        summary.cluster,
+        Timestamp::from_millis(0).plus(age),
+        summary.nodes,
+        summary.networks,
+        summary.services
+    ));
+    if !summary.is_complete {
+        out::line(format_args!("{INCOMPLETE}"));
     }
 }
 
@@ -132,6 +191,8 @@ fn file_error(path: &Path, source: io::Error) -> ClientError {
         source,
     }
 }
+
+const INCOMPLETE: &str = "the manager had no leader, so the backup may lack the latest changes";
 
 #[cfg(test)]
 mod tests {
@@ -144,8 +205,8 @@ mod tests {
     #[test]
     fn the_advertised_address_is_encoded() {
         let args = RestoreArgs {
-            file: PathBuf::new(),
             advertise_addr: "br+a&b".to_owned(),
+            ..RestoreArgs::default()
         };
         assert_eq!(args.path(), "/swarm/restore?advertiseAddr=br%2Ba%26b");
     }

@@ -59,6 +59,10 @@ pub use update::UpdateArgs;
 pub enum ClientError {
     #[error("{0}")]
     Api(#[from] ApiError),
+    #[error(transparent)]
+    Encryption(#[from] crate::encryption::EncryptionError),
+    #[error(transparent)]
+    Backup(swarm_node::Error),
     #[error(
         "{text:?} is not a published port; use PUBLISHED:TARGET, such as 8080:80, 5353:53/udp or 8000-8009:8000-8009"
     )]

@@ -49,6 +49,9 @@ Examples:
         /// Makes this node the swarm's only manager; use it only if the quorum is lost for good
         #[arg(long)]
         force_new_cluster: bool,
+        /// Also takes over from managers that are working, or have a newer state
+        #[arg(long, requires = "force_new_cluster")]
+        replace: bool,
         /// UDP port for VXLAN [default: 4789]
         #[arg(long, value_name = "PORT")]
         data_path_port: Option<u16>,
@@ -173,6 +176,7 @@ impl SwarmCommand {
                 default_addr_pool,
                 default_addr_pool_mask_length,
                 force_new_cluster,
+                replace,
                 data_path_port,
                 autolock,
             } => {
@@ -187,7 +191,7 @@ impl SwarmCommand {
                     auto_lock_managers: autolock,
                     ..InitBody::default()
                 };
-                init(&client, &body).await?;
+                init(&client, &body, replace).await?;
 
                 if autolock {
                     security::unlock_key(&client, false, false).await?;
@@ -234,8 +238,13 @@ impl SwarmCommand {
     }
 }
 
-async fn init(client: &Client, body: &InitBody) -> Result<(), ClientError> {
-    let id: String = client.post_as("/swarm/init", body).await?;
+async fn init(client: &Client, body: &InitBody, replace: bool) -> Result<(), ClientError> {
+    let path = if replace {
+        "/swarm/init?replace=1"
+    } else {
+        "/swarm/init"
+    };
+    let id: String = client.post_as(path, body).await?;
     let node: NodeView = client.get_as(&format!("/nodes/{id}")).await?;
     let swarm: SwarmView = client.get_as("/swarm").await?;
 

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::api::ApiError;
+use crate::encryption::EncryptionError;
 
 /// Why an export or an import failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,18 +27,8 @@ pub enum MigrateError {
     Damaged,
     #[error("the file has version {version}; import it with the swarm-bin that wrote it")]
     Version { version: u32 },
-    #[error("the passphrase is wrong; nothing was changed")]
-    WrongPassphrase,
-    #[error(
-        "the passphrase is empty, or was not repeated exactly; type it again, or use --passphrase-file"
-    )]
-    InvalidPassphrase,
-    #[error("the file is not encrypted; if you trust it, import it without --passphrase-file")]
-    NotEncrypted,
-    #[error(
-        "the file was not encrypted by swarm-bin; open it with `age --decrypt`, and import the result"
-    )]
-    OtherEncryption,
+    #[error(transparent)]
+    Encryption(#[from] EncryptionError),
     #[error("{} exists, and may be all that is left of another swarm; choose another name, or give its passphrase if it is an encrypted export of this one", path.display())]
     OtherFile { path: PathBuf },
     #[error("--skip {object} matches nothing; use a name from the report, such as service/web")]

@@ -2,17 +2,15 @@
 //! An encrypted export is the same file inside an [age](https://age-encryption.org/v1) file.
 
 use std::fs;
-use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
-use age::{DecryptError, scrypt};
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use super::error::MigrateError;
 use super::snapshot::Snapshot;
 use crate::cli::write_private;
-use crate::prompt::read_secret;
+use crate::encryption::{self, decrypt, encrypt};
 
 #[derive(Deserialize, Serialize)]
 struct Header {
@@ -36,11 +34,7 @@ pub(super) async fn read(
     path: &Path,
     passphrase_file: Option<&Path>,
 ) -> Result<Snapshot, MigrateError> {
-    let bytes = fs::read(path).map_err(MigrateError::file(path))?;
-    if !is_encrypted(&bytes) && passphrase_file.is_none() {
-        return decode(&bytes);
-    }
-    decode(&decrypt(&bytes, &passphrase(passphrase_file).await?)?)
+    decode(&encryption::read(path, passphrase_file).await?)
 }
 
 /// Protects the only copy of the old swarm from an `export` that was meant to be an `import`.
@@ -65,33 +59,6 @@ pub(super) fn check_replaceable(
     })
 }
 
-/// Asks twice on a terminal, because a typing error would only show once the old swarm is gone.
-pub(super) async fn new_passphrase(file: Option<&Path>) -> Result<String, MigrateError> {
-    let first = passphrase(file).await?;
-    if file.is_none() && io::stdin().is_terminal() && ask("Repeat the passphrase:").await? != first
-    {
-        return Err(MigrateError::InvalidPassphrase);
-    }
-    Ok(first)
-}
-
-async fn passphrase(file: Option<&Path>) -> Result<String, MigrateError> {
-    let text = match file {
-        Some(path) => fs::read_to_string(path).map_err(MigrateError::file(path))?,
-        None => ask("Passphrase:").await?,
-    };
-    match text.trim() {
-        "" => Err(MigrateError::InvalidPassphrase),
-        trimmed => Ok(trimmed.to_owned()),
-    }
-}
-
-async fn ask(prompt: &str) -> Result<String, MigrateError> {
-    read_secret(prompt)
-        .await
-        .map_err(MigrateError::file(Path::new("/dev/stdin")))
-}
-
 fn encode(snapshot: &Snapshot, passphrase: Option<&str>) -> Vec<u8> {
     let content = serde_json::to_vec_pretty(snapshot).expect("all keys are strings");
     let header = Header {
@@ -100,37 +67,7 @@ fn encode(snapshot: &Snapshot, passphrase: Option<&str>) -> Vec<u8> {
         sha256: checksum(&snapshot.swarm.id, &content),
     };
     let header = serde_json::to_vec(&header).expect("all keys are strings");
-    let plain = [header, content].join(&b'\n');
-
-    let Some(passphrase) = passphrase else {
-        return plain;
-    };
-    let mut recipient = scrypt::Recipient::new(passphrase.into());
-    recipient.set_work_factor(WORK_FACTOR);
-    age::encrypt(&recipient, &plain).expect("there is one recipient, and the output is in memory")
-}
-
-fn is_encrypted(bytes: &[u8]) -> bool {
-    bytes.starts_with(b"age-encryption.org/")
-}
-
-/// Rejects a plain export, because anybody could have written it.
-fn decrypt(bytes: &[u8], passphrase: &str) -> Result<Vec<u8>, MigrateError> {
-    if !is_encrypted(bytes) {
-        parse(bytes)?;
-        return Err(MigrateError::NotEncrypted);
-    }
-
-    let mut identity = scrypt::Identity::new(passphrase.into());
-    identity.set_max_work_factor(MAX_WORK_FACTOR);
-    match age::decrypt(&identity, bytes) {
-        Ok(plain) => Ok(plain),
-        Err(DecryptError::DecryptionFailed) => Err(MigrateError::WrongPassphrase),
-        Err(DecryptError::NoMatchingKeys | DecryptError::ExcessiveWork { .. }) => {
-            Err(MigrateError::OtherEncryption)
-        }
-        Err(_) => Err(MigrateError::Damaged),
-    }
+    encrypt([header, content].join(&b'\n'), passphrase)
 }
 
 fn decode(plain: &[u8]) -> Result<Snapshot, MigrateError> {
@@ -164,10 +101,6 @@ fn checksum(swarm: &str, content: &[u8]) -> String {
 }
 
 const VERSION: u32 = 2;
-/// The `age` program's cost for scrypt, which takes 256 MiB. The library would choose both limits by the speed
-/// of this machine, so that a busy host would encrypt weakly, or refuse the file of a fast one.
-const WORK_FACTOR: u8 = 18;
-const MAX_WORK_FACTOR: u8 = 20;
 
 #[cfg(test)]
 mod tests {
@@ -176,6 +109,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+    use crate::encryption::EncryptionError;
 
     #[test]
     fn a_plain_file_needs_all_its_bytes() {
@@ -183,7 +117,7 @@ mod tests {
         assert_eq!(decode(&bytes).unwrap().secrets, snapshot().secrets);
         assert!(matches!(
             decrypt(&bytes, "right"),
-            Err(MigrateError::NotEncrypted)
+            Err(EncryptionError::NotEncrypted)
         ));
 
         for position in 0..bytes.len() {
@@ -200,11 +134,11 @@ mod tests {
         assert!(!String::from_utf8_lossy(&bytes).contains("swordfish"));
         assert!(matches!(
             decrypt(&bytes, "wrong"),
-            Err(MigrateError::WrongPassphrase)
+            Err(EncryptionError::WrongPassphrase)
         ));
         assert!(matches!(
             decrypt(&bytes[..bytes.len() - 1], "right"),
-            Err(MigrateError::Damaged)
+            Err(EncryptionError::Damaged)
         ));
 
         let file = tempfile::NamedTempFile::new().unwrap();

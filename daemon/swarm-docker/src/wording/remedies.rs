@@ -51,7 +51,8 @@ impl Remedies for Docker {
     }
 
     fn regain_trust(&self) -> String {
-        "Check the clocks of the hosts. Only if the other managers have a leader, and the \
+        "Check the clocks of the hosts. After a restore, run \"docker swarm join\" with a new token. \
+         Otherwise, only if the other managers have a leader, and the \
          swarm or its certificate authority was replaced, run \"docker swarm leave\" here and \
          join again; that stops this node's tasks"
             .to_owned()
@@ -183,16 +184,19 @@ impl Remedies for Docker {
         )
     }
 
-    fn by_forcing_new_cluster(&self) -> String {
-        "with --force-new-cluster".to_owned()
+    fn join_again(&self) -> String {
+        "Run \"docker swarm join\" here with a token of that manager, without leaving first"
+            .to_owned()
     }
 
-    fn follow_successor(&self) -> String {
-        "Start that manager: this node then becomes its worker, or leaves if it was removed. \
-         Only if that manager and all that it has promoted are lost for good, run \"docker \
-         swarm init --force-new-cluster\" on exactly one former manager, which discards their \
-         changes"
+    fn choose_epoch(&self) -> String {
+        "Decide which side to keep. Shut down a host that only tried a backup, and run \"docker swarm \
+         join\" on the other side's nodes with the token and address of the side that stays"
             .to_owned()
+    }
+
+    fn replace_option(&self) -> String {
+        "swarm-bin's option --replace".to_owned()
     }
 
     fn reset_this_clone(&self, verdict: &dyn Display) -> String {

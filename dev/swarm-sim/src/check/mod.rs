@@ -129,6 +129,8 @@ pub enum Violation {
     ConnectedNodeDown { node: NodeIndex },
     #[error("{node} obeys a former manager")]
     FormerManagerObeyed { node: NodeIndex },
+    #[error("{node} leaves a working cluster for a recovery")]
+    WorkingClusterLeft { node: NodeIndex },
     #[error("a clone of {node} gets an assignment, although {node} has a session")]
     CloneAdmitted { node: NodeIndex },
     #[error("{node} is refused as a clone, although it is the original")]

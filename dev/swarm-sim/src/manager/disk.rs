@@ -11,6 +11,7 @@ use overlay_raft::{
 };
 use rand::Rng;
 use swarm_state::object::Epoch;
+use swarm_state::succession::LogPosition;
 use swarm_state::{Command, Operation, State, Timestamp};
 
 use super::Manager;
@@ -49,19 +50,20 @@ impl ManagerDisk {
         Self::new(member, PersistentState::default())
     }
 
-    /// Rewrites the log, so that this manager is the only member of its group.
+    /// Rewrites the log, so that this manager is the only member of its group. Returns where it ended.
     pub(crate) fn continue_alone(
         &mut self,
         me: NodeIndex,
         addr: SocketAddr,
         epoch: Epoch,
         at: Timestamp,
-    ) {
+    ) -> LogPosition {
         let operation = Operation::ForceNewCluster {
             node: me.node_id(),
             raft_id: self.member.get(),
             addr,
             epoch,
+            rehearsal: None,
         };
         let member = SoleMember {
             id: self.member,
@@ -72,6 +74,15 @@ impl ManagerDisk {
         member
             .rewrite_log(&mut self.log, Replay(State::new()))
             .expect("the log of a manager contains a state");
+
+        let stored = self.log.load().ok().flatten();
+        let snapshot = stored
+            .and_then(|stored| stored.snapshot)
+            .expect("the log was just rewritten");
+        LogPosition {
+            term: snapshot.term,
+            index: snapshot.index,
+        }
     }
 
     fn new(member: MemberId, state: PersistentState) -> Self {

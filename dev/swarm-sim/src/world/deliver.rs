@@ -156,7 +156,7 @@ impl World {
     }
 
     pub(super) fn deliver_to_swarm(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
-        if !self.greet(from, to, &message) {
+        if !self.is_accepted(from, to, &message) {
             return;
         }
         if matches!(message, Message::Raft { .. }) {

@@ -1,6 +1,10 @@
-//! Forced new clusters, and the greetings by which nodes learn of them.
+//! Recoveries, and the greetings by which nodes learn of them.
 
+use std::time::Duration;
+
+use rand::Rng;
 use swarm_state::object::Epoch;
+use swarm_state::succession::{Lineage, LogPosition};
 
 use super::World;
 use crate::check::{StateCheck, Violation};
@@ -8,48 +12,106 @@ use crate::message::Message;
 use crate::{Mutation, NodeIndex};
 
 impl World {
-    /// Lets a manager continue alone, as `docker swarm init --force-new-cluster`. From now on, the
-    /// invariants of the log concern only its group.
+    /// Lets a manager continue alone after the others were lost, as `docker swarm init --force-new-cluster`.
+    /// From now on, the invariants of the log concern only its group.
     pub fn force_new_cluster(&mut self, node: NodeIndex) {
-        if self.node(node).manager().is_none() {
-            return;
-        }
         self.note(format!("{node} is forced to continue alone"));
-        self.stop_daemon(node);
-
-        let at = self.time_of(node).at;
-        let known = self.node(node).epochs.known;
-        self.epoch = known.next(at, self.manager_address(node));
-        let epoch = self.epoch;
-        self.node_mut(node).begin_epoch(epoch, at);
+        self.begin_epoch(node, false);
 
         // What only the other managers had is lost.
+        self.lineage = self.node(node).epochs.lineage.clone();
         self.states = StateCheck::default();
         self.power_on(node);
     }
 
-    /// Whether the manager of a node belongs to the newest epoch.
+    /// Forces a new cluster on a manager, or restores its state as a backup, although the others still work.
+    /// The invariants keep concerning them.
+    pub fn recover_by_mistake(&mut self, node: NodeIndex, is_restore: bool) {
+        self.note(format!("{node} is recovered beside the working cluster"));
+        self.begin_epoch(node, is_restore);
+        self.power_on(node);
+    }
+
+    /// The operator runs `join` on all nodes that are in the wrong epoch. Returns their number.
+    pub fn resolve_conflict(&mut self) -> usize {
+        let mut strays: Vec<NodeIndex> = self.nodes().collect();
+        strays.retain(|node| self.is_up(*node) && !self.has_authority(*node));
+        for node in &strays {
+            self.enter_epoch(*node, self.lineage.clone());
+        }
+        strays.len()
+    }
+
+    /// Whether a node is in the epoch that should be in charge.
     pub(super) fn has_authority(&self, node: NodeIndex) -> bool {
-        self.node(node).epochs.manager == self.epoch
+        self.epoch_of(node) == self.lineage.epoch
     }
 
-    /// Whether the assignment of a node comes from the newest epoch.
+    /// Whether the assignment of a node comes from that epoch.
     pub(super) fn is_up_to_date(&self, node: NodeIndex) -> bool {
-        self.node(node).epochs.obeyed == self.epoch
+        self.node(node).epochs.obeyed == self.lineage.epoch
     }
 
-    /// Both ends of a connection learn the greater of their epochs. Returns whether the message is
-    /// accepted.
-    pub(super) fn greet(&mut self, from: NodeIndex, to: NodeIndex, message: &Message) -> bool {
-        if self.config.mutation == Some(Mutation::FormerManagersObeyed) {
-            return true;
+    /// Whether the handshake of this message's connection would have succeeded.
+    pub(super) fn is_accepted(
+        &mut self,
+        from: NodeIndex,
+        to: NodeIndex,
+        message: &Message,
+    ) -> bool {
+        if self.epoch_of(from) != self.epoch_of(to) {
+            return self.config.mutation == Some(Mutation::FormerManagersObeyed);
         }
 
-        let newest = self.node(from).epochs.known.max(self.node(to).epochs.known);
-        for node in [from, to] {
-            self.learn_epoch(node, newest);
+        let leads = self
+            .node(from)
+            .manager()
+            .is_some_and(|manager| manager.leads());
+        if leads && matches!(message, Message::FromLeader(_)) {
+            self.node_mut(to).epochs.memory.last_leader_message = Some(self.now);
         }
-        matches!(message, Message::FromWorker(_)) || self.node(from).epochs.manager == newest
+        true
+    }
+
+    pub(super) fn record_outage(&mut self, node: NodeIndex) {
+        let Some(status) = self
+            .node(node)
+            .manager()
+            .map(|manager| manager.raft().status())
+        else {
+            return;
+        };
+
+        if status.voters.contains(&status.id) {
+            let now = self.now;
+            let committed = LogPosition {
+                term: status.term,
+                index: status.commit,
+            };
+            self.node_mut(node).epochs.memory.outage.observe(
+                now,
+                status.leader.is_some(),
+                committed,
+            );
+        }
+    }
+
+    /// Every node greets the managers of other epochs that it can reach.
+    pub(super) fn greet_other_epochs(&mut self) {
+        if self.now < self.next_greetings {
+            return;
+        }
+        self.next_greetings = self.now + GREETING_INTERVAL;
+
+        for node in self.nodes() {
+            for manager in self.nodes() {
+                if self.epoch_of(node) != self.epoch_of(manager)
+                    && self.reaches_manager(node, manager)
+                {
+                    self.greet(node, manager);
+                }
+            }
+        }
     }
 
     /// A node has a new assignment.
@@ -59,24 +121,80 @@ impl World {
             return;
         };
 
-        let former = std::mem::replace(&mut self.node_mut(node).epochs.obeyed, epoch);
-        if epoch < former {
+        let epochs = &mut self.node_mut(node).epochs;
+        let former = std::mem::replace(&mut epochs.obeyed, epoch);
+        if epoch != former && epochs.is_past(epoch) {
             self.check(Err(Violation::FormerManagerObeyed { node }));
         }
     }
 
-    fn learn_epoch(&mut self, node: NodeIndex, epoch: Epoch) {
-        if !self.is_up(node) {
-            return;
+    fn greet(&mut self, node: NodeIndex, manager: NodeIndex) {
+        for (one, other) in [(manager, node), (node, manager)] {
+            if self.follows(one, other) {
+                if self.has_authority(one) {
+                    self.check(Err(Violation::WorkingClusterLeft { node: one }));
+                }
+                return self.enter_epoch(one, self.node(other).epochs.lineage.clone());
+            }
         }
-        self.node_mut(node).epochs.known = epoch;
 
-        let is_replaced = self.node(node).epochs.manager < epoch;
-        if is_replaced
-            && let Some(running) = self.running_mut(node)
-            && running.manager.take().is_some()
-        {
-            self.note(format!("{node} learns that it is a former manager"));
+        let [own, rival] = [node, manager].map(|side| self.node(side).epochs.testimony(self.now));
+        self.node_mut(node).epochs.is_contested = true;
+        self.node_mut(manager).epochs.is_contested |= own.disproves(&rival);
+    }
+
+    fn follows(&self, node: NodeIndex, other: NodeIndex) -> bool {
+        let epochs = &self.node(node).epochs;
+        if epochs.is_past(self.epoch_of(other)) {
+            return false;
         }
+        if self.config.mutation == Some(Mutation::RecoveriesObeyed) {
+            return true;
+        }
+
+        let own = epochs.testimony(self.now);
+        let rival = self.node(other).epochs.testimony(self.now);
+        if self.node(node).manager().is_some() {
+            let is_fenced = self.config.mutation != Some(Mutation::FormerManagersObeyed);
+            return is_fenced && own.manager_yields(self.now, &epochs.memory.outage, &rival);
+        }
+
+        let has_manager = self.nodes().any(|manager| {
+            self.epoch_of(manager) == epochs.own() && self.reaches_manager(node, manager)
+        });
+        own.worker_follows(has_manager, &rival)
+    }
+
+    fn reaches_manager(&self, node: NodeIndex, manager: NodeIndex) -> bool {
+        let runs = |node| self.is_up(node) && !self.node(node).is_suspended();
+        let is_cut = self.net.is_cut(node, manager) || self.net.is_cut(manager, node);
+        runs(node) && runs(manager) && !is_cut && self.node(manager).manager().is_some()
+    }
+
+    fn begin_epoch(&mut self, node: NodeIndex, is_restore: bool) {
+        self.stop_daemon(node);
+        let at = self.time_of(node).at;
+        let epoch = Epoch::from_random(self.rng.random());
+        self.node_mut(node).begin_epoch(epoch, is_restore, at);
+    }
+
+    fn enter_epoch(&mut self, node: NodeIndex, lineage: Lineage) {
+        self.note(format!("{node} enters the epoch {}", lineage.epoch));
+        let managers = self
+            .managers()
+            .into_iter()
+            .filter(|manager| self.epoch_of(*manager) == lineage.epoch)
+            .map(|manager| self.manager_address(manager))
+            .collect();
+
+        self.stop_daemon(node);
+        self.node_mut(node).enter_epoch(lineage, managers);
+        self.power_on(node);
+    }
+
+    fn epoch_of(&self, node: NodeIndex) -> Epoch {
+        self.node(node).epochs.own()
     }
 }
+
+const GREETING_INTERVAL: Duration = Duration::from_secs(2);

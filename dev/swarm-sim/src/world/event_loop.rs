@@ -41,6 +41,7 @@ impl World {
         }
         self.send_next_request();
         self.handle_clone_timeout();
+        self.greet_other_epochs();
 
         let now = self.now;
         for node in self.nodes() {
@@ -71,6 +72,7 @@ impl World {
                 && !self.follow_role(node)
                 && !self.check_hosts(node)
             {
+                self.record_outage(node);
                 return;
             }
         }

@@ -22,7 +22,7 @@ use overlay_gossip::{DialId, Membership};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use sim_network::{EventQueue, Network};
-use swarm_state::object::Epoch;
+use swarm_state::succession::Lineage;
 use swarm_state::{Reply, RequestError, State, Timestamp};
 
 use crate::check::{StateCheck, TableCheck, Unsettled, Violation, find_unsettled};
@@ -67,8 +67,9 @@ pub struct World {
     clone: Option<ClonedNode>,
     /// The hosts that have got an address of another one.
     swapped: BTreeMap<IpAddr, NodeIndex>,
-    /// The newest epoch.
-    epoch: Epoch,
+    /// The epoch that should be in charge.
+    lineage: Lineage,
+    next_greetings: Instant,
     /// Messages on their way.
     queue: EventQueue<Delivery>,
     last_stream: u64,
@@ -133,7 +134,8 @@ impl World {
             nodes: nodes.map(|number| Node::new(NodeIndex(number))).collect(),
             clone: None,
             swapped: BTreeMap::new(),
-            epoch: Epoch::default(),
+            lineage: Lineage::default(),
+            next_greetings: now,
             queue: EventQueue::default(),
             last_stream: 0,
             streams: BTreeMap::new(),

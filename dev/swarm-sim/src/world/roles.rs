@@ -40,6 +40,7 @@ impl World {
         let is_manager = node.0 < self.config.managers;
         let managers = self.manager_addresses();
         let disk = is_manager.then(|| ManagerDisk::new_manager(node.member_id(0)));
+        self.node_mut(node).epochs.lineage = self.lineage.clone();
         self.node_mut(node).set_up(managers, disk);
         self.power_on(node);
         self.request_join(node, is_manager);
@@ -160,7 +161,7 @@ impl World {
             return false;
         };
 
-        if assignment.epoch < self.node(node).epochs.known {
+        if assignment.epoch != self.node(node).epochs.own() {
             return false;
         }
 

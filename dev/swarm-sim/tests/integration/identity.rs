@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use swarm_sim::{Config, Failure, FaultInjector, Mutation, Violation, World};
+use swarm_sim::{Config, Failure, FaultInjector, Mutation, NodeIndex, Violation, World};
 
 #[test(slow)]
 fn managers_that_take_addresses_for_identities_are_detected() {
@@ -19,6 +19,35 @@ fn obeying_a_former_manager_is_detected() {
             Some(Violation::FormerManagerObeyed { .. })
         )
     });
+}
+
+#[test(slow)]
+fn a_recovery_that_takes_over_a_working_cluster_is_detected() {
+    expect_failure(Mutation::RecoveriesObeyed, |failure| {
+        matches!(
+            violation(failure),
+            Some(Violation::WorkingClusterLeft { .. })
+        )
+    });
+}
+
+#[test]
+fn lost_managers_that_return_need_no_operator() {
+    let mut world = World::new(Config {
+        managers: 3,
+        ..Config::new(1, 4)
+    });
+    world.start();
+    world.settle(Duration::from_secs(30)).unwrap();
+
+    world.power_off(NodeIndex(0));
+    world.power_off(NodeIndex(1));
+    world.force_new_cluster(NodeIndex(2));
+    world.run_for(Duration::from_secs(5)).unwrap();
+
+    world.end_faults();
+    world.settle(Duration::from_secs(60)).unwrap();
+    assert_eq!(world.resolve_conflict(), 0);
 }
 
 #[test(slow)]

@@ -34,6 +34,10 @@ pub enum SessionFailure {
     Certificate(String),
     /// The manager does not accept this node's version; with the reason.
     Version(String),
+    /// The managers have never heard of this node, because they were recovered from an older state.
+    UnknownNode,
+    /// Following the recovered managers would cost a workload its network; with the reason.
+    Stranded(String),
 }
 
 #[derive(Debug)]
@@ -52,6 +56,11 @@ impl LeaderContact {
     /// Whether no attempt has failed since the last session started.
     pub fn has_session(&self) -> bool {
         self.outage().is_none()
+    }
+
+    /// Why recovered managers have turned the node away, if they have.
+    pub fn return_failure(&self) -> Option<Finding> {
+        explain_return(&self.outage().as_ref()?.failures)
     }
 
     /// Records a failed attempt at this manager.
@@ -76,12 +85,32 @@ impl LeaderContact {
         }
 
         let is_valid = validity.contains(&clock::system_now());
-        Some(explain(&outage.failures, is_valid))
+        explain_return(&outage.failures).or_else(|| Some(explain(&outage.failures, is_valid)))
     }
 
     fn outage(&self) -> MutexGuard<'_, Option<Outage>> {
         self.outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn explain_return(failures: &BTreeMap<SocketAddr, SessionFailure>) -> Option<Finding> {
+    let remedy = failures.values().find_map(|failure| {
+        if let SessionFailure::Stranded(_) = failure {
+            return Some(
+                "Stop that workload, or remove what is in its way on a manager".to_owned(),
+            );
+        }
+        (*failure == SessionFailure::UnknownNode).then(|| wording().join_again())
+    })?;
+
+    let details = describe(failures);
+    Some(Finding::new(
+        Cause::CannotReturn,
+        format!(
+            "this node cannot return to the recovered cluster; its workloads keep running ({details})"
+        ),
+        remedy,
+    ))
 }
 
 /// Selects the most specific cause that the failures show.
@@ -149,7 +178,9 @@ fn describe(failures: &BTreeMap<SocketAddr, SessionFailure>) -> String {
     for (manager, failure) in failures {
         let reason = match failure {
             SessionFailure::NotLeader => "does not lead",
+            SessionFailure::UnknownNode => "does not know this node",
             SessionFailure::Unreachable(reason)
+            | SessionFailure::Stranded(reason)
             | SessionFailure::Certificate(reason)
             | SessionFailure::Version(reason) => reason,
         };

@@ -79,8 +79,14 @@ pub enum Cause {
     FullDisk,
     /// The file system of the data directory is read-only.
     ReadOnlyDisk,
-    /// A new cluster was forced without this manager.
+    /// A recovery has replaced this node's manager, whose log is kept until an operator deletes it.
     FormerManager,
+    /// The cluster was recovered although other managers are alive, and an operator has to choose.
+    RecoveryConflict,
+    /// The recovered cluster does not know this node, or cannot take in one of its workloads.
+    CannotReturn,
+    /// A recovery has lost a service whose tasks are still running.
+    LostService,
     /// Two hosts have the identity of one node.
     DuplicateNode,
     /// Writes to the data directory take long or do not finish.

@@ -55,7 +55,8 @@ pub trait Remedies {
 
     /// The node and the managers reject each other's certificates.
     fn regain_trust(&self) -> String {
-        "Check the clocks of the hosts. Only if the other managers have a leader, and the \
+        "Check the clocks of the hosts. After a restore, call `Node::join` with a new ticket. \
+         Otherwise, only if the other managers have a leader, and the \
          cluster or its certificate authority was replaced, call `Node::leave` here and join \
          again; that detaches this node's workloads"
             .to_owned()
@@ -190,15 +191,21 @@ pub trait Remedies {
         format!("Correct {name} and update it again, or roll it back")
     }
 
-    /// Continues "the manager continued the swarm ".
-    fn by_forcing_new_cluster(&self) -> String {
-        "without a quorum".to_owned()
+    /// Brings a node into a recovered cluster.
+    fn join_again(&self) -> String {
+        "Call `Node::join` with a new ticket, without leaving first".to_owned()
     }
 
-    /// Another manager has continued the cluster without this one.
-    fn follow_successor(&self) -> String {
-        "Start that manager: this node then becomes its worker, or leaves if it was removed"
+    /// Two epochs of one cluster are alive.
+    fn choose_epoch(&self) -> String {
+        "Decide which side to keep. Shut down a host that only tried a backup, and call `Node::join` on \
+         the other side's nodes with a new ticket of the side that stays"
             .to_owned()
+    }
+
+    /// The option that lets a recovery replace managers that are alive.
+    fn replace_option(&self) -> String {
+        "`RecoveryOptions::replace`".to_owned()
     }
 
     /// This host is a clone, as the file `verdict` records.

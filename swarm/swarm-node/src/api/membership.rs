@@ -87,7 +87,7 @@ pub(super) async fn join(
         ..JoinRequest::default()
     };
     let Err(error) = node
-        .call("join", node.join_replacing_pending(request))
+        .call("join", node.join_replacing_pending(request.clone()))
         .await
     else {
         return Ok(());
@@ -98,7 +98,13 @@ pub(super) async fn join(
         && let Some(active) = node.active()
         && is_in_cluster_of(&active, ticket)
     {
-        return check_addresses(&active, addresses);
+        check_addresses(&active, addresses)?;
+        drop(active);
+        let rejoined = node.rejoin(request, ticket.invitation());
+        return node
+            .call("rejoin", rejoined)
+            .await
+            .map_err(Error::from_entry);
     }
 
     Err(Error::from_entry(error))

@@ -10,6 +10,8 @@ mod events;
 mod membership;
 mod node;
 mod options;
+#[cfg(feature = "manager")]
+mod recovery;
 mod status;
 pub mod store;
 mod ticket;
@@ -23,5 +25,7 @@ pub use node::Node;
 #[cfg(feature = "manager")]
 pub use options::ClusterOptions;
 pub use options::LeaveOptions;
+#[cfg(feature = "manager")]
+pub use recovery::{BackupSummary, RecoveryOptions};
 pub use status::{State, Status};
 pub use ticket::Ticket;

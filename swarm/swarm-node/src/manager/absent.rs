@@ -8,6 +8,7 @@ use swarm_state::{
     NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
     spec::NodeRole,
     store::{Batch, Store},
+    succession::Testimony,
 };
 use tokio::sync::watch;
 
@@ -66,6 +67,10 @@ impl Manager {
     }
 
     pub(crate) fn watch_raft(&self) -> watch::Receiver<()> {
+        match *self {}
+    }
+
+    pub(crate) fn yields_to(&self, _: &Testimony) -> bool {
         match *self {}
     }
 

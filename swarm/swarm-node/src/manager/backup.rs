@@ -1,20 +1,16 @@
 //! Backup and restore. A backup holds enough state to bring the swarm back with one manager, on any machine.
 //!
 //! ```text
-//!   one line of JSON: time, node, version, addresses, digest of the rest
+//!   one line of JSON: time, version, addresses, digest of the rest
 //!   the snapshot of the Raft log: the state with all keys and secrets, and the members of the group
 //! ```
-//!
-//! The restored manager takes the id of the one that made the backup, so it keeps its labels and tasks. It is
-//! issued a new certificate, since the old one may have expired. The other managers become workers, as with
-//! `--force-new-cluster`.
 
 use std::path::Path;
 
 use overlay_raft::{Snapshot, SoleMember, StateMachine as _};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use swarm_state::{NodeId, RequestError, Timestamp, object::Cluster};
+use swarm_state::{Command, NodeId, RequestError, State, Timestamp, object::Cluster};
 
 use super::{Manager, ReplicatedState, raft_group::open_log, server::issue_certificate};
 use crate::{
@@ -24,11 +20,20 @@ use crate::{
     state_file::{StateFile, VersionStamp, identity_dir},
 };
 
+/// A backup that has been checked.
+pub(crate) struct Backup {
+    pub(crate) header: BackupHeader,
+    pub(crate) state: State,
+    pub(crate) cluster: Cluster,
+    snapshot: Snapshot,
+}
+
 /// The first line of a backup.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct BackupHeader {
-    created_at: Timestamp,
-    pub(crate) node: NodeId,
+    pub(crate) created_at: Timestamp,
+    /// Whether a leader has confirmed that nothing is missing.
+    pub(crate) is_complete: bool,
     /// The contents of the node's `node.json`.
     pub(crate) membership: StateFile,
     /// The snapshot's digest, in hex.
@@ -42,7 +47,11 @@ struct HeaderStamp {
 }
 
 /// Returns a backup of everything that this manager has applied.
-pub(crate) async fn create(manager: &Manager, data_dir: &Path) -> Result<Vec<u8>, RequestError> {
+pub(crate) async fn create(
+    manager: &Manager,
+    data_dir: &Path,
+    is_complete: bool,
+) -> Result<Vec<u8>, RequestError> {
     let snapshot = manager
         .raft
         .snapshot()
@@ -51,7 +60,7 @@ pub(crate) async fn create(manager: &Manager, data_dir: &Path) -> Result<Vec<u8>
         .to_bytes();
     let header = BackupHeader {
         created_at: clock::now(),
-        node: manager.node,
+        is_complete,
         membership: StateFile::load_existing(data_dir).await?,
         sha256: sha256(&snapshot),
     };
@@ -62,13 +71,14 @@ pub(crate) async fn create(manager: &Manager, data_dir: &Path) -> Result<Vec<u8>
 
     tracing::info!(
         bytes = backup.len(),
+        is_complete,
         "exported a backup with all secrets and keys of the swarm"
     );
     Ok(backup)
 }
 
 /// Checks a backup before anything is changed.
-pub(crate) fn parse(backup: &[u8]) -> Result<(BackupHeader, Snapshot), RequestError> {
+pub(crate) fn parse(backup: &[u8]) -> Result<Backup, RequestError> {
     let end_of_line = backup
         .iter()
         .position(|byte| *byte == b'\n')
@@ -93,7 +103,19 @@ pub(crate) fn parse(backup: &[u8]) -> Result<(BackupHeader, Snapshot), RequestEr
 
     let snapshot = Snapshot::from_bytes(snapshot.to_vec().into())
         .map_err(|error| invalid_argument(error.to_string()))?;
-    Ok((header, snapshot))
+    let mut replayed = ReplicatedState::detached();
+    replayed
+        .restore(&snapshot.data)
+        .map_err(|error| invalid_argument(error.to_string()))?;
+
+    let state = replayed.state().clone();
+    let cluster = state.cluster().cloned().ok_or_else(not_a_backup)?;
+    Ok(Backup {
+        header,
+        state,
+        cluster,
+        snapshot,
+    })
 }
 
 /// Parses the input as a backup and as the Raft snapshot inside one. The fuzzer could not get past
@@ -113,29 +135,25 @@ fn not_a_backup() -> RequestError {
 /// Writes the certificate and the Raft log of the restored manager. This blocks.
 pub(crate) fn store_log(
     data_dir: &Path,
-    node: NodeId,
+    identity: &NodeIdentity,
     sole_member: SoleMember,
-    snapshot: Snapshot,
+    mut backup: Backup,
 ) -> Result<(), RequestError> {
-    // Load the snapshot to get at the CA key, which signs the new certificate.
-    let mut replayed = ReplicatedState::detached();
-    replayed
-        .restore(&snapshot.data)
-        .map_err(|error| invalid_argument(error.to_string()))?;
-    let cluster = replayed
-        .state()
-        .cluster()
-        .ok_or_else(|| invalid_argument("the backup contains no cluster"))?;
-    let identity = create_identity(cluster, node).map_err(internal)?;
-    store::save(&identity_dir(data_dir), &identity).map_err(host_error)?;
+    // Nobody would see it if the log's first command were rejected, for example by a full ingress network.
+    let first = Command::from_json(&sole_member.command).map_err(internal)?;
+    backup
+        .state
+        .apply(backup.snapshot.index.saturating_add(1), &first)?;
+
+    store::save(&identity_dir(data_dir), identity).map_err(host_error)?;
 
     let (_, mut log) = open_log(data_dir, None).map_err(host_error)?;
     sole_member
-        .restore(snapshot, &mut log, ReplicatedState::detached())
+        .restore(backup.snapshot, &mut log, ReplicatedState::detached())
         .map_err(host_error)
 }
 
-fn create_identity(
+pub(crate) fn create_identity(
     cluster: &Cluster,
     node: NodeId,
 ) -> Result<NodeIdentity, Box<dyn std::error::Error>> {

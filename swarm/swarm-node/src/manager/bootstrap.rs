@@ -113,6 +113,20 @@ async fn store_cluster(
     Ok(())
 }
 
+/// Returns `original` with a new id, CA, tokens and gossip keys, for a rehearsal.
+pub(crate) fn stand_in(original: &Cluster) -> Result<Cluster, RequestError> {
+    let request = InitRequest {
+        spec: original.spec.clone(),
+        ..InitRequest::default()
+    };
+    let root = RootCa::generate(clock::system_now()).map_err(internal)?;
+    Ok(cluster(
+        &request,
+        ClusterId::from_random(clock::random()),
+        &root,
+    ))
+}
+
 fn cluster(request: &InitRequest, id: ClusterId, root: &RootCa) -> Cluster {
     let subnet_size = match request.subnet_size {
         0 => DEFAULT_SUBNET_SIZE,

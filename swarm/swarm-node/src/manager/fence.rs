@@ -1,16 +1,16 @@
-//! Fencing: a manager stops permanently once it learns of an epoch newer than its own Raft group's.
+//! Keeps other epochs and versions off the manager port, and decides whether this manager gives way to a recovery.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
-use swarm_diagnosis::{
-    findings::{Cause, Finding},
-    wording::wording,
+use swarm_state::{
+    NodeId, Version, VersionError,
+    succession::{LogPosition, Outage, Testimony},
 };
-use swarm_state::{NodeId, Version, VersionError};
 
-use super::raft_member::ManagerCore;
+use super::{origin, raft_member::ManagerCore};
 use crate::{
-    epoch::ProvenEpoch,
+    clock,
+    epoch::Successor,
     rpc::{
         Connection,
         greeting::{Greeting, Refusal, Welcome},
@@ -20,41 +20,37 @@ use crate::{
 };
 
 impl ManagerCore {
-    /// Whether a forced new cluster or a restore has superseded this manager.
-    pub(crate) fn is_replaced(&self) -> bool {
-        self.credentials().epoch.epoch() > self.epoch
+    /// Whether this manager has to give way to an epoch that it has never been in.
+    pub(crate) fn yields_to(&self, rival: &Testimony) -> bool {
+        let own = self.credentials().epochs.statement().testimony;
+        let outage = self.last_outage();
+        own.manager_yields(clock::instant(), &outage, rival)
     }
 
-    /// Returns the finding that tells the operator this manager has been replaced.
-    pub(crate) fn replacement(&self) -> Option<Finding> {
-        let newest = self.credentials().epoch.epoch();
-        if newest <= self.epoch {
-            return None;
+    fn last_outage(&self) -> Outage {
+        let mut outage = self.outage.lock().unwrap_or_else(PoisonError::into_inner);
+        let receiver = self.raft.status();
+        let status = receiver.borrow();
+
+        // A member that is still joining has no leader and an empty log, but has never been lost.
+        if status.voters.contains(&status.id) {
+            let committed = LogPosition {
+                term: status.term,
+                index: status.commit,
+            };
+            outage.observe(clock::instant(), status.leader.is_some(), committed);
         }
-
-        let successor = newest.manager?;
-        Some(Finding::new(
-            Cause::FormerManager,
-            format!(
-                "this node is a former manager and has no authority: at {}, the manager at \
-                 {successor} continued the swarm {} or from a backup",
-                newest.since,
-                wording().by_forcing_new_cluster()
-            ),
-            wording().follow_successor(),
-        ))
-    }
-
-    /// Waits until [`is_replaced`](Self::is_replaced).
-    pub(super) async fn replaced(&self) {
-        self.credentials().epoch.passed(self.epoch).await;
+        *outage
     }
 }
 
-/// Stops Raft when this manager is replaced. The log stays until the node changes its role.
-pub(super) async fn run(manager: Arc<ManagerCore>) {
-    manager.replaced().await;
-    manager.raft.shutdown().await;
+/// Runs until Raft stops.
+pub(super) async fn record_outages(manager: Arc<ManagerCore>) {
+    let mut status = manager.raft.status();
+    status.mark_changed();
+    while status.changed().await.is_ok() {
+        manager.last_outage();
+    }
 }
 
 /// Responds to the greeting on a new connection, and returns whether the connection may be served.
@@ -63,24 +59,25 @@ pub(super) async fn welcome(
     connection: &mut Connection,
     hello: &Hello,
 ) -> bool {
-    let peer = connection.peer().map(|peer| peer.node_id);
-    let (Some(node), Some(greeting)) = (peer, connection.greeting) else {
-        // Let a joining node through even if we have been replaced, so that the rejection of its certificate
-        // request can tell it why.
-        return !manager.is_replaced() || hello.required_role().is_none();
+    let peer = connection.peer().map(|peer| (peer.node_id, peer.role));
+    let (Some((node, role)), Some(greeting)) = (peer, connection.greeting.clone()) else {
+        return true;
     };
 
-    // A newer epoch stops this manager for good, so accept one only with a valid proof.
-    if is_credible(manager, &greeting) {
-        manager.credentials().epoch.learn(greeting.epoch).await;
+    let epochs = manager.credentials().epochs;
+    let is_other_epoch = greeting.statement.epoch() != epochs.own();
+    if is_other_epoch {
+        meet(manager, role, &greeting).await;
     }
 
     let mut refusal = None;
-    if manager.is_replaced() {
+    if epochs.successor.borrow().is_some() {
         refusal = Some(Refusal::Replaced);
     } else if let Err(error) = check_version(manager, node, greeting.version, hello.required_role())
     {
         refusal = Some(Refusal::Version(error));
+    } else if is_other_epoch {
+        refusal = Some(Refusal::OtherEpoch);
     } else if hello.required_role() == Some(CertRole::Manager) {
         // Check for a clone first, or we would record its address in place of the original's.
         if manager.is_duplicate(node, greeting.addr).await {
@@ -90,11 +87,52 @@ pub(super) async fn welcome(
         }
     }
 
-    let newest = manager.credentials().epoch.epoch();
-    let epoch = manager
-        .read(|state| ProvenEpoch::new(newest, state.cluster().map(|cluster| &cluster.root_ca)));
-    let is_sent = connection.send(&Welcome { epoch, refusal }).await.is_ok();
-    is_sent && refusal.is_none()
+    let status = manager.raft.status().borrow().clone();
+    let welcome = Welcome {
+        statement: epochs.statement(),
+        has_leader: status.leader.is_some(),
+        commit: status.commit,
+        refusal,
+    };
+    connection.send(&welcome).await.is_ok() && refusal.is_none()
+}
+
+/// Handles the greeting of a node that is in another epoch.
+async fn meet(manager: &ManagerCore, role: CertRole, greeting: &Greeting) {
+    let epochs = manager.credentials().epochs;
+    let mut statement = greeting.statement.clone();
+    let epoch = statement.epoch();
+
+    if role == CertRole::Manager {
+        epochs.greet_later(greeting.addr);
+    } else {
+        statement.testimony.replaces_older = false; // the proof does not cover it
+    }
+
+    let founder = manager.read(|state| origin::verify(&statement, &state.cluster()?.root_ca));
+    if let Some(founder) = founder
+        && !epochs.stored.is_past(epoch)
+    {
+        if manager.yields_to(&statement.testimony) {
+            epochs.successor.send_replace(Some(Successor {
+                statement,
+                manager: founder,
+            }));
+            return;
+        }
+        epochs.greet_later(founder);
+    }
+
+    // A node of an epoch that has come out of ours will not return by itself. Any other one may be about to.
+    let has_left_us = founder.is_some()
+        && statement
+            .testimony
+            .lineage
+            .takeover_of(epochs.own())
+            .is_some();
+    if has_left_us || statement.testimony.disproves(&epochs.statement().testimony) {
+        epochs.note_rival(greeting.addr, epoch).await;
+    }
 }
 
 /// Checks that a node with this version may open a connection that requires `role`.
@@ -124,12 +162,5 @@ pub(super) fn check_version(
             .filter(|other| other.id != node)
             .filter_map(|other| other.running_version())
             .try_for_each(|other| version.check_member(other.version))
-    })
-}
-
-fn is_credible(manager: &ManagerCore, greeting: &Greeting) -> bool {
-    manager.read(|state| {
-        let cluster = state.cluster();
-        cluster.is_some_and(|cluster| greeting.epoch.is_proven_by(&cluster.root_ca))
     })
 }

@@ -12,7 +12,7 @@
 //! | become a manager, or stop being one | `bootstrap`, `raft_group`, `role` |
 //! | serve the node that it runs on | `running`, `temporary_states` |
 //! | protect its files | `autolock`, `unlock` |
-//! | recover from a disaster | `backup`, `sole_member`, `forced_options`, `stored_log` |
+//! | recover from a disaster | `backup`, `sole_member`, `forced_options`, `fence`, `returns`, `stored_log` |
 //!
 //! Without the `manager` feature, `absent.rs` replaces this module.
 
@@ -30,6 +30,7 @@ mod log_throttle;
 mod logs;
 mod nat;
 mod node_requests;
+mod origin;
 mod peers;
 mod questions;
 mod raft_group;
@@ -37,6 +38,7 @@ pub(crate) mod raft_health;
 mod raft_member;
 mod raft_transport;
 mod relay;
+mod returns;
 mod role;
 mod root_rotation;
 mod running;
@@ -106,7 +108,7 @@ pub(crate) async fn start(
     );
     tasks.spawn("leader", leader::run(Arc::clone(&core)));
     tasks.spawn("leader changes", leader::log_changes(Arc::clone(&core)));
-    tasks.spawn("epoch fence", fence::run(Arc::clone(&core)));
+    tasks.spawn("outage record", fence::record_outages(Arc::clone(&core)));
     tasks.spawn("root rotation", root_rotation::run(Arc::clone(&core)));
 
     Ok(Arc::new(Manager { core, tasks }))

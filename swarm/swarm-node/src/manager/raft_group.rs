@@ -9,8 +9,7 @@ use overlay_raft::{
 use swarm_diagnosis::wording::wording;
 use swarm_io::files;
 use swarm_state::{
-    NodeId, Operation, RequestError, RequestErrorKind, State, object::Epoch, spec::NodeRole,
-    worker::ManagerState,
+    NodeId, Operation, RequestError, RequestErrorKind, State, spec::NodeRole, worker::ManagerState,
 };
 use tokio::time::sleep;
 
@@ -104,8 +103,6 @@ pub(crate) struct RaftMember {
     pub(crate) id: MemberId,
     /// The advertised address.
     pub(crate) addr: SocketAddr,
-    /// The epoch of the group.
-    pub(crate) epoch: Epoch,
 }
 
 impl RaftMember {
@@ -114,7 +111,6 @@ impl RaftMember {
         Ok(Self {
             id: MemberId::new(clock::random_raft_id()).map_err(internal)?,
             addr: state.manager_addr(),
-            epoch: state.epoch,
         })
     }
 
@@ -152,7 +148,6 @@ pub(crate) async fn start(
         node: credentials.identity.subject().node_id,
         raft_id: member.id,
         addr: member.addr,
-        epoch: member.epoch,
         log,
         data_key,
         tick: config.raft_tick,
@@ -178,7 +173,6 @@ pub(crate) async fn resume(
     let member = RaftMember {
         id: MemberId::new(raft_id).map_err(host_error)?,
         addr: state.manager_addr(),
-        epoch: state.epoch,
     };
     let listener = listen(credentials, state).await?;
 
@@ -336,10 +330,9 @@ async fn try_join(
     peer: SocketAddr,
     state: &mut StateFile,
 ) -> Result<Arc<Manager>, RequestError> {
-    // The greeting tells this node the epoch of the group that it joins.
+    // Change nothing unless the group can be reached.
     let greeted = credentials.dial(peer, &Hello::Greet).await;
     greeted.map_err(|error| unavailable(error.to_string()).with_source(error))?;
-    state.epoch = credentials.epoch.epoch();
 
     let listener = listen(credentials, state).await?;
     let member = RaftMember::new(state)?;

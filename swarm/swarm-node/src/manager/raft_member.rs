@@ -19,6 +19,7 @@ use swarm_state::{
     Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
     leader::{AddressBook, Leader},
     object::Epoch,
+    succession::Outage,
     worker::{AbsentMembers, ManagerState},
 };
 use tokio::{
@@ -52,8 +53,6 @@ pub(crate) struct ManagerConfig {
     pub(crate) raft_id: MemberId,
     /// The advertised address.
     pub(crate) addr: SocketAddr,
-    /// The epoch of the Raft group.
-    pub(crate) epoch: Epoch,
     pub(crate) log: RedbLog,
     /// The key that encrypts the log.
     pub(crate) data_key: DataKey,
@@ -74,6 +73,7 @@ pub(crate) struct ManagerCore {
     pub(crate) saved_unlock_key: watch::Sender<Option<UnlockKey>>,
     /// The epoch of the Raft group.
     pub(super) epoch: Epoch,
+    pub(super) outage: Mutex<Outage>,
     pub(crate) duplicates: Duplicates,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) node_requests: NodeRequests,
@@ -153,7 +153,8 @@ impl ManagerCore {
             node: config.node,
             data_key: config.data_key,
             saved_unlock_key: watch::Sender::new(None),
-            epoch: config.epoch,
+            epoch: config.credentials.epochs.own(),
+            outage: Mutex::default(),
             duplicates: Duplicates::default(),
             address_book: Mutex::default(),
             node_requests: NodeRequests::default(),
@@ -201,10 +202,6 @@ impl ManagerCore {
     /// Explains why this manager has stopped and what to do about it. Returns `None` if it is running or will
     /// recover automatically.
     pub(crate) fn failure(&self) -> Option<String> {
-        if let Some(replacement) = self.replacement() {
-            return Some(replacement.to_string());
-        }
-
         let error = self.raft.fatal_error()?;
         if error.is_log_lost() {
             return None;
@@ -226,9 +223,7 @@ impl ManagerCore {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.raft.status().borrow().role == Role::Leader
-            && self.raft.fatal_error().is_none()
-            && !self.is_replaced()
+        self.raft.status().borrow().role == Role::Leader && self.raft.fatal_error().is_none()
     }
 
     /// Whether the Raft log is corrupt, or the other managers have found it to be a stale copy.
@@ -380,7 +375,7 @@ impl ManagerCore {
 
         // Returning would raise the alarm and stop the whole node. A known reason is handled through
         // `failure` and `state` instead.
-        if self.raft.fatal_error().is_some() || self.is_replaced() {
+        if self.raft.fatal_error().is_some() {
             std::future::pending().await
         }
     }

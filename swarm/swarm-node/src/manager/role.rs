@@ -46,8 +46,8 @@ pub(crate) async fn wait_for_new_role(worker: &Worker, manager: Option<&Manager>
 fn pending_change(worker: &Worker, manager: Option<&Manager>) -> Option<RoleChange> {
     let assignment = worker.assignment()?;
 
-    // Ignore assignments from a replaced epoch.
-    if assignment.epoch < worker.credentials().epoch.epoch() {
+    // Ignore assignments of another epoch.
+    if assignment.epoch != worker.credentials().epochs.own() {
         return None;
     }
 
@@ -79,6 +79,7 @@ pub(crate) async fn prepare_new_role(
 ) -> Result<(Credentials, StateFile, Option<Arc<Manager>>), RequestError> {
     let data_dir = &launch.config.data_dir;
     let mut state = StateFile::load_existing(data_dir).await?;
+    state.epoch = worker.credentials().epochs.stored.clone(); // a full disk may have kept it from the file
 
     // The role is encoded in the certificate, so a new role needs a new one.
     let (identity, peer) = worker

@@ -58,10 +58,6 @@ impl Manager {
 
     /// Leaves the Raft group. The leader hands over its leadership first.
     pub(crate) async fn leave_group(&self) {
-        if self.is_replaced() {
-            return;
-        }
-
         // The last voter has no group to leave.
         let Some(successor) = self.any_successor() else {
             return;
@@ -99,8 +95,6 @@ impl Manager {
     }
 
     pub(crate) fn add_findings(&self, config: &NodeConfig, findings: &mut Vec<Finding>) {
-        findings.extend(self.replacement());
-
         // Raft's view of a hung disk is more precise than the generic disk check, so it takes precedence.
         if let Some(finding) = raft_health::examine(&self.raft.health(), &config.data_dir) {
             findings.retain(|known| known.cause != finding.cause);

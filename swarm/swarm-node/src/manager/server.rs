@@ -17,7 +17,9 @@ use swarm_state::{
 };
 use tracing::Instrument;
 
-use super::{control, fence, logs, nat, raft_member::ManagerCore, raft_transport, relay, session};
+use super::{
+    control, fence, logs, nat, raft_member::ManagerCore, raft_transport, relay, returns, session,
+};
 use crate::{
     clock,
     kind::kind_of,
@@ -149,25 +151,18 @@ async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hel
         Hello::Raft => serve_raft(&manager, connection).await,
         Hello::Session => {
             if let Some(node) = peer {
-                tokio::select! {
-                    () = session::serve(Arc::clone(&manager), connection, node) => {}
-                    () = manager.replaced() => {}
-                }
+                session::serve(manager, connection, node).await;
             }
         }
         Hello::RelayedSession => {
             if let Some(node) = peer {
-                tokio::select! {
-                    () = relay::serve(Arc::clone(&manager), connection, node) => {}
-                    () = manager.replaced() => {}
-                }
+                relay::serve(manager, connection, node).await;
             }
         }
         Hello::SessionOf { node } => {
             tokio::select! {
                 () = session::serve(Arc::clone(&manager), connection, node) => {}
                 () = loses_control(&manager, peer) => {}
-                () = manager.replaced() => {}
             }
         }
         Hello::Control => serve_control(manager, connection).await,
@@ -175,6 +170,13 @@ async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hel
             tokio::select! {
                 () = logs::serve_follower(&manager, connection) => {}
                 () = loses_control(&manager, peer) => {}
+            }
+        }
+        Hello::Return => {
+            if let Some(node) = peer
+                && let Err(error) = returns::serve(&manager, connection, node).await
+            {
+                tracing::info!(%node, %error, "a node's return was interrupted");
             }
         }
         Hello::Greet => {}
@@ -200,13 +202,16 @@ fn locate(manager: &ManagerCore, connection: &Connection) -> Location {
             .collect()
     });
 
-    let addresses = manager.credentials().addresses;
+    let credentials = manager.credentials();
+    let addresses = credentials.addresses;
     Location {
         version: Version::current(),
         manager: addresses.manager_addr(),
         data_path: addresses.data_path.advertised,
         client: connection.remote_addr().ip().to_canonical(),
         used_gateways,
+        statement: credentials.epochs.statement(),
+        cluster: Some(credentials.identity.subject().cluster_id),
     }
 }
 
@@ -298,7 +303,7 @@ fn is_promotion_unknown(manager: &ManagerCore, peer: &PeerIdentity) -> bool {
 /// Checks the peer against the cluster state, because it may have been removed or demoted since its
 /// certificate was issued or the connection was opened.
 ///
-/// A removed node may still open a session or ask for a renewal, since that is how it learns of its removal.
+/// A removed node may still open a session or ask for a certificate, since that is how it learns of its removal.
 /// A demoted manager stays in the Raft group until another manager is the leader, and then finds out from the
 /// reply to its next Raft message.
 fn is_allowed(manager: &ManagerCore, peer: Option<NodeId>, hello: &Hello) -> bool {
@@ -314,11 +319,13 @@ fn is_allowed(manager: &ManagerCore, peer: Option<NodeId>, hello: &Hello) -> boo
         | Hello::RelayedSession
         | Hello::RenewCertificate(_)
         | Hello::Greet
+        | Hello::Return
+        | Hello::IssueCertificate(_)
         | Hello::Duplicate => true,
         // A member's own vote may be needed to commit its removal.
         Hello::Raft => in_raft_group || (!removed && !demoted),
         Hello::Control | Hello::Logs | Hello::SessionOf { .. } => !removed && !demoted,
-        Hello::RootCa | Hello::Locate | Hello::IssueCertificate(_) => !removed,
+        Hello::RootCa | Hello::Locate => !removed,
     };
     if !allowed {
         tracing::info!(
@@ -375,15 +382,18 @@ async fn issue(
     connection: &Connection,
     request: IssueRequest,
 ) -> IssueReply {
-    if let Some(replacement) = manager.replacement() {
-        return refuse(&replacement.to_string());
-    }
     let role = match admit(manager, &request.token).await {
         Ok(role) => role,
         Err(error) => return refuse_because(error),
     };
 
-    let id = new_node_id(&request);
+    let id = request.returning.unwrap_or_else(|| new_node_id(&request));
+    if request.returning.is_some()
+        && let Err(error) =
+            manager.read(|state| returns::check_identity(state, connection, id, role))
+    {
+        return refuse_because(error);
+    }
     if let Err(error) = fence::check_version(manager, id, request.version, None) {
         return refuse(&error.to_string());
     }
@@ -416,7 +426,11 @@ async fn issue(
         addr: Some(remote.ip().to_canonical()),
         networks: request.networks,
     };
-    match manager.propose(Operation::JoinNode { node }).await {
+    let operation = match request.returning {
+        Some(_) => Operation::ReadmitNode { node },
+        None => Operation::JoinNode { node },
+    };
+    match manager.propose(operation).await {
         Ok(_) => {
             tracing::info!(node = %id, %cert_role, %remote, "issued a certificate to a new node");
             IssueReply::Issued(issued)

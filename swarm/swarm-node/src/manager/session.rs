@@ -198,11 +198,16 @@ async fn confirm_membership(
         return false; // the worker tries again
     }
 
-    let is_removed = is_unknown(manager, node);
-    if is_removed {
-        let _ = connection.send(&LeaderMessage::Removed).await;
-    }
-    !is_removed
+    // A removal makes the node stop its workloads, so it takes more than not knowing it.
+    let verdict = if manager.read(|state| state.was_removed(node)) {
+        LeaderMessage::Removed
+    } else if is_unknown(manager, node) {
+        LeaderMessage::UnknownNode
+    } else {
+        return true;
+    };
+    let _ = connection.send(&verdict).await;
+    false
 }
 
 /// Admits the host and opens its session under one lock, so that a rival claim cannot slip in between.

@@ -2,45 +2,91 @@
 
 use std::path::Path;
 
-use overlay_raft::{MemberId, SoleMember};
-use swarm_state::{NodeId, Operation, RequestError};
+use overlay_raft::{LogStore as _, MemberId, Payload, SoleMember, StateMachine as _};
+use swarm_state::{
+    NodeId, Operation, RequestError,
+    object::{Cluster, Epoch, StoredCa},
+    succession::{LogPosition, Takeover},
+};
 
-use super::{MemberContext, ReplicatedState, raft_group::open_log};
+use super::{MemberContext, ReplicatedState, origin, raft_group::open_log};
 use crate::{
     clock,
-    config::NodeConfig,
-    epoch::KnownEpoch,
-    errors::{host_error, internal},
+    errors::{host_error, host_problem, internal},
     security::DataKey,
     state_file::StateFile,
 };
 
-/// Moves `state` to a new epoch, newer than any that this node has seen.
-pub(crate) async fn in_next_epoch(
-    config: &NodeConfig,
-    state: StateFile,
-) -> Result<StateFile, RequestError> {
-    let known = KnownEpoch::load(&config.data_dir, state.epoch)
-        .await
-        .map_err(host_error)?;
-    Ok(StateFile {
-        epoch: known.epoch().next(clock::now(), state.manager_addr()),
-        // Disable clone detection: the operator has chosen this host, whatever runs at the old address.
-        moved_from: None,
-        ..state
-    })
+/// Moves `state` to a new epoch. `replaced` are those that an operator has asked to replace.
+pub(crate) fn begin_epoch(
+    state: &mut StateFile,
+    takeover: Takeover,
+    replaced: &[Epoch],
+    ca: &StoredCa,
+) {
+    let epoch = Epoch::from_random(clock::random());
+    let mut lineage = state.epoch.lineage.clone().followed_by(epoch, takeover);
+    for epoch in replaced {
+        lineage.add(*epoch, Takeover::Replaced);
+    }
+
+    let origin = origin::sign(&lineage, state.manager_addr(), ca);
+    state.epoch.enter(lineage, Some(origin));
+
+    // Disable clone detection: the operator has chosen this host, whatever runs at the old address.
+    state.moved_from = None;
+}
+
+/// Returns where a stopped manager's log ends, and the CA at that point. This blocks.
+pub(crate) fn end_of_log(
+    data_dir: &Path,
+    data_key: DataKey,
+) -> Result<(LogPosition, StoredCa), RequestError> {
+    let no_state =
+        || host_problem("the log of this manager does not contain the state of the cluster");
+    let (_, mut log) = open_log(data_dir, Some(data_key)).map_err(host_error)?;
+    let stored = log.load().map_err(host_error)?.ok_or_else(no_state)?;
+    let snapshot = stored.snapshot.ok_or_else(no_state)?;
+
+    let mut replayed = ReplicatedState::detached();
+    replayed.restore(&snapshot.data).map_err(host_error)?;
+    let mut end = LogPosition {
+        term: snapshot.term,
+        index: snapshot.index,
+    };
+    for entry in stored
+        .entries
+        .iter()
+        .filter(|entry| entry.index > snapshot.index)
+    {
+        end = LogPosition {
+            term: entry.term,
+            index: entry.index,
+        };
+        if let Payload::Command(command) | Payload::Forwarded { command, .. } = &entry.payload {
+            replayed.apply(entry.index, command).map_err(host_error)?;
+        }
+    }
+
+    let cluster = replayed.state().cluster().ok_or_else(no_state)?;
+    Ok((end, cluster.root_ca.clone()))
 }
 
 /// Describes a Raft group with this node as its only member. Its first command removes the other managers
 /// from the cluster state.
-pub(crate) fn sole_member(node: NodeId, state: &StateFile) -> Result<SoleMember, RequestError> {
+pub(crate) fn sole_member(
+    node: NodeId,
+    state: &StateFile,
+    rehearsal: Option<Cluster>,
+) -> Result<SoleMember, RequestError> {
     let addr = state.manager_addr();
     let raft_id = state.raft_id.unwrap_or_default();
     let operation = Operation::ForceNewCluster {
         node,
         raft_id,
         addr,
-        epoch: state.epoch,
+        epoch: state.epoch.lineage.epoch,
+        rehearsal: rehearsal.map(Box::new),
     };
     let command = operation.at(clock::now());
 

@@ -2,14 +2,16 @@
 
 use std::{future::pending, net::SocketAddr, sync::Arc, time::Duration};
 
+use swarm_diagnosis::findings::Finding;
 use swarm_io::{Alarm, TaskGroup, addresses::NodeAddresses};
 use swarm_state::{Assignment, ClusterId, NodeId, RequestError};
 use tokio::{sync::watch, time::timeout};
 
-use super::{certificate, former_managers};
+use super::{certificate, replaced_logs, rivals};
 use crate::{
     config::NodeConfig,
     credentials::Credentials,
+    epoch::Successor,
     errors::{host_error, host_problem},
     launch::Launch,
     manager::Manager,
@@ -30,6 +32,7 @@ pub(crate) struct ActiveNode {
     pub(super) state: StateFile,
     /// Raised if a task of the worker or the manager panics.
     pub(super) alarm: Alarm,
+    pub(super) replaced_logs: watch::Sender<Vec<Finding>>,
     upkeep: TaskGroup,
     has_stopped: watch::Sender<bool>,
 }
@@ -101,6 +104,9 @@ impl ActiveNode {
         let upkeep = TaskGroup::new(&launch.alarm, launch.config.span());
         let work = maintain(launch.config.clone(), Arc::clone(&worker), manager.clone());
         upkeep.spawn_loop("upkeep", work);
+        let replaced_logs = watch::Sender::default();
+        let reports = replaced_logs::report(launch.config.data_dir.clone(), replaced_logs.clone());
+        upkeep.spawn("replaced logs", reports);
 
         Ok(Self {
             node_id: identity.subject().node_id,
@@ -110,6 +116,7 @@ impl ActiveNode {
             worker,
             state: state.clone(),
             alarm: launch.alarm.clone(),
+            replaced_logs,
             upkeep,
             has_stopped: watch::Sender::new(false),
         })
@@ -162,6 +169,17 @@ impl ActiveNode {
         let mut removed = self.worker.watch_removed();
         if removed.wait_for(|removed| *removed).await.is_err() {
             pending().await
+        }
+    }
+
+    /// Returns when the node has decided to enter another epoch.
+    pub(super) async fn superseded(&self) -> Successor {
+        let mut successors = self.credentials().epochs.successor.subscribe();
+        loop {
+            if let Some(successor) = successors.borrow_and_update().clone() {
+                return successor;
+            }
+            let _ = successors.changed().await; // the worker has the sender
         }
     }
 
@@ -232,7 +250,8 @@ async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<M
 
     tokio::join!(
         serve,
-        former_managers::inform(&worker, manager.is_some()),
+        rivals::watch(&worker, manager),
+        rivals::call_missing_nodes(&config, &worker, manager),
         certificate::maintain(&config, &worker, manager)
     );
 }

@@ -9,13 +9,14 @@ use swarm_io::{
     addresses::{MappedAddr, NodeAddresses},
     blocking,
 };
-use swarm_state::{RequestError, object::Epoch};
+use swarm_state::RequestError;
 use tokio::net::{TcpListener, UdpSocket};
 
 #[cfg(feature = "manager")]
 use crate::config::InitRequest;
 use crate::{
     config::JoinRequest,
+    epoch::StoredEpoch,
     errors::{host_error, invalid_argument, listen_error},
     state_file::StateFile,
 };
@@ -26,6 +27,15 @@ pub(super) struct AddressOptions<'a> {
     pub(super) listen: &'a str,
     pub(super) advertise: &'a str,
     pub(super) data_path: &'a str,
+}
+
+impl AddressOptions<'_> {
+    /// Whether the user has given none. The Docker CLI always sends its default listen address.
+    pub(super) fn are_default(self) -> bool {
+        self.advertise.is_empty()
+            && self.data_path.is_empty()
+            && matches!(self.listen, "" | "0.0.0.0:2377")
+    }
 }
 
 #[cfg(feature = "manager")]
@@ -100,7 +110,7 @@ fn resolve_now(
         moved_from: None,
         has_moved_running: false,
         raft_id: None,
-        epoch: Epoch::default(),
+        epoch: StoredEpoch::default(),
         managers: Vec::new(),
     })
 }
@@ -146,12 +156,6 @@ pub(super) async fn check_gossip_port(
         Ok((_, listener)) => Ok(listener),
         Err(error) => Err(listen_error(&format!("{addr} for the gossip"), error)),
     }
-}
-
-/// Whether `--listen-addr` is empty or the Docker CLI's default.
-#[cfg(feature = "manager")]
-pub(super) fn is_default_listen_addr(text: &str) -> bool {
-    matches!(text, "" | "0.0.0.0:2377")
 }
 
 /// Replaces each lost local address with the new address of the same interface, provided that there is

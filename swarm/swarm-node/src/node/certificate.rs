@@ -14,7 +14,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use swarm_state::Assignment;
+use swarm_state::{Assignment, object::Epoch};
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
@@ -51,6 +51,7 @@ enum Step {
 pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Option<&Manager>) {
     let mut assignments = worker.watch_assignment();
     let mut pause = Duration::ZERO;
+    let epoch = worker.credentials().epochs.own();
     loop {
         let identity = worker.credentials().identity;
         let is_old = async {
@@ -59,7 +60,7 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
         };
         let step = tokio::select! {
             () = is_old => Step::Renew,
-            step = wait_for_step(&mut assignments, &identity) => match step {
+            step = wait_for_step(&mut assignments, epoch, &identity) => match step {
                 Some(step) => step,
                 None => return,
             },
@@ -97,13 +98,19 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
     }
 }
 
-/// Waits for an assignment with a different issuer or root. Returns `None` if the worker has stopped.
+/// Waits for an assignment of `epoch` with another issuer or root. Returns `None` if the worker has stopped.
 async fn wait_for_step(
     assignments: &mut watch::Receiver<Option<Arc<Assignment>>>,
+    epoch: Epoch,
     identity: &NodeIdentity,
 ) -> Option<Step> {
     let assignment = assignments
-        .wait_for(|assignment| next_step(identity, assignment.as_deref()).is_some())
+        .wait_for(|assignment| {
+            let current = assignment
+                .as_deref()
+                .filter(|assignment| assignment.epoch == epoch);
+            next_step(identity, current).is_some()
+        })
         .await
         .ok()?;
     next_step(identity, assignment.as_deref())

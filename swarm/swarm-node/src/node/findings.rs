@@ -32,6 +32,8 @@ impl RawNode {
         }
 
         if let Some(node) = self.active() {
+            findings.extend(node.credentials().epochs.conflict());
+            findings.extend(node.replaced_logs.borrow().clone());
             findings.extend(node.worker.session_finding());
             findings.extend(node.worker.diagnostics().host_findings());
             findings.extend(node.worker.gateway_finding());

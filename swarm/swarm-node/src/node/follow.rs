@@ -1,5 +1,5 @@
 //! Reacts to external events on an active node: the managers remove it or change its role, the host's address
-//! changes, it turns out to be a clone, or a background task panics.
+//! changes, a recovery supersedes its epoch, it turns out to be a clone, or a background task panics.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::{Membership, RawNode, active::ActiveNode, address, data_dir::Stage, duplicate, lock};
 use crate::{
+    epoch::Successor,
     launch::Launch,
     manager,
     state_file::{raft_dir, record_removal},
@@ -19,6 +20,7 @@ use crate::{
 enum Occasion {
     Removed,
     NewRole,
+    Superseded(Successor),
     NewAddress,
     CloneOf(IpAddr),
     Failure(TaskFailure),
@@ -50,10 +52,15 @@ impl RawNode {
                 sleep(role_pause).await;
                 manager::wait_for_new_role(&node.worker, node.manager.as_deref()).await;
             };
+            let superseded = async {
+                sleep(role_pause).await;
+                node.superseded().await
+            };
             let occasion = tokio::select! {
                 () = node.stopped() => return,
                 () = node.removed() => Occasion::Removed,
                 () = new_role => Occasion::NewRole,
+                successor = superseded => Occasion::Superseded(successor),
                 () = address::wait_for_new_address(&node.state) => Occasion::NewAddress,
                 original = duplicate::wait_for_original(config, &node) => Occasion::CloneOf(original),
                 failure = node.alarm.raised() => Occasion::Failure(failure),
@@ -95,6 +102,12 @@ impl RawNode {
                     }
                 }
             },
+            Occasion::Superseded(successor) => {
+                let identity = node.credentials().identity;
+                if let Err(error) = self.enter_epoch(node, successor, identity).await {
+                    tracing::warn!(%error, "cannot follow the recovered managers");
+                }
+            }
             Occasion::NewAddress => {
                 node.stop().await;
                 self.resume_or_retry().await;

@@ -1,14 +1,15 @@
 //! `docker swarm init --force-new-cluster`: recovers a swarm with this node as its only manager.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use swarm_io::files;
-use swarm_state::{NodeId, RequestError, RequestErrorKind};
+use swarm_state::{NodeId, RequestError, RequestErrorKind, object::Epoch, succession::Takeover};
 use tokio::time::timeout;
 
 use super::{
     Membership, RawNode,
     advertise::{self, AddressOptions},
+    living_managers::LivingManagers,
 };
 use crate::{
     config::{InitRequest, NodeConfig},
@@ -18,9 +19,11 @@ use crate::{
     launch::ResumeError,
     manager::{
         forced_options::{apply_options, check_options},
-        sole_member::{in_next_epoch, rewrite_log, sole_member},
+        sole_member::{begin_epoch, end_of_log, rewrite_log, sole_member},
     },
+    security::NodeIdentity,
     state_file::{StateFile, load_identity},
+    worker,
 };
 
 /// Timeout for the only manager to become the leader.
@@ -66,7 +69,7 @@ impl RawNode {
         // Validate as much as possible before stopping the node, so that a bad request causes no downtime.
         let cluster = self.read(|state| state.cluster().cloned()).ok().flatten();
         check_options(request, cluster.as_ref())?;
-        let state = in_next_epoch(config, with_addresses(config, stored, request).await?).await?;
+        let mut state = with_addresses(config, stored.clone(), request).await?;
         let data_key = match self.data_key().await {
             Ok(Some(key)) => key,
             Ok(None) => return Err(host_problem("the Raft log of this manager is damaged")),
@@ -74,18 +77,31 @@ impl RawNode {
             Err(ResumeError::Rejected(error)) => return Err(error),
         };
         let identity = load_identity(&config.data_dir, &state, Some(data_key.clone())).await?;
-        let sole_member = sole_member(identity.subject().node_id, &state)?;
+        let id = identity.subject().node_id;
+        let replaced = self
+            .epochs_to_replace(&state, identity, request.replace)
+            .await?;
 
         // The log can only be rewritten while Raft does not have it open.
         if let Some(node) = self.active() {
             node.stop().await;
         }
         let rewritten = async {
-            files::with(&config.data_dir, |dir| {
+            let key = data_key.clone();
+            let (end, ca) = files::with(&config.data_dir, |dir| end_of_log(dir, key)).await?;
+            begin_epoch(&mut state, Takeover::Continued(end), &replaced, &ca);
+            let sole_member = sole_member(id, &state, None)?;
+
+            // The epoch comes first. Otherwise a crash could leave a second leader in the old one.
+            state.save(&config.data_dir).await?;
+            let written = files::with(&config.data_dir, |dir| {
                 rewrite_log(dir, sole_member, data_key)
             })
-            .await?;
-            state.save(&config.data_dir).await
+            .await;
+            if written.is_err() {
+                stored.save(&config.data_dir).await?;
+            }
+            written
         };
         let rewritten = rewritten.await;
 
@@ -93,16 +109,74 @@ impl RawNode {
         self.resume_or_retry().await;
 
         rewritten?;
-        let node = self.lead_alone().await?;
+        let node = self.lead_alone(request.replace).await?;
         let (manager, worker) = self.manager_and_worker()?;
         apply_options(&manager, &worker, request).await?;
         Ok(node)
     }
 
+    /// Returns the epochs that are alive if the operator wants to `replace` them. Otherwise fails if there are any.
+    async fn epochs_to_replace(
+        &self,
+        state: &StateFile,
+        identity: NodeIdentity,
+        replace: bool,
+    ) -> Result<Vec<Epoch>, RequestError> {
+        let config = self.config();
+        let id = identity.subject().node_id;
+        let active = self.active();
+        let assignment = match &active {
+            Some(node) => node.assignment(),
+            None => worker::load_assignment(&config.data_dir, id)
+                .await
+                .map(Arc::new),
+        };
+
+        let mut managers = Vec::new();
+        let mut nodes = Vec::new();
+        if let Some(assignment) = assignment {
+            managers.extend(
+                assignment
+                    .managers
+                    .iter()
+                    .filter(|(node, _)| *node != id)
+                    .map(|(_, addr)| addr),
+            );
+            nodes.extend(
+                assignment
+                    .nodes
+                    .iter()
+                    .filter(|node| node.id != id)
+                    .filter_map(|node| node.addr),
+            );
+        }
+        let living = LivingManagers::find(config, state, identity, managers, nodes).await?;
+
+        if !replace {
+            let commit = self
+                .manager()
+                .map_or(0, |manager| manager.raft.status().borrow().commit);
+            return living
+                .check_dispensable(&state.epoch, Some(commit))
+                .map(|()| Vec::new());
+        }
+        let rivals = active
+            .iter()
+            .flat_map(|node| node.credentials().epochs.rivals());
+        Ok(living
+            .epochs()
+            .chain(rivals)
+            .chain([state.epoch.lineage.epoch])
+            .collect())
+    }
+
     /// Waits until this node is the leader and has registered itself.
-    pub(super) async fn lead_alone(&self) -> Result<NodeId, RequestError> {
+    pub(super) async fn lead_alone(&self, replace: bool) -> Result<NodeId, RequestError> {
         match self.membership() {
             Membership::Active(node) => {
+                if replace {
+                    node.credentials().epochs.replace_older();
+                }
                 if let Some(manager) = &node.manager {
                     let leads = timeout(LEADER_TIMEOUT, manager.raft.read_barrier()).await;
                     leads.map_err(host_error)?.map_err(host_error)?;
@@ -131,10 +205,8 @@ pub(super) async fn with_addresses(
     stored: StateFile,
     request: &InitRequest,
 ) -> Result<StateFile, RequestError> {
-    let has_options = !request.advertise_addr.is_empty()
-        || !request.data_path_addr.is_empty()
-        || !advertise::is_default_listen_addr(&request.listen_addr);
-    if !has_options {
+    let mut options = AddressOptions::from(request);
+    if options.are_default() {
         return Ok(StateFile {
             managers: Vec::new(),
             ..stored
@@ -150,7 +222,6 @@ pub(super) async fn with_addresses(
     );
     let data_path = stored.addresses.data_path;
     let stored_data_path = format!("{}={}", data_path.advertised, data_path.local);
-    let mut options = AddressOptions::from(request);
     if options.advertise.is_empty() {
         options.advertise = &stored_control;
         if options.data_path.is_empty() {

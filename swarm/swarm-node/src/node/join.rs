@@ -35,7 +35,7 @@ use crate::{
 
 /// Why a node could not join.
 #[derive(Debug)]
-enum JoinError {
+pub(super) enum JoinError {
     /// No manager could be reached. The node tries again in the background.
     Unreachable {
         /// The address of this host.
@@ -86,19 +86,7 @@ impl JoinError {
 }
 
 impl RawNode {
-    /// Joins a swarm. If no manager can be reached, returns an error and keeps trying in the background.
-    ///
-    /// # Errors
-    /// Fails with Docker's message if the token is wrong, no manager responds, or the node is already in a
-    /// swarm or joining one.
-    #[cfg(feature = "unstable")]
-    pub async fn join_with(&self, request: JoinRequest) -> Result<(), RequestError> {
-        self.enter_swarm(async |node| node.join_now(request).await)
-            .await
-    }
-
-    /// Like [`join_with`](Self::join_with), but first cancels any join that is pending in the background,
-    /// and fails on a node that was removed.
+    /// Joins a swarm, after cancelling any join that is pending in the background. Fails on a node that was removed.
     pub(crate) async fn join_replacing_pending(
         &self,
         request: JoinRequest,
@@ -113,7 +101,7 @@ impl RawNode {
         .await
     }
 
-    async fn join_now(&self, request: JoinRequest) -> Result<(), RequestError> {
+    pub(super) async fn join_now(&self, request: JoinRequest) -> Result<(), RequestError> {
         self.membership().check_not_in_swarm()?;
         check_hostname(&self.inner.config.hostname)?;
 
@@ -208,10 +196,7 @@ async fn join(
     }
     let token: JoinToken = request.token.parse().map_err(internal)?;
 
-    let mut managers = Vec::new();
-    for text in &request.remote_addrs {
-        managers.extend(manager_addresses(text, config.manager_port).await?);
-    }
+    let managers = manager_addresses(request, config.manager_port).await?;
 
     let enrollment = Enrollment {
         config,
@@ -231,15 +216,22 @@ async fn join(
     node.map_err(JoinError::Failed)
 }
 
-/// Resolves `host[:port]`.
-async fn manager_addresses(text: &str, default_port: u16) -> Result<Vec<SocketAddr>, RequestError> {
-    let (host, port) = advertise::split_port(text);
-    match lookup_host((host, port.unwrap_or(default_port))).await {
-        Ok(addresses) => Ok(addresses.collect()),
-        Err(error) => Err(invalid_argument(format!(
-            "cannot resolve the manager's address {text}: {error}"
-        ))),
+/// Resolves each `host[:port]` of the request.
+pub(super) async fn manager_addresses(
+    request: &JoinRequest,
+    default_port: u16,
+) -> Result<Vec<SocketAddr>, RequestError> {
+    let mut managers = Vec::new();
+    for text in &request.remote_addrs {
+        let (host, port) = advertise::split_port(text);
+        let found = lookup_host((host, port.unwrap_or(default_port))).await;
+        managers.extend(found.map_err(|error| {
+            invalid_argument(format!(
+                "cannot resolve the manager's address {text}: {error}"
+            ))
+        })?);
     }
+    Ok(managers)
 }
 
 /// A joining node's request for its first certificate.
@@ -314,6 +306,7 @@ impl Enrollment<'_> {
             token: self.token.to_string(),
             availability: self.availability,
             networks: Box::new(networks),
+            returning: None,
             callback_port: is_behind_nat.then_some(port),
             version: Version::current(),
         };
@@ -338,6 +331,10 @@ impl Enrollment<'_> {
         // than the route to `addr`.
         let mut state = self.resolve(location.manager).await?;
         state.swarm_networks.clone_from(&location.used_gateways);
+        let statement = location.statement.clone();
+        state
+            .epoch
+            .enter(statement.testimony.lineage, statement.origin);
         check_ip_versions(&state.addresses, location)?;
 
         // Connect from the selected address to learn which source address the manager sees, which reveals any NAT.
@@ -431,7 +428,7 @@ const DEFAULT_INGRESS: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0),
 const DEFAULT_GATEWAY: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 0), 16);
 
 /// Maps an enrollment failure to the error kind that Docker uses.
-fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> JoinError {
+pub(super) fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> JoinError {
     if error.is_overload() {
         tracing::info!(%manager, %error, "the manager is busy");
         return JoinError::Busy;

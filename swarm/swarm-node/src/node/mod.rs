@@ -22,7 +22,6 @@ mod findings;
 mod follow;
 #[cfg(feature = "manager")]
 mod force_new_cluster;
-mod former_managers;
 #[cfg(feature = "unstable")]
 mod gateway;
 #[cfg(feature = "manager")]
@@ -33,16 +32,21 @@ mod join;
 mod last_known;
 mod leave;
 mod life;
+#[cfg(feature = "manager")]
+mod living_managers;
 mod membership;
 #[cfg(feature = "unstable")]
 mod own_tasks;
 mod peers;
 #[cfg(feature = "unstable")]
 mod queries;
+mod rejoin;
+mod replaced_logs;
 mod replicated_state;
 #[cfg(feature = "manager")]
 mod restore;
 mod resume;
+mod rivals;
 #[cfg(feature = "unstable")]
 mod runnable;
 #[cfg(feature = "unstable")]
@@ -50,6 +54,7 @@ mod stats;
 #[cfg(feature = "unstable")]
 mod status;
 mod store;
+mod succession;
 #[cfg(feature = "unstable")]
 mod unlock;
 
@@ -62,9 +67,12 @@ use swarm_state::{Change, RequestError};
 use tokio::sync::{self, broadcast, watch};
 
 pub use self::data_dir::StartError;
+#[cfg(feature = "manager")]
+pub use self::restore::RestoreMode;
 pub(crate) use self::{
     active::ActiveNode,
     membership::Membership,
+    rejoin::Invitation,
     store::{StoreReader, StoreView},
 };
 use self::{data_dir::Stage, life::Owner};

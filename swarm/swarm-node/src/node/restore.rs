@@ -1,31 +1,53 @@
 //! Enters a swarm by restoring its backup.
 
-use overlay_raft::Snapshot;
-use swarm_io::files;
-use swarm_state::{NodeId, RequestError};
+use swarm_io::{blocking, files};
+use swarm_state::{NodeId, RequestError, State, object::Epoch, succession::Takeover};
 
-use super::{Membership, RawNode, advertise, force_new_cluster::with_addresses};
+use super::{
+    Membership, RawNode, advertise, force_new_cluster::with_addresses,
+    living_managers::LivingManagers,
+};
 use crate::{
+    clock,
     config::InitRequest,
-    errors::invalid_argument,
+    errors::{internal, invalid_argument},
     manager::{
-        backup,
-        sole_member::{in_next_epoch, sole_member},
+        backup::{self, Backup},
+        bootstrap,
+        sole_member::{begin_epoch, sole_member},
     },
+    security::NodeIdentity,
     state_file::{StateFile, delete_incomplete, delete_membership},
     untrusted_text::check_hostname,
 };
 
+/// What a restore means for the cluster that the backup comes from.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum RestoreMode {
+    /// Continues it, provided that its managers are lost.
+    Recover,
+    /// Takes it over even if it works.
+    Replace,
+    /// Nothing: the result is a separate cluster with the same content, and runs no tasks.
+    Rehearse,
+}
+
 impl RawNode {
-    /// Creates a backup for [`restore`](Self::restore). It contains everything committed before the call,
-    /// including all secrets and the CA's private key.
+    /// Creates a backup for [`restore`](Self::restore), including all secrets and the CA's private key.
+    /// Without a leader, it contains what this manager has applied.
     ///
     /// # Errors
-    /// This node is not a manager, or the managers have no quorum.
+    /// This node is not a manager.
     pub async fn backup(&self) -> Result<Vec<u8>, RequestError> {
-        self.read_barrier().await?;
+        let barrier = self.read_barrier().await;
         let manager = self.manager()?;
-        backup::create(&manager, &self.inner.config.data_dir).await
+
+        // A manager that is still joining has nothing worth saving.
+        if !manager.has_vote() {
+            barrier.clone()?;
+        }
+        manager.replay_log().await;
+        backup::create(&manager, &self.inner.config.data_dir, barrier.is_ok()).await
     }
 
     /// Restores a swarm from a backup, with this node as its only manager.
@@ -34,18 +56,20 @@ impl RawNode {
     /// backup, falling back to the host's only address.
     ///
     /// # Errors
-    /// This node is already in a swarm, the backup is corrupt, or the address is not on this host.
+    /// This node is already in a swarm, the backup is corrupt, the address is not on this host, or one of
+    /// the swarm's managers is alive.
     #[cfg(feature = "unstable")]
     pub async fn restore(
         &self,
         backup: Vec<u8>,
         advertise_addr: String,
+        mode: RestoreMode,
     ) -> Result<NodeId, RequestError> {
         let addresses = InitRequest {
             advertise_addr,
             ..InitRequest::default()
         };
-        self.transition(async move |node| node.restore_now(&backup, &addresses, None).await)
+        self.transition(async move |node| node.restore_now(backup, &addresses, None, mode).await)
             .await
     }
 
@@ -55,49 +79,55 @@ impl RawNode {
         backup: Vec<u8>,
         addresses: InitRequest,
         manager_port: Option<u16>,
+        mode: RestoreMode,
     ) -> Result<NodeId, RequestError> {
         self.enter_swarm(async move |node| {
             node.membership().check_not_removed()?;
-            node.restore_now(&backup, &addresses, manager_port).await
+            node.restore_now(backup, &addresses, manager_port, mode)
+                .await
         })
         .await
     }
 
     async fn restore_now(
         &self,
-        backup: &[u8],
+        backup: Vec<u8>,
         addresses: &InitRequest,
         manager_port: Option<u16>,
+        mode: RestoreMode,
     ) -> Result<NodeId, RequestError> {
         self.membership().check_not_in_swarm()?;
         check_hostname(&self.inner.config.hostname)?;
 
-        let (header, snapshot) = backup::parse(backup)?;
+        let backup = blocking(move || backup::parse(&backup)).await?;
 
         let config = &self.inner.config;
         let stored = if addresses.advertise_addr.is_empty() {
-            advertise::on_this_host(&header.membership).await?
+            advertise::on_this_host(&backup.header.membership).await?
         } else {
-            header.membership
+            backup.header.membership.clone()
         };
-        let on_this_host = with_addresses(config, stored, addresses).await?;
+        let state = with_addresses(config, stored, addresses).await?;
 
-        let port = on_this_host.manager_addr().port();
+        let port = state.manager_addr().port();
         if manager_port.is_some_and(|wanted| wanted != port) {
             return Err(invalid_argument(format!(
                 "the backup has the manager port {port}; to change it, also set the address to advertise"
             )));
         }
 
+        // A node that runs on this host has the port, and a second one would take over its networks.
+        advertise::check_gossip_port(&state.addresses, config.gossip_port).await?;
+
         delete_incomplete(&config.data_dir).await?;
-        let state = in_next_epoch(config, on_this_host).await?;
-        let restored = self.start_restored(header.node, &state, snapshot).await;
+        let restored = self.start_restored(backup, state, mode).await;
 
         // Roll back, so that a failed restore leaves the node outside any swarm.
         if restored.is_err() {
             if let Some(active) = self.active() {
                 active.remove().await;
             }
+            self.stop_standby().await;
             delete_membership(&config.data_dir).await;
             self.set_membership(Membership::Inactive);
         }
@@ -106,14 +136,28 @@ impl RawNode {
 
     async fn start_restored(
         &self,
-        node: NodeId,
-        state: &StateFile,
-        snapshot: Snapshot,
+        backup: Backup,
+        mut state: StateFile,
+        mode: RestoreMode,
     ) -> Result<NodeId, RequestError> {
+        let (stand_in, predecessor) = if mode == RestoreMode::Rehearse {
+            (Some(bootstrap::stand_in(&backup.cluster)?), None)
+        } else {
+            (None, predecessor(&backup.state, &state))
+        };
+        let cluster = stand_in.as_ref().unwrap_or(&backup.cluster);
+        let node = predecessor.unwrap_or_else(|| NodeId::from_random(clock::random()));
+        let identity = backup::create_identity(cluster, node).map_err(internal)?;
+
+        let replaced = self
+            .epochs_replaced_by(&backup.state, &state, identity.clone(), mode)
+            .await?;
+        begin_epoch(&mut state, Takeover::Restored, &replaced, &cluster.root_ca);
+
         let data_dir = &self.inner.config.data_dir;
-        let sole_member = sole_member(node, state)?;
+        let sole_member = sole_member(node, &state, stand_in)?;
         files::with(data_dir, move |dir| {
-            backup::store_log(dir, node, sole_member, snapshot)
+            backup::store_log(dir, &identity, sole_member, backup)
         })
         .await?;
 
@@ -121,6 +165,46 @@ impl RawNode {
         state.save(data_dir).await?;
 
         self.resume().await;
-        self.lead_alone().await
+        self.lead_alone(mode == RestoreMode::Replace).await
     }
+
+    /// Fails if managers are alive that this restore may not replace.
+    async fn epochs_replaced_by(
+        &self,
+        backup: &State,
+        state: &StateFile,
+        identity: NodeIdentity,
+        mode: RestoreMode,
+    ) -> Result<Vec<Epoch>, RequestError> {
+        if mode == RestoreMode::Rehearse {
+            return Ok(Vec::new());
+        }
+
+        let nodes = || backup.nodes().values();
+        let managers = nodes()
+            .filter_map(|node| Some(node.manager.as_ref()?.addr))
+            .collect();
+        let hosts = nodes().filter_map(|node| node.status.addr).collect();
+        let living = LivingManagers::find(self.config(), state, identity, managers, hosts).await?;
+
+        if mode == RestoreMode::Recover {
+            return living
+                .check_dispensable(&state.epoch, None)
+                .map(|()| Vec::new());
+        }
+        Ok(living.epochs().chain([state.epoch.lineage.epoch]).collect())
+    }
+}
+
+/// The manager whose address this host has. Any other node may still be alive, and keeps its id.
+fn predecessor(backup: &State, state: &StateFile) -> Option<NodeId> {
+    backup
+        .nodes()
+        .values()
+        .find(|node| {
+            node.manager
+                .as_ref()
+                .is_some_and(|manager| manager.addr == state.manager_addr())
+        })
+        .map(|node| node.id)
 }

@@ -256,9 +256,9 @@ pub enum DialError {
         addr: SocketAddr,
         source: FrameError,
     },
-    /// The server is a manager of an earlier epoch.
-    #[error("{addr} is a former manager: the swarm was continued without it")]
-    FormerManager { addr: SocketAddr },
+    /// The server is a manager of another epoch.
+    #[error("{addr} is on the other side of a recovery")]
+    OtherEpoch { addr: SocketAddr },
     /// This node looks like a clone: the server can reach a manager with our identity at another address.
     #[error("{addr} knows another manager with the identity of this one")]
     Duplicate { addr: SocketAddr },

@@ -14,7 +14,7 @@
 use std::{io, net::SocketAddr, time::Duration};
 
 use swarm_io::addresses::DialTarget;
-use swarm_state::{ClusterId, NodeId};
+use swarm_state::{ClusterId, NodeId, Version};
 
 #[cfg(feature = "unstable")]
 use super::messages::RenewRequest;
@@ -88,6 +88,33 @@ pub async fn request_certificate(
     connection.send(&Hello::IssueCertificate(request)).await?;
     let reply = connection.recv(REPLY_TIMEOUT).await?;
     checked_identity(reply, key, None)
+}
+
+/// Like [`request_certificate`], for a node that keeps its id. It shows its `present` certificate if the
+/// manager can accept that.
+pub(crate) async fn request_readmission(
+    addr: DialTarget,
+    ca_pem: &str,
+    present: &NodeIdentity,
+    token: &JoinToken,
+) -> Result<NodeIdentity, EnrollmentError> {
+    let config = if present.ca_pem() == ca_pem && check_chain(present).is_ok() {
+        tls::client_config(present)?
+    } else {
+        tls::client_config_anonymous(ca_pem)?
+    };
+    let mut connection = Connection::dial(addr, config, tls::SERVER_NAME, DIAL_TIMEOUT).await?;
+
+    let key = NodeKey::generate()?;
+    let request = IssueRequest {
+        csr_pem: key.csr()?,
+        token: token.to_string(),
+        returning: Some(present.subject().node_id),
+        version: Version::current(),
+        ..IssueRequest::default()
+    };
+    connection.send(&Hello::IssueCertificate(request)).await?;
+    receive_renewed(connection, present, &key).await
 }
 
 /// Requests a certificate for the new `key` from the manager at `addr`, authenticating with the current

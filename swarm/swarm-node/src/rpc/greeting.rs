@@ -1,8 +1,8 @@
 //! What two nodes of a swarm tell each other at the start of every connection.
 //!
 //! ```text
-//!   node ── Hello, Greeting: the newest epoch that it knows, its address ──▶ manager
-//!        ◀─ Welcome: the newest epoch that it knows, or why it refuses ─────
+//!   node ── Hello, Greeting: its epoch and its address ──▶ manager
+//!        ◀─ Welcome: its epoch, and whether it refuses ───
 //! ```
 
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use swarm_state::{Version, VersionError};
 
 use super::messages::Hello;
-use crate::epoch::ProvenEpoch;
+use crate::epoch::Statement;
 
 /// The first frame of a connection.
 #[derive(Debug, Deserialize, Serialize)]
@@ -22,18 +22,23 @@ pub(crate) struct Opening {
     pub(crate) greeting: Option<Greeting>,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Greeting {
-    pub(crate) epoch: ProvenEpoch,
+    /// Optional, so that a node of a distant version is refused for its version.
+    #[serde(default)]
+    pub(crate) statement: Statement,
     /// The advertised address, at which the node listens if it is a manager.
     pub(crate) addr: SocketAddr,
     #[serde(default = "Version::unknown")]
     pub(crate) version: Version,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Welcome {
-    pub(crate) epoch: ProvenEpoch,
+    pub(crate) statement: Statement,
+    pub(crate) has_leader: bool,
+    /// The index of the last entry that the manager knows to be committed.
+    pub(crate) commit: u64,
     pub(crate) refusal: Option<Refusal>,
 }
 
@@ -41,7 +46,9 @@ pub(crate) struct Welcome {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Refusal {
-    /// The manager belongs to an older epoch.
+    /// The two nodes are in different epochs.
+    OtherEpoch,
+    /// The manager is giving way to a recovery.
     Replaced,
     /// A manager with the client's identity answers at another address.
     Duplicate,

@@ -347,12 +347,12 @@ async fn handshake(
     hello.authorise(connection.peer())?;
     connection.greeting = greeting;
 
-    // The TLS verifier ignores the validity period so that expired certificates can be renewed. Enforce it
-    // here for everything else.
+    // The TLS verifier ignores the validity period so that expired certificates can be renewed, and their nodes
+    // can find a recovered manager first. Enforce it here for everything else.
     let is_invalid = connection
         .peer()
         .is_some_and(|peer| !peer.is_valid_at(clock::system_now()));
-    if is_invalid && !matches!(hello, Hello::RenewCertificate(_)) {
+    if is_invalid && !matches!(hello, Hello::RenewCertificate(_) | Hello::Greet) {
         return Err(AcceptError::NotValid);
     }
 

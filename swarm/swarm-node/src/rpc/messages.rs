@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use swarm_state::{ClusterId, NodeId, Version, object::HostNetworks, spec::Availability};
 
+use crate::epoch::Statement;
 #[cfg(feature = "manager")]
 use crate::security::{CertRole, PeerIdentity, RoleError};
 
@@ -42,6 +43,8 @@ pub enum Hello {
     Control,
     /// Carries another manager's requests for task logs.
     Logs,
+    /// Carries what a node brings along from another epoch, before its first session.
+    Return,
     /// Only exchanges epochs, then closes.
     Greet,
     /// Reports that the sender is a clone and has stopped, then closes.
@@ -58,6 +61,7 @@ impl Hello {
             | Self::Session
             | Self::RelayedSession
             | Self::Greet
+            | Self::Return
             | Self::Duplicate => Some(CertRole::Worker),
             Self::Raft | Self::Control | Self::Logs | Self::SessionOf { .. } => {
                 Some(CertRole::Manager)
@@ -97,6 +101,9 @@ pub struct IssueRequest {
     /// public address, and rejects the node if that fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback_port: Option<u16>,
+    /// The id that the node wants to keep, if it comes from another epoch of this cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returning: Option<NodeId>,
     /// The version of the node.
     #[serde(default = "Version::unknown")]
     pub version: Version,
@@ -138,6 +145,10 @@ pub struct Location {
     pub client: IpAddr,
     /// The candidate gateway bridge subnets that overlap a swarm network or a node's address.
     pub used_gateways: Vec<IpNet>,
+    /// The manager's epoch. Like the next field it is optional, so that a distant version is refused as such.
+    #[serde(default)]
+    pub(crate) statement: Statement,
+    pub(crate) cluster: Option<ClusterId>,
 }
 
 /// Answer to [`Hello::IssueCertificate`] and [`Hello::RenewCertificate`].

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use swarm_diagnosis::ClusterReport;
 use swarm_state::{
-    Assignment, AssignmentChanges, AttachRequest, Command, NetworkId, RequestError, TaskId,
-    TaskStatusUpdate, Timestamp,
+    Assignment, AssignmentChanges, AttachRequest, Command, NetworkId, RequestError, Survivor,
+    TaskId, TaskStatusUpdate, Timestamp,
     leader::Move,
     object::{AttachmentReport, HostNetworks},
     spec::NodeDescription,
@@ -32,6 +32,24 @@ pub(crate) const MAX_TASKS_PER_REQUEST: usize = 100;
 #[cfg(feature = "manager")]
 pub(crate) const fn worker_message_limit(nodes: usize) -> usize {
     nodes.saturating_mul(4 << 10).saturating_add(4 << 20)
+}
+
+/// From a node that comes from another epoch. Each is answered by a `Result<(), ReturnRefusal>`.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ReturnStep {
+    Salvage(Box<Survivor>),
+    /// Sent once all workloads have been taken in.
+    Finish {
+        revision: u64,
+    },
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ReturnRefusal {
+    UnknownNode,
+    Workload(RequestError),
 }
 
 /// From a worker to the leader.
@@ -133,6 +151,8 @@ pub(crate) enum LeaderMessage {
     },
     /// The node was removed from the swarm.
     Removed,
+    /// The leader has never heard of the node, which must have joined after the state that was recovered.
+    UnknownNode,
     /// The leader cannot tell yet whether the node is still running at another address. The worker must retry.
     Undecided,
     /// The worker is a clone: the node is also running at `original`, which keeps the identity.

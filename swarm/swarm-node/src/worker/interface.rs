@@ -94,6 +94,26 @@ impl Worker {
         self.managers.credentials()
     }
 
+    /// Lets a node without a session try these managers next.
+    pub(crate) fn suggest_managers(&self, managers: Vec<SocketAddr>) {
+        if !self.leader.has_session() {
+            self.managers.suggest(managers);
+        }
+    }
+
+    /// Whether the managers of the node's epoch have taken it in.
+    pub(crate) fn has_returned(&self) -> bool {
+        let epoch = self.credentials().epochs.own();
+        self.return_failure().is_none()
+            && self
+                .assignment()
+                .is_none_or(|assignment| assignment.epoch == epoch)
+    }
+
+    pub(crate) fn return_failure(&self) -> Option<Finding> {
+        self.managers.contact.return_failure()
+    }
+
     /// Replaces the certificate for later connections.
     pub(crate) fn set_credentials(&self, credentials: Credentials) {
         self.managers.set_credentials(credentials);

@@ -114,6 +114,16 @@ pub(crate) async fn start(
         None
     });
 
+    // The managers in the assignment of another epoch are lost, so the given ones come first.
+    let is_returning = saved
+        .as_ref()
+        .is_some_and(|saved| saved.epoch != credentials.epochs.own());
+    let suggested = if is_returning {
+        managers.clone()
+    } else {
+        Vec::new()
+    };
+
     // The gateway bridge is recreated after a reboot, and must also avoid networks that the swarm has added
     // since we joined.
     let saved = saved.map(Arc::new);
@@ -126,6 +136,7 @@ pub(crate) async fn start(
 
     let recovered = recover(&config, node, saved.as_ref()).await?;
     let managers = ManagerAccess::new(managers, credentials);
+    managers.suggest(suggested);
     let leader = LeaderRequests::default();
     let store = StoreCopy::open(&config.node.data_dir, node, role, leader.clone()).await;
     let mut worker = Worker::new(
@@ -302,7 +313,7 @@ impl Worker {
         group.spawn_loop("host routes", host_routes::run(network(), routes));
         group.spawn_loop("workload retries", retries::run(network()));
 
-        let epoch = managers.credentials().epoch;
+        let epoch = managers.credentials().epochs.own();
         let release_seq = reports.release_seq.clone();
         group.spawn_loop(
             "release acks",
@@ -336,6 +347,7 @@ impl Worker {
             reports: Arc::clone(&self.reports),
             store: Arc::clone(&self.store),
             diagnostics: Arc::clone(&self.diagnostics),
+            attachments: Arc::clone(&self.attachments),
             spawner: self.group.spawner(),
             watches: Arc::default(),
             machine: session::machine(&self.cluster, &self.managers),

@@ -98,7 +98,7 @@ impl State {
         changes.push(Change::updated(ObjectKind::Node, node, name));
     }
 
-    fn detach(&mut self, changes: &mut Vec<Change>, id: TaskId) {
+    pub(super) fn detach(&mut self, changes: &mut Vec<Change>, id: TaskId) {
         let Some(attachment) = self.attachments.remove(&id) else {
             return;
         };
@@ -117,7 +117,7 @@ impl State {
         }
     }
 
-    fn attach(
+    pub(super) fn attach(
         &mut self,
         changes: &mut Vec<Change>,
         node: NodeId,
@@ -204,10 +204,7 @@ impl State {
 
     /// Checks that the node may have another attachment or reservation with this id.
     pub(super) fn check_new_id(&self, node: NodeId, id: TaskId) -> Result<(), RequestError> {
-        if self.attachments.contains_key(&id)
-            || self.reservations.contains_key(&id)
-            || self.tasks.contains_key(&id)
-        {
+        if self.knows_workload(id) {
             let text = format!("the id {id} is in use");
             return Err(RequestError::new(RequestErrorKind::AlreadyExists, text));
         }

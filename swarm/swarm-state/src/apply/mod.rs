@@ -18,9 +18,11 @@ mod node;
 mod plan;
 mod policy_default;
 mod ports;
+mod recovery;
 mod removed_services;
 mod reservation;
 mod routes;
+mod salvage;
 mod secret;
 mod service;
 mod store;
@@ -29,7 +31,7 @@ mod task;
 use std::fmt;
 
 use crate::label_check::check_labels;
-use crate::object::Meta;
+use crate::object::{ManagerStatus, Meta};
 use crate::{
     Change, Command, ObjectKind, Operation, Reply, ReplyValue, RequestError, RequestErrorKind,
     State,
@@ -138,7 +140,17 @@ impl State {
                 raft_id,
                 addr,
                 epoch,
-            } => self.force_new_cluster(changes, *node, *raft_id, *addr, *epoch),
+                rehearsal,
+            } => {
+                let manager = ManagerStatus {
+                    raft_id: *raft_id,
+                    addr: *addr,
+                };
+                self.force_new_cluster(changes, *node, &manager, *epoch, rehearsal.as_deref())
+            }
+            ReadmitNode { node } => self.readmit_node(changes, node),
+            Salvage { node, survivor } => self.salvage(changes, *node, survivor, &command.random),
+            FinishReturn { node, revision } => self.finish_return(*node, *revision),
 
             CreateNetwork { id, spec } => self.create_network(changes, *id, spec, random.next()),
             GrowNetwork { id, subnet } => self.grow_network(changes, *id, subnet),

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::address::{node_owner, task_owner};
 use super::{check_version, failed_precondition, not_found};
-use crate::object::{Epoch, HostNetworks, ManagerStatus, Meta, Node, NodeStatus, TaskState};
+use crate::object::{HostNetworks, ManagerStatus, Meta, Node, NodeStatus, TaskState};
 use crate::spec::{NodeDescription, NodeRole, NodeSpec, NodeState};
 use crate::{
     Change, NewNode, NodeId, NodeStatusUpdate, ObjectKind, Operation, ReplyValue, RequestError,
@@ -146,6 +146,7 @@ impl State {
             node.status.addr = Some(addr);
             node.status.has_left = false;
             node.status.is_unconfirmed = false;
+            node.status.is_returning = false;
             node.data_path_addr = data_path_addr.or(Some(addr));
             node.meta.update(self.index, self.now);
             set_state(node, NodeState::Ready, "", self.now)
@@ -301,74 +302,8 @@ impl State {
         self.change_role(changes, id, NodeRole::Worker, None)
     }
 
-    pub(super) fn force_new_cluster(
-        &mut self,
-        changes: &mut Vec<Change>,
-        id: NodeId,
-        raft_id: u64,
-        addr: SocketAddr,
-        epoch: Epoch,
-    ) -> Result<ReplyValue, RequestError> {
-        if !self.nodes.contains_key(&id) {
-            return Err(not_found(ObjectKind::Node, id));
-        }
-        self.begin_epoch(changes, epoch, addr);
-
-        // Overwrite the node's address, because the one in a backup may belong to a host that still runs with
-        // the same identity.
-        if let Some(node) = self.nodes.get_mut(&id) {
-            node.status.addr = Some(addr.ip());
-        }
-
-        let manager = ManagerStatus { raft_id, addr };
-        let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
-        for node in nodes {
-            let (role, manager) = if node == id {
-                (NodeRole::Manager, Some(manager.clone()))
-            } else {
-                (NodeRole::Worker, None)
-            };
-
-            // Set the desired role, too. Otherwise the lost managers would be promoted again.
-            if let Some(node) = self.nodes.get_mut(&node)
-                && node.spec.role != role
-            {
-                node.spec.role = role;
-                node.meta.update_spec(self.index, self.now);
-            }
-            self.change_role(changes, node, role, manager)?;
-        }
-
-        Ok(ReplyValue::Done)
-    }
-
-    /// Records the managers that lose their authority, and forgets which nodes are ready.
-    fn begin_epoch(&mut self, changes: &mut Vec<Change>, epoch: Epoch, manager: SocketAddr) {
-        if let Some(cluster) = &mut self.cluster {
-            let replaced = self
-                .nodes
-                .values()
-                .filter_map(|node| node.manager.as_ref())
-                .map(|manager| manager.addr);
-            cluster.replaced_managers.extend(replaced);
-            cluster.replaced_managers.remove(&manager);
-            cluster.epoch = epoch;
-        }
-        self.store.enter(epoch);
-
-        // What we know about the nodes may be as old as a backup, so each has to register again before it
-        // counts as ready.
-        for node in self.nodes.values_mut() {
-            if node.status.state == NodeState::Ready {
-                node.status.is_unconfirmed = true;
-                changes.push(set_state(node, NodeState::Unknown, UNCONFIRMED, self.now));
-                node.meta.update(self.index, self.now);
-            }
-        }
-    }
-
     /// Sets the observed role and the Raft membership.
-    fn change_role(
+    pub(super) fn change_role(
         &mut self,
         changes: &mut Vec<Change>,
         id: NodeId,
@@ -434,7 +369,12 @@ impl State {
 }
 
 /// Sets the observed state of a node, and returns the change for the events.
-fn set_state(node: &mut Node, state: NodeState, message: &str, now: Timestamp) -> Change {
+pub(super) fn set_state(
+    node: &mut Node,
+    state: NodeState,
+    message: &str,
+    now: Timestamp,
+) -> Change {
     let mut change = Change::updated(ObjectKind::Node, node.id, &node.description.hostname);
     change.add_detail_if_changed("state", node.status.state, state);
 
@@ -447,4 +387,4 @@ fn set_state(node: &mut Node, state: NodeState, message: &str, now: Timestamp) -
     change
 }
 
-const UNCONFIRMED: &str = "not seen since the swarm was restored or forced to continue";
+pub(super) const UNCONFIRMED: &str = "not seen since the swarm was restored or forced to continue";

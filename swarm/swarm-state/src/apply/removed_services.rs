@@ -5,11 +5,33 @@
 use std::net::IpAddr;
 
 use super::address::{network_key, vip_owner};
-use crate::object::{Service, Task, VirtualIp};
+use crate::object::{Service, Task, TaskState, VirtualIp};
 use crate::state::RemovedService;
-use crate::{NetworkId, ServiceId, State};
+use crate::{Change, NetworkId, ServiceId, State, TaskId};
 
 impl State {
+    /// The ids and names of the services that a recovery has lost, and whose tasks are still running.
+    pub fn lost_services(&self) -> impl Iterator<Item = (ServiceId, &str)> {
+        self.removed_services
+            .iter()
+            .filter(|(id, _)| self.tasks_of(**id).any(Task::should_run))
+            .map(|(id, service)| (*id, service.name.as_str()))
+    }
+
+    /// Finds one of the [`lost_services`](Self::lost_services) by its name.
+    pub fn lost_service(&self, name: &str) -> Option<ServiceId> {
+        self.lost_services()
+            .find_map(|(id, lost)| (lost == name).then_some(id))
+    }
+
+    /// The tasks stay in the state until their nodes have stopped them.
+    pub(super) fn remove_tasks_of(&mut self, changes: &mut Vec<Change>, id: ServiceId) {
+        let tasks: Vec<TaskId> = self.tasks_of(id).map(|task| task.id).collect();
+        for task in tasks {
+            self.set_desired(changes, task, TaskState::Remove);
+        }
+    }
+
     /// Call this while the service still exists, so that its policy resolves as before.
     pub(super) fn retire_service(&mut self, service: &Service) {
         let removed = RemovedService {

@@ -48,6 +48,9 @@ impl State {
             }),
         };
         self.allocate_and_store(service, spec)?;
+        if let Some(predecessor) = self.lost_service(&spec.name) {
+            self.remove_tasks_of(changes, predecessor);
+        }
 
         changes.push(Change::created(ObjectKind::Service, id, &spec.name));
         Ok(self.with_bypass_warnings(self.audit_warning(id), &[id]))
@@ -99,6 +102,11 @@ impl State {
         changes: &mut Vec<Change>,
         id: ServiceId,
     ) -> Result<ReplyValue, RequestError> {
+        if self.lost_services().any(|(lost, _)| lost == id) {
+            self.remove_tasks_of(changes, id);
+            return Ok(ReplyValue::Done);
+        }
+
         let service = self
             .services
             .share(&id)
@@ -110,12 +118,7 @@ impl State {
         self.release_members(&service);
         self.touch_policies_naming(&service.spec.name);
         self.update_dormant(&[Arc::clone(&service)]);
-
-        // The tasks stay in the state until their nodes have stopped them.
-        let tasks: Vec<TaskId> = self.tasks_of(id).map(|task| task.id).collect();
-        for task in tasks {
-            self.set_desired(changes, task, TaskState::Remove);
-        }
+        self.remove_tasks_of(changes, id);
 
         changes.push(Change::removed(ObjectKind::Service, id, &service.spec.name));
         Ok(ReplyValue::Done)

@@ -6,6 +6,7 @@ mod nodes;
 mod sent;
 mod services;
 mod shared;
+mod survivors;
 mod tasks;
 mod types;
 

@@ -97,12 +97,8 @@ impl Assignment {
             return false;
         };
 
-        // The indexes of two epochs cannot be compared.
-        let own_epoch = own_state.cluster().map(|cluster| cluster.epoch);
-        let is_replaced = own_epoch.is_some_and(|epoch| epoch < self.epoch);
-
         // The member's state may already contain the entry at which the node was a worker.
-        if worker_at <= own_state.index() && !is_replaced {
+        if worker_at <= own_state.index() {
             return false;
         }
 

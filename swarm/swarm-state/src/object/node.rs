@@ -144,6 +144,9 @@ pub struct NodeStatus {
     /// See [`Node::is_unconfirmed`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_unconfirmed: bool,
+    /// Whether the node comes from another epoch, and has yet to say what it brings along.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_returning: bool,
 }
 
 /// A manager's membership in the Raft group. The leader is not stored, since Raft determines it.

@@ -11,8 +11,7 @@ use super::batch::{Batch, Condition, KEY_OVERHEAD};
 use super::changes::Changes;
 use super::history::History;
 use super::value::{Entry, Value};
-use crate::object::Epoch;
-use crate::{NodeId, RequestError, RequestErrorKind};
+use crate::{NodeId, RequestError, RequestErrorKind, Timestamp};
 
 /// The content of the store at one revision.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -136,17 +135,33 @@ impl Store {
         }
     }
 
-    /// Moves the revision past all those of earlier epochs, unless it is there already.
+    /// Leaves the revisions of the previous epoch behind.
     ///
-    /// A restored backup or a forced new cluster can lose writes that nodes have seen. If their revisions
-    /// were used again, a stale condition could hold and a worker could miss a change. So each epoch counts
-    /// from its start time in microseconds, which no earlier one can have reached by writing.
-    pub(crate) fn enter(&mut self, epoch: Epoch) {
-        let first = epoch.since.as_millis().saturating_mul(1000);
-        if self.revision < first {
-            self.revision = first;
-            self.term = 0; // the new Raft group has its own terms
-            self.history = History::starting_at(first);
+    /// A recovery can lose writes that nodes have seen. If their revisions were used again, a stale condition
+    /// could hold and a worker could miss a change. The time in microseconds is usually beyond them all, and
+    /// [`overtake`](Self::overtake) makes sure.
+    pub(crate) fn begin_epoch(&mut self, now: Timestamp) {
+        self.term = 0; // the new Raft group has its own terms
+        self.renumber_after(now.as_millis().saturating_mul(1000));
+    }
+
+    /// Makes every revision greater than `seen`, which a node knows from another epoch.
+    pub(crate) fn overtake(&mut self, seen: u64) {
+        let oldest = self.entries.values().map(|entry| entry.revision).min();
+        let is_ahead = seen.saturating_add(REVISION_GAP / 2) < oldest.unwrap_or(self.revision);
+
+        // The history would also take `seen` for one of its own revisions.
+        if !is_ahead || self.history.after(seen).is_some() {
+            self.renumber_after(seen);
+        }
+    }
+
+    fn renumber_after(&mut self, revision: u64) {
+        // The limit keeps a wrong clock or a hostile node from using up the revisions.
+        self.revision = self.revision.max(revision.min(u64::MAX / 4)) + REVISION_GAP;
+        self.history = History::starting_at(self.revision);
+        for entry in self.entries.values_mut() {
+            entry.revision = self.revision;
         }
     }
 
@@ -232,3 +247,6 @@ impl From<Saved> for Store {
 fn size(key: &str, value: Option<&Value>) -> usize {
     value.map_or(0, |value| KEY_OVERHEAD + key.len() + value.0.len())
 }
+
+/// Leaves room for the writes that one node has seen and another has not.
+const REVISION_GAP: u64 = 1 << 20;

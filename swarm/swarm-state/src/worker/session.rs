@@ -170,6 +170,14 @@ impl WorkerSession {
         self.nodes = node_addresses(assignment);
     }
 
+    /// Adds a manager that the assignment may not know, and tries it next.
+    pub fn suggest(&mut self, addr: SocketAddr) {
+        if self.managers.iter().all(|known| known.addr != addr) {
+            self.managers.insert(0, Manager { node: None, addr });
+        }
+        self.next_route = Some(Route::to(addr));
+    }
+
     /// Updates the gossip membership. If the current manager has failed or moved, the connection is
     /// dropped without waiting for its timeout.
     pub fn set_members(&mut self, now: Instant, members: impl IntoIterator<Item = GossipMember>) {

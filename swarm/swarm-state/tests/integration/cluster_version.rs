@@ -68,10 +68,8 @@ fn it_survives_a_snapshot_a_new_epoch_and_a_replay() {
         node: world.nodes[0],
         raft_id: 2,
         addr: "192.168.99.100:2377".parse().unwrap(),
-        epoch: Epoch {
-            since: world.now,
-            manager: None,
-        },
+        epoch: Epoch::from_random([1; 8]),
+        rehearsal: None,
     });
     assert_eq!(version(&world), "9.1");
 

@@ -18,7 +18,8 @@ fn nodes_and_their_tasks_are_unconfirmed_until_they_register() {
         node: world.nodes[0],
         raft_id: 1,
         addr,
-        epoch: Epoch::default().next(world.now, addr),
+        epoch: Epoch::from_random([1; 8]),
+        rehearsal: None,
     });
     let node = world.state.node(returning).unwrap().clone();
     assert_eq!(node.status.state, NodeState::Unknown);

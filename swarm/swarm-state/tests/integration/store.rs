@@ -173,7 +173,8 @@ fn a_restore_reuses_no_revision_and_forgets_the_terms() {
         node: world.nodes[0],
         raft_id: 1,
         addr,
-        epoch: Epoch::default().next(world.now, addr),
+        epoch: Epoch::from_random([1; 8]),
+        rehearsal: None,
     });
     assert!(write(&mut world, in_term(put(["new"], 1), 1)).unwrap() > lost);
 

@@ -20,6 +20,7 @@ use super::snapshot::{Service, Snapshot};
 use super::swarm::Swarm;
 use super::{file, portable};
 use crate::daemon_address::DaemonAddress;
+use crate::encryption::EncryptArgs;
 use crate::out;
 
 pub use helper::HelperArgs;
@@ -43,12 +44,8 @@ pub struct ExportArgs {
     /// Also connects to this node, for its standalone containers and anonymous volumes
     #[arg(long, value_name = "HOST")]
     node: Vec<DaemonAddress>,
-    /// Encrypts the file with a passphrase, which is read from standard input
-    #[arg(long)]
-    encrypt: bool,
-    /// Encrypts the file with the passphrase in this file
-    #[arg(long, value_name = "FILE")]
-    passphrase_file: Option<PathBuf>,
+    #[command(flatten)]
+    encryption: EncryptArgs,
     /// Prints the report as JSON
     #[arg(long)]
     json: bool,
@@ -75,10 +72,7 @@ impl ExportArgs {
         }
         let settings = swarm.settings().await?;
 
-        let mut passphrase = None;
-        if self.encrypt || self.passphrase_file.is_some() {
-            passphrase = Some(file::new_passphrase(self.passphrase_file.as_deref()).await?);
-        }
+        let passphrase = self.encryption.passphrase().await?;
         file::check_replaceable(&self.file, &settings.id, passphrase.as_deref())?;
 
         let mut report = Report::default();

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, header};
+use swarm_node::unstable::RestoreMode;
 
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
@@ -20,18 +21,25 @@ pub(crate) async fn backup(
 }
 
 /// `POST /swarm/restore`: restores the backup in the request body and returns the node's ID. The
-/// `advertiseAddr` parameter is a local address or interface.
+/// `advertiseAddr` parameter is a local address or interface. `mode` is `replace`, `rehearse` or empty.
 pub(crate) async fn restore(
     State(app): State<AppState>,
     params: Params,
     request: Request,
 ) -> Result<Json<String>, ApiError> {
+    let mode = match params.text("mode") {
+        "" => RestoreMode::Recover,
+        "replace" => RestoreMode::Replace,
+        "rehearse" => RestoreMode::Rehearse,
+        _ => return Err(ApiError::bad_request("mode must be replace or rehearse")),
+    };
+
     let (parts, body) = request.into_parts();
     // There is no size limit: backups grow with the cluster, and anyone who can restore one controls this
     // host anyway.
     let backup = read_body(&parts, body, usize::MAX).await?;
 
     let advertise_addr = params.text("advertiseAddr").to_owned();
-    let node_id = app.node.raw().restore(backup, advertise_addr).await?;
+    let node_id = app.node.raw().restore(backup, advertise_addr, mode).await?;
     Ok(Json(node_id.to_string()))
 }

@@ -20,9 +20,16 @@ use crate::api::view::swarm_with_tokens;
 pub(crate) async fn init(
     State(app): State<AppState>,
     headers: HeaderMap,
+    params: Params,
     Spec(body): Spec<InitBody>,
 ) -> Result<Json<String>, ApiError> {
-    match app.node.raw().init_with(init_request(body)?).await {
+    let mut request = init_request(body)?;
+    request.replace = params.flag("replace");
+    if request.replace && !request.force_new_cluster {
+        return Err(ApiError::bad_request("replace needs ForceNewCluster"));
+    }
+
+    match app.node.raw().init_with(request).await {
         Ok(node_id) => Ok(Json(node_id.to_string())),
         Err(error) => Err(without_repeated_advice(error.into(), &headers)),
     }
@@ -238,6 +245,7 @@ fn init_request(body: InitBody) -> Result<InitRequest, ApiError> {
         availability: body.availability,
         spec,
         force_new_cluster: body.force_new_cluster,
+        replace: false,
     })
 }
 

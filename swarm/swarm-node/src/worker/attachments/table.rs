@@ -89,6 +89,15 @@ pub(super) struct OwnerLock<'a> {
 }
 
 impl Attachments {
+    /// The requests of the attachments that have been connected.
+    pub(in crate::worker) fn running(&self) -> Vec<AttachRequest> {
+        self.all()
+            .iter()
+            .map(|entry| entry.request())
+            .filter(|request| request.is_running)
+            .collect()
+    }
+
     pub(in crate::worker) fn new(
         cluster: ClusterWatch,
         network: Arc<NodeNetwork>,

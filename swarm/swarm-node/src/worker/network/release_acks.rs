@@ -3,17 +3,17 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use overlay_dataplane::State;
-use swarm_state::Assignment;
+use swarm_state::{Assignment, object::Epoch};
 use tokio::{sync::watch, time::sleep};
 
 use super::NodeNetwork;
-use crate::{epoch::KnownEpoch, worker::cluster::ClusterWatch};
+use crate::worker::cluster::ClusterWatch;
 
 /// Updates the reported release sequence until the worker stops.
 pub(in crate::worker) async fn run(
     cluster: ClusterWatch,
     network: Arc<NodeNetwork>,
-    epoch: Arc<KnownEpoch>,
+    epoch: Epoch,
     release_seq: watch::Sender<u64>,
 ) {
     let mut assignments = cluster.assignment.subscribe();
@@ -28,7 +28,7 @@ pub(in crate::worker) async fn run(
         // must not be acknowledged.
         let mut usage = Usage::InUse;
         if let Some(assignment) = assignment
-            && assignment.epoch == epoch.epoch()
+            && assignment.epoch == epoch
             && let Some(pending) = assignment.release_seq
             && pending > *release_seq.borrow()
         {

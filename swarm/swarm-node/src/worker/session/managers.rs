@@ -20,6 +20,8 @@ use crate::{
 /// The managers' addresses, and the credentials that this node presents to them.
 pub(crate) struct ManagerAccess {
     addresses: Mutex<Vec<SocketAddr>>,
+    /// Addresses for the session to try next.
+    suggested: Mutex<Vec<SocketAddr>>,
     credentials: watch::Sender<Credentials>,
     pub(in crate::worker) contact: Arc<LeaderContact>,
 }
@@ -42,6 +44,7 @@ impl ManagerAccess {
     pub(in crate::worker) fn new(addresses: Vec<SocketAddr>, credentials: Credentials) -> Self {
         Self {
             addresses: Mutex::new(addresses),
+            suggested: Mutex::default(),
             credentials: watch::Sender::new(credentials),
             contact: Arc::default(),
         }
@@ -53,6 +56,15 @@ impl ManagerAccess {
 
     pub(in crate::worker) fn set_addresses(&self, addresses: Vec<SocketAddr>) {
         *lock(&self.addresses) = addresses;
+        self.suggest(Vec::new());
+    }
+
+    pub(in crate::worker) fn suggest(&self, addresses: Vec<SocketAddr>) {
+        *lock(&self.suggested) = addresses;
+    }
+
+    pub(super) fn next_suggestion(&self) -> Option<SocketAddr> {
+        lock(&self.suggested).pop()
     }
 
     /// Remembers a manager that the session has discovered. A node with an expired certificate receives no

@@ -5,6 +5,7 @@ mod failures;
 mod logs;
 pub(super) mod managers;
 mod questions;
+mod returning;
 
 use std::{
     net::SocketAddr,
@@ -31,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::managers::ManagerAccess;
 use super::{
+    attachments::Attachments,
     cluster::ClusterWatch,
     leader_requests::LeaderRequests,
     network::{NodeNetwork, host_routes},
@@ -52,6 +54,8 @@ use crate::{
 
 /// Minimum interval between finding reports, since each one becomes a Raft entry.
 const FINDING_REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// Pause after a refusal that only an operator can lift. Each attempt may cost a Raft entry.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(3);
 
 /// The state that the worker keeps across successive sessions.
 pub(super) struct Session {
@@ -64,6 +68,7 @@ pub(super) struct Session {
     pub(super) store: Arc<StoreCopy>,
     pub(super) diagnostics: Arc<Diagnostics>,
     pub(super) watches: Arc<Watches>,
+    pub(super) attachments: Arc<Attachments>,
     pub(super) spawner: Spawner,
     pub(super) machine: Mutex<WorkerSession>,
     /// Whether the node has never saved an assignment, and so has no networks in the kernel.
@@ -114,6 +119,10 @@ impl Session {
             if let Some(agent) = self.cluster.gossip() {
                 self.machine()
                     .set_members(clock::instant(), members(&agent));
+            }
+
+            while let Some(manager) = self.managers.next_suggestion() {
+                self.machine().suggest(manager);
             }
 
             let manager = self.machine().poll_dial(clock::instant());
@@ -170,33 +179,64 @@ impl Session {
 
     async fn connect(&self, manager: SocketAddr) -> WorkerInput {
         let credentials = self.managers.credentials();
+        if let Err(failure) = self.announce_return(&credentials, manager).await {
+            return self.give_up(manager, failure).await;
+        }
+
         tracing::debug!(%manager, "opening a session");
-        let dialed = self.dial(&credentials, manager).await;
-        let epoch = credentials.epoch.epoch();
+        let hello = if self.machine().is_relayed() {
+            Hello::RelayedSession
+        } else {
+            Hello::Session
+        };
+        let dialed = self.dial(&credentials, manager, &hello).await;
 
         // A completed handshake shows that this is a manager, even if we only dialled it on a guess.
         if matches!(dialed, Ok(_) | Err(DialError::Unanswered { .. })) {
             self.managers.add_address(manager);
         }
 
-        // A session belongs to the epoch in which it was dialled, and is closed as soon as a newer one
-        // begins.
         match dialed {
-            Ok(connection) => tokio::select! {
-                biased;
-                () = credentials.epoch.passed(epoch) => WorkerInput::Closed,
-                end = self.run(connection) => end,
-            },
-            Err(error @ DialError::FormerManager { .. }) => {
-                self.record_failure(manager, (&error).into());
-                WorkerInput::Redirected(epoch.manager)
-            }
+            Ok(connection) => self.run(connection).await,
             Err(error) => {
                 tracing::debug!(%error, "cannot connect to a manager");
                 self.record_failure(manager, (&error).into());
                 WorkerInput::Closed
             }
         }
+    }
+
+    /// Does nothing unless the node comes from another epoch.
+    async fn announce_return(
+        &self,
+        credentials: &Credentials,
+        manager: SocketAddr,
+    ) -> Result<(), SessionFailure> {
+        let revision = credentials.epochs.stored.seen_revision;
+        let survivors = match self.cluster.assignment() {
+            Some(saved) if saved.epoch != credentials.epochs.own() => {
+                returning::survivors(&saved, &self.attachments, &self.reports)
+            }
+            None if revision > 0 => Vec::new(),
+            Some(_) | None => return Ok(()),
+        };
+
+        let dialed = self.dial(credentials, manager, &Hello::Return).await;
+        let connection = dialed.map_err(|error| SessionFailure::from(&error))?;
+        returning::announce(connection, survivors, revision).await
+    }
+
+    async fn give_up(&self, manager: SocketAddr, failure: SessionFailure) -> WorkerInput {
+        let needs_operator = matches!(
+            failure,
+            SessionFailure::UnknownNode | SessionFailure::Stranded(_)
+        );
+        self.record_failure(manager, failure);
+
+        if needs_operator {
+            tick(REFUSAL_PAUSE).await;
+        }
+        WorkerInput::Closed
     }
 
     fn record_failure(&self, manager: SocketAddr, failure: SessionFailure) {
@@ -214,31 +254,15 @@ impl Session {
         &self,
         credentials: &Credentials,
         addr: SocketAddr,
+        hello: &Hello,
     ) -> Result<Connection, DialError> {
-        let hello = if self.machine().is_relayed() {
-            Hello::RelayedSession
-        } else {
-            Hello::Session
-        };
-
         let limit = self.machine().dial_timeout(clock::instant());
         let after = limit.unwrap_or(Duration::MAX);
-        let dialed = timeout(after, credentials.dial(addr, &hello)).await;
+        let dialed = timeout(after, credentials.dial(addr, hello)).await;
         dialed.unwrap_or(Err(DialError::Timeout { addr, after }))
     }
 
     async fn run(&self, connection: Connection) -> WorkerInput {
-        // A restored backup rewinds the release sequence, so our old acknowledgement would cover releases
-        // that we haven't seen.
-        let epoch = self.managers.credentials().epoch.epoch();
-        if self
-            .cluster
-            .assignment()
-            .is_some_and(|assignment| assignment.epoch != epoch)
-        {
-            self.reports.release_seq.send_replace(0);
-        }
-
         // The leader must know the routes before it assigns networks.
         host_routes::update(&self.network, &self.reports.host_routes).await;
         self.machine()
@@ -328,12 +352,17 @@ impl Session {
                 }
                 LeaderMessage::Response(response) => drop(response_queue.try_send(response)),
                 LeaderMessage::Store(page) => drop(page_queue.send(page).await),
-                LeaderMessage::Heartbeat => {}
+                LeaderMessage::Heartbeat => {
+                    self.managers.credentials().epochs.note_leader_message()
+                }
                 LeaderMessage::Redirect { leader } => {
                     self.record_failure(manager, SessionFailure::NotLeader);
                     return WorkerInput::Redirected(leader);
                 }
                 LeaderMessage::Removed => return WorkerInput::Removed,
+                LeaderMessage::UnknownNode => {
+                    return self.give_up(manager, SessionFailure::UnknownNode).await;
+                }
                 LeaderMessage::Undecided => return WorkerInput::Undecided,
                 LeaderMessage::Duplicate { original } => {
                     self.cluster.original.send_replace(Some(original));

@@ -1,0 +1,55 @@
+//! What a node knows about epochs.
+
+use std::time::{Duration, Instant};
+
+use swarm_state::object::Epoch;
+use swarm_state::succession::{Lineage, Outage, Testimony};
+
+/// On the disk of a node, except for `memory`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Epochs {
+    pub(crate) lineage: Lineage,
+    pub(crate) left: Vec<Epoch>,
+    pub(crate) is_contested: bool,
+    /// The epoch of its last assignment.
+    pub(crate) obeyed: Epoch,
+    pub(crate) memory: EpochMemory,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct EpochMemory {
+    /// The earliest time at which the epoch is known to have existed.
+    pub(crate) known_since: Option<Instant>,
+    pub(crate) last_leader_message: Option<Instant>,
+    pub(crate) outage: Outage,
+}
+
+impl Epochs {
+    pub(crate) const fn own(&self) -> Epoch {
+        self.lineage.epoch
+    }
+
+    pub(crate) fn is_past(&self, epoch: Epoch) -> bool {
+        self.left.contains(&epoch) || self.lineage.takeover_of(epoch).is_some()
+    }
+
+    pub(crate) fn enter(&mut self, lineage: Lineage) {
+        self.left.push(self.own());
+        self.left.retain(|left| *left != lineage.epoch);
+        self.lineage = lineage;
+        self.is_contested = false;
+    }
+
+    pub(crate) fn testimony(&self, now: Instant) -> Testimony {
+        Testimony {
+            lineage: self.lineage.clone(),
+            age: self
+                .memory
+                .known_since
+                .map_or(Duration::ZERO, |since| now - since),
+            leader_silence: self.memory.last_leader_message.map(|time| now - time),
+            replaces_older: false,
+            is_contested: self.is_contested,
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Looks for managers that are alive before a recovery begins.
+//!
+//! This only spares the operator a conflict. Managers that it does not reach protect themselves.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use swarm_diagnosis::wording::wording;
+use swarm_state::{RequestError, RequestErrorKind, object::Epoch};
+use tokio::time::sleep;
+
+use crate::{
+    config::NodeConfig, epoch::StoredEpoch, rpc::greeting::Welcome, security::NodeIdentity,
+    state_file::StateFile,
+};
+
+/// The other managers that have answered.
+pub(super) struct LivingManagers(Vec<(SocketAddr, Welcome)>);
+
+impl LivingManagers {
+    /// Asks the known `managers`, and the other `nodes` in case they have been promoted.
+    pub(super) async fn find(
+        config: &NodeConfig,
+        state: &StateFile,
+        identity: NodeIdentity,
+        managers: Vec<SocketAddr>,
+        nodes: Vec<IpAddr>,
+    ) -> Result<Self, RequestError> {
+        let port = managers.first().unwrap_or(&state.manager_addr()).port();
+        let others = nodes.into_iter().map(|ip| SocketAddr::new(ip, port));
+        let mut addrs: BTreeSet<_> = managers
+            .into_iter()
+            .chain(others)
+            .take(MAX_ADDRESSES)
+            .collect();
+        addrs.remove(&state.manager_addr());
+
+        // Nobody gives way to the first epoch, so asking in its name has no effect.
+        let stranger = StateFile {
+            epoch: StoredEpoch::default(),
+            ..state.clone()
+        };
+        let credentials = stranger.credentials(config, identity).await?;
+
+        let mut answers = credentials.greet(&addrs).await;
+        if answers.iter().any(|(_, welcome)| welcome.has_leader) {
+            // A manager notices the loss of its quorum only after an election timeout.
+            sleep(ELECTION_TIME).await;
+            for (addr, newer) in credentials
+                .greet(&answers.iter().map(|(addr, _)| *addr).collect())
+                .await
+            {
+                answers.retain(|(known, _)| *known != addr);
+                answers.push((addr, newer));
+            }
+        }
+        Ok(Self(answers))
+    }
+
+    pub(super) fn epochs(&self) -> impl Iterator<Item = Epoch> {
+        self.0.iter().map(|(_, welcome)| welcome.statement.epoch())
+    }
+
+    /// Fails if the recovery would lose what one of them has. `commit` is that of the manager which
+    /// continues alone, or `None` for a backup.
+    pub(super) fn check_dispensable(
+        &self,
+        own: &StoredEpoch,
+        commit: Option<u64>,
+    ) -> Result<(), RequestError> {
+        for (addr, welcome) in &self.0 {
+            let epoch = welcome.statement.epoch();
+            let problem = if own.is_past(epoch) && commit.is_some() {
+                continue;
+            } else if welcome.has_leader {
+                format!("the cluster is working: the manager at {addr} has a leader")
+            } else if epoch != own.lineage.epoch || Some(welcome.commit) > commit {
+                format!(
+                    "the manager at {addr} is alive and may have a newer state, so force a new cluster there"
+                )
+            } else {
+                continue;
+            };
+
+            let option = wording().replace_option();
+            let text = format!(
+                "{problem}. Nothing was changed. To replace its state all the same, use {option}"
+            );
+            return Err(RequestError::new(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Each takes a socket.
+const MAX_ADDRESSES: usize = 256;
+const ELECTION_TIME: Duration = Duration::from_millis(2500);

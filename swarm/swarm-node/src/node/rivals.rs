@@ -1,0 +1,147 @@
+//! Looks for managers of other epochs, and decides whether this node follows them.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use overlay_gossip::{Config, NameProbe, NodeName, Profile};
+use swarm_io::tick;
+use swarm_state::State;
+use tokio::net::UdpSocket;
+
+use crate::{
+    clock,
+    config::NodeConfig,
+    epoch::Successor,
+    manager::Manager,
+    worker::{self, Worker},
+};
+
+/// Runs until the node stops.
+pub(super) async fn watch(worker: &Worker, manager: Option<&Manager>) {
+    let mut calls = 0;
+
+    loop {
+        let mut addrs = worker.credentials().epochs.take_addresses_to_greet();
+        if let Some(stats) = worker.gossip().map(|gossip| gossip.stats())
+            && std::mem::replace(&mut calls, stats.wrong_label) != stats.wrong_label
+        {
+            addrs.extend(stats.wrong_label_from);
+        }
+
+        // Telling the lost managers is our managers' job. A worker steps in only while they may be down.
+        if let Some(assignment) = worker.assignment()
+            && (manager.is_some() || !worker.leader().has_session())
+        {
+            addrs.extend(&assignment.replaced_managers);
+        }
+
+        // Hosts that are lost take long to time out, and then there has been pause enough.
+        tokio::join!(meet(worker, manager, addrs), tick(INTERVAL));
+    }
+}
+
+async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<SocketAddr>) {
+    if addrs.is_empty() {
+        return;
+    }
+    let credentials = worker.credentials();
+    let epochs = &credentials.epochs;
+
+    // A worker without a session needs to know whether its own managers are really gone.
+    let has_session = worker.leader().has_session();
+    if manager.is_none()
+        && !has_session
+        && let Some(assignment) = worker.assignment()
+    {
+        addrs.extend(worker::manager_addresses(&assignment));
+    }
+
+    // Take our own testimony first, so that waiting for answers does not count as the leader's silence.
+    let own = epochs.statement().testimony;
+    let (ours, others): (Vec<_>, Vec<_>) = credentials
+        .greet(&addrs)
+        .await
+        .into_iter()
+        .partition(|(_, welcome)| welcome.statement.epoch() == epochs.own());
+    let has_manager = has_session || worker.leader().has_session() || !ours.is_empty();
+
+    for (addr, welcome) in others {
+        let statement = welcome.statement;
+        let follows = match manager {
+            _ if epochs.stored.is_past(statement.epoch()) => false,
+            Some(manager) => manager.yields_to(&statement.testimony),
+            None => own.worker_follows(has_manager, &statement.testimony),
+        };
+
+        if follows {
+            epochs.successor.send_replace(Some(Successor {
+                statement,
+                manager: addr,
+            }));
+            return;
+        }
+        epochs.note_rival(addr, statement.epoch()).await;
+        epochs.greet_later(addr);
+    }
+}
+
+/// Shows the nodes that have not returned after a recovery where this manager is.
+///
+/// Workers listen only for gossip, whose keys may have changed since a backup. But their agents note the
+/// source of a datagram with a foreign label. That is merely a hint: the greeting that follows uses TLS.
+pub(super) async fn call_missing_nodes(
+    config: &NodeConfig,
+    worker: &Worker,
+    manager: Option<&Manager>,
+) {
+    let credentials = worker.credentials();
+    let (Some(manager), Some(_)) = (manager, credentials.epochs.stored.origin) else {
+        return;
+    };
+    let source = SocketAddr::new(
+        credentials.addresses.control.local,
+        credentials.addresses.port,
+    );
+
+    loop {
+        tick(INTERVAL).await;
+        if let Err(error) = call(source, &manager.read(missing_nodes), config.gossip_port).await {
+            tracing::debug!(%error, "cannot call the nodes that have not returned");
+        }
+    }
+}
+
+fn missing_nodes(state: &State) -> Vec<IpAddr> {
+    state
+        .nodes()
+        .values()
+        .filter(|node| node.status.is_returning && node.manager.is_none())
+        .filter_map(|node| node.status.addr)
+        .collect()
+}
+
+async fn call(source: SocketAddr, nodes: &[IpAddr], port: u16) -> io::Result<()> {
+    if nodes.is_empty() {
+        return Ok(());
+    }
+
+    let mut foreign = Config::new(
+        NodeName::new(LABEL).map_err(io::Error::other)?,
+        Profile::Fast,
+    );
+    foreign.label = LABEL.to_owned();
+    let probe = NameProbe::new(&foreign, u64::from_be_bytes(clock::random()));
+
+    let socket = UdpSocket::bind(source).await?;
+    for node in nodes {
+        let _ = socket.send_to(probe.datagram(), (*node, port)).await; // a lost host may have no route
+    }
+    Ok(())
+}
+
+const INTERVAL: Duration = Duration::from_secs(2);
+const LABEL: &str = "recovery";

@@ -1,0 +1,81 @@
+//! Moves a running node into another epoch, as a worker. Its workloads keep running.
+
+use std::sync::Arc;
+
+use swarm_io::files;
+use swarm_state::RequestError;
+
+use super::{RawNode, active::ActiveNode, replaced_logs};
+use crate::{epoch::Successor, security::NodeIdentity, state_file::raft_dir};
+
+impl RawNode {
+    /// The caller holds the transition lock. `identity` is the certificate to continue with.
+    pub(super) async fn enter_epoch(
+        &self,
+        node: &ActiveNode,
+        successor: Successor,
+        identity: Arc<NodeIdentity>,
+    ) -> Result<(), RequestError> {
+        let epoch = successor.statement.epoch();
+        tracing::warn!(%epoch, manager = %successor.manager, "following the managers of another epoch");
+        replaced_logs::set_aside(&self.config().data_dir, node.state.clone(), epoch).await?;
+
+        node.stop().await;
+        let started = self.start_in_epoch(node, successor, identity).await;
+        if started.is_err() {
+            self.resume_or_retry().await;
+        }
+        started
+    }
+
+    async fn start_in_epoch(
+        &self,
+        stopped: &ActiveNode,
+        successor: Successor,
+        identity: Arc<NodeIdentity>,
+    ) -> Result<(), RequestError> {
+        let config = self.config();
+        let testimony = successor.statement.testimony;
+
+        let mut state = stopped.state.clone();
+        state.raft_id = None;
+        state.managers = vec![successor.manager];
+        state
+            .epoch
+            .enter(testimony.lineage, successor.statement.origin);
+        state.epoch.seen_revision = state.epoch.seen_revision.max(last_revision(stopped));
+
+        let saved = state.save_with_identity(&config.data_dir, &identity).await;
+        if stopped.manager.is_some() {
+            saved?;
+            files::discard(&raft_dir(&config.data_dir)).await;
+        } else if let Err(error) = saved {
+            // A full disk must not keep a worker from following the new managers.
+            tracing::warn!(%error, "cannot save the node's epoch");
+        }
+
+        let credentials = state
+            .credentials(config, Arc::unwrap_or_clone(identity))
+            .await?;
+        credentials.epochs.learn_age(testimony.age);
+
+        // The recovery may not know the managers that this node has had.
+        for manager in stopped.manager_addresses() {
+            credentials.epochs.greet_later(manager);
+        }
+
+        self.activate(ActiveNode::start(&self.launch(), credentials, &state, None).await?);
+        Ok(())
+    }
+}
+
+fn last_revision(node: &ActiveNode) -> u64 {
+    match &node.manager {
+        Some(manager) => manager.read(|state| state.store().revision()),
+        None => node
+            .worker
+            .store()
+            .read(|store, _| store.revision())
+            .unwrap_or(0),
+    }
+}
