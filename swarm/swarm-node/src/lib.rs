@@ -82,15 +82,17 @@ pub use api::{
     Attachment, Builder, Cluster, Error, ErrorKind, Event, Events, LeaveOptions, Node, State,
     Status, Ticket, diagnosis, store,
 };
+pub use ipnet::IpNet;
 pub use model::{
-    HostPort, Id, Member, Network, NetworkOptions, ParseError, Peer, Protocol, Role, Service,
-    ServiceOptions, ServicePort, Workload,
+    HostPort, Id, Member, Network, NetworkOptions, ParseError, Peer, Role, Service, ServiceOptions,
+    ServicePort, Workload,
 };
-pub use overlay_core::MacAddr;
+pub use overlay_core::{MacAddr, MacAddrError};
 pub use overlay_dataplane::{
     AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, FailureSource,
-    FastPath, FastPathObstacle, FastPathStatus, ParseFastPathError, Permission, PortRange,
-    ServicePolicy, check_kernel, has_privileges,
+    FastPath, FastPathObstacle, FastPathStatus, HostId, NetworkId, OpenFileLimit,
+    ParseFastPathError, Permission, PolicyClient, PortRange, Protocol, ServicePolicy,
+    UnknownProtocol, WorkloadId, check_kernel, has_privileges,
 };
 pub use swarm_diagnosis::findings::{Cause, Finding, Severity};
 #[cfg(feature = "tasks")]

@@ -22,12 +22,6 @@ pub use crate::{
     worker::tasks::health::{HealthChange, HealthResult, HealthStatus, TaskHealth},
 };
 
-impl From<Protocol> for crate::Protocol {
-    fn from(protocol: Protocol) -> Self {
-        Self::from_spec(protocol)
-    }
-}
-
 impl From<crate::Id> for NetworkId {
     fn from(id: crate::Id) -> Self {
         Self::new(id.0)

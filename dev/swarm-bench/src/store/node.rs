@@ -120,7 +120,9 @@ impl Program {
         let store = self.node.store();
         match order {
             Order::Init => self.node.init(ClusterOptions::default()).await?,
-            Order::Ticket(role) => return Ok(self.node.ticket(role).await?.to_string().into()),
+            Order::Ticket(role) => {
+                return Ok(self.node.cluster().ticket(role).await?.to_string().into());
+            }
             Order::Join(ticket) => self.node.join(&ticket.parse()?).await?,
             Order::IsLeader => {
                 store.get("key0").await?;

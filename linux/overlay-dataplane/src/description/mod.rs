@@ -24,7 +24,7 @@ pub use overlay_core::{
     seal::{Algorithm, KeyError},
 };
 pub use overlay_lb::{
-    Protocol,
+    Protocol, UnknownProtocol,
     swarm::{
         AccessPolicy, AccessRule, AllowList, AllowListError, NamedPort, Permission, Phase,
         PolicyClient, PortKey, PortRange, PublishedPort, ServicePolicy,

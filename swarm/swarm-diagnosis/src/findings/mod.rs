@@ -27,7 +27,7 @@ use crate::untrusted_text::printable;
 pub type Finding = overlay_dataplane::Finding<Cause>;
 
 /// The kind of a [`Finding`].
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cause {

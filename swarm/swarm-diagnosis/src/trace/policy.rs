@@ -37,11 +37,7 @@ fn denial_by(
         client: source
             .and_then(|source| owner_of(state, source, inspections))
             .map(|owner| owner.limited_to(part)),
-        protocol: match path.destination.protocol {
-            spec::Protocol::Tcp => Protocol::Tcp,
-            spec::Protocol::Udp => Protocol::Udp,
-            spec::Protocol::Sctp => Protocol::Sctp,
-        },
+        protocol: path.destination.protocol.into(),
     };
 
     let server = path

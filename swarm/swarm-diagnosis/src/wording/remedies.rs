@@ -92,14 +92,14 @@ pub trait Remedies {
 
     /// Former managers may have the key of the certificate authority.
     fn replace_authority(&self) -> String {
-        "Protect those hosts as you do the managers, for as long as the cluster has this \
-         certificate authority"
+        "Protect those hosts as you do the managers, or call \
+         `Cluster::replace_certificate_authority`"
             .to_owned()
     }
 
     /// Nodes that are down delay the replacement of the certificate authority.
     fn unblock_rotation(&self) -> String {
-        "Start them. Only if they are gone for good, remove them with `Node::remove_peer`"
+        "Start them. Only if they are gone for good, remove them with `Cluster::remove_peer`"
             .to_owned()
     }
 
@@ -143,16 +143,16 @@ pub trait Remedies {
     /// The quorum is at risk, because these managers are down.
     fn replace_managers(&self, _nodes: &str) -> String {
         "Start the missing managers. If they are gone for good, make them workers with \
-         `Node::set_role`, and promote others"
+         `Cluster::set_role`, and promote others"
             .to_owned()
     }
 
     /// Continues "If they are gone for good, ". Both lists are separated by spaces.
     fn remove_nodes(&self, _nodes: &str, managers: &str) -> String {
         if managers.is_empty() {
-            return "call `Node::remove_peer`".to_owned();
+            return "call `Cluster::remove_peer`".to_owned();
         }
-        format!("demote {managers} with `Node::set_role`, and call `Node::remove_peer`")
+        format!("demote {managers} with `Cluster::set_role`, and call `Cluster::remove_peer`")
     }
 
     /// The policy of the service `name` allows a service that does not exist.

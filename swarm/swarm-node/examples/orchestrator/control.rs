@@ -53,8 +53,8 @@ async fn answer(node: Node, mut stream: UnixStream) -> Result<()> {
 
 async fn execute(node: &Node, args: &[&str]) -> Result<String> {
     match args {
-        ["ticket", "manager"] => Ok(node.ticket(Role::Manager).await?.to_string()),
-        ["ticket", "worker"] => Ok(node.ticket(Role::Worker).await?.to_string()),
+        ["ticket", "manager"] => Ok(node.cluster().ticket(Role::Manager).await?.to_string()),
+        ["ticket", "worker"] => Ok(node.cluster().ticket(Role::Worker).await?.to_string()),
         ["submit", name, network, command @ ..] => submit(node, name, network, command).await,
         ["remove", name] => {
             node.store().delete(&format!("{JOBS}{name}")).await?;
@@ -97,7 +97,7 @@ async fn list_jobs(node: &Node) -> Result<String> {
     timeout(Duration::from_secs(10), state.refresh())
         .await
         .map_err(|_| "this host cannot reach a leader")??;
-    let peers = node.peers()?;
+    let peers = node.cluster().peers()?;
 
     let mut lines = Vec::new();
     for (job, _) in state.list(JOBS) {
@@ -119,7 +119,7 @@ async fn list_jobs(node: &Node) -> Result<String> {
 
 fn list_hosts(node: &Node) -> Result<String> {
     let mut lines = Vec::new();
-    for peer in node.peers()? {
+    for peer in node.cluster().peers()? {
         let health = if peer.is_up { "up" } else { "down" };
         lines.push(format!("{}: {:?}, {health}", peer.hostname, peer.role));
     }

@@ -34,6 +34,7 @@ async fn lead(node: &Node, leadership: &Leadership) -> Result<Infallible> {
     // We may be replaced without noticing. With `if_leading`, we cannot overrule our successor.
     let store = node.store();
     if let Some(me) = node
+        .cluster()
         .peers()?
         .iter()
         .find(|peer| Some(peer.id) == node.status().id)
@@ -45,7 +46,7 @@ async fn lead(node: &Node, leadership: &Leadership) -> Result<Infallible> {
     let mut state = State::new(node);
     loop {
         state.refresh().await?;
-        let decisions = place(&state, &node.peers()?);
+        let decisions = place(&state, &node.cluster().peers()?);
         if !decisions.is_empty() {
             store.commit(decisions.if_leading(leadership)).await?;
         }

@@ -5,11 +5,13 @@ use std::time::Duration;
 use super::{Error, Node, Ticket};
 use crate::{
     clock,
-    model::{Id, Role, Workload},
+    model::{Id, Peer, Role, Workload},
 };
 
-/// The cluster-wide calls of a [`Node`]: workloads, labels, tickets and recovery. The documentation of
+/// The cluster-wide calls of a [`Node`]: peers, workloads, tickets and recovery. The documentation of
 /// [`Node`] explains their preconditions.
+///
+/// The handle is cheap to clone and can move into a task. It does not keep the node running.
 ///
 /// ```no_run
 /// # async fn example(node: swarm_node::Node, peer: swarm_node::Id) -> Result<(), swarm_node::Error> {
@@ -17,21 +19,77 @@ use crate::{
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Copy, Debug)]
-pub struct Cluster<'a> {
-    node: &'a Node,
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    pub(super) node: Node,
 }
 
 impl Node {
-    /// Returns the handle for workloads, labels, tickets and recovery. Available in every state.
+    /// Returns the handle for peers, workloads, tickets and recovery. Available in every state.
     #[must_use]
-    pub const fn cluster(&self) -> Cluster<'_> {
-        Cluster { node: self }
+    pub fn cluster(&self) -> Cluster {
+        let node = Self {
+            raw: self.raw.unowned(),
+            addresses: self.addresses,
+        };
+        Cluster { node }
     }
 }
 
-/// Workloads and peers.
-impl Cluster<'_> {
+/// The nodes of the cluster.
+impl Cluster {
+    /// Returns all nodes, including this one, as the leader last described them to this node.
+    ///
+    /// - **Needs:** a cluster, but no leader.
+    ///
+    /// # Errors
+    /// Fails only if the precondition above is not met.
+    pub fn peers(&self) -> Result<Vec<Peer>, Error> {
+        self.node.raw.peers().map_err(Error::from_request)
+    }
+
+    /// Promotes or demotes a node without interrupting its workloads. The change takes effect within seconds
+    /// or, if the node is down, when it comes back.
+    ///
+    /// - **Repeating:** safe.
+    /// - **Cancelling:** runs to completion, ahead of this node's next change.
+    /// - **Needs:** a manager and a leader.
+    ///
+    /// # Errors
+    /// `NotFound`; `FailedPrecondition` if the remaining managers would have no quorum.
+    pub async fn set_role(&self, peer: Id, role: Role) -> Result<(), Error> {
+        let result = self
+            .node
+            .raw
+            .call("set_role", self.node.raw.set_role(peer, role))
+            .await;
+        result.map_err(Error::from_request)
+    }
+
+    /// Removes a worker for good, whether it is up or down. Its certificate is revoked, the cluster's
+    /// keys are rotated, and the addresses of its attachments become free.
+    ///
+    /// The node becomes [`Removed`](crate::State::Removed) as soon as it reaches a leader. An intruder could
+    /// erase that state, so [rotate the tickets](Self::rotate_tickets) first if you distrust the host.
+    ///
+    /// - **Repeating:** succeeds if there is no such node.
+    /// - **Cancelling:** runs to completion, ahead of this node's next change.
+    /// - **Needs:** a manager and a leader.
+    ///
+    /// # Errors
+    /// `FailedPrecondition` for a manager: [make it a worker](Self::set_role) first.
+    pub async fn remove_peer(&self, peer: Id) -> Result<(), Error> {
+        let result = self
+            .node
+            .raw
+            .call("remove_peer", self.node.raw.remove_peer(peer))
+            .await;
+        result.map_err(Error::from_request)
+    }
+}
+
+/// Workloads and labels.
+impl Cluster {
     /// Returns the workloads of all nodes in the networks that accept attachments, ordered by network and name.
     /// [`Node::events`] reports their changes.
     ///
@@ -40,7 +98,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// Only those that are listed for [`Node`].
-    pub async fn workloads(self) -> Result<Vec<Workload>, Error> {
+    pub async fn workloads(&self) -> Result<Vec<Workload>, Error> {
         let catalog = self
             .node
             .raw
@@ -68,7 +126,7 @@ impl Cluster<'_> {
     /// # Errors
     /// `FailedPrecondition` until the managers have declared the peer down; `NotFound` if there is no such
     /// network; `PermissionDenied` if it does not accept attachments.
-    pub async fn release(self, peer: Id, owner: &str, network: &str) -> Result<(), Error> {
+    pub async fn release(&self, peer: Id, owner: &str, network: &str) -> Result<(), Error> {
         let released = self
             .node
             .raw
@@ -88,7 +146,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// `NotFound`; `InvalidArgument` if the key is empty, or the peer's keys and values would exceed 4,096 bytes.
-    pub async fn set_label(self, peer: Id, key: &str, value: &str) -> Result<(), Error> {
+    pub async fn set_label(&self, peer: Id, key: &str, value: &str) -> Result<(), Error> {
         let changed = self
             .node
             .raw
@@ -108,7 +166,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// `NotFound` if there is no such peer.
-    pub async fn remove_label(self, peer: Id, key: &str) -> Result<(), Error> {
+    pub async fn remove_label(&self, peer: Id, key: &str) -> Result<(), Error> {
         let changed = self.node.raw.set_label(peer, key.to_owned(), None);
         self.node
             .raw
@@ -119,21 +177,66 @@ impl Cluster<'_> {
 }
 
 /// Tickets. Members are not affected when theirs becomes invalid, and can keep passing it to [`Node::join`].
-impl Cluster<'_> {
-    /// Like [`Node::ticket`], but the managers reject the ticket once `lifetime` has passed on their clocks. Its
-    /// holder cannot extend it.
+impl Cluster {
+    /// Returns a ticket that lets any number of nodes join in the given role, until the tickets are
+    /// [rotated](Self::rotate_tickets). There are also [expiring](Self::expiring_ticket) ones.
     ///
     /// - **Repeating** and **cancelling:** safe, because it changes nothing.
     /// - **Needs:** a manager, but no leader.
     ///
     /// # Errors
-    /// As [`Node::ticket`].
-    pub async fn expiring_ticket(self, role: Role, lifetime: Duration) -> Result<Ticket, Error> {
-        let mut ticket = self.node.ticket(role).await?;
+    /// Fails only if the precondition above is not met.
+    pub async fn ticket(&self, role: Role) -> Result<Ticket, Error> {
+        let invitation = self
+            .node
+            .raw
+            .call("ticket", self.node.raw.invitation(role.to_spec()))
+            .await;
+        let (cluster, token, managers) = invitation.map_err(Error::from_request)?;
+        Ok(Ticket {
+            token,
+            managers,
+            issued_for: Some((role, cluster)),
+        })
+    }
+
+    /// Like [`ticket`](Self::ticket), but the managers reject the ticket once `lifetime` has passed on their
+    /// clocks. Its holder cannot extend it.
+    ///
+    /// - **Repeating** and **cancelling:** safe, because it changes nothing.
+    /// - **Needs:** a manager, but no leader.
+    ///
+    /// # Errors
+    /// As [`ticket`](Self::ticket).
+    pub async fn expiring_ticket(&self, role: Role, lifetime: Duration) -> Result<Ticket, Error> {
+        let mut ticket = self.ticket(role).await?;
         ticket.token = ticket
             .token
             .expiring_at(clock::now().plus(lifetime).as_millis());
         Ok(ticket)
+    }
+
+    /// Replaces the cluster's certificate authority, and returns once every node has a certificate from the new
+    /// one and the old one is retired. Call it after removing a host that was ever a manager and that you
+    /// distrust, because it may have kept the authority's key.
+    ///
+    /// All tickets that were issued before the call returns become invalid, and the keys of gossip and of
+    /// encrypted networks are rotated afterwards. Workloads keep running.
+    ///
+    /// **The call has no timeout.** It waits for peers that are down, which would otherwise be locked out, until
+    /// they return or are [removed](Self::remove_peer). [`Node::cluster_findings`] names them.
+    ///
+    /// - **Repeating:** starts again, with another new authority.
+    /// - **Cancelling:** only ends the wait. The managers complete the replacement, even across elections.
+    /// - **Needs:** a manager and a leader.
+    ///
+    /// # Errors
+    /// Fails only if the precondition above is not met.
+    pub async fn replace_certificate_authority(&self) -> Result<(), Error> {
+        let raw = &self.node.raw;
+        raw.call("replace_certificate_authority", raw.replace_authority())
+            .await
+            .map_err(Error::from_request)
     }
 
     /// Invalidates all tickets that have been issued so far, for both roles.
@@ -144,10 +247,10 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// Fails only if the precondition above is not met.
-    pub async fn rotate_tickets(self) -> Result<(), Error> {
+    pub async fn rotate_tickets(&self) -> Result<(), Error> {
         self.node
             .raw
-            .call("rotate_tickets", self.node.raw.rotate_tokens())
+            .call("rotate_tickets", self.node.raw.rotate_tokens(|_| ()))
             .await
             .map_err(Error::from_request)
     }
@@ -155,7 +258,7 @@ impl Cluster<'_> {
 
 /// Recovery.
 #[cfg(feature = "manager")]
-impl Cluster<'_> {
+impl Cluster {
     /// Returns everything that was committed before the call, including the store. **The backup is not
     /// encrypted**, and contains the keys that control the cluster.
     ///
@@ -164,7 +267,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// `Host` if the data directory cannot be read.
-    pub async fn backup(self) -> Result<Vec<u8>, Error> {
+    pub async fn backup(&self) -> Result<Vec<u8>, Error> {
         let raw = &self.node.raw;
         raw.require_manager_role()
             .await
@@ -187,8 +290,8 @@ impl Cluster<'_> {
     /// # Errors
     /// `InOtherCluster` if the node is in any cluster; `Removed`; `InvalidArgument` if the backup is damaged or
     /// from an incompatible version, or the builder's addresses do not fit this host.
-    pub async fn restore(self, backup: Vec<u8>) -> Result<(), Error> {
-        let Node { raw, addresses } = self.node;
+    pub async fn restore(&self, backup: Vec<u8>) -> Result<(), Error> {
+        let Node { raw, addresses } = &self.node;
         let restored =
             raw.restore_unless_removed(backup, addresses.to_init_request(), addresses.manager_port);
         raw.call("restore", restored)
@@ -209,7 +312,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// `Host` if this manager's log is damaged; [`restore`](Self::restore) a backup then.
-    pub async fn force_new_cluster(self) -> Result<(), Error> {
+    pub async fn force_new_cluster(&self) -> Result<(), Error> {
         let forced = self
             .node
             .raw

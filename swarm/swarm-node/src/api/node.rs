@@ -10,7 +10,7 @@ use super::{
     store::{Leadership, Store},
 };
 use crate::{
-    model::{Id, Network, NetworkOptions, Peer, Role, Service, ServiceOptions},
+    model::{Network, NetworkOptions, Service, ServiceOptions},
     node::RawNode,
 };
 
@@ -67,36 +67,15 @@ impl Node {
     /// - `InvalidArgument` if the ticket is no longer valid.
     /// - `Removed` if the node was [removed](crate::State::Removed) from a cluster.
     /// - `InOtherCluster` if the node belongs to a different cluster.
-    /// - `FailedPrecondition` if the node was admitted but could not start. [Remove](Self::remove_peer) it
+    /// - `FailedPrecondition` if the node was admitted but could not start. [Remove](crate::Cluster::remove_peer) it
     ///   before you try again.
     /// - `AlreadyExists` if the node is already a member and its addresses differ from the builder's.
     pub async fn join(&self, ticket: &Ticket) -> Result<(), Error> {
         membership::join(&self.raw, self.addresses, ticket).await
     }
 
-    /// Returns a ticket that lets any number of nodes join in the given role, until the tickets are
-    /// [rotated](crate::Cluster::rotate_tickets). There are also [expiring](crate::Cluster::expiring_ticket) ones.
-    ///
-    /// - **Repeating** and **cancelling:** safe, because it changes nothing.
-    /// - **Needs:** a manager, but no leader.
-    ///
-    /// # Errors
-    /// Fails only if the precondition above is not met.
-    pub async fn ticket(&self, role: Role) -> Result<Ticket, Error> {
-        let invitation = self
-            .raw
-            .call("ticket", self.raw.invitation(role.to_spec()))
-            .await;
-        let (cluster, token, managers) = invitation.map_err(Error::from_request)?;
-        Ok(Ticket {
-            token,
-            managers,
-            issued_for: Some((role, cluster)),
-        })
-    }
-
     /// Leaves the cluster: detaches all workloads, and removes the node's networks and keys from the
-    /// host. The others list the node as down until a manager [removes](Self::remove_peer) it.
+    /// host. The others list the node as down until a manager [removes](crate::Cluster::remove_peer) it.
     ///
     /// - **Repeating:** succeeds if the node is not in a cluster. It also cancels a pending join, and lets a
     ///   [removed](crate::State::Removed) node join again.
@@ -210,56 +189,6 @@ impl Node {
     #[must_use]
     pub const fn raw(&self) -> &RawNode {
         &self.raw
-    }
-}
-
-/// The nodes of the cluster.
-impl Node {
-    /// Returns all nodes, including this one, as the leader last described them to this node.
-    ///
-    /// - **Needs:** a cluster, but no leader.
-    ///
-    /// # Errors
-    /// Fails only if the precondition above is not met.
-    pub fn peers(&self) -> Result<Vec<Peer>, Error> {
-        self.raw.peers().map_err(Error::from_request)
-    }
-
-    /// Promotes or demotes a node without interrupting its workloads. The change takes effect within seconds
-    /// or, if the node is down, when it comes back.
-    ///
-    /// - **Repeating:** safe.
-    /// - **Cancelling:** runs to completion, ahead of this node's next change.
-    /// - **Needs:** a manager and a leader.
-    ///
-    /// # Errors
-    /// `NotFound`; `FailedPrecondition` if the remaining managers would have no quorum.
-    pub async fn set_role(&self, peer: Id, role: Role) -> Result<(), Error> {
-        let result = self
-            .raw
-            .call("set_role", self.raw.set_role(peer, role))
-            .await;
-        result.map_err(Error::from_request)
-    }
-
-    /// Removes a worker for good, whether it is up or down. Its certificate is revoked, the cluster's
-    /// keys are rotated, and the addresses of its attachments become free.
-    ///
-    /// The node becomes [`Removed`](crate::State::Removed) as soon as it reaches a leader. An intruder could
-    /// erase that state, so [rotate the tickets](crate::Cluster::rotate_tickets) first if you distrust the host.
-    ///
-    /// - **Repeating:** succeeds if there is no such node.
-    /// - **Cancelling:** runs to completion, ahead of this node's next change.
-    /// - **Needs:** a manager and a leader.
-    ///
-    /// # Errors
-    /// `FailedPrecondition` for a manager: [make it a worker](Self::set_role) first.
-    pub async fn remove_peer(&self, peer: Id) -> Result<(), Error> {
-        let result = self
-            .raw
-            .call("remove_peer", self.raw.remove_peer(peer))
-            .await;
-        result.map_err(Error::from_request)
     }
 }
 

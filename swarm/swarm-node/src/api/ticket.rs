@@ -2,6 +2,7 @@
 
 use std::{fmt, net::SocketAddr, str::FromStr};
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use swarm_state::ClusterId;
 
 use crate::{
@@ -10,9 +11,9 @@ use crate::{
 };
 
 /// An invitation to a cluster: the addresses of its managers and a secret token. Anyone who has it can
-/// join, so treat it like a password. `Debug` hides the token.
+/// join, so treat it like a password. `Debug` hides the token, but `Display` and serde write it out.
 ///
-/// [`Node::ticket`](crate::Node::ticket) creates one, which you pass to other hosts as a string. To
+/// [`Cluster::ticket`](crate::Cluster::ticket) creates one, which you pass to other hosts as a string. To
 /// join a cluster that `swarm-bin` manages, write `TOKEN@ADDRESS:PORT` with its join token.
 ///
 /// ```
@@ -36,8 +37,7 @@ impl fmt::Display for Ticket {
         write!(f, "{}@{}", self.token, managers.join(","))?;
 
         match self.issued_for {
-            Some((Role::Worker, cluster)) => write!(f, "/worker/{cluster}"),
-            Some((Role::Manager, cluster)) => write!(f, "/manager/{cluster}"),
+            Some((role, cluster)) => write!(f, "/{role}/{cluster}"),
             None => Ok(()),
         }
     }
@@ -49,8 +49,21 @@ impl FromStr for Ticket {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         // Tickets are often read from files, which end with a newline.
         parse(text.trim()).ok_or(ParseError {
-            expected: "a ticket from `Node::ticket`, or TOKEN@ADDRESS:PORT",
+            expected: "a ticket from `Cluster::ticket`, or TOKEN@ADDRESS:PORT",
         })
+    }
+}
+
+impl Serialize for Ticket {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Ticket {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        text.parse().map_err(de::Error::custom)
     }
 }
 
@@ -89,11 +102,17 @@ mod tests {
             let ticket: Ticket = format!("{text}\n").parse().unwrap();
             assert_eq!(ticket.to_string(), text);
             assert!(!format!("{ticket:?}").contains("987654321"));
+
+            let ticket: Ticket = serde_json::from_value(text.as_str().into()).unwrap();
+            assert_eq!(serde_json::to_value(ticket).unwrap(), text);
         }
 
         for rest in ["", "@", "@host:2377", "@192.0.2.1:2377/worker"] {
             let error = format!("{token}{rest}").parse::<Ticket>().unwrap_err();
             assert!(!error.to_string().contains("987654321"));
+
+            let decoded = serde_json::from_value::<Ticket>(format!("{token}{rest}").into());
+            assert_eq!(decoded.unwrap_err().to_string(), error.to_string());
         }
     }
 }

@@ -2,9 +2,8 @@
 
 use std::net::IpAddr;
 
+use overlay_dataplane::Protocol;
 use serde::{Deserialize, Serialize};
-
-use super::Protocol;
 
 /// A port on this node that is forwarded to an attachment, preserving the client's address.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -12,7 +11,7 @@ use super::Protocol;
 #[non_exhaustive]
 pub struct HostPort {
     /// The transport protocol.
-    #[serde(default)]
+    #[serde(default = "default_protocol")]
     pub protocol: Protocol,
     /// The port on the node, which must not be 0. Only one namespace can use it, regardless of `host_addr`.
     pub host_port: u16,
@@ -46,4 +45,8 @@ impl HostPort {
     pub const fn udp(host_port: u16, target_port: u16) -> Self {
         Self::new(Protocol::Udp, host_port, target_port)
     }
+}
+
+pub(super) const fn default_protocol() -> Protocol {
+    Protocol::Tcp
 }

@@ -25,10 +25,22 @@ pub struct ParseError {
 }
 
 impl Id {
+    /// Makes up an id, for example for a [`Peer`](crate::Peer::new) in a unit test. Ids sort like their numbers.
+    #[must_use]
+    pub fn from_u128(number: u128) -> Self {
+        Self(swarm_state::Id::from_random(number.to_be_bytes()))
+    }
+
     /// Returns the id as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.as_str()
+    }
+}
+
+impl AsRef<str> for Id {
+    fn as_ref(&self) -> &str {
+        self.as_str()
     }
 }
 

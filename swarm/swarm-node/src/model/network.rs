@@ -42,7 +42,7 @@ pub struct NetworkOptions {
     pub subnets: Vec<IpNet>,
 }
 
-/// A network that accepts attachments. It can be passed wherever a network name is expected.
+/// A network that accepts attachments. Options take it in place of its name.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[non_exhaustive]

@@ -1,6 +1,6 @@
 //! The nodes of a cluster.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, fmt, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 use swarm_state::{Assignment, spec::NodeRole};
@@ -28,7 +28,7 @@ pub struct Peer {
 }
 
 /// A node's role in the cluster. Both roles can attach workloads.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Role {
@@ -39,6 +39,26 @@ pub enum Role {
 }
 
 impl Peer {
+    /// Describes a worker that is up and has no address or labels, for the unit tests of a scheduler.
+    ///
+    /// ```
+    /// use swarm_node::{Id, Peer};
+    ///
+    /// let mut peer = Peer::new(Id::from_u128(1), "host1");
+    /// peer.is_up = false;
+    /// ```
+    #[must_use]
+    pub fn new(id: Id, hostname: impl Into<String>) -> Self {
+        Self {
+            id,
+            hostname: hostname.into(),
+            addr: None,
+            role: Role::Worker,
+            is_up: true,
+            labels: BTreeMap::new(),
+        }
+    }
+
     /// Returns all nodes in an assignment, ordered by id.
     pub(crate) fn all_in(assignment: &Assignment) -> Vec<Self> {
         let mut peers = Vec::new();
@@ -72,5 +92,11 @@ impl Role {
             Self::Worker => NodeRole::Worker,
             Self::Manager => NodeRole::Manager,
         }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.to_spec().fmt(f)
     }
 }

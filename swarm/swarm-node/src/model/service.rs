@@ -2,14 +2,14 @@
 
 use std::net::IpAddr;
 
-use overlay_dataplane::{AccessPolicy, ServicePolicy};
+use overlay_dataplane::{AccessPolicy, Protocol, ServicePolicy};
 use serde::{Deserialize, Serialize};
 use swarm_state::spec::{
     FixedAddresses, LbPolicy, NetworkTarget, PortConfig, ServiceSpec, set_access,
 };
 use swarm_state::{AssignedService, Assignment, State, object};
 
-use super::{Id, Protocol};
+use super::{Id, host_port::default_protocol};
 
 /// Options for [`Node::ensure_service`](crate::Node::ensure_service).
 ///
@@ -54,7 +54,7 @@ pub struct ServiceOptions {
 #[non_exhaustive]
 pub struct ServicePort {
     /// The transport protocol.
-    #[serde(default)]
+    #[serde(default = "default_protocol")]
     pub protocol: Protocol,
     /// The port on the nodes, or 0 to have the swarm pick one, starting at 30000.
     pub published_port: u16,
@@ -62,7 +62,7 @@ pub struct ServicePort {
     pub target_port: u16,
 }
 
-/// A service that accepts attachments. It can be passed wherever a service name is expected.
+/// A service that accepts attachments. Options take it in place of its name.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[non_exhaustive]
@@ -153,7 +153,9 @@ impl ServiceOptions {
         self
     }
 
-    fn publish(mut self, protocol: Protocol, published_port: u16, target_port: u16) -> Self {
+    /// Publishes a port of any protocol on every node.
+    #[must_use]
+    pub fn publish(mut self, protocol: Protocol, published_port: u16, target_port: u16) -> Self {
         self.ports.push(ServicePort {
             protocol,
             published_port,
@@ -174,7 +176,7 @@ impl ServiceOptions {
 
     pub(crate) fn apply_to(&self, spec: &mut ServiceSpec) {
         let ports = self.ports.iter().map(|port| PortConfig {
-            protocol: Some(port.protocol.to_spec()),
+            protocol: Some(port.protocol.into()),
             published_port: port.published_port,
             target_port: port.target_port,
             ..PortConfig::default()
@@ -236,7 +238,7 @@ impl ServiceOptions {
 impl ServicePort {
     fn new(port: &PortConfig) -> Self {
         Self {
-            protocol: Protocol::from_spec(port.protocol()),
+            protocol: port.protocol().into(),
             published_port: port.published_port,
             target_port: port.target_port,
         }

@@ -4,8 +4,8 @@ use std::{net::SocketAddr, time::Duration};
 
 use swarm_state::{
     Assignment, ClusterId, NodeId, Operation, RequestError, RequestErrorKind, State, TaskId,
-    object::{JoinTokens, Node},
-    spec::NodeRole,
+    object::{Cluster, JoinTokens, Node},
+    spec::{NodeRole, SwarmSpec},
 };
 use tokio::time::timeout;
 
@@ -154,14 +154,38 @@ impl RawNode {
         .await
     }
 
-    pub(crate) async fn rotate_tokens(&self) -> Result<(), RequestError> {
+    pub(crate) async fn replace_authority(&self) -> Result<(), RequestError> {
+        // An intruder knows the tokens too, and could use them to get a certificate from the new authority.
+        self.rotate_tokens(|spec| {
+            spec.ca_config.force_rotate = spec.ca_config.force_rotate.wrapping_add(1);
+        })
+        .await?;
+
+        self.on_worker(|_| self.unowned().wait_for_new_authority())
+            .await?
+    }
+
+    async fn wait_for_new_authority(self) -> Result<(), RequestError> {
+        // If the manager has restarted meanwhile, it may not have replayed the request yet.
+        self.read_barrier().await?;
+
+        let mut log = self.manager()?.watch_raft();
+        while self.read(|state| state.cluster().is_some_and(Cluster::is_rotating_root))? {
+            log.changed().await.map_err(|_| not_a_manager())?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the join tokens, and applies `edit` to the cluster's settings in the same log entry.
+    pub(crate) async fn rotate_tokens(&self, edit: fn(&mut SwarmSpec)) -> Result<(), RequestError> {
         self.require_manager_role().await?;
 
-        self.change_in_turn(async |node| {
+        self.change_in_turn(async move |node| {
             node.read_barrier().await?;
-            let Some(cluster) = node.read(|state| state.cluster().cloned())? else {
+            let Some(mut cluster) = node.read(|state| state.cluster().cloned())? else {
                 return Err(unavailable("this manager has no state yet; try again"));
             };
+            edit(&mut cluster.spec);
 
             let root = &cluster.root_ca.certificate;
             let update = Operation::UpdateCluster {

@@ -107,3 +107,23 @@ keywords! {
         Host = "host",
     }
 }
+
+impl From<Protocol> for overlay_lb::Protocol {
+    fn from(protocol: Protocol) -> Self {
+        match protocol {
+            Protocol::Tcp => Self::Tcp,
+            Protocol::Udp => Self::Udp,
+            Protocol::Sctp => Self::Sctp,
+        }
+    }
+}
+
+impl From<overlay_lb::Protocol> for Protocol {
+    fn from(protocol: overlay_lb::Protocol) -> Self {
+        match protocol {
+            overlay_lb::Protocol::Tcp => Self::Tcp,
+            overlay_lb::Protocol::Udp => Self::Udp,
+            overlay_lb::Protocol::Sctp => Self::Sctp,
+        }
+    }
+}

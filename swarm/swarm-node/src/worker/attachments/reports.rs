@@ -99,7 +99,7 @@ fn report(entry: &Entry) -> AttachmentReport {
         .map_or(&entry.options, |status| &status.options)
         .host_ports
         .iter()
-        .map(|port| (port.protocol.to_spec(), port.host_port));
+        .map(|port| (port.protocol.into(), port.host_port));
     AttachmentReport {
         has_allow_from: entry.options.access.lists_services(),
         ..AttachmentReport::new(ports.collect(), readiness)

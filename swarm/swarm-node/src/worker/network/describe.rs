@@ -159,13 +159,13 @@ pub(super) fn service(assigned: &AssignedService) -> Service {
     for port in &assigned.ports {
         if port.mode() == PublishMode::Ingress {
             service = service.with_port(
-                protocol(port.protocol()),
+                port.protocol().into(),
                 port.published_port,
                 port.target_port,
             );
         }
         if !port.name.is_empty() {
-            let named = NamedPort::new(&port.name, protocol(port.protocol()), port.target_port);
+            let named = NamedPort::new(&port.name, port.protocol().into(), port.target_port);
             service.named_ports.push(named);
         }
     }
@@ -190,12 +190,4 @@ pub(super) fn publish_on(limit: &spec::PublishOn) -> Option<PublishOn> {
         interfaces: limit.interfaces.clone(),
         networks: limit.networks.clone(),
     })
-}
-
-pub(super) const fn protocol(protocol: spec::Protocol) -> Protocol {
-    match protocol {
-        spec::Protocol::Tcp => Protocol::Tcp,
-        spec::Protocol::Udp => Protocol::Udp,
-        spec::Protocol::Sctp => Protocol::Sctp,
-    }
 }

@@ -11,10 +11,10 @@ use overlay_dataplane::{
 };
 use swarm_state::{AssignedTask, Assignment, TaskId, object::AttachmentGrant, spec};
 
-use super::describe::{interface, protocol, publish_on};
+use super::describe::{interface, publish_on};
 use crate::model::HostPort;
 #[cfg(feature = "tasks")]
-use crate::{model::Protocol, runtime::LaunchSpec};
+use crate::runtime::LaunchSpec;
 
 /// What only this node knows about a workload.
 #[derive(Clone, Debug)]
@@ -70,7 +70,7 @@ impl LocalWorkload {
     #[cfg(feature = "tasks")]
     pub(in crate::worker) fn task(netns: Arc<NetNs>, launch: &LaunchSpec) -> Self {
         let host_ports = launch.host_ports.iter().map(|port| HostPort {
-            protocol: Protocol::from_spec(port.protocol()),
+            protocol: port.protocol().into(),
             host_port: port.published_port,
             target_port: port.target_port,
             host_addr: None,
@@ -288,15 +288,11 @@ fn dns_servers(assigned: &AssignedTask) -> Vec<IpAddr> {
 }
 
 pub(in crate::worker) fn port_key(port: &HostPort) -> PortKey {
-    PortKey::new(protocol(port.protocol.to_spec()), port.host_port)
+    PortKey::new(port.protocol, port.host_port)
 }
 
 pub(super) fn published_port(port: &HostPort) -> PublishedPort {
-    PublishedPort::new(
-        protocol(port.protocol.to_spec()),
-        port.host_port,
-        port.target_port,
-    )
+    PublishedPort::new(port.protocol, port.host_port, port.target_port)
 }
 
 /// Where a port is open. `None` means at all addresses.

@@ -8,10 +8,7 @@ use std::{
 use socket2::{Domain, Socket, Type};
 use swarm_state::spec::{PortConfig, Protocol, PublishMode};
 
-use crate::{
-    model::{self, HostPort},
-    worker::network::NodeNetwork,
-};
+use crate::{model::HostPort, worker::network::NodeNetwork};
 
 /// Returns the `host`-mode ports, choosing a free number for any that lack one.
 pub(super) fn select_host_ports(
@@ -39,7 +36,7 @@ fn free_port(network: &NodeNetwork, kind: Protocol, requested: &[PortConfig]) ->
     (0..COUNT)
         .map(|_| FIRST + NEXT.fetch_add(1, Ordering::Relaxed) % COUNT)
         .find(|&port| {
-            let candidate = HostPort::new(model::Protocol::from_spec(kind), port, port);
+            let candidate = HostPort::new(kind.into(), port, port);
             requested.iter().all(|other| other.published_port != port)
                 && network.port_user(&[candidate], None, None).is_none()
                 && can_bind(kind, port)

@@ -48,7 +48,9 @@ fn every_call_needs_what_its_documentation_says_and_can_be_repeated() {
     let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
     let manager = Subject::attached(&first, first.manager());
     let worker = Subject::attached(&second, second.join(&manager.node, Role::Worker));
-    let ticket = first.run(manager.node.ticket(Role::Worker)).unwrap();
+    let ticket = first
+        .run(manager.node.cluster().ticket(Role::Worker))
+        .unwrap();
 
     for (subject, role) in [(&worker, Role::Worker), (&manager, Role::Manager)] {
         first.run(create_spares(&manager.node));
@@ -101,7 +103,9 @@ fn calls_that_need_no_leader_work_without_one() {
         }
 
         let newcomer = fourth.start();
-        let ticket = first.run(manager.node.ticket(Role::Worker)).unwrap();
+        let ticket = first
+            .run(manager.node.cluster().ticket(Role::Worker))
+            .unwrap();
         let error = fourth.run(newcomer.join(&ticket)).unwrap_err();
         assert!(error.is_retryable(), "{error:?}");
     });
@@ -116,7 +120,7 @@ fn init_join_and_leave_succeed_when_their_goal_has_been_reached() {
 
     let manager = first.run(founder.clone().start()).unwrap();
     first.run(manager.init(options.clone())).unwrap();
-    let ticket = first.run(manager.ticket(Role::Worker)).unwrap();
+    let ticket = first.run(manager.cluster().ticket(Role::Worker)).unwrap();
     let worker = second.join(&manager, Role::Worker);
     let ids = [manager.status().id, worker.status().id];
 
@@ -175,7 +179,7 @@ fn a_cancelled_call_runs_to_its_end_before_the_next_one() {
 
         cancel(manager.remove_network("app")).await;
         manager.ensure_network(NetworkOptions::new("app")).await?;
-        manager.ticket(Role::Worker).await
+        manager.cluster().ticket(Role::Worker).await
     });
     let ticket = ticket.unwrap();
 
@@ -185,7 +189,7 @@ fn a_cancelled_call_runs_to_its_end_before_the_next_one() {
         .run(async {
             cancel(worker.join(&ticket)).await;
             assert_ne!(
-                kind(worker.peers().map(drop)),
+                kind(worker.cluster().peers().map(drop)),
                 Some(ErrorKind::NotInCluster)
             );
             worker.leave(force.clone()).await?;
@@ -209,11 +213,11 @@ fn a_cancelled_call_runs_to_its_end_before_the_next_one() {
     // The first `join` has added a node too, although nobody waited for it.
     let id = worker.status().id.unwrap();
     wait_until("both joins are listed", TIMEOUT, || {
-        manager.peers().unwrap().len() == 3
+        manager.cluster().peers().unwrap().len() == 3
     });
     first.run(async {
-        cancel(manager.remove_peer(id)).await;
-        let result = manager.set_role(id, Role::Worker).await;
+        cancel(manager.cluster().remove_peer(id)).await;
+        let result = manager.cluster().set_role(id, Role::Worker).await;
         assert_eq!(kind(result), Some(ErrorKind::NotFound));
 
         cancel(manager.shutdown()).await;
@@ -258,10 +262,11 @@ impl<'a> Subject<'a> {
             sandbox.options.mac = "02:00:00:00:00:01".parse().ok();
         }
 
+        let cluster = self.node.cluster();
         let checks = self
-            .calls(situation, &sandbox)
+            .calls(&cluster, situation, &sandbox)
             .into_iter()
-            .zip(self.calls(situation, &sandbox))
+            .zip(self.calls(&cluster, situation, &sandbox))
             .map(|((name, needs, call), (_, _, repetition))| async move {
                 let result = call.await;
                 let message = result.clone().err().map(|error| error.to_string());
@@ -281,13 +286,18 @@ impl<'a> Subject<'a> {
     }
 
     #[expect(clippy::too_many_lines, reason = "a table of all calls")]
-    fn calls<'b>(&'b self, situation: Situation, sandbox: &Sandbox) -> Vec<Call<'b>> {
+    fn calls<'b>(
+        &'b self,
+        cluster: &'b swarm_node::Cluster,
+        situation: Situation,
+        sandbox: &Sandbox,
+    ) -> Vec<Call<'b>> {
         use Needs::{Cluster, Leader, Manager, ManagerAndLeader, Nothing};
 
         let node = &self.node;
         let unknown: Id = "0".repeat(25).parse().unwrap();
         let status = node.status();
-        let own_role = node.set_role(
+        let own_role = cluster.set_role(
             status.id.unwrap_or(unknown),
             status.role.unwrap_or(Role::Worker),
         );
@@ -295,21 +305,25 @@ impl<'a> Subject<'a> {
         let new_service = node.ensure_service(ServiceOptions::new("api", "app"));
 
         let mut calls = vec![
-            call("ticket", Manager, node.ticket(Role::Worker)),
-            call("peers", Cluster, async { node.peers() }),
+            call("ticket", Manager, cluster.ticket(Role::Worker)),
+            call("peers", Cluster, async { cluster.peers() }),
             call("set_role", ManagerAndLeader, own_role),
-            call("remove_peer", ManagerAndLeader, node.remove_peer(unknown)),
-            call("workloads", Leader, node.cluster().workloads()),
-            call("backup", ManagerAndLeader, node.cluster().backup()),
+            call(
+                "remove_peer",
+                ManagerAndLeader,
+                cluster.remove_peer(unknown),
+            ),
+            call("workloads", Leader, cluster.workloads()),
+            call("backup", ManagerAndLeader, cluster.backup()),
             call(
                 "expiring_ticket",
                 Manager,
-                node.cluster().expiring_ticket(Role::Worker, Duration::MAX),
+                cluster.expiring_ticket(Role::Worker, Duration::MAX),
             ),
             call(
                 "release",
                 ManagerAndLeader,
-                node.cluster().release(unknown, "nobody", "app"),
+                cluster.release(unknown, "nobody", "app"),
             ),
             call("new network", ManagerAndLeader, network("batch")),
             call("diagnose", Leader, node.diagnose()),

@@ -300,5 +300,5 @@ pub(super) async fn invite(node: &Node) -> Result<Ticket, Error> {
 
 pub(super) async fn expel(node: &Node, peer: Id) -> Result<(), Error> {
     node.cluster().rotate_tickets().await?;
-    node.remove_peer(peer).await
+    node.cluster().remove_peer(peer).await
 }

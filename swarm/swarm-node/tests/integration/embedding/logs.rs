@@ -163,7 +163,11 @@ impl Trio {
             (WORKER, FOLLOWER, Role::Worker),
         ] {
             machines[node]
-                .run(async { nodes[node].join(&nodes[inviter].ticket(role).await?).await })
+                .run(async {
+                    nodes[node]
+                        .join(&nodes[inviter].cluster().ticket(role).await?)
+                        .await
+                })
                 .unwrap();
         }
 

@@ -68,7 +68,7 @@ impl Machine {
 
     fn join(&self, manager: &Node, role: Role) -> Node {
         let node = self.start();
-        self.run(async { node.join(&manager.ticket(role).await?).await })
+        self.run(async { node.join(&manager.cluster().ticket(role).await?).await })
             .unwrap();
         node
     }

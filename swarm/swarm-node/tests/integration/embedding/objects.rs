@@ -69,6 +69,7 @@ fn a_peer_is_promoted_demoted_and_removed() {
     let id = other.status().id.unwrap();
     let listed = || {
         manager
+            .cluster()
             .peers()
             .unwrap()
             .into_iter()
@@ -82,16 +83,20 @@ fn a_peer_is_promoted_demoted_and_removed() {
     let mut peer = listed().unwrap();
     expect(&first, &mut events, &Event::PeerUp(peer.clone()));
 
-    first.run(manager.set_role(id, Role::Manager)).unwrap();
+    first
+        .run(manager.cluster().set_role(id, Role::Manager))
+        .unwrap();
     peer.role = Role::Manager;
     expect(&first, &mut events, &Event::PeerChanged(peer.clone()));
-    second.run(other.ticket(Role::Worker)).unwrap();
+    second.run(other.cluster().ticket(Role::Worker)).unwrap();
 
-    let error = first.run(manager.remove_peer(id)).unwrap_err();
+    let error = first.run(manager.cluster().remove_peer(id)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::FailedPrecondition);
 
-    first.run(manager.set_role(id, Role::Worker)).unwrap();
-    first.run(manager.remove_peer(id)).unwrap();
+    first
+        .run(manager.cluster().set_role(id, Role::Worker))
+        .unwrap();
+    first.run(manager.cluster().remove_peer(id)).unwrap();
     assert_eq!(listed(), None);
     wait_until("it leaves", TIMEOUT, || {
         other.status().state == State::Removed

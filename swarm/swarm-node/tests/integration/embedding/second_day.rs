@@ -46,6 +46,7 @@ fn removed_hosts_stay_out_and_old_tickets_are_rejected() {
     retry(|| second.run(manager.cluster().remove_label(id(&node), "zone")));
     assert!(
         manager
+            .cluster()
             .peers()
             .unwrap()
             .iter()
@@ -77,9 +78,11 @@ fn removed_hosts_stay_out_and_old_tickets_are_rejected() {
     // The founder is removed while it is off, so it comes back as a manager whose program calls `init`.
     let founder_id = id(&founder);
     first.run(founder.shutdown());
-    retry(|| second.run(manager.set_role(founder_id, Role::Worker)));
+    retry(|| second.run(manager.cluster().set_role(founder_id, Role::Worker)));
     wait_until("it is removed", TIMEOUT, || {
-        second.run(manager.remove_peer(founder_id)).is_ok()
+        second
+            .run(manager.cluster().remove_peer(founder_id))
+            .is_ok()
     });
     let founder = first.start();
     wait_until("it knows", TIMEOUT, || {
@@ -99,7 +102,14 @@ fn a_fixed_address_leaves_a_host_that_is_cut_off_and_a_drain_waits_for_one_that_
     let manager = first.manager();
     let worker = second.join(&manager, Role::Worker);
     let peer = id(&worker);
-    let is_down = || manager.peers().unwrap().iter().any(|peer| !peer.is_up);
+    let is_down = || {
+        manager
+            .cluster()
+            .peers()
+            .unwrap()
+            .iter()
+            .any(|peer| !peer.is_up)
+    };
 
     first.run(manager.expose("app")).unwrap();
     first.run(guide::clean_up(&manager, |_| false)).unwrap();
@@ -183,7 +193,7 @@ fn programs_restart_without_a_leader_and_a_watch_follows_a_forced_cluster_and_a_
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|number| Machine::new(&mut lab, number));
     let manager = first.run(guide::start(&first.data_dir(), None)).unwrap();
     let service = first.run(guide::declare(&manager)).unwrap();
-    let ticket = first.run(manager.ticket(Role::Worker)).unwrap();
+    let ticket = first.run(manager.cluster().ticket(Role::Worker)).unwrap();
     let worker = second.join(&manager, Role::Worker);
     second.run(guide::declare(&worker)).unwrap();
     first.run(manager.store().put("job", "saved")).unwrap();
@@ -196,7 +206,7 @@ fn programs_restart_without_a_leader_and_a_watch_follows_a_forced_cluster_and_a_
     let worker = second
         .run(guide::start(&second.data_dir(), Some(&ticket)))
         .unwrap();
-    first.run(manager.ticket(Role::Worker)).unwrap();
+    first.run(manager.cluster().ticket(Role::Worker)).unwrap();
     assert_eq!(first.run(guide::declare(&manager)).unwrap(), service);
     assert_eq!(second.run(guide::declare(&worker)).unwrap(), service);
     let (network, ports) = first.run(async {

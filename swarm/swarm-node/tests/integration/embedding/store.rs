@@ -88,7 +88,7 @@ fn a_worker_follows_the_store_and_writes_only_its_own_area() {
     assert_eq!(second.run(until(&mut watch, |update| !update.is_stale)), []);
 
     first
-        .run(manager.remove_peer(worker.status().id.unwrap()))
+        .run(manager.cluster().remove_peer(worker.status().id.unwrap()))
         .unwrap();
     assert_eq!(first.run(manager.store().get(&status)), Ok(None));
     wait_until("the copy is deleted", TIMEOUT, || {
@@ -118,10 +118,12 @@ fn a_former_leader_cannot_write_and_watches_outlast_role_changes() {
         on_new.next().await.unwrap();
 
         let handover = async {
-            old.set_role(new.status().id.unwrap(), Role::Manager)
+            old.cluster()
+                .set_role(new.status().id.unwrap(), Role::Manager)
                 .await
                 .unwrap();
-            old.set_role(old.status().id.unwrap(), Role::Worker)
+            old.cluster()
+                .set_role(old.status().id.unwrap(), Role::Worker)
                 .await
                 .unwrap();
             leadership.lost().await;
