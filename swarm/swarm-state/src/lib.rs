@@ -67,7 +67,7 @@ pub mod worker;
 
 pub use assignment::{
     AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment, AssignmentChanges,
-    ListChanges, Rollout, ServiceTask, assignment,
+    ListChanges, ListItem, Rollout, ServiceTask, assignment,
 };
 pub use attach_request::AttachRequest;
 pub use command::{

@@ -4,42 +4,49 @@
 //! and the node doesn't have to queue anything for it.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
-    future::pending,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll},
-    time::Duration,
 };
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{
+    Stream, StreamExt,
+    future::OptionFuture,
+    stream::{self, FusedStream},
+};
 use overlay_dataplane::Phase;
 use swarm_diagnosis::findings::{Cause, Finding};
 use swarm_state::{Assignment, NodeId};
-use tokio::time::{Instant, timeout};
-use tracing::Instrument;
+use tokio::sync::watch;
 
 use super::{State, Status};
 use crate::{
-    model::{AttachableObjects, Id, Member, Network, Peer, Service, Workload},
+    model::{CatalogItem, Id, Member, Network, Peer, Service, Workload},
     node::{ActiveNode, Membership, RawNode},
     worker::{
         Worker,
         attachments::{self, AttachmentStatus},
+        catalog_copy::CatalogSubscription,
     },
 };
 
 /// A [`Stream`] of a node's [`Event`]s, from [`Node::events`](crate::Node::events). It does not keep the
 /// node running.
 ///
-/// A change that is undone before you poll again produces no events. Changes of peers, members and this node's
-/// attachments arrive immediately, the others within about a second.
+/// A change that is undone before you poll again produces no events. You can stop polling for any length of
+/// time, as under `select!` or a timeout, without holding up the node or missing a lasting change.
+///
+/// Members, and the workloads in networks that this node has [exposed](crate::Node::expose) or has workloads
+/// in, come from the node's own load balancer. They arrive as soon as it has them, even without a leader, and
+/// may be ahead of the events for their network and service. The leader reports those and the remaining
+/// workloads within about a second.
 ///
 /// Only the managers declare another host down, so a node that is cut off reports [`Event::LeaderLost`] and
-/// keeps its picture of the cluster. The exception is a cluster's only manager, which cannot tell its own
-/// isolation from the failure of all other hosts.
-pub struct Events(Pin<Box<dyn Stream<Item = Event> + Send>>);
+/// keeps its picture of the cluster, apart from [`Workload::is_ready`]. The exception is a cluster's only
+/// manager, which cannot tell its own isolation from the failure of all other hosts.
+pub struct Events(Pin<Box<dyn FusedStream<Item = Event> + Send + Sync>>);
 
 /// A change that this node has noticed.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -50,17 +57,26 @@ pub enum Event {
     /// When the node has left or was removed, or its id has changed, discard what you know about the cluster.
     /// No events report its objects as gone, because they still exist.
     StatusChanged(Status),
+    /// The events so far have described the state in which you subscribed, and the following ones are changes.
+    /// Each stream has this event once.
+    ///
+    /// It does not wait for a leader. Without one, the state lacks the networks and services, and has only the
+    /// workloads in this node's own networks; the rest follows [`LeaderFound`](Self::LeaderFound). A cluster
+    /// member that [cannot run](State::Failed) knows nothing, so it holds the event back until it runs.
+    InitialStateComplete,
     /// This node is in contact with a leader.
     LeaderFound,
     /// This node has lost that contact, because it is cut off or the managers have no leader. What it knows about
     /// the cluster may be out of date until the next [`LeaderFound`](Self::LeaderFound).
     LeaderLost,
-    /// A node has joined or come back.
+    /// A node has joined or come back, or was already up when you subscribed.
     PeerUp(Peer),
-    /// A node that is up has a new address, host name, role or labels.
+    /// A node has a new address, host name, role or labels.
     PeerChanged(Peer),
-    /// The managers have declared a node down, or removed it.
+    /// The managers have declared a node down, now or before you subscribed. It remains a member, and may return.
     PeerDown(Peer),
+    /// The managers have removed a node for good. If it was up, there is no [`PeerDown`](Self::PeerDown) for it.
+    PeerRemoved(Peer),
     /// A network has been created, or already existed when you subscribed.
     NetworkAdded(Network),
     /// A network has grown by a subnet.
@@ -101,8 +117,11 @@ struct Subscription {
     status: Option<Status>,
     pending: VecDeque<Event>,
     /// The leader's last answer, which stays valid while there is no leader.
-    catalog: Option<AttachableObjects>,
-    next_catalog_request: Option<Instant>,
+    catalog: Option<Arc<Vec<CatalogItem>>>,
+    /// The source of `catalog`, and the worker to which it belongs.
+    feed: Option<(Weak<Worker>, CatalogSubscription)>,
+    findings: watch::Receiver<Vec<Finding>>,
+    has_initial_state: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -127,7 +146,9 @@ impl Events {
             status: None,
             pending: VecDeque::new(),
             catalog: None,
-            next_catalog_request: None,
+            feed: None,
+            findings: node.subscribe_to_findings(),
+            has_initial_state: false,
         };
 
         let events = stream::unfold(subscription, |mut subscription| async move {
@@ -151,6 +172,12 @@ impl Stream for Events {
     }
 }
 
+impl FusedStream for Events {
+    fn is_terminated(&self) -> bool {
+        self.0.is_terminated()
+    }
+}
+
 impl fmt::Debug for Events {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Events").finish_non_exhaustive()
@@ -166,7 +193,7 @@ impl Subscription {
                 return Some(event);
             }
 
-            self.refresh_catalog().await;
+            let mut membership = self.node.watch_membership();
             let changed = match self.node.membership() {
                 closed @ Membership::Closed(_) => {
                     // The end of the stream says that the node has stopped, but not that it has failed.
@@ -177,7 +204,7 @@ impl Subscription {
                     return self.pending.pop_front();
                 }
                 Membership::Active(node) => {
-                    let changed = changed(&node.worker);
+                    let changed = self.follow(&node);
                     self.look_at(&node);
                     Some(changed)
                 }
@@ -196,42 +223,24 @@ impl Subscription {
                 | Membership::Rejected(_)) => {
                     self.report_status(Status::of(outside));
                     self.forget_cluster();
+                    self.complete_initial_state();
                     None
                 }
             };
 
             if self.pending.is_empty() {
-                let changed = async {
-                    match changed {
-                        Some(changed) => changed.await,
-                        None => pending().await,
-                    }
-                };
-                let _ = timeout(POLL_INTERVAL, changed).await;
+                tokio::select! {
+                    _ = membership.changed() => {}
+                    _ = self.findings.changed() => {}
+                    Some(()) = OptionFuture::from(changed) => {}
+                }
             }
         }
     }
 
-    /// Asks the leader for networks and services, because a worker's assignment has only those that it
-    /// uses itself.
-    async fn refresh_catalog(&mut self) {
-        let now = Instant::now();
-        let is_due = self.next_catalog_request.is_none_or(|due| now >= due);
-        if !is_due || !self.node.active().is_some_and(|node| node.has_session()) {
-            return;
-        }
-
-        let known = self.catalog.as_ref().map(|catalog| catalog.index);
-        let node = self.node.clone();
-        let request = async move { node.catalog_since(known, POLL_INTERVAL).await };
-        let request = self.node.run_to_completion("catalog", request);
-        if let Ok(Some(catalog)) = request.instrument(self.node.config().span()).await {
-            self.catalog = Some(catalog);
-        }
-        self.next_catalog_request = Some(now + POLL_INTERVAL);
-    }
-
-    fn look_at(&mut self, node: &Arc<ActiveNode>) {
+    /// Catches up with the node's identity and catalog. The result waits until anything else in a [`Snapshot`]
+    /// may have changed after this call.
+    fn follow(&mut self, node: &Arc<ActiveNode>) -> impl Future<Output = ()> + use<> {
         let status = Status::of(Membership::Active(Arc::clone(node)));
         let own_id = status.id;
         self.report_status(status);
@@ -242,11 +251,28 @@ impl Subscription {
         }
         self.reported.own_id = own_id;
 
+        // A new role or address comes with a new worker.
+        let worker = Arc::downgrade(&node.worker);
+        self.feed.take_if(|(former, _)| !former.ptr_eq(&worker));
+        let (_, feed) = self
+            .feed
+            .get_or_insert_with(|| (worker, node.worker.catalog().subscribe()));
+        if let Some(catalog) = feed.items() {
+            self.catalog = Some(catalog);
+        }
+
+        changed(&node.worker, feed)
+    }
+
+    fn look_at(&mut self, node: &ActiveNode) {
         // Ask before and after the snapshot, so that a host that falls silent or returns meanwhile is included.
         let network = node.worker.network();
         let is_enabled = network.is_enabled();
         let mut silent = network.nodes_without_traffic();
-        let mut new = Snapshot::of(&node.worker, self.catalog.as_ref());
+        let mut new = Snapshot::of(
+            &node.worker,
+            self.catalog.as_deref().map_or(&[], Vec::as_slice),
+        );
         silent.extend(network.nodes_without_traffic());
 
         // While the role changes, the old worker has stopped, and the new one needs a moment to learn
@@ -257,12 +283,24 @@ impl Subscription {
 
         // Our load balancer avoids a silent host at once, but it may be this node that is cut off.
         for (key, member) in &self.reported.members {
-            if silent.contains(&NodeId::new(member.node.0)) && new.peers.contains_key(&member.node)
-            {
+            let is_up = new.peers.get(&member.node).is_some_and(|peer| peer.is_up);
+            if is_up && silent.contains(&NodeId::new(member.node.0)) {
                 new.members.insert(key.clone(), member.clone());
             }
         }
-        self.report(Snapshot { own_id, ..new });
+        new.own_id = self.reported.own_id;
+        self.report(new);
+
+        if self.catalog.is_some() || !self.reported.has_leader {
+            self.complete_initial_state();
+        }
+    }
+
+    fn complete_initial_state(&mut self) {
+        if !self.has_initial_state {
+            self.has_initial_state = true;
+            self.pending.push_back(Event::InitialStateComplete);
+        }
     }
 
     /// Reports the end of this node's own workloads, and drops the rest of the cluster without events.
@@ -291,7 +329,7 @@ impl Subscription {
 
     fn report(&mut self, mut new: Snapshot) {
         new.findings.clear();
-        for finding in self.node.findings() {
+        for finding in self.findings.borrow_and_update().clone() {
             let key = (finding.cause, finding.object.clone());
             new.findings.insert(key, finding);
         }
@@ -312,14 +350,15 @@ impl Subscription {
         events.extend(only_in(&old.attachments, &new.attachments).map(Event::Detached));
         events.extend(only_in(&old.services, &new.services).map(Event::ServiceRemoved));
         events.extend(only_in(&old.networks, &new.networks).map(Event::NetworkRemoved));
-        events.extend(only_in(&old.peers, &new.peers).map(Event::PeerDown));
+        events.extend(only_in(&old.peers, &new.peers).map(Event::PeerRemoved));
         events.extend(only_in(&old.findings, &new.findings).map(Event::FindingCleared));
 
-        events.extend(changed_in(&old.peers, &new.peers).map(Event::PeerChanged));
+        for (id, peer) in &new.peers {
+            events.extend(peer_event(old.peers.get(id), peer));
+        }
         events.extend(changed_in(&old.networks, &new.networks).map(Event::NetworkChanged));
         events.extend(changed_in(&old.services, &new.services).map(Event::ServiceChanged));
 
-        events.extend(only_in(&new.peers, &old.peers).map(Event::PeerUp));
         events.extend(only_in(&new.networks, &old.networks).map(Event::NetworkAdded));
         events.extend(only_in(&new.services, &old.services).map(Event::ServiceAdded));
         events.extend(only_in(&new.attachments, &old.attachments).map(Event::Attached));
@@ -331,7 +370,7 @@ impl Subscription {
 }
 
 impl Snapshot {
-    fn of(worker: &Worker, catalog: Option<&AttachableObjects>) -> Self {
+    fn of(worker: &Worker, catalog: &[CatalogItem]) -> Self {
         let mut snapshot = Self {
             has_leader: worker.leader().has_session(),
             ..Self::default()
@@ -342,35 +381,55 @@ impl Snapshot {
             }
         }
 
-        if let Some(catalog) = catalog {
-            let networks = catalog
-                .networks
-                .iter()
-                .map(|network| (network.id, network.clone()));
-            snapshot.networks.extend(networks);
-            let services = catalog
-                .services
-                .iter()
-                .map(|service| (service.id, service.clone()));
-            snapshot.services.extend(services);
-
-            let mut workloads = catalog.workloads.clone();
-            worker.refresh_readiness(&mut workloads);
+        // In its own networks, the node knows more than the leader, and knows it sooner.
+        let mut own_networks = BTreeSet::new();
+        if let Some((workloads, assignment)) = worker.network().known_workloads() {
+            own_networks.extend(
+                assignment
+                    .networks
+                    .iter()
+                    .map(|network| Id(network.id.into())),
+            );
             for workload in workloads {
-                snapshot
-                    .workloads
-                    .insert((workload.id, workload.network.clone()), workload);
+                snapshot.add_workload(workload);
             }
         }
+        snapshot.add_catalog(catalog, &own_networks);
 
         if let Some(assignment) = worker.assignment() {
-            let up = Peer::all_in(&assignment)
+            // A node that has never connected is neither up nor down.
+            let peers = Peer::all_in(&assignment)
                 .into_iter()
-                .filter(|peer| peer.is_up);
-            snapshot.peers.extend(up.map(|peer| (peer.id, peer)));
+                .filter(|peer| !peer.hostname.is_empty());
+            snapshot.peers.extend(peers.map(|peer| (peer.id, peer)));
             snapshot.add_members(worker, &assignment);
         }
         snapshot
+    }
+
+    fn add_catalog(&mut self, catalog: &[CatalogItem], own_networks: &BTreeSet<Id>) {
+        for item in catalog {
+            match item {
+                CatalogItem::Network(network) => {
+                    self.networks.insert(network.id, network.clone());
+                }
+                CatalogItem::Service(service) => {
+                    self.services.insert(service.id, Service::clone(service));
+                }
+                CatalogItem::Member { service, member } => {
+                    if let Some(service) = self.services.get_mut(service) {
+                        service.members.push(member.clone());
+                    }
+                }
+                CatalogItem::Workload { network, .. } if own_networks.contains(network) => {}
+                CatalogItem::Workload { workload, .. } => self.add_workload(workload.clone()),
+            }
+        }
+    }
+
+    fn add_workload(&mut self, workload: Workload) {
+        let key = (workload.id, workload.network.clone());
+        self.workloads.insert(key, workload);
     }
 
     fn add_members(&mut self, worker: &Worker, assignment: &Assignment) {
@@ -402,17 +461,32 @@ impl Snapshot {
 }
 
 /// Waits until something in a [`Snapshot`] may have changed after this call.
-fn changed(worker: &Worker) -> impl Future<Output = ()> + use<> {
+fn changed(worker: &Worker, feed: &CatalogSubscription) -> impl Future<Output = ()> + use<> {
     let mut assignments = worker.watch_assignment();
     let mut endpoints = worker.network().changes();
+    let mut is_enabled = worker.network().watch_enabled();
     let attachments = worker.attachments().changed();
+    let session = worker.leader().changed();
+    let catalog = feed.changed();
 
     async move {
         tokio::select! {
             Ok(()) = assignments.changed() => {}
             Ok(()) = endpoints.changed() => {}
+            Ok(()) = is_enabled.changed() => {}
             () = attachments => {}
+            () = session => {}
+            () = catalog => {}
         }
+    }
+}
+
+fn peer_event(old: Option<&Peer>, new: &Peer) -> Option<Event> {
+    match old {
+        Some(old) if old == new => None,
+        Some(old) if old.is_up == new.is_up => Some(Event::PeerChanged(new.clone())),
+        Some(_) | None if new.is_up => Some(Event::PeerUp(new.clone())),
+        Some(_) | None => Some(Event::PeerDown(new.clone())),
     }
 }
 
@@ -433,6 +507,3 @@ fn changed_in<'a, K: Ord, V: Clone + PartialEq>(
         .filter(|(key, value)| old.get(key).is_some_and(|old| old != *value))
         .map(|(_, value)| value.clone())
 }
-
-/// Poll interval for the sources that have no change notification: membership, the catalog and findings.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -166,14 +166,17 @@ impl Node {
     }
 
     /// Subscribes to changes to this node's state, and to peers, networks, services, workloads and findings. The
-    /// stream starts with events that describe the current state and ends when the node stops. Available in
+    /// stream starts with events that describe the current state, up to
+    /// [`InitialStateComplete`](crate::Event::InitialStateComplete), and ends when the node stops. Available in
     /// every state.
     ///
     /// ```no_run
     /// # async fn example(node: swarm_node::Node) {
+    /// use swarm_node::Event;
+    ///
     /// let mut events = node.events();
     /// while let Some(event) = events.next().await {
-    ///     if let swarm_node::Event::PeerDown(peer) = event {
+    ///     if let Event::PeerDown(peer) | Event::PeerRemoved(peer) = event {
     ///         println!("move the workloads of {}", peer.hostname);
     ///     }
     /// }

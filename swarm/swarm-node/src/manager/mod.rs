@@ -19,6 +19,8 @@
 mod autolock;
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
+mod catalog_cache;
+mod catalog_feed;
 mod control;
 mod diagnosis;
 mod fence;

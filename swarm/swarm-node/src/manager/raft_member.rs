@@ -27,6 +27,7 @@ use tokio::{
 };
 
 use super::{
+    catalog_cache::CatalogCache,
     log_throttle::LogThrottle,
     node_requests::NodeRequests,
     state_machine::{MemberContext, ReplicatedState, admit, decode_reply},
@@ -75,6 +76,7 @@ pub(crate) struct ManagerCore {
     /// The epoch of the Raft group.
     pub(super) epoch: Epoch,
     pub(crate) duplicates: Duplicates,
+    pub(super) catalog: CatalogCache,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) node_requests: NodeRequests,
     pub(super) log_throttle: LogThrottle,
@@ -155,6 +157,7 @@ impl ManagerCore {
             saved_unlock_key: watch::Sender::new(None),
             epoch: config.epoch,
             duplicates: Duplicates::default(),
+            catalog: CatalogCache::default(),
             address_book: Mutex::default(),
             node_requests: NodeRequests::default(),
             log_throttle: LogThrottle::default(),

@@ -26,7 +26,7 @@ use tokio::{
     time::{sleep, sleep_until},
 };
 
-use super::{raft_member::ManagerCore, store_feed::StoreFeed, worker_requests};
+use super::{catalog_feed, raft_member::ManagerCore, store_feed::StoreFeed, worker_requests};
 use crate::{
     clock,
     rpc::{
@@ -174,10 +174,12 @@ async fn run(
     let (requests, inbox) = mpsc::channel(1);
     let (responses, outbox) = mpsc::channel(1);
     let feed = StoreFeed::default();
+    let (catalog, subscriptions) = watch::channel(None);
     let end = tokio::select! {
-        Err(end) = read_loop(manager, reader, session, requests, log_batches, &feed) => end,
+        Err(end) = read_loop(manager, reader, session, requests, log_batches, &feed, &catalog) => end,
         Err(end) = write_loop(manager, writer, session, messages, outbox, log_requests) => end,
         Some(never) = feed.serve(manager, node, responses.clone()) => match never {},
+        Some(never) = catalog_feed::serve(manager, node, subscriptions, responses.clone()) => match never {},
         () = answer_loop(manager, node, &feed, inbox, responses) => SessionEnd::Stopping,
     };
     end.log(node);
@@ -243,6 +245,7 @@ async fn read_loop(
     requests: mpsc::Sender<Request>,
     logs: LogInbox,
     feed: &StoreFeed,
+    catalog: &watch::Sender<Option<u64>>,
 ) -> Result<Infallible, SessionEnd> {
     let node = session.node();
     let mut last_route_report = clock::instant();
@@ -293,6 +296,9 @@ async fn read_loop(
             }
             WorkerMessage::FollowStore { known } => feed.request(known),
             WorkerMessage::Logs(batch) => logs.deliver(batch),
+            WorkerMessage::FollowCatalog { subscription } => {
+                catalog.send_replace(subscription);
+            }
         }
     }
 }

@@ -37,12 +37,7 @@ pub(super) async fn answer(
             let service = state.attachable_service(&name)?;
             Ok(Response::Service(Box::new(Service::new(state, service))))
         }),
-        Request::Catalog { known } => {
-            let catalog = manager.read(|state| {
-                (known != Some(state.index())).then(|| AttachableObjects::new(state))
-            });
-            Ok(Response::Catalog(catalog))
-        }
+        Request::Catalog => Ok(Response::Catalog(manager.read(AttachableObjects::new))),
         Request::Time => manager.read(|state| {
             let leader = state.node(manager.node).map(|node| node.display_name());
             Ok(Response::Time {
@@ -84,7 +79,7 @@ pub(super) async fn answer(
 fn needs_latest_state(request: &Request) -> bool {
     matches!(
         request,
-        Request::FindNetwork(_) | Request::FindService(_) | Request::Catalog { known: None }
+        Request::FindNetwork(_) | Request::FindService(_) | Request::Catalog
     )
 }
 

@@ -1,18 +1,57 @@
 //! The networks and services that accept attachments.
 
 use serde::{Deserialize, Serialize};
-use swarm_state::State;
+use swarm_state::{ListItem, State};
 
-use super::{Network, NetworkOptions, Service, ServiceOptions, Workload};
+use super::{Id, Member, Network, NetworkOptions, Service, ServiceOptions, Workload};
 
 /// Everything that a worker may know about the cluster's networks and services.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct AttachableObjects {
-    /// The Raft log index at which this snapshot was taken.
-    pub(crate) index: u64,
     pub(crate) networks: Vec<Network>,
     pub(crate) services: Vec<Service>,
     pub(crate) workloads: Vec<Workload>,
+}
+
+/// A part of the [`AttachableObjects`] that is sent on its own when it changes.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum CatalogItem {
+    Network(Network),
+    /// Without its members, so that a change of one does not repeat the others.
+    Service(Box<Service>),
+    Member {
+        service: Id,
+        member: Member,
+    },
+    Workload {
+        network: Id,
+        workload: Workload,
+    },
+}
+
+/// Identifies a [`CatalogItem`]. Services sort before their members.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum CatalogKey {
+    Network(Id),
+    Service(Id),
+    Member(Id),
+    Workload { network: Id, id: Id },
+}
+
+impl ListItem<CatalogKey> for CatalogItem {
+    fn id(&self) -> CatalogKey {
+        match self {
+            Self::Network(network) => CatalogKey::Network(network.id),
+            Self::Service(service) => CatalogKey::Service(service.id),
+            Self::Member { member, .. } => CatalogKey::Member(member.id),
+            Self::Workload { network, workload } => CatalogKey::Workload {
+                network: *network,
+                id: workload.id,
+            },
+        }
+    }
 }
 
 impl AttachableObjects {
@@ -30,7 +69,6 @@ impl AttachableObjects {
         services.sort_by(|a, b| a.name.cmp(&b.name));
 
         Self {
-            index: state.index(),
             networks,
             services,
             workloads: Workload::all_in(state),

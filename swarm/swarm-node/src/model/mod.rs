@@ -9,7 +9,7 @@ mod service;
 mod term;
 mod workload;
 
-pub(crate) use catalog::AttachableObjects;
+pub(crate) use catalog::{AttachableObjects, CatalogItem, CatalogKey};
 pub use host_port::HostPort;
 pub use id::{Id, ParseError};
 pub use network::{Network, NetworkOptions};

@@ -1,10 +1,11 @@
 //! The workloads of all nodes.
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use ipnet::IpNet;
+use overlay_dataplane::Phase;
 use serde::{Deserialize, Serialize};
-use swarm_state::{AttachRequest, State, object};
+use swarm_state::{Assignment, State, TaskId, object};
 
 use super::Id;
 
@@ -30,8 +31,9 @@ pub struct Workload {
     /// Whether the workload should get new connections: it is ready, and its node is not down.
     ///
     /// In a network that this node has [exposed](crate::Node::expose) or has workloads in, this follows the
-    /// node's own load balancer. Elsewhere it is the managers' view, which lags by a moment and takes a new
-    /// attachment for ready until its node has reported.
+    /// node's own load balancer, so it is also false while this node cannot reach the workload's host. Elsewhere
+    /// it is the managers' view, which lags by a moment and takes a new attachment for ready until its node has
+    /// reported.
     pub is_ready: bool,
 }
 
@@ -41,8 +43,12 @@ impl Workload {
         let mut all: Vec<Self> = state
             .attachments()
             .values()
-            .filter(|attachment| attachment.owner != AttachRequest::HOST_OWNER)
-            .filter_map(|attachment| Self::of_attachment(state, attachment))
+            .filter(|attachment| !attachment.is_for_host())
+            .filter_map(|attachment| {
+                let network = attachable_name(state, &attachment.interface)?;
+                let is_ready = state.member_obstacle(attachment).is_none();
+                Some(Self::of_attachment(attachment, network, is_ready))
+            })
             .collect();
         for task in state.tasks().values().filter(|task| !task.has_ended()) {
             all.extend(
@@ -56,9 +62,59 @@ impl Workload {
         all
     }
 
-    fn of_attachment(state: &State, attachment: &object::AttachmentGrant) -> Option<Self> {
-        Some(Self {
-            network: attachable_name(state, &attachment.interface)?,
+    /// Returns the workloads in those of a node's own networks that accept attachments.
+    pub(crate) fn all_assigned(
+        assignment: &Assignment,
+        plane: &overlay_dataplane::State,
+    ) -> Vec<Self> {
+        let names: BTreeMap<_, _> = assignment
+            .networks
+            .iter()
+            .filter(|network| network.attachable && !network.ingress)
+            .map(|network| (network.id, network.name.as_str()))
+            .collect();
+
+        let mut all = Vec::new();
+        for grant in &assignment.attachments {
+            // Without a leader, a workload restarts on its reservation, and only gossip tells us so. One on a
+            // spare address has no name or service until a leader has confirmed them.
+            let phase = phase(plane, grant.id, &grant.interface);
+            let has_restarted = phase != Phase::Gone && !grant.name.is_empty();
+            if (grant.is_active() || has_restarted)
+                && !grant.is_for_host()
+                && let Some(&network) = names.get(&grant.interface.network_id)
+            {
+                let is_ready = phase == Phase::Ready;
+                all.push(Self::of_attachment(grant, network.to_owned(), is_ready));
+            }
+        }
+
+        for service in &assignment.services {
+            for task in &service.tasks {
+                all.extend(task.networks.iter().filter_map(|interface| {
+                    Some(Self {
+                        network: names.get(&interface.network_id)?.to_string(),
+                        id: Id(task.id.into()),
+                        name: task.container_name.clone(),
+                        owner: None,
+                        node: Id(task.node.into()),
+                        addresses: interface.addresses.iter().map(IpNet::addr).collect(),
+                        service: (!service.is_removed).then(|| service.name.clone()),
+                        is_ready: phase(plane, task.id, interface) == Phase::Ready,
+                    })
+                }));
+            }
+        }
+        all
+    }
+
+    fn of_attachment(
+        attachment: &object::AttachmentGrant,
+        network: String,
+        is_ready: bool,
+    ) -> Self {
+        Self {
+            network,
             id: Id(attachment.id.into()),
             name: attachment.name.clone(),
             owner: Some(attachment.owner.clone()),
@@ -70,8 +126,8 @@ impl Workload {
                 .map(IpNet::addr)
                 .collect(),
             service: attachment.service_id.and(attachment.service_name.clone()),
-            is_ready: state.member_obstacle(attachment).is_none(),
-        })
+            is_ready,
+        }
     }
 
     fn of_task(
@@ -100,4 +156,13 @@ impl Workload {
 fn attachable_name(state: &State, interface: &object::NetworkAttachment) -> Option<String> {
     let network = state.network(interface.network_id)?;
     (network.spec.attachable && !network.is_ingress()).then(|| network.spec.name.clone())
+}
+
+fn phase(
+    plane: &overlay_dataplane::State,
+    id: TaskId,
+    interface: &object::NetworkAttachment,
+) -> Phase {
+    let endpoint = plane.endpoint(id.as_str(), interface.network_id.as_str());
+    endpoint.map_or(Phase::Gone, |endpoint| endpoint.phase)
 }

@@ -153,10 +153,6 @@ impl ActiveNode {
         self.worker.watch_assignment()
     }
 
-    pub(crate) fn has_session(&self) -> bool {
-        self.worker.has_session()
-    }
-
     /// Returns when the managers have removed this node from the swarm.
     pub(super) async fn removed(&self) {
         let mut removed = self.worker.watch_removed();

@@ -19,17 +19,7 @@ use crate::{
 
 impl RawNode {
     pub(crate) async fn catalog(&self) -> Result<AttachableObjects, RequestError> {
-        let catalog = self.catalog_since(None, LEADER_TIMEOUT).await?;
-        Ok(catalog.unwrap_or_default())
-    }
-
-    /// Returns `None` if the leader's state is still at the index `known`.
-    pub(crate) async fn catalog_since(
-        &self,
-        known: Option<u64>,
-        limit: Duration,
-    ) -> Result<Option<AttachableObjects>, RequestError> {
-        let response = self.ask_leader(Request::Catalog { known }, limit).await?;
+        let response = self.ask_leader(Request::Catalog).await?;
         let Response::Catalog(catalog) = response else {
             return Err(internal("unexpected response from the leader"));
         };
@@ -266,22 +256,18 @@ impl RawNode {
 
     /// Asks the leader for an object; `None` if it does not exist.
     async fn find(&self, request: Request) -> Result<Option<Response>, RequestError> {
-        match self.ask_leader(request, LEADER_TIMEOUT).await {
+        match self.ask_leader(request).await {
             Err(error) if error.kind == RequestErrorKind::NotFound => Ok(None),
             result => result.map(Some),
         }
     }
 
-    /// Sends a read-only request, retrying in each new session until it is answered or `limit` expires.
-    async fn ask_leader(
-        &self,
-        request: Request,
-        limit: Duration,
-    ) -> Result<Response, RequestError> {
+    /// Sends a read-only request, retrying in each new session until it is answered or times out.
+    async fn ask_leader(&self, request: Request) -> Result<Response, RequestError> {
         let answer = self.on_worker(move |worker| {
             let leader = worker.leader();
             let request = request.clone();
-            timeout(limit, async move {
+            timeout(LEADER_TIMEOUT, async move {
                 loop {
                     let session = leader.session().await;
                     if let Some(answer) = session.ask(request.clone()).await {
@@ -292,7 +278,8 @@ impl RawNode {
         });
 
         answer.await?.unwrap_or_else(|_| {
-            let text = format!("no leader of the swarm has answered within {limit:?}; try again");
+            let text =
+                format!("no leader of the swarm has answered within {LEADER_TIMEOUT:?}; try again");
             Err(unavailable(text))
         })
     }

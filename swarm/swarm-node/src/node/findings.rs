@@ -4,6 +4,7 @@ use std::{pin::pin, time::Duration};
 
 use swarm_diagnosis::findings::{Cause, Finding, disk, host, log::FindingLog};
 use swarm_io::{files, tick};
+use tokio::sync::watch;
 
 use super::{RawNode, lock};
 
@@ -49,6 +50,10 @@ impl RawNode {
 
         findings.extend(self.clone_finding());
         findings
+    }
+
+    pub(crate) fn subscribe_to_findings(&self) -> watch::Receiver<Vec<Finding>> {
+        self.inner.findings.subscribe()
     }
 
     /// Starts the background tasks for findings.
@@ -122,9 +127,12 @@ async fn log_swarm_changes(node: RawNode) {
     }
 }
 
-/// Passes the current findings to the worker, which reports them to the managers.
+/// Passes the current findings to subscribers and to the worker, which reports them to the managers.
 fn publish(node: &RawNode) -> Vec<Finding> {
     let findings = node.findings();
+    if *node.inner.findings.borrow() != findings {
+        node.inner.findings.send_replace(findings.clone());
+    }
     if let Some(node) = node.active() {
         node.worker
             .diagnostics()

@@ -100,7 +100,7 @@ struct Inner {
     tasks: Spawner,
     alarm: Alarm,
     stage: watch::Sender<Stage>,
-    membership: Mutex<Membership>,
+    membership: watch::Sender<Membership>,
     /// Held during a transition.
     transition: Arc<sync::Mutex<()>>,
     /// Serializes the caller's transitions, and separately its changes to networks, services and peers.
@@ -120,6 +120,8 @@ struct Inner {
         expect(dead_code, reason = "only the daemon asks")
     )]
     gateway: Mutex<Option<Ipv4Net>>,
+    /// All findings, as of the last check.
+    findings: watch::Sender<Vec<Finding>>,
     /// The result of the last check of the data directory's file system.
     disk_finding: Mutex<Option<Finding>>,
     /// Set while this host is known to be a clone of another node.
@@ -151,7 +153,11 @@ impl RawNode {
     }
 
     pub(crate) fn membership(&self) -> Membership {
-        lock(&self.inner.membership).clone()
+        self.inner.membership.borrow().clone()
+    }
+
+    pub(crate) fn watch_membership(&self) -> watch::Receiver<Membership> {
+        self.inner.membership.subscribe()
     }
 
     pub(crate) fn active(&self) -> Option<Arc<ActiveNode>> {
@@ -182,7 +188,7 @@ impl RawNode {
         }
 
         // This may drop a worker, whose tasks look at the membership, so release the lock first.
-        let previous = std::mem::replace(&mut *lock(&self.inner.membership), membership);
+        let previous = self.inner.membership.send_replace(membership);
         if let Membership::Pending(joining) = previous {
             joining.abort();
         }

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use swarm_diagnosis::ClusterReport;
 use swarm_state::{
-    Assignment, AssignmentChanges, AttachRequest, Command, NetworkId, RequestError, TaskId,
-    TaskStatusUpdate, Timestamp,
+    Assignment, AssignmentChanges, AttachRequest, Command, ListChanges, NetworkId, RequestError,
+    TaskId, TaskStatusUpdate, Timestamp,
     leader::Move,
     object::{AttachmentReport, HostNetworks},
     spec::NodeDescription,
@@ -18,7 +18,7 @@ use super::{
     questions::{Answer, Question},
 };
 use crate::{
-    model::{AttachableObjects, Network, Service},
+    model::{AttachableObjects, CatalogItem, CatalogKey, Network, Service},
     untrusted_text::clean_task_status,
 };
 
@@ -65,6 +65,11 @@ pub(crate) enum WorkerMessage {
     FollowStore {
         /// The revision of the worker's copy.
         known: Option<u64>,
+    },
+    /// Asks for a [`LeaderMessage::Catalog`] now, and for another one after each change.
+    FollowCatalog {
+        /// The number of the node's latest subscription. `None` ends the updates.
+        subscription: Option<u64>,
     },
     /// The daemon is about to restart, and its tasks will keep running.
     Restarting,
@@ -124,6 +129,8 @@ pub(crate) enum LeaderMessage {
     Heartbeat,
     /// Answers [`WorkerMessage::FollowStore`].
     Store(StorePage),
+    /// Answers [`WorkerMessage::FollowCatalog`].
+    Catalog(CatalogUpdate),
     /// Starts, continues or stops a log stream.
     Logs(LogRequest),
     /// Answered by [`WorkerMessage::Answer`].
@@ -148,6 +155,16 @@ pub(crate) struct StorePage {
     pub(crate) is_last: bool,
 }
 
+/// What has changed in the catalog since the last update of the session.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct CatalogUpdate {
+    /// The leader has read its state after it heard of this subscription.
+    pub(crate) subscription: u64,
+    /// Whether the changes start from an empty catalog instead.
+    pub(crate) is_complete: bool,
+    pub(crate) changes: ListChanges<CatalogKey, CatalogItem>,
+}
+
 /// A request from a worker to the leader.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -156,8 +173,8 @@ pub(crate) enum Request {
     FindNetwork(String),
     /// Looks up an attachable service by name or id.
     FindService(String),
-    /// Lists the attachable networks and services, unless the state is still at index `known`.
-    Catalog { known: Option<u64> },
+    /// Lists the attachable networks and services, and their workloads.
+    Catalog,
     /// Asks which of up to [`MAX_IMAGES_PER_REQUEST`] images are not needed by any service.
     FindObsoleteImages(Vec<String>),
     /// Asks which of up to [`MAX_TASKS_PER_REQUEST`] tasks no longer exist.
@@ -194,7 +211,7 @@ pub(crate) enum Request {
 pub(crate) enum Response {
     Network(Network),
     Service(Box<Service>),
-    Catalog(Option<AttachableObjects>),
+    Catalog(AttachableObjects),
     /// The leader's wall-clock time and its name.
     Time {
         time: Timestamp,

@@ -6,6 +6,8 @@ use overlay_gossip::tokio::Agent;
 use swarm_state::{Assignment, NetworkId, worker::AbsentMembers};
 use tokio::sync::watch;
 
+use super::catalog_copy::CatalogCopy;
+
 /// The node's assignment from the leader, and its gossip agent. Clones share them.
 #[derive(Clone)]
 pub(super) struct ClusterWatch {
@@ -13,6 +15,7 @@ pub(super) struct ClusterWatch {
     pub(super) assignment: watch::Sender<Option<Arc<Assignment>>>,
     /// The last assignment that this daemon has saved, or has failed to save.
     pub(super) saved_assignment: watch::Sender<Option<Arc<Assignment>>>,
+    pub(super) catalog: CatalogCopy,
     /// `None` before the first assignment.
     pub(super) gossip: watch::Sender<Option<Agent>>,
     /// Nodes whose daemons gossip cannot reach, grouped by how their hosts respond.
@@ -31,6 +34,7 @@ impl ClusterWatch {
         Self {
             assignment: watch::Sender::new(assignment),
             saved_assignment: watch::Sender::new(None),
+            catalog: CatalogCopy::default(),
             gossip: watch::Sender::new(None),
             absent: watch::Sender::default(),
             session_started: watch::Sender::default(),

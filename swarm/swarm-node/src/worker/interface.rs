@@ -15,12 +15,12 @@ use swarm_diagnosis::{
 use swarm_state::AssignedTask;
 #[cfg(feature = "manager")]
 use swarm_state::worker::AbsentMembers;
-use swarm_state::{Assignment, NodeId, TaskId};
+use swarm_state::{Assignment, TaskId};
 use tokio::sync::watch;
 
 use super::{
-    RenewError, Worker, attachments::Attachments, leader_requests::LeaderRequests,
-    network::NodeNetwork,
+    RenewError, Worker, attachments::Attachments, catalog_copy::CatalogCopy,
+    leader_requests::LeaderRequests, network::NodeNetwork,
 };
 use crate::{credentials::Credentials, model::Workload, security::NodeIdentity};
 
@@ -33,6 +33,10 @@ impl Worker {
 
     pub(crate) fn watch_assignment(&self) -> watch::Receiver<Option<Arc<Assignment>>> {
         self.cluster.assignment.subscribe()
+    }
+
+    pub(crate) fn catalog(&self) -> &CatalogCopy {
+        &self.cluster.catalog
     }
 
     /// The assigned tasks, with the statuses that this node has reported.
@@ -133,14 +137,11 @@ impl Worker {
             return;
         };
 
-        let silent = self.network.nodes_without_traffic();
         for workload in workloads {
-            // The managers judge a silent host, since it may be this node that is cut off.
-            if !silent.contains(&NodeId::new(workload.node.0))
-                && assignment
-                    .networks
-                    .iter()
-                    .any(|network| network.name == workload.network)
+            if assignment
+                .networks
+                .iter()
+                .any(|network| network.name == workload.network)
             {
                 workload.is_ready = self.network.is_ready(TaskId::new(workload.id.0));
             }

@@ -37,6 +37,18 @@ impl LeaderRequests {
         }
     }
 
+    /// Waits until a session has begun or ended after this call.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut sessions = self.0.subscribe();
+        let open = sessions.borrow().clone().filter(LeaderSession::is_open);
+        async move {
+            match open {
+                Some(session) => session.queue.closed().await,
+                None => drop(sessions.changed().await),
+            }
+        }
+    }
+
     pub(crate) fn has_session(&self) -> bool {
         self.0.borrow().as_ref().is_some_and(LeaderSession::is_open)
     }

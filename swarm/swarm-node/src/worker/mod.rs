@@ -9,6 +9,7 @@
 //! ```
 
 pub(crate) mod attachments;
+pub(crate) mod catalog_copy;
 mod cluster;
 mod config;
 mod interface;

@@ -49,8 +49,9 @@ pub struct ListChanges<I, T> {
     pub changed: Vec<T>,
 }
 
-/// An item of a list in an assignment.
-pub(super) trait Item<I> {
+/// An item of a list that is sent as [`ListChanges`].
+pub trait ListItem<I> {
+    /// The id by which the list is sorted.
     fn id(&self) -> I;
 }
 
@@ -91,15 +92,14 @@ impl Assignment {
     }
 }
 
-#[expect(private_bounds, reason = "these functions are not public")]
-impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
+impl<I: Copy + Ord, T: ListItem<I> + Clone + PartialEq> ListChanges<I, T> {
     /// Replaces a list and returns the difference.
     pub(super) fn replace(list: &mut Vec<T>, next: Vec<T>) -> Self {
         Self::between(&std::mem::replace(list, next), list)
     }
 
     /// The difference between two lists.
-    pub(super) fn between(former: &[T], next: &[T]) -> Self {
+    pub fn between(former: &[T], next: &[T]) -> Self {
         // Both lists are sorted by id, so one pass over them finds all differences.
         let mut changes = Self::default();
         let mut former = former.iter().peekable();
@@ -128,7 +128,8 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
         }
     }
 
-    pub(super) fn apply(self, list: &mut Vec<T>) {
+    /// Updates the list for which these changes were computed.
+    pub fn apply(self, list: &mut Vec<T>) {
         if !self.removed.is_empty() {
             let removed: BTreeSet<I> = self.removed.into_iter().collect();
             list.retain(|item| !removed.contains(&item.id()));
@@ -173,7 +174,7 @@ impl<I, T> Default for ListChanges<I, T> {
 
 macro_rules! items {
     ($($item:ty: $id:ty = $($field:ident).+;)*) => {$(
-        impl Item<$id> for $item {
+        impl ListItem<$id> for $item {
             fn id(&self) -> $id {
                 self.$($field).+
             }

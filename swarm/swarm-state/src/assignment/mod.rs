@@ -10,7 +10,7 @@ mod tasks;
 mod types;
 
 pub use build::assignment;
-pub use changes::{AssignmentChanges, ListChanges};
+pub use changes::{AssignmentChanges, ListChanges, ListItem};
 pub(crate) use sent::SentAssignment;
 pub(crate) use shared::SharedParts;
 pub use types::{

@@ -176,6 +176,16 @@ impl State {
         serde_json::from_slice(snapshot)
     }
 
+    /// A number that grows whenever a network, service, task, attachment or node changes. It belongs to this
+    /// copy of the state, and starts again when a snapshot is loaded.
+    pub const fn catalog_version(&self) -> u64 {
+        self.networks.version()
+            + self.services.version()
+            + self.tasks.version()
+            + self.attachments.version()
+            + self.nodes.version()
+    }
+
     /// Index of the last entry that was applied.
     pub const fn index(&self) -> u64 {
         self.index

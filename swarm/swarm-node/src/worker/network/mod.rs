@@ -49,7 +49,7 @@ use self::{
     workloads::{port_limit, published_port},
 };
 use super::config::WorkerConfig;
-use crate::model::HostPort;
+use crate::model::{HostPort, Workload};
 
 pub(super) use self::{
     endpoints::publish_endpoints,
@@ -154,6 +154,10 @@ impl NodeNetwork {
 
     pub(crate) fn is_enabled(&self) -> bool {
         *self.is_enabled.borrow()
+    }
+
+    pub(crate) fn watch_enabled(&self) -> watch::Receiver<bool> {
+        self.is_enabled.subscribe()
     }
 
     pub(super) async fn wait_until_enabled(&self) {
@@ -381,6 +385,17 @@ impl NodeNetwork {
             self.data_plane
                 .update(|state| state.remove_workload(id.as_str()));
         }
+    }
+
+    /// Returns the workloads of all nodes as the load balancer knows them, and the assignment that they are from.
+    pub(crate) fn known_workloads(&self) -> Option<(Vec<Workload>, Arc<Assignment>)> {
+        // Hold the lock throughout, so that the endpoints belong to this assignment.
+        let described = self.described();
+        let assignment = described.assignment.clone()?;
+        let workloads = self
+            .data_plane
+            .read(|state| Workload::all_assigned(&assignment, state));
+        Some((workloads, assignment))
     }
 
     /// The attached workloads.

@@ -329,6 +329,7 @@ impl Session {
                 LeaderMessage::Response(response) => drop(response_queue.try_send(response)),
                 LeaderMessage::Store(page) => drop(page_queue.send(page).await),
                 LeaderMessage::Heartbeat => {}
+                LeaderMessage::Catalog(update) => self.cluster.catalog.update(update),
                 LeaderMessage::Redirect { leader } => {
                     self.record_failure(manager, SessionFailure::NotLeader);
                     return WorkerInput::Redirected(leader);
@@ -360,6 +361,9 @@ impl Session {
             .clone()
             .serve(messages.clone(), inboxes.responses);
         self.spawn_until(end, "leader requests", requests);
+
+        let catalog = self.cluster.catalog.clone().follow(messages.clone());
+        self.spawn_until(end, "catalog requests", catalog);
 
         let findings = send_findings(self.diagnostics.findings.subscribe(), messages.clone());
         self.spawn_until(end, "finding reports", findings);
