@@ -281,6 +281,61 @@ fn a_new_node_continues_the_swarm_of_a_backup() {
     );
 }
 
+#[test(slow, programs("docker"))]
+fn an_encrypted_backup_is_checked_rehearsed_and_replaces_a_swarm_only_on_request() {
+    let cluster = Cluster::start(User::current(), 3);
+    cluster
+        .docker(0, "swarm init --advertise-addr eth1")
+        .expect_success();
+    create_service(&cluster, 0, "web", "", 1);
+    let home = &cluster.session().home;
+    fs::write(home.join("passphrase"), "swordfish").unwrap();
+    let file = "swarm.backup --passphrase-file passphrase";
+    cluster
+        .swarm_bin(0, &format!("backup {file}"))
+        .expect_success();
+    assert!(
+        fs::read(home.join("swarm.backup"))
+            .unwrap()
+            .starts_with(b"age-encryption.org/")
+    );
+
+    cluster.join(0, 1, "worker");
+    create_service(&cluster, 0, "later", "", 2);
+    let tasks = |node| {
+        cluster
+            .docker(node, "ps -q --filter name=later")
+            .expect_success()
+    };
+    let before = [0, 1].map(tasks);
+
+    let checked = cluster
+        .session()
+        .swarm_bin(&format!("restore {file} --check"));
+    assert!(checked.expect_success().contains("services: 1"));
+    let restore = |option| cluster.swarm_bin(2, &format!("restore {file} {option}"));
+    restore("--rehearse").expect_success();
+    cluster.docker(2, "service inspect web").expect_success();
+    let own = cluster.docker(2, "node inspect self -f {{.Spec.Availability}}");
+    assert_eq!(own.expect_success().trim(), "drain");
+    cluster.docker(2, "swarm leave --force").expect_success();
+
+    let error = restore("").expect_error();
+    assert!(error.contains("--replace"), "{error}");
+    restore("--replace").expect_success();
+    cluster.join(2, 1, "worker");
+    wait_until("all nodes are ready", TIMEOUT, || {
+        cluster.docker(2, "node ls").stdout.matches("Ready").count() == 3
+    });
+    let report = cluster.swarm_bin(2, "doctor --json").stdout;
+    assert!(report.contains("lost_service"), "{report}");
+    assert_eq!([0, 1].map(tasks), before);
+    assert!(!before[1].is_empty());
+
+    cluster.docker(2, "service rm later").expect_success();
+    wait_until("its tasks have stopped", TIMEOUT, || tasks(1).is_empty());
+}
+
 #[test(slow, programs("docker", "curl"))]
 fn a_backup_needs_a_post_and_is_logged() {
     let cluster = Cluster::start(User::current(), 2);

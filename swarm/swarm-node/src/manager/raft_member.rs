@@ -28,6 +28,7 @@ use tokio::{
 };
 
 use super::{
+    catalog_cache::CatalogCache,
     log_throttle::LogThrottle,
     node_requests::NodeRequests,
     state_machine::{MemberContext, ReplicatedState, admit, decode_reply},
@@ -75,6 +76,7 @@ pub(crate) struct ManagerCore {
     pub(super) epoch: Epoch,
     pub(super) outage: Mutex<Outage>,
     pub(crate) duplicates: Duplicates,
+    pub(super) catalog: CatalogCache,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) node_requests: NodeRequests,
     pub(super) log_throttle: LogThrottle,
@@ -156,6 +158,7 @@ impl ManagerCore {
             epoch: config.credentials.epochs.own(),
             outage: Mutex::default(),
             duplicates: Duplicates::default(),
+            catalog: CatalogCache::default(),
             address_book: Mutex::default(),
             node_requests: NodeRequests::default(),
             log_throttle: LogThrottle::default(),

@@ -1,16 +1,17 @@
 //! Lists, invites, labels, promotes and removes nodes.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use swarm_state::{
     Assignment, ClusterId, NodeId, Operation, RequestError, RequestErrorKind, State, TaskId,
-    object::{JoinTokens, Node},
-    spec::NodeRole,
+    object::{Cluster, JoinTokens, Node},
+    spec::{NodeRole, SwarmSpec},
 };
 use tokio::time::timeout;
 
 use super::RawNode;
 use crate::{
+    epoch::Epochs,
     errors::{internal, invalid_argument, not_a_manager, unavailable},
     model::{Id, Peer, Role},
     security::JoinToken,
@@ -40,7 +41,7 @@ impl RawNode {
     pub(crate) async fn invitation(
         &self,
         role: NodeRole,
-    ) -> Result<(ClusterId, JoinToken, Vec<SocketAddr>), RequestError> {
+    ) -> Result<(ClusterId, JoinToken, Vec<SocketAddr>, Arc<Epochs>), RequestError> {
         self.require_manager_role().await?;
         let node = self.require_active()?;
         let token = self.join_token(role)?.parse().map_err(internal)?;
@@ -50,7 +51,7 @@ impl RawNode {
         managers.retain(|addr| *addr != own);
         managers.insert(0, own);
 
-        Ok((node.cluster_id, token, managers))
+        Ok((node.cluster_id, token, managers, node.credentials().epochs))
     }
 
     pub(crate) fn peers(&self) -> Result<Vec<Peer>, RequestError> {
@@ -154,14 +155,38 @@ impl RawNode {
         .await
     }
 
-    pub(crate) async fn rotate_tokens(&self) -> Result<(), RequestError> {
+    pub(crate) async fn replace_authority(&self) -> Result<(), RequestError> {
+        // An intruder knows the tokens too, and could use them to get a certificate from the new authority.
+        self.rotate_tokens(|spec| {
+            spec.ca_config.force_rotate = spec.ca_config.force_rotate.wrapping_add(1);
+        })
+        .await?;
+
+        self.on_worker(|_| self.unowned().wait_for_new_authority())
+            .await?
+    }
+
+    async fn wait_for_new_authority(self) -> Result<(), RequestError> {
+        // If the manager has restarted meanwhile, it may not have replayed the request yet.
+        self.read_barrier().await?;
+
+        let mut log = self.manager()?.watch_raft();
+        while self.read(|state| state.cluster().is_some_and(Cluster::is_rotating_root))? {
+            log.changed().await.map_err(|_| not_a_manager())?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the join tokens, and applies `edit` to the cluster's settings in the same log entry.
+    pub(crate) async fn rotate_tokens(&self, edit: fn(&mut SwarmSpec)) -> Result<(), RequestError> {
         self.require_manager_role().await?;
 
-        self.change_in_turn(async |node| {
+        self.change_in_turn(async move |node| {
             node.read_barrier().await?;
-            let Some(cluster) = node.read(|state| state.cluster().cloned())? else {
+            let Some(mut cluster) = node.read(|state| state.cluster().cloned())? else {
                 return Err(unavailable("this manager has no state yet; try again"));
             };
+            edit(&mut cluster.spec);
 
             let root = &cluster.root_ca.certificate;
             let update = Operation::UpdateCluster {

@@ -4,7 +4,7 @@ use std::{process::Command, time::Duration};
 
 use swarm_node::{
     Cause,
-    unstable::{InitRequest, LocalState},
+    unstable::{InitRequest, LocalState, RestoreMode},
 };
 use swarm_state::{
     NodeId, ServiceId, State, TaskId,
@@ -89,19 +89,19 @@ fn former_managers_are_fenced_by_a_worker() {
     });
     let spec = published_service(1);
     let refused = cluster.try_create_service(1, spec).unwrap_err();
-    assert!(refused.contains("former manager"), "{refused}");
+    assert!(refused.contains("worker"), "{refused}");
     assert_eq!(cluster.shims(3), shims);
 
     cluster.restart_daemon(0);
-    wait_until("they are workers", TIMEOUT, || {
-        (1..3).all(|node| !cluster.nodes[node].handle.local_status().is_manager)
+    wait_until("they are its workers", TIMEOUT, || {
+        (1..3).all(|node| node_state(&cluster, id(&cluster, node)) == NodeState::Ready)
     });
     assert_eq!(cluster.shims(3), shims);
 }
 
 /// Two managers are forced to continue alone, each while the other one is off.
 #[test(slow, namespaces)]
-fn the_later_of_two_forced_clusters_wins() {
+fn two_forced_clusters_keep_their_states_until_one_replaces_the_other() {
     let mut cluster = Cluster::new(2);
     cluster.init();
     cluster.join(1, true);
@@ -129,6 +129,19 @@ fn the_later_of_two_forced_clusters_wins() {
     });
 
     cluster.restart_daemon(0);
+    wait_until("both report the conflict", TIMEOUT, || {
+        (0..2).all(|node| has_finding(&cluster, node, Cause::RecoveryConflict))
+    });
+    cluster.create_network_at(0, "still-working");
+
+    let request = InitRequest {
+        force_new_cluster: true,
+        replace: true,
+        ..InitRequest::default()
+    };
+    cluster
+        .run(1, cluster.nodes[1].handle.init_with(request))
+        .unwrap();
     wait_until("the first one is a worker", TIMEOUT, || {
         !cluster.nodes[0].handle.local_status().is_manager
     });
@@ -137,7 +150,7 @@ fn the_later_of_two_forced_clusters_wins() {
 
 /// Neither restored manager has the address of the other one in its state.
 #[test(slow, namespaces)]
-fn the_worker_follows_the_later_of_two_restores_of_one_backup() {
+fn a_replacement_takes_over_from_another_restore_of_the_same_backup() {
     let mut cluster = Cluster::new(4);
     cluster.init();
     cluster.join(1, false);
@@ -147,23 +160,22 @@ fn the_worker_follows_the_later_of_two_restores_of_one_backup() {
         .unwrap();
     cluster.crash_daemon(0);
 
-    for host in [2, 3] {
+    for (host, mode) in [(2, RestoreMode::Recover), (3, RestoreMode::Replace)] {
         let (handle, backup) = (cluster.nodes[host].handle.clone(), backup.clone());
-        let restored = cluster.run(
-            host,
-            async move { handle.restore(backup, "eth1".into()).await },
-        );
+        let restored = cluster.run(host, async move {
+            handle.restore(backup, "eth1".into(), mode).await
+        });
         restored.unwrap();
 
-        let manager = Some((cluster.nodes[host].addr, 2377).into());
+        let epoch = cluster.read(host, |state| state.cluster().unwrap().epoch);
         wait_until(
             "the worker has an assignment of this manager",
             TIMEOUT,
-            || cluster.nodes[1].handle.assignment().unwrap().epoch.manager == manager,
+            || cluster.nodes[1].handle.assignment().unwrap().epoch == epoch,
         );
     }
-    wait_until("the first one has stopped", TIMEOUT, || {
-        cluster.nodes[2].handle.local_status().state == LocalState::Error
+    wait_until("the first one has given way", TIMEOUT, || {
+        has_finding(&cluster, 2, Cause::FormerManager)
     });
 }
 

@@ -355,6 +355,7 @@ impl Session {
                 LeaderMessage::Heartbeat => {
                     self.managers.credentials().epochs.note_leader_message()
                 }
+                LeaderMessage::Catalog(update) => self.cluster.catalog.update(update),
                 LeaderMessage::Redirect { leader } => {
                     self.record_failure(manager, SessionFailure::NotLeader);
                     return WorkerInput::Redirected(leader);
@@ -389,6 +390,9 @@ impl Session {
             .clone()
             .serve(messages.clone(), inboxes.responses);
         self.spawn_until(end, "leader requests", requests);
+
+        let catalog = self.cluster.catalog.clone().follow(messages.clone());
+        self.spawn_until(end, "catalog requests", catalog);
 
         let findings = send_findings(self.diagnostics.findings.subscribe(), messages.clone());
         self.spawn_until(end, "finding reports", findings);

@@ -14,7 +14,8 @@ use overlay_linux::{mount, netns::NetNs};
 use swarm_node::store::{Batch, Store, private_prefix};
 use swarm_node::{
     AttachOptions, Attachment, ClusterOptions, Error, ErrorKind, Event, Events, Id, LeaveOptions,
-    NetworkOptions, Node, Role, Service, ServiceOptions, Ticket, Workload, diagnosis::TraceRequest,
+    NetworkOptions, Node, RecoveryOptions, Role, Service, ServiceOptions, Ticket, Workload,
+    diagnosis::TraceRequest,
 };
 use test_harness::{require_tun, scaled, wait_until};
 use tokio::runtime::Runtime;
@@ -289,7 +290,8 @@ pub(super) async fn feed_proxy(mut events: Events, set_backend: impl Fn(&Workloa
 
 pub(super) async fn restore(data_dir: &Path, backup: Vec<u8>) -> Result<Node, Error> {
     let node = Node::builder(data_dir).start().await?;
-    node.cluster().restore(backup).await?;
+    let options = RecoveryOptions::default();
+    node.cluster().restore(backup, options).await?;
     Ok(node)
 }
 
@@ -300,5 +302,5 @@ pub(super) async fn invite(node: &Node) -> Result<Ticket, Error> {
 
 pub(super) async fn expel(node: &Node, peer: Id) -> Result<(), Error> {
     node.cluster().rotate_tickets().await?;
-    node.remove_peer(peer).await
+    node.cluster().remove_peer(peer).await
 }

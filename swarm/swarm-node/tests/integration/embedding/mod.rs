@@ -7,6 +7,7 @@ mod host_errors;
 mod life;
 mod logs;
 mod objects;
+mod recovery;
 mod second_day;
 mod store;
 mod wording;
@@ -68,7 +69,7 @@ impl Machine {
 
     fn join(&self, manager: &Node, role: Role) -> Node {
         let node = self.start();
-        self.run(async { node.join(&manager.ticket(role).await?).await })
+        self.run(async { node.join(&manager.cluster().ticket(role).await?).await })
             .unwrap();
         node
     }

@@ -7,7 +7,8 @@ use std::{
 
 use overlay_lab::Lab;
 use swarm_node::{
-    Error, ErrorKind, Event, Id, LeaveOptions, NetworkOptions, Node, Role, State, store::Watch,
+    Error, ErrorKind, Event, Id, LeaveOptions, NetworkOptions, Node, RecoveryOptions, Role, State,
+    store::Watch,
 };
 use test_harness::{scaled, wait_until};
 use tokio::time::timeout;
@@ -46,6 +47,7 @@ fn removed_hosts_stay_out_and_old_tickets_are_rejected() {
     retry(|| second.run(manager.cluster().remove_label(id(&node), "zone")));
     assert!(
         manager
+            .cluster()
             .peers()
             .unwrap()
             .iter()
@@ -77,9 +79,11 @@ fn removed_hosts_stay_out_and_old_tickets_are_rejected() {
     // The founder is removed while it is off, so it comes back as a manager whose program calls `init`.
     let founder_id = id(&founder);
     first.run(founder.shutdown());
-    retry(|| second.run(manager.set_role(founder_id, Role::Worker)));
+    retry(|| second.run(manager.cluster().set_role(founder_id, Role::Worker)));
     wait_until("it is removed", TIMEOUT, || {
-        second.run(manager.remove_peer(founder_id)).is_ok()
+        second
+            .run(manager.cluster().remove_peer(founder_id))
+            .is_ok()
     });
     let founder = first.start();
     wait_until("it knows", TIMEOUT, || {
@@ -99,7 +103,14 @@ fn a_fixed_address_leaves_a_host_that_is_cut_off_and_a_drain_waits_for_one_that_
     let manager = first.manager();
     let worker = second.join(&manager, Role::Worker);
     let peer = id(&worker);
-    let is_down = || manager.peers().unwrap().iter().any(|peer| !peer.is_up);
+    let is_down = || {
+        manager
+            .cluster()
+            .peers()
+            .unwrap()
+            .iter()
+            .any(|peer| !peer.is_up)
+    };
 
     first.run(manager.expose("app")).unwrap();
     first.run(guide::clean_up(&manager, |_| false)).unwrap();
@@ -183,7 +194,7 @@ fn programs_restart_without_a_leader_and_a_watch_follows_a_forced_cluster_and_a_
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|number| Machine::new(&mut lab, number));
     let manager = first.run(guide::start(&first.data_dir(), None)).unwrap();
     let service = first.run(guide::declare(&manager)).unwrap();
-    let ticket = first.run(manager.ticket(Role::Worker)).unwrap();
+    let ticket = first.run(manager.cluster().ticket(Role::Worker)).unwrap();
     let worker = second.join(&manager, Role::Worker);
     second.run(guide::declare(&worker)).unwrap();
     first.run(manager.store().put("job", "saved")).unwrap();
@@ -196,7 +207,7 @@ fn programs_restart_without_a_leader_and_a_watch_follows_a_forced_cluster_and_a_
     let worker = second
         .run(guide::start(&second.data_dir(), Some(&ticket)))
         .unwrap();
-    first.run(manager.ticket(Role::Worker)).unwrap();
+    first.run(manager.cluster().ticket(Role::Worker)).unwrap();
     assert_eq!(first.run(guide::declare(&manager)).unwrap(), service);
     assert_eq!(second.run(guide::declare(&worker)).unwrap(), service);
     let (network, ports) = first.run(async {
@@ -209,15 +220,33 @@ fn programs_restart_without_a_leader_and_a_watch_follows_a_forced_cluster_and_a_
 
     let mut watch = worker.store().watch("");
     assert_eq!(
-        kind(second.run(worker.cluster().force_new_cluster())),
+        kind(
+            second.run(
+                worker
+                    .cluster()
+                    .force_new_cluster(RecoveryOptions::default())
+            )
+        ),
         ErrorKind::NotManager
     );
-    first.run(manager.cluster().force_new_cluster()).unwrap();
+    first
+        .run(
+            manager
+                .cluster()
+                .force_new_cluster(RecoveryOptions::default()),
+        )
+        .unwrap();
     retry(|| first.run(manager.store().put("later", "")));
     retry(|| first.run(manager.store().put("job", "forced")));
     second.run(until_job_is(&mut watch, "forced"));
     assert_eq!(
-        kind(first.run(manager.cluster().restore(backup.clone()))),
+        kind(
+            first.run(
+                manager
+                    .cluster()
+                    .restore(backup.clone(), RecoveryOptions::default())
+            )
+        ),
         ErrorKind::InOtherCluster
     );
 
@@ -228,7 +257,14 @@ fn programs_restart_without_a_leader_and_a_watch_follows_a_forced_cluster_and_a_
     assert_eq!(second.run(guide::declare(&worker)).unwrap(), service);
 
     assert_eq!(
-        kind(fourth.run(fourth.start().cluster().force_new_cluster())),
+        kind(
+            fourth.run(
+                fourth
+                    .start()
+                    .cluster()
+                    .force_new_cluster(RecoveryOptions::default())
+            )
+        ),
         ErrorKind::NotInCluster
     );
     let manager = fourth
@@ -296,7 +332,7 @@ async fn until_job_is(watch: &mut Watch, value: &str) {
 }
 
 #[track_caller]
-fn retry<T>(mut call: impl FnMut() -> Result<T, Error>) -> T {
+pub(super) fn retry<T>(mut call: impl FnMut() -> Result<T, Error>) -> T {
     let mut result = None;
     wait_until("the call has a final result", TIMEOUT, || {
         !result
@@ -308,10 +344,10 @@ fn retry<T>(mut call: impl FnMut() -> Result<T, Error>) -> T {
 }
 
 #[track_caller]
-fn kind<T>(result: Result<T, Error>) -> ErrorKind {
+pub(super) fn kind<T>(result: Result<T, Error>) -> ErrorKind {
     result.map(drop).unwrap_err().kind()
 }
 
-fn id(node: &Node) -> Id {
+pub(super) fn id(node: &Node) -> Id {
     node.status().id.unwrap()
 }
