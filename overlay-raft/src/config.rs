@@ -9,7 +9,8 @@ use crate::{MAX_CONTEXT_LEN, MemberId, ResumeError};
 /// ```
 /// use overlay_raft::{Config, MemberId};
 ///
-/// let config = Config { snapshot_every: 1000, ..Config::new(MemberId::new(1)?) };
+/// let mut config = Config::new(MemberId::new(1)?);
+/// config.snapshot_every = 1000;
 /// assert_eq!(config.election_ticks, 10);
 /// # Ok::<(), overlay_raft::MemberIdError>(())
 /// ```
@@ -17,6 +18,10 @@ use crate::{MAX_CONTEXT_LEN, MemberId, ResumeError};
 pub struct Config {
     /// The id of this member.
     pub id: MemberId,
+    /// The existing cluster that this member belongs to, from [`Status::cluster`](crate::Status::cluster).
+    /// If it is set, the member does not start from another cluster's log, join another cluster or
+    /// found a new one. Set it if several of your clusters use the same member ids.
+    pub cluster: Option<u64>,
     /// Overrides the context recorded for this member in the log, for example because its address
     /// has changed. Other members switch to it when they receive a request from this one. At most
     /// [`MAX_CONTEXT_LEN`] bytes.
@@ -64,6 +69,7 @@ impl Config {
     pub fn new(id: MemberId) -> Self {
         Self {
             id,
+            cluster: None,
             context: None,
             tick: Duration::from_millis(100),
             election_ticks: 10,

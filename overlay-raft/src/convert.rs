@@ -112,8 +112,9 @@ pub(crate) fn hard_state_to_engine(hard: &HardState) -> eraftpb::HardState {
     }
 }
 
-pub(crate) fn hard_state_from_engine(raft: &eraftpb::HardState) -> HardState {
+pub(crate) fn hard_state_from_engine(member: MemberId, raft: &eraftpb::HardState) -> HardState {
     HardState {
+        member,
         term: raft.term,
         vote: MemberId::from_engine(raft.vote),
         commit: raft.commit,

@@ -89,6 +89,11 @@ pub enum ProposeError {
     /// committed. For a read, no majority confirmed it in time.
     #[error("no result in time; a proposal may still be committed")]
     Timeout,
+    /// No leader contacted this member after it had asked to join. The join can be repeated.
+    #[error(
+        "no leader answered the request to join; check that the cluster is up, that both addresses and the peer's id are right, that the TLS and cluster settings match, and that this member's id is new"
+    )]
+    JoinUnanswered,
     /// This member has stopped. A pending proposal may still be committed.
     #[error("this member has stopped")]
     Stopped,
@@ -140,6 +145,27 @@ pub enum ProposeError {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ResumeError {
+    /// The log was written by another member. It may lack entries that this one has acknowledged,
+    /// so voting with it could lose committed commands.
+    #[error(
+        "the log belongs to member {found}, not to member {expected}; check the id and the directory. If this member's own log is lost, remove it from the cluster, and add it again with an empty log and a new id"
+    )]
+    OtherMember {
+        /// The member that was to start.
+        expected: MemberId,
+        /// The owner of the log.
+        found: MemberId,
+    },
+    /// The log is not from the cluster in [`Config::cluster`](crate::Config::cluster).
+    #[error(
+        "the log belongs to cluster {found}, but this member is configured for cluster {expected}"
+    )]
+    OtherCluster {
+        /// The configured cluster.
+        expected: u64,
+        /// The cluster of the log.
+        found: u64,
+    },
     /// Entries, snapshot and hard state contradict each other.
     #[error("the stored log is inconsistent: {reason}")]
     Inconsistent {

@@ -57,6 +57,8 @@ pub mod tokio;
 mod trace;
 mod wire;
 
+#[doc(no_inline)]
+pub use bytes::Bytes;
 pub use config::Config;
 pub use consensus::{Consensus, Health};
 pub use error::{DecodeError, InputError, ProposeError, ResumeError};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::MemberId;
+use crate::{MemberId, ResumeError};
 
 /// A log entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -121,9 +121,11 @@ pub struct Snapshot {
 }
 
 /// Raft's hard state: the part of the persistent state that is not in the log.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct HardState {
+    /// The member that the log belongs to. No other member can start from it.
+    pub member: MemberId,
     /// The latest known term.
     pub term: u64,
     /// The candidate that this member voted for in that term.
@@ -133,9 +135,9 @@ pub struct HardState {
 }
 
 /// Everything that a member keeps in its [`LogStore`](crate::LogStore).
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PersistentState {
-    /// Term, vote and commit index.
+    /// Owner, term, vote and commit index.
     pub hard_state: HardState,
     /// The latest snapshot; `None` before the leader has sent the first one to a new member.
     pub snapshot: Option<Snapshot>,
@@ -144,6 +146,21 @@ pub struct PersistentState {
 }
 
 impl PersistentState {
+    /// Creates the state for a member that will join a cluster.
+    #[must_use]
+    pub const fn empty(id: MemberId) -> Self {
+        Self {
+            hard_state: HardState {
+                member: id,
+                term: 0,
+                vote: None,
+                commit: 0,
+            },
+            snapshot: None,
+            entries: Vec::new(),
+        }
+    }
+
     /// Creates the state for the first member of a new cluster. `data` is the serialised initial
     /// state, and `cluster` is a random number that identifies the cluster.
     #[must_use]
@@ -162,6 +179,7 @@ impl PersistentState {
             data,
         };
         let hard_state = HardState {
+            member: id,
             term: 1,
             vote: None,
             commit: 1,
@@ -172,6 +190,29 @@ impl PersistentState {
             snapshot: Some(snapshot),
             entries: Vec::new(),
         }
+    }
+
+    /// Checks that this is the log of `member`, and of `cluster` if both sides know theirs.
+    pub(crate) fn check_owner(
+        &self,
+        member: MemberId,
+        cluster: Option<u64>,
+    ) -> Result<(), ResumeError> {
+        if self.hard_state.member != member {
+            return Err(ResumeError::OtherMember {
+                expected: member,
+                found: self.hard_state.member,
+            });
+        }
+
+        if let Some(expected) = cluster
+            && let Some(snapshot) = &self.snapshot
+            && snapshot.membership.cluster != expected
+        {
+            let found = snapshot.membership.cluster;
+            return Err(ResumeError::OtherCluster { expected, found });
+        }
+        Ok(())
     }
 }
 

@@ -283,6 +283,8 @@ pub enum Role {
 pub struct Status {
     /// This member.
     pub id: MemberId,
+    /// The random id that the cluster got at bootstrap, or `None` until a new member has learned it.
+    pub cluster: Option<u64>,
     /// The current term.
     pub term: u64,
     /// The role of this member.

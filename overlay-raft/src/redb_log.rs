@@ -306,15 +306,22 @@ fn save_entries(
 
 fn encode_hard_state(hard_state: &HardState) -> Vec<u8> {
     let vote = hard_state.vote.map_or(0, MemberId::get);
-    [hard_state.term, vote, hard_state.commit]
-        .map(u64::to_be_bytes)
-        .concat()
+    [
+        hard_state.member.get(),
+        hard_state.term,
+        vote,
+        hard_state.commit,
+    ]
+    .map(u64::to_be_bytes)
+    .concat()
 }
 
 fn decode_hard_state(mut stored: Bytes) -> Result<HardState, DecodeError> {
+    let member = stored.take_member()?;
     let term = stored.take_index()?;
     let vote = MemberId::from_engine(stored.take_u64()?);
     Ok(HardState {
+        member,
         term,
         vote,
         commit: stored.take_index()?,
@@ -373,7 +380,7 @@ const FORMAT_KEY: &str = "format";
 const HARD_STATE: &str = "hard";
 const SNAPSHOT: &str = "snapshot";
 /// The format of the values in both tables.
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
 /// Kept small because the log is only read at startup.
 const CACHE_BYTES: usize = 4 << 20;
 
@@ -448,6 +455,7 @@ mod tests {
                 payload: Payload::Command(command.clone().into()),
             };
             let hard_state = HardState {
+                member: MemberId::new(2).unwrap(),
                 term: 7,
                 vote: None,
                 commit: index,
@@ -502,6 +510,7 @@ mod tests {
     fn a_log_can_be_opened_again() {
         let dir = tempfile::tempdir().unwrap();
         let hard_state = HardState {
+            member: MemberId::new(2).unwrap(),
             term: 7,
             vote: MemberId::from_engine(3),
             commit: 0,
@@ -520,7 +529,7 @@ mod tests {
             state,
             PersistentState {
                 hard_state,
-                ..PersistentState::default()
+                ..PersistentState::empty(hard_state.member)
             }
         );
     }

@@ -7,7 +7,7 @@ use crate::log::{
     PersistentState, Snapshot,
 };
 use crate::output::{Persist, PersistId};
-use crate::{ApplyError, LogStore, MemberId, RestoreError, StateMachine, StoreError};
+use crate::{ApplyError, LogStore, MemberId, RestoreError, ResumeError, StateMachine, StoreError};
 
 /// Turns a surviving member into the only member of its cluster.
 ///
@@ -45,6 +45,12 @@ pub enum SoleMemberError {
     /// The state machine could not apply a logged command.
     #[error(transparent)]
     Apply(#[from] ApplyError),
+    /// The log belongs to another member.
+    #[error(transparent)]
+    Resume(#[from] ResumeError),
+    /// Restoring would overwrite a log, which may be newer than the snapshot.
+    #[error("the store already contains a log; move it aside, or restore into another store")]
+    NotEmpty,
     /// There is no log, or this member has not received the state of the cluster yet.
     #[error("the log of this member does not contain the state of the cluster")]
     NoState,
@@ -73,7 +79,15 @@ impl SoleMember {
         store: &mut impl LogStore,
         state_machine: impl StateMachine,
     ) -> Result<(), SoleMemberError> {
+        if store
+            .load()?
+            .is_some_and(|stored| stored.snapshot.is_some())
+        {
+            return Err(SoleMemberError::NotEmpty);
+        }
+
         let hard_state = HardState {
+            member: self.id,
             term: snapshot.term,
             vote: None,
             commit: snapshot.index,
@@ -105,6 +119,7 @@ impl SoleMember {
         state_machine: impl StateMachine,
     ) -> Result<(), SoleMemberError> {
         let state = store.load()?.ok_or(SoleMemberError::NoState)?;
+        state.check_owner(self.id, None)?;
         store.save(&[self.first_write(state, state_machine)?])?;
         Ok(())
     }

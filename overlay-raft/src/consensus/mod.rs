@@ -156,7 +156,7 @@ impl fmt::Debug for Consensus {
 
 impl Consensus {
     /// Starts a member from its persistent state. Pass [`PersistentState::bootstrap`] to found a
-    /// cluster, [`PersistentState::default`] for a member that will join one, or the contents of
+    /// cluster, [`PersistentState::empty`] for a member that will join one, or the contents of
     /// the [`LogStore`](crate::LogStore) after a restart.
     ///
     /// The first outputs restore the state machine. A cluster's only voter campaigns immediately.
@@ -164,13 +164,14 @@ impl Consensus {
     ///
     /// # Errors
     ///
-    /// The state is inconsistent or the configuration is invalid.
+    /// The state is inconsistent or belongs to another member or cluster, or the configuration is invalid.
     pub fn new(
         config: Config,
         state: PersistentState,
         now: Instant,
         seed: u64,
     ) -> Result<Self, ResumeError> {
+        state.check_owner(config.id, config.cluster)?;
         let hard_state = state.hard_state;
         let snapshot = state.snapshot.clone();
         let applied = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
@@ -191,9 +192,12 @@ impl Consensus {
             remote_reads: RemoteReads::default(),
             outbox: Outbox::new(mix(seed ^ mix(config.id.get()))),
             inbox: Inbox::default(),
+            membership: Members {
+                cluster: config.cluster.unwrap_or(0),
+                ..Members::default()
+            },
             config,
             engine,
-            membership: Members::default(),
             applied,
             applied_bytes: 0,
             hard_state,
@@ -402,6 +406,7 @@ impl Consensus {
 
         Status {
             id: self.config.id,
+            cluster: Some(self.membership.cluster).filter(|cluster| *cluster != 0),
             term: self.engine.raft.term,
             role: self.role(),
             leader,

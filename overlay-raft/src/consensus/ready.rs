@@ -137,7 +137,7 @@ impl Consensus {
         // wait.
         let mut must_persist = false;
         if let Some(hard_state) = ready.hs() {
-            let hard_state = hard_state_from_engine(hard_state);
+            let hard_state = hard_state_from_engine(self.config.id, hard_state);
             debug_assert!(
                 may_follow(&self.hard_state, &hard_state),
                 "{hard_state:?} revokes {:?}",

@@ -23,6 +23,11 @@ mod tcp;
 #[cfg(feature = "tls")]
 mod tls;
 
+#[cfg(feature = "tcp")]
+#[doc(no_inline)]
+pub use ::tokio::net::TcpListener;
+#[doc(no_inline)]
+pub use ::tokio::sync::{mpsc, watch};
 pub use raft::Raft;
 pub use request::{Applied, FatalError};
 #[cfg(feature = "redb")]

@@ -8,13 +8,16 @@ use ::tokio::time::timeout;
 use bytes::Bytes;
 
 use super::request::{Applied, FatalError, Reply, Request, Shared, lock};
-use crate::output::{Input, Stats, Status};
+use crate::output::{Input, Role, Stats, Status};
 use crate::{
     Health, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, MemberId, ProposeError, Snapshot,
     StateMachine,
 };
 
-/// A cloneable handle to a running member. The member stops when the last handle is dropped.
+/// A cloneable handle to a running member.
+///
+/// Call [`shutdown`](Self::shutdown) to stop the member. It also stops when the last handle is
+/// dropped, but a running transport holds one.
 ///
 /// ```
 /// use overlay_raft::{MemberId, ProposeError, StateMachine, tokio::Raft};
@@ -75,10 +78,10 @@ impl<S: StateMachine> Raft<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the context is too large or this member has stopped. `Timeout` means that no leader
-    /// made contact within [`Config::proposal_timeout`](crate::Config::proposal_timeout); check
-    /// both contexts and the id of `peer`, and make sure that this member's id has not been used
-    /// before.
+    /// Fails if the context is too large, or if this member stops or is removed. `JoinUnanswered`
+    /// means that no leader made contact within
+    /// [`Config::proposal_timeout`](crate::Config::proposal_timeout). You can then join again, also
+    /// with a corrected context or after a restart.
     pub async fn join(
         &self,
         context: Vec<u8>,
@@ -103,16 +106,17 @@ impl<S: StateMachine> Raft<S> {
         };
         timeout(self.proposal_timeout, ask)
             .await
-            .map_err(|_| ProposeError::Timeout)?;
+            .map_err(|_| ProposeError::JoinUnanswered)?;
 
         // Catching up can take arbitrarily long, so this wait has no timeout.
-        match status
-            .wait_for(|status| status.voters.contains(&status.id))
+        let status = status
+            .wait_for(|status| status.voters.contains(&status.id) || status.role == Role::Removed)
             .await
-        {
-            Ok(_) => Ok(()),
-            Err(_) => Err(ProposeError::Stopped),
+            .map_err(|_| ProposeError::Stopped)?;
+        if status.role == Role::Removed {
+            return Err(ProposeError::MemberRemoved { id: status.id });
         }
+        Ok(())
     }
 
     /// Queues a message from another member. Invalid messages are counted and ignored, and messages

@@ -13,8 +13,8 @@ use super::request::{LOG_LOST, Shared};
 use super::spans::in_current_span;
 use crate::output::{Persist, PersistId, Status, Transmit};
 use crate::{
-    Config, Consensus, LogStore, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, PersistentState, RestoreError,
-    ResumeError, StateMachine, StoreError,
+    Config, Consensus, LogStore, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, Payload, PersistentState,
+    RestoreError, ResumeError, StateMachine, StoreError,
 };
 
 /// How a member starts.
@@ -30,7 +30,8 @@ pub enum Start {
         context: Vec<u8>,
     },
     /// Start as a new member that will [join](Raft::join) or be [added](Raft::add_member). The
-    /// store must be empty, and the id must not have been used before.
+    /// id must not have been used before. The store must be empty, or hold a join that did not
+    /// complete, which then continues.
     Join,
     /// Resume from the stored state after a restart.
     Resume,
@@ -43,7 +44,7 @@ pub enum StartError {
     /// The log cannot be opened or read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The stored state or the configuration is invalid.
+    /// The stored state is invalid or not this member's, or the configuration is invalid.
     #[error(transparent)]
     Resume(#[from] ResumeError),
     /// The state machine rejected the stored snapshot.
@@ -171,11 +172,22 @@ fn initial_state<S: StateMachine>(
     start: Start,
     state_machine: &S,
 ) -> Result<PersistentState, StartError> {
-    let state = match (start, store.load()?) {
+    // A log without a snapshot is what a failed join leaves behind. Its owner has never voted or
+    // acknowledged anything, so the store counts as empty for any other purpose.
+    let is_bootstrap = matches!(start, Start::Bootstrap { .. });
+    let stored = store.load()?.filter(|stored| {
+        stored.snapshot.is_some() || (stored.hard_state.member == config.id && !is_bootstrap)
+    });
+    if let Some(stored) = &stored {
+        stored.check_owner(config.id, config.cluster)?;
+    }
+
+    let state = match (start, stored) {
         (Start::Resume, Some(stored)) => return Ok(stored),
         (Start::Resume, None) => return Err(StartError::LogLost),
+        (Start::Join, Some(stored)) if !has_joined(&stored) => return Ok(stored),
         (Start::Bootstrap { .. } | Start::Join, Some(_)) => return Err(StartError::NotEmpty),
-        (Start::Join, None) => PersistentState::default(),
+        (Start::Join, None) => PersistentState::empty(config.id),
         (Start::Bootstrap { context }, None) => {
             let data = Bytes::from(state_machine.snapshot());
             check_len("the context", context.len(), MAX_CONTEXT_LEN)?;
@@ -183,6 +195,7 @@ fn initial_state<S: StateMachine>(
             PersistentState::bootstrap(config.id, context, data, random(config))
         }
     };
+    state.check_owner(config.id, config.cluster)?;
 
     // Save even a joining member's empty state, or a restart would mistake it for a lost log.
     store.save(&[Persist {
@@ -193,6 +206,19 @@ fn initial_state<S: StateMachine>(
         entries: Vec::new(),
     }])?;
     Ok(state)
+}
+
+/// Whether the owner of this log knows that it has become a voter.
+fn has_joined(state: &PersistentState) -> bool {
+    let Some(snapshot) = &state.snapshot else {
+        return false;
+    };
+
+    let id = state.hard_state.member;
+    let is_promoted = state.entries.iter().any(|entry| {
+        entry.index <= state.hard_state.commit && entry.payload == Payload::Promotion(id)
+    });
+    is_promoted || !snapshot.membership.learners.contains(&id)
 }
 
 /// Returns a random number, relying on every `RandomState` being keyed differently.

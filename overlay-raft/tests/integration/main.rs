@@ -23,4 +23,5 @@ mod hostile;
 mod pair;
 mod sim;
 mod stale_read;
+mod start;
 mod tcp;

@@ -28,7 +28,7 @@ impl Pair {
         };
         let members = vec![
             Consensus::new(config(1), first, now, seed).unwrap(),
-            Consensus::new(config(2), PersistentState::default(), now, seed ^ 1).unwrap(),
+            Consensus::new(config(2), PersistentState::empty(id(2)), now, seed ^ 1).unwrap(),
         ];
         let mut pair = Self {
             now,

@@ -121,8 +121,8 @@ impl Cluster {
             ],
             members: vec![
                 member(1, first),
-                member(2, PersistentState::default()),
-                member(3, PersistentState::default()),
+                member(2, PersistentState::empty(id(2))),
+                member(3, PersistentState::empty(id(3))),
             ],
             links: Default::default(),
             late_read_index: None,

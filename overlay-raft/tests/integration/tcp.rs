@@ -183,7 +183,7 @@ fn context(listener: &TcpListener) -> Vec<u8> {
 }
 
 #[derive(Default)]
-struct Lines(Vec<String>);
+pub struct Lines(Vec<String>);
 
 impl StateMachine for Lines {
     fn apply(&mut self, _index: u64, command: &[u8]) -> Result<Vec<u8>, ApplyError> {

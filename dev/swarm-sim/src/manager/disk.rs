@@ -46,7 +46,7 @@ impl ManagerDisk {
     }
 
     pub(crate) fn new_manager(member: MemberId) -> Self {
-        Self::new(member, PersistentState::default())
+        Self::new(member, PersistentState::empty(member))
     }
 
     /// Rewrites the log, so that this manager is the only member of its group.

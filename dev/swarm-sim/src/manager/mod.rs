@@ -132,7 +132,12 @@ impl Manager {
         now: Instant,
         seed: u64,
     ) -> Self {
-        let saved = disk.log.load().ok().flatten().unwrap_or_default();
+        let saved = disk
+            .log
+            .load()
+            .ok()
+            .flatten()
+            .expect("a disk is created with a log");
         let raft_config = overlay_raft::Config {
             snapshot_every: config.snapshot_every,
             keep_entries: 10,

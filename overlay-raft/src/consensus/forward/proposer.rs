@@ -74,7 +74,11 @@ impl Consensus {
     /// Proposes adding a member that has asked to join. The request is repeated until it succeeds,
     /// so duplicates are ignored.
     pub(crate) fn handle_join(&mut self, id: MemberId, context: Vec<u8>) {
-        let is_known = self.membership.members.contains_key(&id);
+        // A join may have failed because of a wrong address, so a learner can correct its context.
+        // A voter cannot, or a newcomer that was given the same id would cut it off.
+        let is_learner = self.membership.learners.contains(&id);
+        let known_context = self.membership.members.get(&id);
+        let is_known = known_context.is_some_and(|known| !is_learner || *known == context);
         let proposal = Proposal::Change(MemberChange::Add { id, context });
 
         let pending = self.outbox.unsent.values().chain(self.outbox.sent.values());

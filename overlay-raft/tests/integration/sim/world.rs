@@ -161,7 +161,7 @@ impl World {
                     1,
                 )
             } else {
-                PersistentState::default()
+                PersistentState::empty(id(member))
             };
             world.nodes.push(Node {
                 consensus: None,
@@ -581,7 +581,11 @@ impl World {
             return;
         }
         node.replica = Replica::default();
-        let state = node.disk.load().unwrap().unwrap_or_default();
+        let state = node
+            .disk
+            .load()
+            .unwrap()
+            .unwrap_or(PersistentState::empty(id(member)));
         let config = Config {
             snapshot_every: 25,
             keep_entries: 5,
