@@ -37,6 +37,9 @@ pub enum IpamError {
         prefix: IpNet,
         purpose: SpecialPurpose,
     },
+    /// The subnets of a pool would have no address besides the gateway.
+    #[error("/{subnet_len} subnets of pool {base} have no room for hosts; use a shorter prefix")]
+    SubnetLength { base: IpNet, subnet_len: u8 },
     /// No pool has a free subnet of that length. The next quarantine expires at `free_at_ms`.
     #[error(
         "no {ip_version} pool has a free subnet{} ({in_use} in use, {quarantined} in quarantine)",

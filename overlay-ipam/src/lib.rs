@@ -55,6 +55,8 @@ mod usage;
 pub use command::{AddressRequest, Command, SubnetRequest};
 pub use config::{Config, IpVersion, PoolSpec, QuarantineTimes};
 pub use error::{IpamError, RestoreError};
+#[doc(no_inline)]
+pub use ipnet::IpNet;
 pub use key::{NetworkKey, OwnerKey};
 pub use owner::Owner;
 pub use pool::addr_pool::{AddrPool, AddressKind};

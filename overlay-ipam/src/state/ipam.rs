@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use crate::{
     AddressKind, AddressRequest, Command, Config, IpVersion, IpamError, Lease, NetworkKey, Owner,
-    OwnerKey, Quarantine, QuarantineClock, Reply, SpecialPurpose, SubnetPool,
+    OwnerKey, PoolSpec, Quarantine, QuarantineClock, Reply, SpecialPurpose, SubnetPool,
     quarantine::QuarantineQueue,
     state::{
         acks::Acks,
@@ -38,6 +38,8 @@ use crate::{
 pub struct Ipam {
     pub(crate) config: Config,
     pub(crate) clock: QuarantineClock,
+    /// The latest timestamp, while timestamps lag far behind `clock`.
+    pub(crate) lagging_ms: Option<u64>,
     /// Generation of the last lease.
     pub(crate) generation: u64,
     /// The sequence number of the last release.
@@ -62,10 +64,11 @@ impl Ipam {
     ///
     /// # Errors
     ///
-    /// A pool contains [special-purpose](crate::SpecialPurpose) addresses.
+    /// A pool contains [special-purpose](crate::SpecialPurpose) addresses, or its subnets would have
+    /// no address besides the gateway.
     pub fn new(config: Config) -> Result<Self, IpamError> {
         for pool in &config.pools {
-            check_purpose(pool.base)?;
+            check_pool(pool)?;
         }
         Ok(Self::with_valid_config(config))
     }
@@ -75,6 +78,7 @@ impl Ipam {
             subnet_pool: SubnetPool::new(&config.pools),
             config,
             clock: QuarantineClock::default(),
+            lagging_ms: None,
             generation: 0,
             release_seq: 0,
             network_ids: BTreeMap::new(),
@@ -88,16 +92,14 @@ impl Ipam {
         }
     }
 
-    /// Applies a command atomically. `at_ms` is the proposer's timestamp; the internal clock never
-    /// moves backwards, even if it is older than a previous one.
+    /// Applies a command atomically. `at_ms` is the proposer's timestamp; [`time_at`](Self::time_at)
+    /// says what happens if it is wrong.
     ///
     /// # Errors
     ///
     /// Returns why the command was rejected, suggesting a free address or subnet where possible.
     pub fn apply(&mut self, at_ms: u64, command: &Command) -> Result<Reply, IpamError> {
-        // A new leader's clock may be behind, but the quarantine queues only stay sorted if time
-        // never moves backwards.
-        self.clock.now_ms = self.clock.now_ms.max(at_ms);
+        self.advance_clock(at_ms);
 
         // Subnet quarantines end here. Those of addresses end lazily, when their network next
         // allocates, so that a command does not have to visit every network.
@@ -183,10 +185,7 @@ impl Ipam {
     ///
     /// Returns the error that [`apply`](Self::apply) would return.
     pub fn check(&self, at_ms: u64, command: &Command) -> Result<(), IpamError> {
-        let clock = QuarantineClock {
-            now_ms: self.clock.now_ms.max(at_ms),
-            ..self.clock
-        };
+        let clock = self.clock_at(at_ms);
 
         match command {
             Command::CreateNetwork { network, subnets } => {
@@ -342,6 +341,15 @@ impl PartialEq for Ipam {
 }
 
 impl Eq for Ipam {}
+
+pub(crate) fn check_pool(pool: &PoolSpec) -> Result<(), IpamError> {
+    let PoolSpec { base, subnet_len } = *pool;
+    check_purpose(base)?;
+    if subnet_len >= base.max_prefix_len() {
+        return Err(IpamError::SubnetLength { base, subnet_len });
+    }
+    Ok(())
+}
 
 pub(crate) fn check_purpose(prefix: IpNet) -> Result<(), IpamError> {
     match SpecialPurpose::of(prefix) {

@@ -32,6 +32,7 @@ mod release;
 mod serialize;
 mod snapshot;
 mod subnet_state;
+mod time;
 
 pub use self::audit::AuditError;
 pub use self::explain::{AddressState, Explanation};

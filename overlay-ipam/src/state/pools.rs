@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use ipnet::IpNet;
 
 use crate::{
-    Command, IpVersion, Ipam, IpamError, OwnerKey, PoolSpec, QuarantineClock, addr_bits,
-    state::ipam::check_purpose,
+    Command, IpVersion, Ipam, IpamError, OwnerKey, PoolSpec, addr_bits, state::ipam::check_pool,
 };
 
 impl Ipam {
@@ -19,10 +18,7 @@ impl Ipam {
         prefix_len: Option<u8>,
         avoid: &[IpNet],
     ) -> Option<IpNet> {
-        let clock = QuarantineClock {
-            now_ms: self.clock.now_ms.max(at_ms),
-            ..self.clock
-        };
+        let clock = self.clock_at(at_ms);
         self.subnet_pool_at(clock)
             .find_free(Some(ip_version), prefix_len, avoid)
     }
@@ -46,7 +42,7 @@ impl Ipam {
                     return Ok(pools);
                 }
 
-                check_purpose(pool.base)?;
+                check_pool(&pool)?;
                 if let Some(other) = pools
                     .iter()
                     .find(|other| addr_bits::overlap(other.base, pool.base))

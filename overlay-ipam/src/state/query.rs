@@ -107,13 +107,10 @@ impl Ipam {
             .collect()
     }
 
-    /// The usage of each subnet of a network by kind of owner, at `at_ms` or the time of the last
-    /// command, whichever is later. Takes time linear in the number of leases.
+    /// The usage of each subnet of a network by kind of owner, as a command at `at_ms` would
+    /// find it. Takes time linear in the number of leases.
     pub fn usage_by_owner(&self, network: &NetworkKey, at_ms: u64) -> Vec<UsageByOwner> {
-        let clock = QuarantineClock {
-            now_ms: self.clock.now_ms.max(at_ms),
-            ..self.clock
-        };
+        let clock = self.clock_at(at_ms);
         self.subnet_states(network)
             .iter()
             .map(|subnet| self.subnet_usage_by_owner(subnet, &clock))

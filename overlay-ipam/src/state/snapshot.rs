@@ -33,6 +33,7 @@ impl Ipam {
 
         write_config(&mut writer, &self.config);
         writer.number(self.clock.now_ms);
+        writer.number(self.lagging_ms.map_or(0, |at_ms| at_ms + 1));
         writer.number(self.clock.acked_seq);
         writer.number(self.generation);
         writer.number(self.release_seq);
@@ -85,6 +86,7 @@ impl Ipam {
 
         let mut ipam = Self::with_valid_config(read_config(&mut reader)?);
         ipam.clock.now_ms = reader.number()?;
+        ipam.lagging_ms = reader.number()?.checked_sub(1);
         ipam.clock.acked_seq = reader.number()?;
         ipam.generation = reader.number()?;
         ipam.release_seq = reader.number()?;
@@ -397,7 +399,7 @@ fn read_owner(reader: &mut Reader<'_>) -> Result<Owner, RestoreError> {
     Owner::from_kind(kind, key).ok_or(RestoreError::Number)
 }
 
-const VERSION: &[u8; 6] = b"ipam/2";
+const VERSION: &[u8; 6] = b"ipam/3";
 /// A flag in the owner's kind byte indicating that the key is a string.
 const TEXT_KEY: u8 = 0x08;
 const ENDPOINT: u8 = 0;

@@ -20,3 +20,4 @@ mod regressions;
 mod replicas;
 mod swarm_allocator;
 mod swarm_bugs;
+mod time;

@@ -26,6 +26,23 @@ fn the_whole_ipv6_address_space_does_not_overflow() {
 }
 
 #[test]
+fn a_pool_whose_subnets_have_no_room_is_refused() {
+    for subnet_len in [32, 64] {
+        let base = net("172.20.0.0/16");
+        let pool = PoolSpec { base, subnet_len };
+        let error = IpamError::SubnetLength { base, subnet_len };
+
+        let mut config = Config::default();
+        config.pools.push(pool);
+        assert_eq!(Ipam::new(config), Err(error.clone()));
+        assert_eq!(
+            Ipam::default().apply(0, &Command::AddPool { pool }),
+            Err(error)
+        );
+    }
+}
+
+#[test]
 fn a_huge_avoided_range_is_skipped_in_one_step() {
     let mut ipam = ipam();
     create(&mut ipam, "web", &[named("fd00::/64")]);
