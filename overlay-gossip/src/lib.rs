@@ -47,6 +47,8 @@ mod table;
 pub mod tokio;
 pub mod wire;
 
+#[doc(no_inline)]
+pub use bytes::Bytes;
 #[cfg(feature = "sim-hooks")]
 #[doc(hidden)]
 pub use config::ProtocolRule;

@@ -106,8 +106,12 @@ pub enum DialError {
     /// The exchange took longer than its timeout.
     #[error("timed out")]
     TimedOut,
-    /// The host is unreachable, or the connection was reset or closed too early.
-    #[error("unreachable, or closed without a reply")]
+    /// The host is unreachable, or the connection was reset or closed too early. That is also how a
+    /// peer with other settings responds, and its [`Stats`](crate::Stats) then count the attempt as
+    /// `undecryptable`, `wrong_label` or `malformed`.
+    #[error(
+        "unreachable, or closed without a valid reply; if the peer is up, check that both sides have the same encryption keys, label and protocol versions"
+    )]
     Broken,
 }
 

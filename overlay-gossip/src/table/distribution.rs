@@ -250,5 +250,5 @@ const MIN_ROUNDS: u32 = 3;
 const MAX_DATAGRAMS: usize = 8;
 const MAX_LEN_PER_ROUND: usize = 1 << 20;
 /// Estimated length of a record without its value.
-const RECORD_OVERHEAD: usize = 64;
+pub(super) const RECORD_OVERHEAD: usize = 64;
 pub(super) const MAX_STREAM_MESSAGE_LEN: usize = 512 << 10;

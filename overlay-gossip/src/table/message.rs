@@ -4,12 +4,16 @@
 //!   c7 'o' 'g' version=1 kind from:text …
 //!   1 records   { network:text owner:text generation:int count:int { table:text key:text version:int phase:u8 value:bytes } }
 //!   2 summary   { network:text hash:u64 }
-//!   3 digest    wants_reply:u8 { network:text count:int { owner:text generation:int hash:u64 } }
+//!   3 digest    is_complete:u8 { network:text count:int { owner:text generation:int count:int { bucket } } }
+//!   bucket: number:int wants_reply:u8 records:int hash:u64
 //!   text, bytes: length:int …      int: LEB128      { }: repeated, to the end or `count` times
 //! ```
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
+use super::bucket::Bucket;
 use super::{Phase, StoredRecord, TableKey};
 use crate::name::MAX_NAME_LEN;
 use crate::wire::WireError;
@@ -21,8 +25,9 @@ pub(super) enum TableMessage {
     /// Hashes of networks.
     Summary(Vec<(NetworkId, u64)>),
     Digest {
-        wants_reply: bool,
-        networks: Vec<NetworkDigest>,
+        /// The sender has no records of the owners that it leaves out.
+        is_complete: bool,
+        networks: BTreeMap<NetworkId, NetworkDigest>,
     },
 }
 
@@ -44,17 +49,27 @@ pub(super) struct RecordUpdate {
     pub(super) value: Bytes,
 }
 
-/// Per-owner hashes of the records that a node holds for one network.
-#[derive(Debug, Eq, PartialEq)]
+/// Hashes of the records that a node holds for one network.
+///
+/// Digests are maps at every level, so that repeating an item in a request cannot inflate our reply.
+#[derive(Debug, Default, Eq, PartialEq)]
 pub(super) struct NetworkDigest {
-    pub(super) network: NetworkId,
-    pub(super) owners: Vec<OwnerDigest>,
+    pub(super) owners: BTreeMap<NodeName, OwnerDigest>,
 }
 
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct OwnerDigest {
-    pub(super) name: NodeName,
     pub(super) generation: u64,
+    pub(super) buckets: BTreeMap<Bucket, BucketDigest>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) struct BucketDigest {
+    /// `false` once the sender has sent its records of this bucket.
+    pub(super) wants_reply: bool,
+    /// The number of records, including tombstones.
+    pub(super) records: u64,
+    /// A hash of the live records, which is 0 if there are none.
     pub(super) hash: u64,
 }
 
@@ -82,10 +97,10 @@ pub(super) fn parse(body: &[u8]) -> Result<(NodeName, TableMessage), WireError> 
         RECORDS => TableMessage::Records(r.until_end(Reader::batch)?),
         SUMMARY => TableMessage::Summary(r.until_end(|r| Ok((r.network_id()?, r.u64()?)))?),
         DIGEST => {
-            let wants_reply = r.byte()? != 0;
+            let is_complete = r.byte()? != 0;
             TableMessage::Digest {
-                wants_reply,
-                networks: r.until_end(Reader::network_digest)?,
+                is_complete,
+                networks: r.until_end(Reader::network_digest)?.into_iter().collect(),
             }
         }
         other => return Err(WireError::UnknownType(other)),
@@ -108,18 +123,24 @@ pub(super) fn emit_summary<'a>(
 
 pub(super) fn emit_digest(
     from: &NodeName,
-    wants_reply: bool,
-    networks: &[NetworkDigest],
+    is_complete: bool,
+    networks: &BTreeMap<NetworkId, NetworkDigest>,
 ) -> Vec<u8> {
     let mut out = header(DIGEST, from);
-    out.push(u8::from(wants_reply));
-    for digest in networks {
-        put_bytes(&mut out, digest.network.as_str().as_bytes());
+    out.push(u8::from(is_complete));
+    for (network, digest) in networks {
+        put_bytes(&mut out, network.as_str().as_bytes());
         put_int(&mut out, digest.owners.len() as u64);
-        for owner in &digest.owners {
-            put_bytes(&mut out, owner.name.as_str().as_bytes());
+        for (name, owner) in &digest.owners {
+            put_bytes(&mut out, name.as_str().as_bytes());
             put_int(&mut out, owner.generation);
-            out.extend_from_slice(&owner.hash.to_be_bytes());
+            put_int(&mut out, owner.buckets.len() as u64);
+            for (bucket, digest) in &owner.buckets {
+                put_int(&mut out, bucket.0);
+                out.push(u8::from(digest.wants_reply));
+                put_int(&mut out, digest.records);
+                out.extend_from_slice(&digest.hash.to_be_bytes());
+            }
         }
     }
     out
@@ -343,20 +364,31 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn network_digest(&mut self) -> Result<NetworkDigest, WireError> {
+    fn network_digest(&mut self) -> Result<(NetworkId, NetworkDigest), WireError> {
         let network = self.network_id()?;
-        let count = self.int()?;
-
-        let mut owners = Vec::new();
-        for _ in 0..count {
-            owners.push(OwnerDigest {
-                name: self.node_name()?,
-                generation: self.int()?,
-                hash: self.u64()?,
-            });
+        let mut owners = BTreeMap::new();
+        for _ in 0..self.int()? {
+            owners.insert(self.node_name()?, self.owner_digest()?);
         }
+        Ok((network, NetworkDigest { owners }))
+    }
 
-        Ok(NetworkDigest { network, owners })
+    fn owner_digest(&mut self) -> Result<OwnerDigest, WireError> {
+        let generation = self.int()?;
+        let mut buckets = BTreeMap::new();
+        for _ in 0..self.int()? {
+            let bucket = Bucket(self.int()?);
+            let digest = BucketDigest {
+                wants_reply: self.byte()? != 0,
+                records: self.int()?,
+                hash: self.u64()?,
+            };
+            buckets.insert(bucket, digest);
+        }
+        Ok(OwnerDigest {
+            generation,
+            buckets,
+        })
     }
 }
 
@@ -405,13 +437,18 @@ mod tests {
         let summary = emit_summary(&node, [(&network, 7)].into_iter());
         assert_eq!(summary, b"\xc7og\x01\x02\x01a\x01n\0\0\0\0\0\0\0\x07");
 
-        let owners = vec![OwnerDigest {
-            name: node.clone(),
-            generation: 9,
+        let root = BucketDigest {
+            wants_reply: true,
+            records: 2,
             hash: 7,
-        }];
-        let digest = emit_digest(&node, true, &[NetworkDigest { network, owners }]);
-        let sample = b"\xc7og\x01\x03\x01a\x01\x01n\x01\x01a\x09\0\0\0\0\0\0\0\x07";
+        };
+        let owner = OwnerDigest {
+            generation: 9,
+            buckets: [(Bucket::ROOT, root)].into(),
+        };
+        let owners = [(node.clone(), owner)].into();
+        let digest = emit_digest(&node, true, &[(network, NetworkDigest { owners })].into());
+        let sample = b"\xc7og\x01\x03\x01a\x01\x01n\x01\x01a\x09\x01\x01\x01\x02\0\0\0\0\0\0\0\x07";
         assert_eq!(digest, sample);
     }
 

@@ -9,6 +9,7 @@
 //! Which networks a node has joined is itself stored as records, called attachments, in an unnamed
 //! network that all nodes belong to.
 
+mod bucket;
 mod changes;
 mod diff;
 mod distribution;
@@ -269,8 +270,10 @@ impl Tables {
         // A withdrawn record may restart in any phase. It replaces its tombstone, so it does not
         // count against the limit.
         let stored = self.store.get(network, &self.local_name, &key);
+        let is_full = self.store.len() >= self.settings.max_records;
         match stored.filter(|stored| stored.phase != Phase::Gone) {
-            None if phase == Phase::Gone => return Ok(()),
+            // An unknown key still gets a tombstone, because peers may have it from before our restart.
+            None if phase == Phase::Gone && (stored.is_some() || is_full) => return Ok(()),
             Some(old) if phase == Phase::Starting && old.phase != Phase::Starting => {
                 return Err(PublishError::PhaseBackwards {
                     from: old.phase,
@@ -278,7 +281,7 @@ impl Tables {
                 });
             }
             Some(old) if old.phase == phase && old.value == value => return Ok(()),
-            None if stored.is_none() && self.store.len() >= self.settings.max_records => {
+            None if stored.is_none() && is_full => {
                 return Err(PublishError::TooManyRecords {
                     max: self.settings.max_records,
                 });
@@ -286,10 +289,10 @@ impl Tables {
             Some(_) | None => {}
         }
 
-        self.attach(now, network);
         let value = if phase == Phase::Gone {
             Bytes::new()
         } else {
+            self.attach(now, network);
             value
         };
         self.write(now, network, key, phase, value);
@@ -320,9 +323,9 @@ impl Tables {
             }
             TableMessage::Summary(hashes) => self.on_summary(&from, &hashes),
             TableMessage::Digest {
-                wants_reply,
+                is_complete,
                 networks,
-            } => self.on_digest(&from, wants_reply, &networks, members),
+            } => self.on_digest(&from, is_complete, networks, members),
         }
         Ok(())
     }

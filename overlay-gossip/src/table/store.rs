@@ -218,7 +218,7 @@ impl OwnerRecords {
     }
 }
 
-fn record_hash(key: &TableKey, record: &StoredRecord) -> u64 {
+pub(super) fn record_hash(key: &TableKey, record: &StoredRecord) -> u64 {
     if record.phase == Phase::Gone {
         return 0;
     }

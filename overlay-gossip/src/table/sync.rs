@@ -1,5 +1,9 @@
 //! Anti-entropy for tables, which repairs whatever gossip missed. Two nodes compare one hash per
-//! network, then one per owner, and finally exchange the records of the owners that differ.
+//! network, then one per owner, and finally exchange the records that differ.
+//!
+//! A write that is still on its way is enough to make an owner's hashes differ. So unless the owner
+//! has very few records, the nodes take turns splitting the [`Bucket`]s that differ until these are
+//! small. That takes one more message for every sixteenfold of records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -8,12 +12,21 @@ use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
-use super::distribution::{MAX_STREAM_MESSAGE_LEN, has_tables};
-use super::message::{self, NetworkDigest, OwnerDigest, RecordPacker};
-use super::{OutgoingMessage, Tables};
+use super::bucket::{Bucket, group};
+use super::distribution::{MAX_STREAM_MESSAGE_LEN, RECORD_OVERHEAD, has_tables};
+use super::message::{self, BucketDigest, NetworkDigest, OwnerDigest, RecordPacker};
+use super::store::{StoredRecord, TableKey, record_hash};
+use super::{OutgoingMessage, Phase, Tables};
 use crate::config::ProtocolRule;
 use crate::member_list::MemberList;
 use crate::{NetworkId, NodeName};
+
+/// The answer to a digest, while it is being put together.
+struct Answer<'a> {
+    records: RecordPacker<'a>,
+    /// How many buckets have been split.
+    splits: usize,
+}
 
 impl Tables {
     /// Encodes a summary message with one hash for each network we have joined.
@@ -100,7 +113,7 @@ impl Tables {
     /// Asks some nodes of a network for the records that are missing here.
     pub(super) fn request_records(&mut self, network: &NetworkId, members: &MemberList) {
         for peer in self.random_subscribers(network, members, JOIN_REQUESTS) {
-            let digest = [self.digest(network)];
+            let digest = [(network.clone(), self.digest(network))].into();
             self.send(peer, message::emit_digest(&self.local_name, true, &digest));
         }
     }
@@ -112,10 +125,10 @@ impl Tables {
             .map(|(network, hash)| (network, *hash))
             .collect();
 
-        let mut digests = Vec::new();
+        let mut digests = BTreeMap::new();
         for (network, hash) in hashes {
             if self.joined.contains(network) && self.store.hash(network) != hash {
-                digests.push(self.digest(network));
+                digests.insert(network.clone(), self.digest(network));
             }
         }
 
@@ -125,33 +138,46 @@ impl Tables {
         }
     }
 
-    /// Sends the records that the peer is missing and, if it wants a reply, our own digests.
+    /// Sends the records that the peer may be missing, and our digests of what still has to be compared.
     pub(super) fn on_digest(
         &mut self,
         from: &NodeName,
-        wants_reply: bool,
-        networks: &[NetworkDigest],
+        is_complete: bool,
+        networks: BTreeMap<NetworkId, NetworkDigest>,
         members: &MemberList,
     ) {
-        // Deduplicate, so that repeating a network in the request cannot inflate our reply.
-        let networks: BTreeMap<&NetworkId, &NetworkDigest> = networks
-            .iter()
-            .map(|digest| (&digest.network, digest))
-            .collect();
+        let mut answer = Answer {
+            records: RecordPacker::new(&self.local_name, MAX_STREAM_MESSAGE_LEN),
+            splits: 0,
+        };
+        let mut replies: BTreeMap<NetworkId, NetworkDigest> = BTreeMap::new();
 
-        let mut packer = RecordPacker::new(&self.local_name, MAX_STREAM_MESSAGE_LEN);
-        let mut replies = Vec::new();
-        for (network, remote) in networks {
-            if !self.joined.contains(network) {
+        for (network, mut digest) in networks {
+            if !self.joined.contains(&network) {
                 continue;
             }
-            let differs = self.pack_differences(remote, members, &mut packer);
-            if differs && wants_reply {
-                replies.push(self.digest(network));
+            if is_complete {
+                for owner in self.store.owner_names(&network) {
+                    digest
+                        .owners
+                        .entry(owner)
+                        .or_insert_with(|| root_digest(0, BucketDigest::default()));
+                }
+            }
+
+            for (owner, remote) in digest.owners {
+                let reply = self.compare_owner(&network, &owner, &remote, members, &mut answer);
+                if !reply.buckets.is_empty() {
+                    replies
+                        .entry(network.clone())
+                        .or_default()
+                        .owners
+                        .insert(owner, reply);
+                }
             }
         }
 
-        for body in packer.finish() {
+        for body in answer.records.finish() {
             self.send(from.clone(), body);
         }
         if !replies.is_empty() {
@@ -160,54 +186,80 @@ impl Tables {
         }
     }
 
-    /// Packs the records of the owners whose hash is different on the other node. Returns whether the
-    /// two nodes differ in this network.
-    fn pack_differences(
+    /// Either splits each bucket that differs, or packs its records and lets the peer keep the newer ones.
+    /// Returns the buckets that the peer should compare next.
+    fn compare_owner(
         &self,
-        remote: &NetworkDigest,
+        network: &NetworkId,
+        owner: &NodeName,
+        remote: &OwnerDigest,
         members: &MemberList,
-        packer: &mut RecordPacker<'_>,
-    ) -> bool {
-        let network = &remote.network;
-        let remote_owners: BTreeMap<&NodeName, &OwnerDigest> = remote
-            .owners
-            .iter()
-            .map(|owner| (&owner.name, owner))
-            .collect();
+        answer: &mut Answer<'_>,
+    ) -> OwnerDigest {
+        let generation = self.generation_of(owner);
+        let mut reply = OwnerDigest {
+            generation,
+            buckets: BTreeMap::new(),
+        };
 
-        let mut differs = false;
-        for (owner, local) in self.store.owners(network) {
-            let (remote_generation, remote_hash) = remote_owners
-                .get(owner)
-                .map_or((0, 0), |remote| (remote.generation, remote.hash));
-            if remote_hash == local.hash {
-                continue;
-            }
-            differs = true;
-
-            // Skip removed members. Otherwise nodes would keep restoring each other's copies of
-            // their records, and those would never expire.
-            let is_removed = *owner != self.local_name && members.get(owner.as_str()).is_none();
-            let generation = self.generation_of(owner);
-            if remote_generation > generation || is_removed {
-                continue;
-            }
-
-            // The hash does not say which record differs, so send all of the current generation and
-            // let the receiver keep the newer ones.
-            for (key, record) in &local.records {
-                if record.generation == generation {
-                    packer.push(network, owner, key, record);
-                }
-            }
+        // Most owners do not differ, which the running hash shows without visiting their records.
+        let hash = self
+            .store
+            .owner(network, owner)
+            .map_or(0, |local| local.hash);
+        if remote
+            .buckets
+            .get(&Bucket::ROOT)
+            .is_some_and(|root| root.hash == hash)
+        {
+            return reply;
         }
 
-        // The loop above sees only owners that we know. If the peer has others, it needs our digest
-        // to send them.
-        let lacks_owners = remote_owners
-            .values()
-            .any(|remote| remote.hash != 0 && self.store.owner(network, &remote.name).is_none());
-        differs || lacks_owners
+        // Send nothing of removed members. Otherwise nodes would keep restoring each other's copies of
+        // their records, and those would never expire.
+        let is_removed = *owner != self.local_name && members.get(owner.as_str()).is_none();
+        let may_send = !is_removed && remote.generation <= generation;
+
+        let groups = group(
+            self.store.records(network, owner),
+            remote.buckets.keys().copied(),
+        );
+        for ((bucket, records), theirs) in groups.into_iter().zip(remote.buckets.values()) {
+            let mut ours = bucket_digest(&records);
+            if ours.hash == theirs.hash {
+                continue;
+            }
+
+            let len: usize = records
+                .iter()
+                .map(|(_, record)| record.value.len() + RECORD_OVERHEAD)
+                .sum();
+            let is_small = len <= MAX_BUCKET_LEN || ours.records.max(theirs.records) == 1;
+            let may_share_records = remote.generation == generation && theirs.hash != 0;
+            let can_split = bucket.has_children() && answer.splits < MAX_SPLITS;
+            if !is_small && may_share_records && can_split {
+                answer.splits += 1;
+                for (child, records) in group(records, bucket.children()) {
+                    reply.buckets.insert(child, bucket_digest(&records));
+                }
+                continue;
+            }
+
+            // A peer without live records has nothing that a long list of tombstones could withdraw.
+            let with_tombstones = is_small || theirs.hash != 0;
+            for (key, record) in records {
+                let is_useful = with_tombstones || record.phase != Phase::Gone;
+                if may_send && is_useful && record.generation == generation {
+                    answer.records.push(network, owner, key, record);
+                }
+            }
+
+            if theirs.wants_reply && theirs.records > 0 {
+                ours.wants_reply = false;
+                reply.buckets.insert(bucket, ours);
+            }
+        }
+        reply
     }
 
     pub(super) fn send(&mut self, to: NodeName, body: impl Into<Bytes>) {
@@ -229,21 +281,41 @@ impl Tables {
     }
 
     fn digest(&self, network: &NetworkId) -> NetworkDigest {
-        let owners = self
-            .store
-            .owners(network)
-            .map(|(owner, records)| OwnerDigest {
-                name: owner.clone(),
-                generation: self.generation_of(owner),
-                hash: records.hash,
-            });
-        NetworkDigest {
-            network: network.clone(),
-            owners: owners.collect(),
+        let mut owners = BTreeMap::new();
+        for (owner, local) in self.store.owners(network) {
+            let root = BucketDigest {
+                wants_reply: true,
+                records: local.records.len() as u64,
+                hash: local.hash,
+            };
+            owners.insert(owner.clone(), root_digest(self.generation_of(owner), root));
         }
+        NetworkDigest { owners }
     }
 }
 
+fn root_digest(generation: u64, root: BucketDigest) -> OwnerDigest {
+    OwnerDigest {
+        generation,
+        buckets: [(Bucket::ROOT, root)].into(),
+    }
+}
+
+fn bucket_digest(records: &[(&TableKey, &StoredRecord)]) -> BucketDigest {
+    BucketDigest {
+        wants_reply: true,
+        records: records.len() as u64,
+        hash: records
+            .iter()
+            .map(|(key, record)| record_hash(key, record))
+            .fold(0, u64::wrapping_add),
+    }
+}
+
+/// Up to this many bytes, sending a bucket costs about as much as splitting it.
+const MAX_BUCKET_LEN: usize = 512;
+/// Keeps a reply at about 1 MiB. Any further buckets that differ are sent whole.
+const MAX_SPLITS: usize = 4096;
 /// Average number of nodes that compare with a new one.
 const SYNCS_WITH_NEW_PEER: usize = 4;
 /// Number of nodes that a node asks for records when it joins a network.

@@ -30,7 +30,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ::tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use ::tokio::sync::{oneshot, watch};
+use ::tokio::sync::oneshot;
+#[doc(no_inline)]
+pub use ::tokio::sync::{mpsc::error::TryRecvError, watch};
 use bytes::Bytes;
 
 use self::driver::{Driver, Handles};
@@ -197,7 +199,7 @@ impl Agent {
     }
 
     /// Creates or updates one of this node's records, joining its network if necessary. Publish
-    /// [`Phase::Gone`] to withdraw the record.
+    /// [`Phase::Gone`] to withdraw the record, even one from before a restart.
     ///
     /// Failures are only counted in [`Stats::records_refused`]. Use
     /// [`try_publish`](Self::try_publish) if you need the error.

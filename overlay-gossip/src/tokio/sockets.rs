@@ -37,8 +37,9 @@ pub(super) async fn connect(source: IpAddr, to: SocketAddr) -> io::Result<TcpStr
 
 fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    // A restarted node must not wait for its old connections in TIME_WAIT.
-    socket.set_reuse_address(true)?;
+    // A restarted node must not wait for its old connections in TIME_WAIT. Windows never does,
+    // and there the option would allow binding a port that is in use.
+    socket.set_reuse_address(cfg!(unix))?;
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
     socket.listen(TCP_BACKLOG)?;

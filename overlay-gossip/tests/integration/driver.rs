@@ -299,3 +299,30 @@ async fn no_message_is_lost_while_keys_are_rotated() {
     }
     println!("{sent} records and events received by 4 agents during 3 rotations");
 }
+
+/// nomad#20309.
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_failed_join_names_the_settings_that_must_match() {
+    let keys = [Key::new([1; 32]).unwrap()];
+    let (seed, _events) = start_agent("seed", &keys).await;
+    let other_key = config("a", &[Key::new([2; 32]).unwrap()]);
+    let mut other_label = config("a", &keys);
+    other_label.label = "staging".into();
+
+    for (config, setting) in [
+        (other_key, "keys"),
+        (config("a", &[]), "keys"),
+        (other_label, "label"),
+    ] {
+        let any_port = "127.0.0.1:0".parse().unwrap();
+        let (agent, mut events) = Agent::bind(config, any_port, any_port).await.unwrap();
+        agent.join(vec![seed.local_addr()]);
+        let error = loop {
+            if let Event::JoinFailed { error, .. } = events.recv().await.unwrap() {
+                break error;
+            }
+        };
+        assert!(error.to_string().contains(setting), "{error}");
+    }
+}

@@ -1,6 +1,7 @@
 //! Replicated tables.
 
 use gossip_tools::sim::Traffic;
+use gossip_tools::sim::scenario::{Plan, Scenario};
 use overlay_gossip::*;
 
 use crate::world::{Row, World, joined, ms, name, network_id};
@@ -43,6 +44,81 @@ fn idle_bytes_per_member(count: usize) -> u64 {
     world.run_for(ms(60_000));
     let bytes = world.traffic.datagram_bytes + world.traffic.stream_bytes;
     bytes / u64::try_from(count).unwrap()
+}
+
+#[test]
+fn busy_records_do_not_resend_the_idle_ones() {
+    let mut plan = Plan::new(Scenario::BusyRecords, 4, Profile::Fast);
+    plan.loss = 0.1;
+    let outcome = plan.run(1, &mut |_| {});
+
+    assert!(outcome.violations.is_empty(), "{outcome:?}");
+    assert_eq!(outcome.metrics.len(), 3);
+    assert!(
+        outcome.metrics.iter().all(|ratio| ratio.value <= 2.0),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn lost_changes_are_repaired_cheaply_while_their_owner_stays_busy() {
+    for (records, value_len) in [(300, 500), (8, 60_000)] {
+        let mut world = joined(1, 2, Profile::Fast);
+        world.join_network_all("net");
+        world.publish(0, "net", "changed", Phase::Ready, "old");
+        for key in 0..records {
+            world.publish(
+                0,
+                "net",
+                &key.to_string(),
+                Phase::Ready,
+                &"x".repeat(value_len),
+            );
+        }
+        world.publish(0, "net", "deleted", Phase::Ready, "old");
+        world.run_for(ms(3000));
+
+        world.network.link.loss = 1.0;
+        world.publish(0, "net", "changed", Phase::Ready, "new");
+        world.publish(0, "net", "added", Phase::Ready, "new");
+        world.publish(0, "net", "deleted", Phase::Gone, "");
+        world.run_for(ms(400));
+        world.network.link.loss = 0.0;
+        assert!(world.rows(0, "net") != world.rows(1, "net"));
+
+        world.traffic = Traffic::default();
+        for write in 0..50 {
+            world.publish(0, "net", "busy", Phase::Ready, &write.to_string());
+            world.run_for(ms(37));
+        }
+        assert!(world.rows(0, "net") == world.rows(1, "net"));
+        let bytes = world.traffic.datagram_bytes + world.traffic.stream_bytes;
+        assert!(bytes < 30_000, "{bytes} bytes beside {records} records");
+    }
+}
+
+#[test]
+fn a_restarted_node_can_withdraw_a_record_of_its_previous_run() {
+    let mut world = joined(1, 2, Profile::Fast);
+    world.join_network_all("net");
+    for key in ["kept", "lost"] {
+        world.publish(0, "net", key, Phase::Ready, "v");
+    }
+    world.run_for(ms(2000));
+
+    world.start_node(0);
+    world.publish(0, "net", "lost", Phase::Gone, "");
+    world.join_network_all("net");
+    world.run_for(ms(400));
+    world.join(0, 1);
+    world.run_for(ms(3000));
+
+    let keys: Vec<String> = world
+        .rows(1, "net")
+        .into_iter()
+        .map(|row| row.key)
+        .collect();
+    assert_eq!(keys, ["kept"]);
 }
 
 #[test]

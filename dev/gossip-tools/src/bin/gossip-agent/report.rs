@@ -4,7 +4,7 @@
 use std::time::SystemTime;
 
 use overlay_gossip::serf::Tags;
-use overlay_gossip::{DialError, Event, Member, NetworkId, TableSnapshot, serf};
+use overlay_gossip::{Event, Member, NetworkId, TableSnapshot, serf};
 use serde_json::{Map, Value, json};
 
 pub(crate) fn print_event(event: &Event) {
@@ -75,13 +75,7 @@ fn event_to_json(event: &Event) -> Value {
             json!({ "event": "joined", "peer": peer.to_string(), "members": members })
         }
         Event::JoinFailed { peer, error } => {
-            let why = match error {
-                DialError::Refused => "connection refused",
-                DialError::TimedOut => "timeout",
-                DialError::Broken => {
-                    "unreachable, or closed without a reply: does it have another key or label?"
-                }
-            };
+            let why = error.to_string();
             let error = format!("{error:?}");
             json!({ "event": "join-failed", "peer": peer.to_string(), "failure": error, "why": why })
         }

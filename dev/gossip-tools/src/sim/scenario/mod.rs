@@ -1,5 +1,6 @@
 //! Scenarios that measure a cluster.
 
+mod busy_records;
 mod dissemination;
 mod failures;
 
@@ -27,6 +28,8 @@ pub enum Scenario {
     SlowNodes,
     /// One node creates many records at once.
     Burst,
+    /// Some records change all the time, beside many that never do.
+    BusyRecords,
     /// The cluster is split into halves for a while.
     Partition,
     /// Nodes join and die all the time.
@@ -58,7 +61,7 @@ pub struct Plan {
     pub joins: usize,
     /// [`Scenario::Churn`]: number of nodes that die.
     pub deaths: usize,
-    /// [`Scenario::Burst`]: number of records.
+    /// [`Scenario::Burst`]: number of records. [`Scenario::BusyRecords`]: number of idle ones per owner.
     pub records: usize,
 }
 
@@ -85,19 +88,20 @@ pub struct Outcome {
 /// The text is not a [`Scenario`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "a scenario is one of join-storm, newcomer, crash, blackhole, slow-nodes, burst, partition, churn, idle"
+    "a scenario is one of join-storm, newcomer, crash, blackhole, slow-nodes, burst, busy-records, partition, churn, idle"
 )]
 pub struct ScenarioError;
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::JoinStorm,
         Self::Newcomer,
         Self::Crash,
         Self::Blackhole,
         Self::SlowNodes,
         Self::Burst,
+        Self::BusyRecords,
         Self::Partition,
         Self::Churn,
         Self::Idle,
@@ -111,6 +115,7 @@ impl Scenario {
             Self::Blackhole => "blackhole",
             Self::SlowNodes => "slow-nodes",
             Self::Burst => "burst",
+            Self::BusyRecords => "busy-records",
             Self::Partition => "partition",
             Self::Churn => "churn",
             Self::Idle => "idle",
@@ -161,6 +166,7 @@ impl Plan {
             Scenario::JoinStorm => dissemination::join_storm(self, seed, progress),
             Scenario::Newcomer => dissemination::newcomer(self, seed, progress),
             Scenario::Burst => dissemination::burst(self, seed, progress),
+            Scenario::BusyRecords => busy_records::run(self, seed, progress),
             Scenario::Idle => dissemination::idle(self, seed, progress),
             Scenario::Crash | Scenario::Blackhole => failures::death(self, seed, progress),
             Scenario::SlowNodes => failures::slow_nodes(self, seed, progress),

@@ -119,9 +119,7 @@ fn withdraw_lost_workloads(network: &NodeNetwork, agent: &Agent, assignment: &As
         assigned.remove(&adopted);
     }
 
-    // The agent can only withdraw records from its current run, so publish each one first.
     for (id, networks) in assigned {
-        publish_endpoints(agent, id, &networks, EndpointPhase::Starting, None);
         publish_endpoints(agent, id, &networks, EndpointPhase::Gone, None);
     }
 }

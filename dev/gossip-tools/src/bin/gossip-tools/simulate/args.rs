@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// Number of seeds to run, one after the other; the output has median, minimum and maximum
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) seeds: u64,
-    /// join-storm, newcomer, crash, blackhole, slow-nodes, burst, partition, churn or idle
+    /// join-storm, newcomer, crash, blackhole, slow-nodes, burst, busy-records, partition, churn or idle
     #[arg(long, default_value = "join-storm")]
     pub(crate) scenario: Scenario,
     /// Timers: those of memberlist for a LAN, a WAN or one host, or ours for a fast LAN
@@ -56,7 +56,7 @@ pub(crate) struct Args {
     /// the nodes]
     #[arg(long)]
     pub(crate) deaths: Option<usize>,
-    /// burst: number of records that are created at once
+    /// burst: number of records that are created at once; busy-records: idle records per owner
     #[arg(long, default_value_t = 1000)]
     pub(crate) records: usize,
     /// Print a JSON object instead of a table
