@@ -9,8 +9,7 @@
 //! ```
 //!
 //! Start with [`Balancer`]. [`DrainBarrier`] tells you when a draining backend is safe to stop,
-//! [`slots`] builds a standalone weighted Maglev table, and the [`swarm`] module implements Docker
-//! Swarm's virtual IPs, published ports and DNS.
+//! and [`slots`] builds a standalone weighted Maglev table.
 //!
 //! The crate is `no_std` (with `alloc`), so `now` is passed as a `Duration` measured on a monotonic
 //! clock from any starting point you choose.
@@ -18,6 +17,7 @@
 //! # Feature flags
 //!
 //! - `serde`: serialisation of frontends, backends, policies and endpoints.
+//! - `swarm`: the `swarm` module, with Docker Swarm's virtual IPs, published ports and DNS.
 #![no_std]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
@@ -39,6 +39,7 @@ mod flow_table;
 mod frontend;
 mod maglev;
 mod protocol;
+#[cfg(feature = "swarm")]
 pub mod swarm;
 
 pub use backend::{Backend, BackendState};

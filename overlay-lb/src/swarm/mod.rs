@@ -24,6 +24,8 @@ pub use access::{
     AccessPolicy, AccessRule, AllowList, AllowListError, Permission, PolicyClient, PortRange,
 };
 pub use endpoint::{Endpoint, NamedPort, Phase, PortKey, PublishedPort};
+#[doc(no_inline)]
+pub use ipnet::IpNet;
 pub use mesh::{PortTable, ServingTask};
 pub use policy::ServicePolicy;
 pub use view::View;
