@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# What each crate of the product may depend on. Crates in dev/ may depend on all others.
+# What each crate of the product may depend on. Crates in dev/ and examples/ may depend on all others.
 declare -A may=(
   [overlay-core]="" [overlay-gossip]="" [overlay-ipam]="" [overlay-lb]="" [overlay-raft]=""
 
@@ -44,7 +44,7 @@ dependencies() {
 }
 
 while read -r crate folder; do
-  if [[ $folder == dev/* ]]; then
+  if [[ $folder == dev/* || $folder == examples/* ]]; then
     grep -q '^publish = false' "$folder/Cargo.toml" || complain "$folder/Cargo.toml lacks publish = false"
     continue
   fi

@@ -78,6 +78,28 @@ pub enum Ipv4Error {
 }
 
 impl Ipv4Header {
+    /// Creates the header of an ordinary packet, which has a TTL of 64 and must not be fragmented.
+    #[must_use]
+    pub const fn new(
+        source: Ipv4Addr,
+        destination: Ipv4Addr,
+        protocol: u8,
+        payload_len: u16,
+    ) -> Self {
+        Self {
+            traffic_class: 0,
+            payload_len,
+            identification: 0,
+            dont_fragment: true,
+            more_fragments: false,
+            fragment_offset: 0,
+            ttl: 64,
+            protocol,
+            source,
+            destination,
+        }
+    }
+
     /// Length of a header without options in bytes.
     pub const LEN: usize = 20;
     /// The maximum payload length when there are no options.

@@ -91,18 +91,7 @@ impl Template {
 
         match (self.client, self.server.ip()) {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {
-                let header = Ipv4Header {
-                    traffic_class: 0,
-                    payload_len,
-                    identification: 0,
-                    dont_fragment: true,
-                    more_fragments: false,
-                    fragment_offset: 0,
-                    ttl: 64,
-                    protocol,
-                    source,
-                    destination,
-                };
+                let header = Ipv4Header::new(source, destination, protocol, payload_len);
                 let mut bytes = [0; Ipv4Header::LEN];
                 header.emit(&mut bytes);
                 [EtherType::IPV4.to_be_bytes().as_slice(), &bytes, &segment].concat()
