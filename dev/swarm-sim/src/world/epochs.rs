@@ -105,9 +105,7 @@ impl World {
 
         for node in self.nodes() {
             for manager in self.nodes() {
-                if self.epoch_of(node) != self.epoch_of(manager)
-                    && self.reaches_manager(node, manager)
-                {
+                if self.epoch_of(node) != self.epoch_of(manager) && self.can_greet(node, manager) {
                     self.greet(node, manager);
                 }
             }
@@ -159,13 +157,13 @@ impl World {
             return is_fenced && own.manager_yields(self.now, &epochs.memory.outage, &rival);
         }
 
-        let has_manager = self.nodes().any(|manager| {
-            self.epoch_of(manager) == epochs.own() && self.reaches_manager(node, manager)
-        });
+        let has_manager = self
+            .nodes()
+            .any(|manager| self.epoch_of(manager) == epochs.own() && self.can_greet(node, manager));
         own.worker_follows(has_manager, &rival)
     }
 
-    fn reaches_manager(&self, node: NodeIndex, manager: NodeIndex) -> bool {
+    fn can_greet(&self, node: NodeIndex, manager: NodeIndex) -> bool {
         let runs = |node| self.is_up(node) && !self.node(node).is_suspended();
         let is_cut = self.net.is_cut(node, manager) || self.net.is_cut(manager, node);
         runs(node) && runs(manager) && !is_cut && self.node(manager).manager().is_some()

@@ -135,7 +135,7 @@ impl World {
             clone: None,
             swapped: BTreeMap::new(),
             lineage: Lineage::default(),
-            next_greetings: now,
+            next_greetings: origin,
             queue: EventQueue::default(),
             last_stream: 0,
             streams: BTreeMap::new(),

@@ -33,6 +33,7 @@ pub(crate) fn check_options(
         availability,
         spec: _,
         force_new_cluster: _,
+        replace: _,
     } = request;
     parse_availability(availability)?;
 

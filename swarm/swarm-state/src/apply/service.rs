@@ -8,14 +8,11 @@ use super::address::{network_key, request, task_networks, vip_owner, virtual_ips
 use super::names::check_dns_name;
 use super::{check_version, failed_precondition, invalid_argument, not_found};
 use crate::constraint::parse_constraint;
-use crate::object::{
-    JobStatus, Meta, Service, ServiceEndpoint, TaskState, UpdateState, UpdateStatus,
-};
+use crate::object::{JobStatus, Meta, Service, ServiceEndpoint, UpdateState, UpdateStatus};
 use crate::spec::{EndpointMode, LbPolicy, NetworkTarget, PublishOn, ServiceSpec};
 use crate::table::Key;
 use crate::{
     Change, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, ServiceId, State,
-    TaskId,
 };
 
 impl State {
