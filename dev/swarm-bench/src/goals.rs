@@ -85,6 +85,7 @@ impl Goal {
         Self::new("store/idle_traffic/vs_empty", 1.1, 1.0),
         Self::new("store/failover/killed/vs_idle", 1.5, 1.1),
         Self::new("store/failover/silent/vs_idle", 1.5, 1.1),
+        Self::new("store/proxy_traffic/vs_idle", 2.0, 1.1),
         Self::new("service_create/first", 3.0, 1.5),
         Self::new("service_create/last", 4.0, 2.0),
         Self::new("manager/memory_per_task", 2.0, 1.0),

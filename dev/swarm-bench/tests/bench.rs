@@ -67,10 +67,10 @@ fn the_mesh_is_measured_with_a_whole_swarm() {
     }
 }
 
-#[test(slow, root)]
+#[test(slow, root, programs("ss"))]
 fn the_store_is_measured_with_embedded_nodes() {
     let report = report(
-        "store --rounds 1 --seconds 0.2 --clients 6 --nodes 4 --keys 100 --idle 2 --failovers 1",
+        "store --rounds 1 --seconds 0.2 --clients 6 --nodes 4 --keys 100 --idle 2 --failovers 1 --workloads 2",
     );
 
     for name in [
@@ -78,6 +78,7 @@ fn the_store_is_measured_with_embedded_nodes() {
         "watch/all_nodes",
         "idle_traffic/vs_empty",
         "failover/silent/vs_idle",
+        "proxy_traffic/vs_idle",
     ] {
         let row = row(&report, &format!("store/{name}"));
         assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");

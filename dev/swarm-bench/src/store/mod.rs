@@ -3,6 +3,7 @@
 mod cluster;
 mod failover;
 mod node;
+mod proxy;
 mod watches;
 mod writes;
 
@@ -25,6 +26,7 @@ Rows:
   store/writes            puts per second over HTTP; /vs_etcd: divided by etcd's in the same round
   store/watch/all_nodes   from the start of a put until the watches on all nodes have returned it
   store/idle_traffic      of a worker that watches --keys keys; /vs_empty: divided by that with an empty store
+  store/proxy_traffic     from the leader to a subscriber of events during unrelated writes; /vs_idle: divided by that without
   store/failover/killed   from `kill -9` of the leader to the next write, during a flood; /vs_idle: divided by that without
   store/failover/silent   the same if the leader's host answers nothing, as after a power cut")]
 pub(crate) struct StoreArgs {
@@ -49,6 +51,9 @@ pub(crate) struct StoreArgs {
     /// Number of failovers of each kind, with and without a flood
     #[arg(long, default_value_t = 7)]
     failovers: u32,
+    /// Number of workloads that the proxy follows
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u8).range(1..=200))]
+    workloads: u8,
     /// The program etcd [default: from PATH]
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
@@ -65,6 +70,7 @@ impl StoreArgs {
             let mut rows = writes::measure(dir, &self).await?;
             rows.extend(watches::measure(dir, &self).await?);
             rows.extend(failover::measure(dir, &self).await?);
+            rows.extend(proxy::measure(dir, &self).await?);
             Ok(rows)
         })?;
 
@@ -76,6 +82,7 @@ impl StoreArgs {
             ("keys", self.keys.into()),
             ("idle", self.idle.into()),
             ("failovers", self.failovers.into()),
+            ("workloads", self.workloads.into()),
         ];
         let report = SwarmReport {
             benchmark: "store",

@@ -11,8 +11,10 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use swarm_node::store::{Batch, Store, Watch};
-use swarm_node::{ClusterOptions, Node, Role};
+use swarm_node::store::{Batch, Store, Watch, private_prefix};
+use swarm_node::{
+    AttachOptions, ClusterOptions, Event, NetworkOptions, Node, Role, ServiceOptions,
+};
 use tokio::{net::UnixListener, sync::Mutex, task::JoinSet, time::sleep};
 
 use crate::error::BenchError;
@@ -31,6 +33,12 @@ pub(super) enum Order {
     Init,
     Ticket(Role),
     Join(String),
+    /// Attaches a namespace as a ready member of a service.
+    Attach(Box<AttachOptions>),
+    /// Follows the events from now on, and answers once it has seen this many workloads.
+    Subscribe(u8),
+    /// Writes a key that no worker may read.
+    Report,
     /// Answers after a linearizable read, so the node has caught up.
     IsLeader,
     /// Writes or deletes the first `count` keys, and returns the revision.
@@ -124,6 +132,13 @@ impl Program {
                 return Ok(self.node.cluster().ticket(role).await?.to_string().into());
             }
             Order::Join(ticket) => self.node.join(&ticket.parse()?).await?,
+            Order::Attach(options) => attach(&self.node, *options).await?,
+            Order::Subscribe(workloads) => subscribe(&self.node, workloads).await?,
+            Order::Report => {
+                let id = self.node.status().id.ok_or("the node is not active")?;
+                let key = private_prefix(id) + "status";
+                store.put(&key, VALUE).await?;
+            }
             Order::IsLeader => {
                 store.get("key0").await?;
                 return Ok(matches!(self.node.leadership().now_or_never(), Some(Ok(_))).into());
@@ -143,6 +158,26 @@ impl Program {
         }
         Ok(Value::Null)
     }
+}
+
+async fn attach(node: &Node, options: AttachOptions) -> Outcome<()> {
+    let app = node.ensure_network(NetworkOptions::new("app")).await?;
+    let web = node.ensure_service(ServiceOptions::new("web", app)).await?;
+    let attachment = node.attach(options.member_of(web)).await?;
+    Ok(attachment.set_ready(true).await?)
+}
+
+async fn subscribe(node: &Node, mut missing: u8) -> Outcome<()> {
+    node.expose("app").await?;
+    let mut events = node.events();
+    while missing > 0 {
+        if let Event::WorkloadAdded(_) = events.next().await.ok_or("the node has stopped")? {
+            missing -= 1;
+        }
+    }
+
+    tokio::spawn(async move { while events.next().await.is_some() {} });
+    Ok(())
 }
 
 async fn set_keys(store: &Store, count: u32, exist: bool) -> Outcome<u64> {
