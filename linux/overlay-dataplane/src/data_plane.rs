@@ -15,8 +15,9 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, FastPathStatus, Finding,
-    HostId, ReplaceError, Report, State, Tunnel, WorkloadId, WorkloadSettings,
+    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, FastPathObstacle,
+    FastPathStatus, Finding, HostId, ReplaceError, Report, State, Tunnel, WorkloadId,
+    WorkloadSettings,
     driver::{
         self, Request, Shared,
         lock::{LockError, NamespaceLock},
@@ -99,7 +100,8 @@ impl DataPlane {
     /// 2 s, or if the state directory or the driver thread cannot be created.
     pub fn start(config: Config) -> Result<Self, StartError> {
         // Lock first, because another data plane may be using the same state directory.
-        let lock = NamespaceLock::acquire().map_err(|error| match error {
+        let lock = (!config.is_dry_run).then(NamespaceLock::acquire);
+        let lock = lock.transpose().map_err(|error| match error {
             LockError::Held { pid } => StartError::AlreadyRunning { pid },
             LockError::Io(source) => StartError::System { source },
         })?;
@@ -123,7 +125,10 @@ impl DataPlane {
         let seal_session = SealSession::load(&config.state_dir, config.trusts_clock);
         let shared = Arc::new(Shared::new(config, state, seal_session));
         let (requests, pending_requests) = mpsc::unbounded_channel();
-        let reports = spawn_driver(Arc::clone(&shared), pending_requests, lock)?;
+        let reports = match lock {
+            Some(lock) => spawn_driver(Arc::clone(&shared), pending_requests, lock)?,
+            None => spawn_dry_run(pending_requests)?,
+        };
 
         Ok(Self {
             shared,
@@ -306,6 +311,12 @@ impl DataPlane {
     /// Whether the [fast path](crate::FastPath) is active or why not, and how many packets it has carried.
     #[must_use]
     pub fn fast_path(&self) -> FastPathStatus {
+        if self.shared.config.is_dry_run {
+            return FastPathStatus {
+                obstacle: Some(FastPathObstacle::Off),
+                ..FastPathStatus::default()
+            };
+        }
         self.shared.fast_path.status()
     }
 
@@ -397,6 +408,27 @@ fn spawn_driver(
         drop(runtime);
         shared.user_plane.stop();
         drop(lock);
+        drop(report_sender);
+    })?;
+
+    Ok(reports)
+}
+
+/// Answers the handle's requests in place of the driver, which is the only part that changes the kernel.
+fn spawn_dry_run(
+    mut requests: mpsc::UnboundedReceiver<Request>,
+) -> io::Result<watch::Receiver<Arc<Report>>> {
+    let (report_sender, reports) = watch::channel(Arc::default());
+
+    let thread = thread::Builder::new().name(THREAD_NAME.to_owned());
+    thread.spawn(move || {
+        while let Some(request) = requests.blocking_recv() {
+            match request {
+                Request::Sync(reply) => drop(reply.send(Arc::default())),
+                Request::Serve | Request::Resume => {}
+                Request::Stop => break,
+            }
+        }
         drop(report_sender);
     })?;
 

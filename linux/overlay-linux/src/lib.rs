@@ -45,6 +45,9 @@
 //!
 //! This is the only library in the project that contains `unsafe` code.
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("this crate and those built on it, such as swarm-node, only work on Linux");
+
 #[cfg(test)]
 #[macro_use]
 extern crate test_harness;

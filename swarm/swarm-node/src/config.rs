@@ -41,6 +41,8 @@ pub struct NodeConfig {
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// Whether to forward with eBPF where that is safe, which is the default.
     pub fast_path: FastPath,
+    /// Whether the node leaves the kernel alone, as one from [`Node::test_builder`](crate::Node::test_builder).
+    pub is_test_node: bool,
     /// Version of the embedding program, which `docker version` shows.
     pub version: String,
 }
@@ -65,6 +67,7 @@ impl NodeConfig {
             image_cleanup_interval: Duration::from_secs(3600),
             upstream_dns: None,
             fast_path: FastPath::default(),
+            is_test_node: false,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }

@@ -48,7 +48,7 @@ impl NodeConfig {
 
 #[cfg(feature = "tasks")]
 impl NodeConfig {
-    const fn has_runtime(&self) -> bool {
+    pub(crate) const fn has_runtime(&self) -> bool {
         self.runtime.is_some()
     }
 
@@ -103,7 +103,7 @@ impl NodeConfig {
 
 #[cfg(not(feature = "tasks"))]
 impl NodeConfig {
-    const fn has_runtime(&self) -> bool {
+    pub(crate) const fn has_runtime(&self) -> bool {
         false
     }
 

@@ -82,6 +82,7 @@ pub use api::{
     Attachment, Builder, Cluster, Error, ErrorKind, Event, Events, LeaveOptions, Node, State,
     Status, Ticket, diagnosis, store,
 };
+#[doc(no_inline)]
 pub use ipnet::IpNet;
 pub use model::{
     HostPort, Id, Member, Network, NetworkOptions, ParseError, Peer, Role, Service, ServiceOptions,

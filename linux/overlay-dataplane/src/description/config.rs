@@ -52,6 +52,13 @@ pub struct Config {
     /// update would otherwise remove whatever you have not described yet. DNS and user-space
     /// networks are paused too; see [`serve`](crate::DataPlane::serve).
     pub is_paused: bool,
+    /// Whether to keep the description without ever applying it, for the tests of a control plane.
+    /// Defaults to `false`.
+    ///
+    /// Such a data plane needs no privileges and can share its network namespace with others. It
+    /// serves no DNS, probes nothing, and its reports are empty.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub is_dry_run: bool,
     /// How long to keep the DNS and user-space network sockets open after this data plane stops or
     /// crashes. Queries and packets queue up in them until the next data plane takes over.
     ///
@@ -87,6 +94,7 @@ impl Config {
             dns_servers: None,
             check_interval: Duration::from_secs(5),
             is_paused: false,
+            is_dry_run: false,
             socket_hold_time: None,
             trusts_clock: true,
             gro_port: None,

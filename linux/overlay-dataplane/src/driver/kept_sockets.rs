@@ -31,6 +31,10 @@ impl KeeperFailure {
 /// Takes over the previous data plane's sockets. Failing to start a keeper is not fatal: it only
 /// means that requests are lost during the next restart.
 pub(crate) fn take_over(config: &Config, failure: &KeeperFailure) -> SocketKeeper {
+    if config.is_dry_run {
+        return SocketKeeper::default();
+    }
+
     let Some(hold_time) = config.socket_hold_time else {
         // A keeper left over from a previous run would keep our ports bound.
         let _ = close(&config.state_dir);

@@ -15,6 +15,8 @@ mod control;
 mod demo;
 mod scheduler;
 mod state;
+#[cfg(test)]
+mod tests;
 
 use std::{env, error::Error, process::ExitCode, time::Duration};
 

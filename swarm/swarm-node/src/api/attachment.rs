@@ -288,6 +288,7 @@ where
     F: Future<Output = Result<T, RequestError>> + Send + 'static,
 {
     let changed = node.in_turn_of(owner, |node| async move {
+        node.require_kernel()?;
         node.on_worker(move |worker| change(worker.attachments()))
             .await?
     });

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
-use super::{Error, ErrorKind, Node, membership::Addresses};
+use super::{Error, ErrorKind, Node, loopback, membership::Addresses};
 use crate::{FastPath, config::NodeConfig, node::RawNode};
 
 /// Configures and starts a [`Node`]. On a host with one IP address, the defaults are enough.
@@ -31,6 +31,30 @@ impl Node {
             config: NodeConfig::new(data_dir),
             addresses: Addresses::default(),
         }
+    }
+
+    /// Returns a builder for a *test node*: a real node that leaves the kernel alone, even as root. It needs no
+    /// privileges, and any number of them can run in one process or in several.
+    ///
+    /// Unless you choose an address, the node gets an unused one in 127.0.0.0/8, and keeps it when you start it
+    /// again from the same directory. Its ports default to 12377 and 17946, since a real node on the same host
+    /// may have the usual ones.
+    ///
+    /// Elections, the store, peers, networks, services and events work as usual. [`attach`](Self::attach),
+    /// [`expose`](Self::expose) and [`trace`](Self::trace) fail with `FailedPrecondition`.
+    ///
+    /// ```no_run
+    /// # async fn example(dir: &std::path::Path) -> Result<(), swarm_node::Error> {
+    /// let node = swarm_node::Node::test_builder(dir).hostname("host1").start().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn test_builder(data_dir: impl Into<PathBuf>) -> Builder {
+        let mut builder = Self::builder(data_dir)
+            .manager_port(12377)
+            .gossip_port(17946);
+        builder.config.is_test_node = true;
+        builder
     }
 }
 
@@ -115,12 +139,17 @@ impl Builder {
     /// - **Needs:** nothing.
     ///
     /// # Errors
-    /// `DataDirInUse`; `InvalidArgument` for port 0; `Host` if the data directory
-    /// cannot be created; `FailedPrecondition` if it belongs to a version that is too old or too new.
-    pub async fn start(self) -> Result<Node, Error> {
+    /// `DataDirInUse`; `InvalidArgument` for port 0, or a test node with a runtime or a real node's directory;
+    /// `Host` if the data directory cannot be created;
+    /// `FailedPrecondition` if it belongs to a version that is too old or too new.
+    pub async fn start(mut self) -> Result<Node, Error> {
         if self.config.manager_port == 0 || self.config.gossip_port == 0 {
             let message = "port 0 is not allowed, because other nodes must know the port";
             return Err(Error::new(ErrorKind::InvalidArgument, message));
+        }
+
+        if self.config.is_test_node {
+            self.prepare_test_node().await?;
         }
 
         let raw = RawNode::start(self.config)
@@ -131,5 +160,23 @@ impl Builder {
             raw,
             addresses: self.addresses,
         })
+    }
+
+    async fn prepare_test_node(&mut self) -> Result<(), Error> {
+        if self.config.has_runtime() {
+            let message =
+                "a test node cannot have a runtime, because tasks need the kernel's network";
+            return Err(Error::new(ErrorKind::InvalidArgument, message));
+        }
+
+        let addr = match self.addresses.advertise.or(self.addresses.listen) {
+            Some(addr) => addr,
+            None => loopback::address_for(&self.config.data_dir)
+                .await
+                .map_err(Error::from_request)?,
+        };
+        self.addresses.advertise = Some(addr);
+        self.addresses.listen.get_or_insert(addr);
+        Ok(())
     }
 }

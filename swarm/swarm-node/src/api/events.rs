@@ -381,7 +381,17 @@ impl Snapshot {
             }
         }
 
-        // In its own networks, the node knows more than the leader, and knows it sooner.
+        if let Some(assignment) = worker.assignment() {
+            // A node that has never connected is neither up nor down.
+            let peers = Peer::all_in(&assignment)
+                .into_iter()
+                .filter(|peer| !peer.hostname.is_empty());
+            snapshot.peers.extend(peers.map(|peer| (peer.id, peer)));
+            snapshot.add_members(worker, &assignment);
+        }
+
+        // In its own networks, the node knows more than the leader, and knows it sooner. Read them after
+        // the members, so that no member is reported before its workload.
         let mut own_networks = BTreeSet::new();
         if let Some((workloads, assignment)) = worker.network().known_workloads() {
             own_networks.extend(
@@ -396,14 +406,6 @@ impl Snapshot {
         }
         snapshot.add_catalog(catalog, &own_networks);
 
-        if let Some(assignment) = worker.assignment() {
-            // A node that has never connected is neither up nor down.
-            let peers = Peer::all_in(&assignment)
-                .into_iter()
-                .filter(|peer| !peer.hostname.is_empty());
-            snapshot.peers.extend(peers.map(|peer| (peer.id, peer)));
-            snapshot.add_members(worker, &assignment);
-        }
         snapshot
     }
 

@@ -7,6 +7,7 @@ mod cluster;
 pub mod diagnosis;
 mod error;
 mod events;
+mod loopback;
 mod membership;
 mod node;
 mod options;

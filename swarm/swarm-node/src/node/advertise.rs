@@ -440,7 +440,13 @@ fn replace(
 fn interface_with(addr: IpAddr, interfaces: &[Interface]) -> Option<String> {
     interfaces
         .iter()
-        .find(|interface| interface.addresses.iter().any(|net| net.addr() == addr))
+        .find(|interface| {
+            // Linux treats the whole subnet of the loopback interface as local.
+            interface
+                .addresses
+                .iter()
+                .any(|net| net.addr() == addr || (net.addr().is_loopback() && net.contains(&addr)))
+        })
         .map(|interface| interface.name.to_string())
 }
 

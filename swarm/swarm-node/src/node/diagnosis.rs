@@ -30,6 +30,7 @@ impl RawNode {
 
     /// Follows a connection with real probes: see [`Node::trace`](crate::Node::trace).
     pub(crate) async fn trace(&self, request: TraceRequest) -> Result<Trace, RequestError> {
+        self.require_kernel()?;
         self.wait_for_role(NodeRole::Manager).await;
         let node = self.require_active().map_err(|error| {
             // Docker has one text for most of the states in which a node does not run.

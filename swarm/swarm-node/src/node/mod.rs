@@ -58,7 +58,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ipnet::Ipv4Net;
 use swarm_diagnosis::findings::Finding;
 use swarm_io::{Alarm, Spawner};
-use swarm_state::{Change, RequestError};
+use swarm_state::{Change, RequestError, RequestErrorKind};
 use tokio::sync::{self, broadcast, watch};
 
 pub use self::data_dir::StartError;
@@ -162,6 +162,18 @@ impl RawNode {
 
     pub(crate) fn active(&self) -> Option<Arc<ActiveNode>> {
         self.require_active().ok()
+    }
+
+    pub(crate) fn require_kernel(&self) -> Result<(), RequestError> {
+        if self.config().is_test_node {
+            let text = "this call needs the kernel's network, which a node from \
+                `Node::test_builder` leaves alone; use `Node::builder` in a network namespace";
+            return Err(RequestError::new(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ));
+        }
+        Ok(())
     }
 
     fn require_active(&self) -> Result<Arc<ActiveNode>, RequestError> {

@@ -158,13 +158,18 @@ pub(crate) async fn start(
 /// worker or standby network may be running.
 pub(crate) async fn remove_leftovers(config: &NodeConfig) {
     tasks::remove_leftovers(config).await;
-    remove_state(&config.data_dir).await;
+    remove_state(config).await;
 }
 
-async fn remove_state(data_dir: &Path) {
-    let state_dir = data_dir.to_owned();
-    for failure in blocking(move || overlay_dataplane::remove_all(&state_dir)).await {
-        tracing::warn!(%failure, "cannot remove the swarm's networking state");
+async fn remove_state(config: &NodeConfig) {
+    let data_dir = &config.data_dir;
+
+    // Whatever a test node would find in the kernel belongs to a real node on the same host.
+    if !config.is_test_node {
+        let state_dir = data_dir.to_owned();
+        for failure in blocking(move || overlay_dataplane::remove_all(&state_dir)).await {
+            tracing::warn!(%failure, "cannot remove the swarm's networking state");
+        }
     }
 
     saved::delete(data_dir).await;
@@ -206,7 +211,7 @@ impl Worker {
             tasks.remove_all().await;
         }
 
-        remove_state(self.data_dir()).await;
+        remove_state(&self.network.config.node).await;
     }
 
     /// Runs a call as a background task, which is aborted if this future is dropped. `None` if the

@@ -69,6 +69,11 @@ pub(in crate::worker) async fn update(
 /// # Errors
 /// The kernel's routes cannot be read.
 pub(crate) fn read(config: &WorkerConfig, gateway: Ipv4Net) -> io::Result<HostNetworks> {
+    // The outcome of a test must not depend on the networks of the machine that runs it.
+    if config.node.is_test_node {
+        return Ok(HostNetworks::default());
+    }
+
     let in_use = host::networks_in_use(&dns_servers(config))?;
     Ok(HostNetworks {
         addresses: config.addresses.all(),

@@ -334,6 +334,26 @@ fn events_tell_about_nodes_members_and_attachments() {
     );
 }
 
+#[test(slow, namespaces)]
+fn events_describe_a_task_as_the_managers_do() {
+    let cluster = Cluster::with_app(0);
+    let service = cluster.create_service(crate::specs::internal_service("api", "app", 1));
+    cluster.wait_for_tasks(0, service, 1);
+
+    cluster.call(0, async |node| {
+        let mut events = node.events();
+        loop {
+            let event = timeout(TIMEOUT * 3, events.next()).await.unwrap().unwrap();
+            if let Event::WorkloadAdded(task) | Event::WorkloadChanged(task) = event
+                && task.is_ready
+            {
+                assert_eq!(node.cluster().workloads().await.unwrap(), [task]);
+                break;
+            }
+        }
+    });
+}
+
 fn describe(event: Event) -> Option<String> {
     Some(match event {
         Event::PeerUp(peer) => format!("up {}", peer.hostname),

@@ -22,11 +22,17 @@ use tokio::runtime::Runtime;
 use super::TIMEOUT;
 
 #[test]
-fn all_code_of_the_guide_is_in_this_file() {
+fn all_code_of_the_guide_is_tested() {
     let guide = include_str!("../../../../../docs/embedding.md");
     let blocks: Vec<&str> = guide.split("```rust\n").skip(1).collect();
     assert!(!blocks.is_empty());
-    let source = include_str!("guide.rs").replace("pub(super) ", "");
+    let source = [
+        include_str!("guide.rs"),
+        include_str!("testing.rs"),
+        include_str!("../../plain/guide.rs"),
+    ]
+    .concat()
+    .replace("pub(super) ", "");
 
     for block in blocks {
         let (code, _) = block.split_once("```").unwrap();

@@ -7,8 +7,10 @@ mod host_errors;
 mod life;
 mod logs;
 mod objects;
+mod proxy;
 mod second_day;
 mod store;
+mod testing;
 mod wording;
 
 use std::{path::PathBuf, time::Duration};

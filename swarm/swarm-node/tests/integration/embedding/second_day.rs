@@ -284,6 +284,7 @@ impl Log {
             let is_alarm = matches!(
                 event,
                 Event::PeerDown(_)
+                    | Event::PeerRemoved(_)
                     | Event::ServiceRemoved(_)
                     | Event::NetworkRemoved(_)
                     | Event::MemberLeft(_)
