@@ -82,6 +82,7 @@ pub use api::{
 };
 #[cfg(feature = "manager")]
 pub use api::{BackupSummary, ClusterOptions, RecoveryOptions};
+#[doc(no_inline)]
 pub use ipnet::IpNet;
 pub use model::{
     HostPort, Id, Member, Network, NetworkOptions, ParseError, Peer, Role, Service, ServiceOptions,

@@ -8,8 +8,10 @@ mod life;
 mod logs;
 mod objects;
 mod recovery;
+mod proxy;
 mod second_day;
 mod store;
+mod testing;
 mod wording;
 
 use std::{path::PathBuf, time::Duration};

@@ -310,6 +310,7 @@ impl Log {
             let is_alarm = matches!(
                 event,
                 Event::PeerDown(_)
+                    | Event::PeerRemoved(_)
                     | Event::ServiceRemoved(_)
                     | Event::NetworkRemoved(_)
                     | Event::MemberLeft(_)
