@@ -28,14 +28,9 @@ fn main() {
         .chain([(local_mac, Location::Port(PortId::new(1)))])
         .collect();
     let mut vtep = Vtep::new();
-    vtep.set_network(
-        vni,
-        Network {
-            forwarding_table,
-            ..Network::default()
-        },
-    )
-    .unwrap();
+    let mut network = Network::default();
+    network.forwarding_table = forwarding_table;
+    vtep.set_network(vni, network).unwrap();
 
     let mut sent = frame(local_mac, remote_mac);
     let mut received = [

@@ -27,22 +27,14 @@ fn main() {
             measure(|step| setup.datagram(step)),
         ));
     }
+    let mut with_mtu = Network::default();
+    with_mtu.mtu = Some(1400);
+    let mut with_learning = Network::default();
+    with_learning.learning = Some(Learning::default());
     for (what, options) in [
         ("allowed_sources", with_allowed_sources()),
-        (
-            "mtu",
-            Network {
-                mtu: Some(1400),
-                ..Network::default()
-            },
-        ),
-        (
-            "learning",
-            Network {
-                learning: Some(Learning::default()),
-                ..Network::default()
-            },
-        ),
+        ("mtu", with_mtu),
+        ("learning", with_learning),
     ] {
         let mut setup = Setup::new(1, 100, options);
         rows.push((format!("frame/{what}"), measure(|step| setup.frame(step))));
@@ -86,10 +78,8 @@ impl Setup {
             let port = Location::Port(PortId::new(index));
             let others = (0..stations)
                 .map(|station| (mac(station), Location::Vtep(vtep_addr(station % VTEPS))));
-            let network = Network {
-                forwarding_table: others.chain([(local_mac, port)]).collect(),
-                ..options.clone()
-            };
+            let mut network = options.clone();
+            network.forwarding_table = others.chain([(local_mac, port)]).collect();
             vtep.set_network(Vni::new(index * 8 + 1).unwrap(), network)
                 .unwrap();
         }
@@ -184,10 +174,9 @@ fn frame(source: MacAddr, destination: MacAddr) -> Vec<u8> {
 
 fn with_allowed_sources() -> Network {
     let guard = [(PortId::new(0), [IpAddr::from([10, 0, 1, 3])].into())].into();
-    Network {
-        allowed_sources: guard,
-        ..Network::default()
-    }
+    let mut network = Network::default();
+    network.allowed_sources = guard;
+    network
 }
 
 fn vtep_addr(index: u32) -> IpAddr {

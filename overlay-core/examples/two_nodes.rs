@@ -78,11 +78,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// The VTEP of a node that reaches `web` and `db` at these locations.
 fn vtep(web: Location, db: Location) -> Result<Vtep, Box<dyn Error>> {
-    let network = Network {
-        forwarding_table: [(WEB_MAC, web), (DB_MAC, db)].into(),
-        neighbours: [(WEB.into(), WEB_MAC), (DB.into(), DB_MAC)].into(),
-        ..Network::default()
-    };
+    let mut network = Network::default();
+    network.forwarding_table = [(WEB_MAC, web), (DB_MAC, db)].into();
+    network.neighbours = [(WEB.into(), WEB_MAC), (DB.into(), DB_MAC)].into();
 
     let mut vtep = Vtep::new();
     vtep.set_network(Vni::new(4097)?, network)?;

@@ -60,11 +60,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 /// The network on a node that reaches `web` and `db` at these locations.
 fn network(web: Location, db: Location) -> Network {
-    Network {
-        forwarding_table: [(WEB_MAC, web), (DB_MAC, db)].into(),
-        neighbours: [(WEB.into(), WEB_MAC), (DB.into(), DB_MAC)].into(),
-        ..Network::default()
-    }
+    let mut network = Network::default();
+    network.forwarding_table = [(WEB_MAC, web), (DB_MAC, db)].into();
+    network.neighbours = [(WEB.into(), WEB_MAC), (DB.into(), DB_MAC)].into();
+    network
 }
 
 /// `web` asks for the MAC address of `db`.

@@ -52,13 +52,10 @@ pub use verdict::{Encapsulation, OuterHeaders, Ports, Verdict};
 /// let local = MacAddr::new([2, 0, 0, 0, 0, 1]);
 /// let remote = MacAddr::new([2, 0, 0, 0, 0, 2]);
 /// let mut vtep = Vtep::new();
-/// vtep.set_network(Vni::new(4097)?, Network {
-///     forwarding_table: [
-///         (local, Location::Port(PortId::new(7))),
-///         (remote, Location::Vtep([192, 0, 2, 2].into())),
-///     ].into(),
-///     ..Network::default()
-/// })?;
+/// let mut network = Network::default();
+/// network.forwarding_table.insert(local, Location::Port(PortId::new(7)));
+/// network.forwarding_table.insert(remote, Location::Vtep([192, 0, 2, 2].into()));
+/// vtep.set_network(Vni::new(4097)?, network)?;
 ///
 /// let mut frame = [0; EthernetHeader::LEN];
 /// EthernetHeader { destination: remote, source: local, ethertype: EtherType::IPV4 }.emit(&mut frame);

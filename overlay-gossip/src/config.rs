@@ -20,6 +20,7 @@ use crate::{Key, Metadata, NodeName, ProtocolVersions};
 /// # Ok::<(), overlay_gossip::NameError>(())
 /// ```
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Config {
     /// The member's name, unique in the cluster.
     pub name: NodeName,

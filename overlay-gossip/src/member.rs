@@ -8,6 +8,7 @@ use crate::{Metadata, NodeName};
 /// This node's view of a cluster member.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Member {
     /// The member's unique name.
     pub name: NodeName,
@@ -22,6 +23,21 @@ pub struct Member {
     pub metadata: Metadata,
     /// Its protocol versions.
     pub versions: ProtocolVersions,
+}
+
+impl Member {
+    /// Describes a live member without metadata.
+    #[must_use]
+    pub fn new(name: NodeName, addr: SocketAddr) -> Self {
+        Self {
+            name,
+            addr,
+            state: MemberState::Alive,
+            incarnation: 1,
+            metadata: Metadata::default(),
+            versions: ProtocolVersions::MEMBERLIST,
+        }
+    }
 }
 
 /// The state of a member, as in SWIM.

@@ -9,6 +9,7 @@ use crate::NodeName;
 
 /// Untrusted input from the network.
 #[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
 pub enum Input<'a> {
     /// A datagram arrived.
     Datagram {
@@ -44,7 +45,7 @@ pub enum Input<'a> {
 }
 
 /// Something for the driver to handle.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Output {
     /// Send a datagram; it may be lost.
     Transmit(Transmit),
@@ -99,6 +100,7 @@ pub struct StreamId(pub u64);
 
 /// Why a TCP exchange failed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
 pub enum DialError {
     /// The host refused the connection: no process listens on the port.
     #[error("connection refused")]

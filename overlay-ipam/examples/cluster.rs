@@ -65,19 +65,11 @@ fn create(network: &str, subnets: Vec<SubnetRequest>) -> Command {
 }
 
 fn subnet(prefix: &str) -> Result<SubnetRequest, Box<dyn Error>> {
-    Ok(SubnetRequest {
-        subnet: Some(prefix.parse()?),
-        ..SubnetRequest::default()
-    })
+    Ok(SubnetRequest::new(prefix.parse()?))
 }
 
 fn request(network: &str, owner: Owner) -> AddressRequest {
-    AddressRequest {
-        network: network.into(),
-        owner,
-        addrs: Vec::new(),
-        avoid: Vec::new(),
-    }
+    AddressRequest::new(network, owner)
 }
 
 /// Applies a command at a time in milliseconds, and prints the result.
@@ -100,7 +92,7 @@ fn apply(ipam: &mut Ipam, at_ms: u64, command: &Command) {
                 );
             }
         }
-        Ok(Reply::Done) => println!("done"),
+        Ok(_) => println!("done"),
         Err(error) => println!("error   {error}"),
     }
 }

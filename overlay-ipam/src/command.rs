@@ -10,6 +10,7 @@ use crate::{NetworkKey, Owner, OwnerKey, PoolSpec};
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(missing_docs, reason = "the variants describe their fields")]
+#[non_exhaustive]
 pub enum Command {
     /// Creates a network and returns [`Reply::Subnets`](crate::Reply::Subnets). If `subnets` is
     /// empty, one subnet is allocated from the pools.
@@ -79,11 +80,13 @@ pub enum Command {
 ///
 /// ```
 /// let any = overlay_ipam::SubnetRequest::default(); // the lowest free subnet of the pools
-/// let named = overlay_ipam::SubnetRequest { subnet: "172.19.0.0/24".parse().ok(), ..any };
+/// let named = overlay_ipam::SubnetRequest::new("172.19.0.0/24".parse()?);
 /// assert!(named.gateway.is_none()); // the first free address
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct SubnetRequest {
     /// The subnet to use, or `None` for the lowest free one in the pools, preferring IPv4.
     ///
@@ -100,11 +103,23 @@ pub struct SubnetRequest {
     pub aux: BTreeMap<String, IpAddr>,
 }
 
+impl SubnetRequest {
+    /// Asks for this [`subnet`](Self::subnet).
+    #[must_use]
+    pub fn new(subnet: IpNet) -> Self {
+        Self {
+            subnet: Some(subnet),
+            ..Self::default()
+        }
+    }
+}
+
 /// A request to lease addresses in a network.
 ///
 /// In a dual-stack network, the owner receives both an IPv4 and an IPv6 address, or neither.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct AddressRequest {
     /// The network.
     pub network: NetworkKey,
@@ -127,5 +142,12 @@ impl AddressRequest {
             addrs: Vec::new(),
             avoid: Vec::new(),
         }
+    }
+
+    /// Asks for these specific addresses.
+    #[must_use]
+    pub fn with_addrs(mut self, addrs: impl IntoIterator<Item = IpAddr>) -> Self {
+        self.addrs = addrs.into_iter().collect();
+        self
     }
 }

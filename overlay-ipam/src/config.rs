@@ -41,7 +41,7 @@ impl fmt::Display for IpVersion {
 }
 
 /// An address range from which subnets of equal length are allocated.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct PoolSpec {
     /// The whole range.
@@ -58,6 +58,7 @@ pub struct PoolSpec {
 /// says when the next one becomes available.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct QuarantineTimes {
     /// For task, node and static addresses. Defaults to 30 s, as in the AWS VPC CNI plugin.
     pub address_ms: u64,
@@ -87,6 +88,7 @@ impl Default for QuarantineTimes {
 /// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Config {
     /// The pools to allocate subnets from, searched in address order. A pool nested in another is
     /// ignored. Defaults to 10.0.0.0/8 in /24 subnets, as in Docker Swarm.

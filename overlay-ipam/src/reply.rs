@@ -9,6 +9,7 @@ use crate::{NetworkKey, Owner};
 /// The result of a successful command.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub enum Reply {
     /// The subnets of the network, in the order of the requests.
     Subnets(Vec<Subnet>),
@@ -22,6 +23,7 @@ pub enum Reply {
 /// A subnet of a network.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Subnet {
     /// The prefix, without host bits.
     pub net: IpNet,
@@ -33,9 +35,23 @@ pub struct Subnet {
     pub range: Option<IpNet>,
 }
 
+impl Subnet {
+    /// Describes a subnet that allocates from all of its addresses.
+    #[must_use]
+    pub fn new(net: IpNet, gateway: IpAddr) -> Self {
+        Self {
+            net,
+            gateway,
+            normalised_from: None,
+            range: None,
+        }
+    }
+}
+
 /// An address that is leased to an owner.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Lease {
     /// The network.
     pub network: NetworkKey,
@@ -49,4 +65,24 @@ pub struct Lease {
     /// [`Release`](crate::Command::Release). Both addresses of a dual-stack lease share a
     /// generation.
     pub generation: u64,
+}
+
+impl Lease {
+    /// Rebuilds a lease from its parts, for example to [deallocate](crate::Ipam::deallocate) it.
+    #[must_use]
+    pub fn new(
+        network: NetworkKey,
+        owner: Owner,
+        addr: IpAddr,
+        prefix_len: u8,
+        generation: u64,
+    ) -> Self {
+        Self {
+            network,
+            owner,
+            addr,
+            prefix_len,
+            generation,
+        }
+    }
 }

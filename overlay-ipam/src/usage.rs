@@ -7,6 +7,7 @@ use crate::Owner;
 /// Number of addresses of a subnet by state. `in_use + quarantined + reserved + free == capacity`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Usage {
     /// The subnet.
     pub subnet: IpNet,
@@ -28,6 +29,7 @@ pub struct Usage {
 /// [`Usage::quarantined`], [`Usage::free`] and `unassignable` add up to the capacity.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct UsageByOwner {
     /// The counts by state.
     pub usage: Usage,

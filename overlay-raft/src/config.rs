@@ -15,6 +15,7 @@ use crate::{MAX_CONTEXT_LEN, MemberId, ResumeError};
 /// # Ok::<(), overlay_raft::MemberIdError>(())
 /// ```
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Config {
     /// The id of this member.
     pub id: MemberId,

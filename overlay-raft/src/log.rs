@@ -51,7 +51,7 @@ impl Payload {
 }
 
 /// Uniquely identifies a proposal across the cluster.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Origin {
     /// A random number chosen by the proposer each time it starts.
     pub run: u64,

@@ -6,7 +6,8 @@ use crate::log::{Entry, HardState, MemberChange, Snapshot};
 use crate::{MemberId, ProposeError};
 
 /// An input to [`Consensus`](crate::Consensus).
-#[derive(Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub enum Input {
     /// An untrusted message from another member.
     Message(Bytes),
@@ -121,7 +122,7 @@ pub struct ProposalId(pub u64);
 pub struct PersistId(pub u64);
 
 /// An output of [`Consensus`](crate::Consensus). Outputs must be handled in order.
-#[derive(Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Output {
     /// A message to send; it may be lost.
     Transmit(Transmit),
@@ -133,6 +134,7 @@ pub enum Output {
 
 /// A message for another member.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct Transmit {
     /// The receiver.
     pub to: MemberId,
@@ -260,8 +262,9 @@ pub struct Persist {
 }
 
 /// The role of a member.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub enum Role {
     /// Appends proposals to the log.
     Leader,
@@ -280,6 +283,7 @@ pub enum Role {
 /// One member's view of the cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Status {
     /// This member.
     pub id: MemberId,
@@ -311,6 +315,7 @@ pub struct Status {
 /// A member's cumulative counters.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Stats {
     /// Accepted messages.
     pub received: u64,

@@ -387,22 +387,19 @@ impl Scenario {
         let step = "service create helloworld";
         let manager = manager(cluster);
 
-        let port = PortConfig {
-            target_port: 8080,
-            published_port: SERVICE_PORT,
-            ..PortConfig::default()
-        };
+        let mut port = PortConfig::default();
+        port.target_port = 8080;
+        port.published_port = SERVICE_PORT;
         let mut body = ServiceSpec {
             name: SERVICE.to_owned(),
             mode: ServiceMode::replicated(REPLICAS.into()),
             ..ServiceSpec::default()
         };
         body.endpoint_spec.get_or_insert_default().ports.push(port);
-        body.task_template.container_spec = Some(ContainerSpec {
-            image: "huyinghuan/helloworld:latest".to_owned(),
-            init: Some(false),
-            ..ContainerSpec::default()
-        });
+        let mut container = ContainerSpec::default();
+        container.image = "huyinghuan/helloworld:latest".to_owned();
+        container.init = Some(false);
+        body.task_template.container_spec = Some(container);
 
         let begin = clock::now();
         manager

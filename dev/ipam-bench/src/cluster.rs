@@ -160,23 +160,18 @@ fn million_leases() -> Million {
 
 /// With a short quarantine, so that it ends during the benchmark.
 fn ipam() -> Ipam {
-    let quarantine = QuarantineTimes {
-        address_ms: 8,
-        ..QuarantineTimes::default()
-    };
-    Ipam::new(Config {
-        quarantine,
-        ..Config::default()
-    })
-    .unwrap_or_default()
+    let mut quarantine = QuarantineTimes::default();
+    quarantine.address_ms = 8;
+    let mut config = Config::default();
+    config.quarantine = quarantine;
+    Ipam::new(config).unwrap_or_default()
 }
 
 fn create(ipam: &mut Ipam, network: &str, index: u8) {
     let subnet = Some(v4((10 << 24) + (u32::from(index) << 16), 16));
-    let subnets = vec![SubnetRequest {
-        subnet,
-        ..SubnetRequest::default()
-    }];
+    let mut request = SubnetRequest::default();
+    request.subnet = subnet;
+    let subnets = vec![request];
     assert!(
         ipam.apply(
             0,
@@ -191,12 +186,7 @@ fn create(ipam: &mut Ipam, network: &str, index: u8) {
 
 fn fill(ipam: &mut Ipam, network: &str, owners: &[Owner]) {
     for owner in owners {
-        let request = AddressRequest {
-            network: network.into(),
-            owner: owner.clone(),
-            addrs: Vec::new(),
-            avoid: Vec::new(),
-        };
+        let request = AddressRequest::new(network, owner.clone());
         assert!(
             ipam.apply(
                 0,
@@ -241,12 +231,7 @@ const NETWORKS: usize = 17;
 /// and acquire one for the new one.
 fn replace_owner(slot: Option<&mut Owner>, new: Owner, network: NetworkKey) -> [Command; 2] {
     let old = slot.map_or(Owner::Gateway, |old| std::mem::replace(old, new.clone()));
-    let requests = vec![AddressRequest {
-        network,
-        owner: new,
-        addrs: Vec::new(),
-        avoid: Vec::new(),
-    }];
+    let requests = vec![AddressRequest::new(network, new)];
     [
         Command::ReleaseOwner { owner: old },
         Command::Acquire { requests },

@@ -56,6 +56,8 @@ pub use health::path_mtu::{Tunnel, TunnelState};
 pub use health::presence::wait_for_presence;
 pub use health::stats::DataPlaneStats;
 pub use health::traffic::Traffic;
+#[doc(no_inline)]
+pub use ipnet::{IpNet, Ipv4Net};
 pub use kernel::host;
 pub use kernel::namespace_sync::clear_namespace;
 pub use model::fast_path::{FastPathObstacle, FastPathStatus};
@@ -63,6 +65,8 @@ pub use model::open_files::OpenFileLimit;
 pub use model::peer::Peer;
 pub use model::report::{DataPlaneFailure, FailedObject, FailureSource, Report};
 pub use state::{Refusal, ReplaceError, Resource, State, UpdateError};
+#[doc(no_inline)]
+pub use tokio::sync::watch;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

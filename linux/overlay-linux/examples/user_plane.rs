@@ -100,10 +100,8 @@ fn start_data_plane(local: &Host, remote: &Host) -> Result<UserPlane, Box<dyn Er
     let key = SealKey::new(Algorithm::Aes128Gcm, b"sixteen secrets.")?;
     plane.set_keys(vni, KeyId::new(1), [(KeyId::new(1), key)].into())?;
 
-    let mut network = Network {
-        encrypted: true,
-        ..Network::default()
-    };
+    let mut network = Network::default();
+    network.encrypted = true;
     network.add_local(PortId::new(index), local_mac, [local.task_ip.into()]);
     network.add_remote(remote.ip.into(), remote_mac, [remote.task_ip.into()]);
 

@@ -6,6 +6,7 @@ use crate::Vni;
 
 /// The AEAD cipher of an encrypted network. All of them use a 16-byte tag.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
 pub enum Algorithm {
     /// AES-GCM with a 16-byte key, as in Docker's encrypted networks. This is the fastest choice on
     /// CPUs with AES instructions.
@@ -20,6 +21,7 @@ pub enum Algorithm {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("unknown algorithm {name:?} (choose aes-128-gcm, aes-256-gcm or chacha20-poly1305)")]
 #[expect(missing_docs, reason = "the message names the field")]
+#[non_exhaustive]
 pub struct AlgorithmError {
     pub name: String,
 }
@@ -86,7 +88,7 @@ pub struct SessionError {
 
 impl Algorithm {
     /// Every algorithm.
-    pub const ALL: [Self; 3] = [Self::Aes128Gcm, Self::Aes256Gcm, Self::ChaCha20Poly1305];
+    pub const ALL: &[Self] = &[Self::Aes128Gcm, Self::Aes256Gcm, Self::ChaCha20Poly1305];
 
     /// Length of a key in bytes.
     #[must_use]
@@ -134,7 +136,8 @@ impl FromStr for Algorithm {
 
     fn from_str(text: &str) -> Result<Self, AlgorithmError> {
         let found = Self::ALL
-            .into_iter()
+            .iter()
+            .copied()
             .find(|algorithm| algorithm.name() == text);
         found.ok_or_else(|| AlgorithmError {
             name: text.to_owned(),

@@ -50,7 +50,7 @@ pub struct SealStats {
 
 impl OpenError {
     /// Every reason.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: &[Self] = &[
         Self::Truncated,
         Self::NotEncrypted,
         Self::UnknownVersion,
@@ -75,7 +75,8 @@ impl SealStats {
     /// Datagrams dropped for each reason, including those with a count of 0.
     pub fn drops(&self) -> impl Iterator<Item = (OpenError, u64)> {
         OpenError::ALL
-            .into_iter()
+            .iter()
+            .copied()
             .map(|reason| (reason, self.dropped(reason)))
     }
 

@@ -32,13 +32,11 @@ pub enum Location {
 /// use overlay_core::{Learning, Network, Vni, Vtep};
 ///
 /// // Flood and learn, like a Linux VXLAN device with a static list of peers.
-/// let network = Network {
-///     vteps: [[192, 0, 2, 2].into(), [192, 0, 2, 3].into()].into(),
-///     flood: true,
-///     learning: Some(Learning::default()),
-///     mtu: Some(1450),
-///     ..Network::default()
-/// };
+/// let mut network = Network::default();
+/// network.vteps = [[192, 0, 2, 2].into(), [192, 0, 2, 3].into()].into();
+/// network.flood = true;
+/// network.learning = Some(Learning::default());
+/// network.mtu = Some(1450);
 /// Vtep::new().set_network(Vni::new(4097)?, network)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -48,6 +46,7 @@ pub enum Location {
     derive(serde::Serialize, serde::Deserialize),
     serde(default)
 )]
+#[non_exhaustive]
 pub struct Network {
     /// VTEPs of other nodes that take part in the network, including those without a forwarding
     /// entry.
@@ -128,6 +127,7 @@ impl Network {
     derive(serde::Serialize, serde::Deserialize),
     serde(default)
 )]
+#[non_exhaustive]
 pub struct Learning {
     /// Maximum number of learned addresses; any more are only counted. Defaults to 4096.
     pub max_entries: usize,

@@ -76,7 +76,7 @@ pub struct VtepStats {
 
 impl DropReason {
     /// Every reason.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: &[Self] = &[
         Self::UnknownPort,
         Self::UnknownNetwork,
         Self::UnknownVtep,
@@ -132,7 +132,8 @@ impl VtepStats {
     /// Frames dropped for each reason, including those with a count of 0.
     pub fn drops(&self) -> impl Iterator<Item = (DropReason, u64)> {
         DropReason::ALL
-            .into_iter()
+            .iter()
+            .copied()
             .map(|reason| (reason, self.dropped(reason)))
     }
 

@@ -12,6 +12,7 @@ use crate::{MacAddr, hash::FastHash};
 
 /// The number of MAC addresses in a network's tables.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+#[non_exhaustive]
 pub struct TableSizes {
     /// Entries of [`Network::forwarding_table`].
     pub configured: usize,

@@ -72,6 +72,7 @@ pub struct TcpSegment<'a> {
 ///
 /// [RFC 9293 §3.2]: https://www.rfc-editor.org/rfc/rfc9293#section-3.2
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub enum TcpOption<'a> {
     /// The largest segment that the sender of a `SYN` can receive.
     MaximumSegmentSize(u16),

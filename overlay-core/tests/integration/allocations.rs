@@ -140,13 +140,12 @@ fn from_a(destination: MacAddr, packet: &[u8]) -> Vec<u8> {
 }
 
 fn all_options() -> Network {
-    Network {
-        flood: true,
-        mtu: Some(1280),
-        learning: Some(Learning::default()),
-        allowed_sources: [(port(1), [A.into(), A6.into()].into())].into(),
-        ..network()
-    }
+    let mut network = network();
+    network.flood = true;
+    network.mtu = Some(1280);
+    network.learning = Some(Learning::default());
+    network.allowed_sources = [(port(1), [A.into(), A6.into()].into())].into();
+    network
 }
 
 /// A VTEP that has learned `LEARNED_MAC`.

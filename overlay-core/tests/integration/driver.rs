@@ -57,9 +57,10 @@ async fn arp_requests_get_a_reply_and_frames_arrive() {
 #[tokio::main(flavor = "current_thread")]
 async fn a_broadcast_reaches_local_and_remote_ports() {
     let [(a_driver, a_addr), (c_driver, c_addr)] = drivers().await;
-    let flooding = |network: Network| Network {
-        flood: true,
-        ..network
+    let flooding = |network: Network| {
+        let mut network = network;
+        network.flood = true;
+        network
     };
     let mut network_of_a = flooding(network(Location::Port(port(1)), Location::Vtep(c_addr)));
     network_of_a
@@ -106,9 +107,10 @@ async fn an_encrypted_network_needs_its_key() {
         .into()
     };
     let [(a_driver, a_addr), (c_driver, c_addr)] = drivers().await;
-    let encrypted = |network: Network| Network {
-        encrypted: true,
-        ..network
+    let encrypted = |network: Network| {
+        let mut network = network;
+        network.encrypted = true;
+        network
     };
     a_driver
         .set_network(
@@ -255,9 +257,8 @@ async fn drivers() -> [(Driver, IpAddr); 2] {
 }
 
 fn network(a: Location, c: Location) -> Network {
-    Network {
-        forwarding_table: [(mac(A), a), (mac(C), c)].into(),
-        neighbours: [(A.into(), mac(A)), (C.into(), mac(C))].into(),
-        ..Network::default()
-    }
+    let mut network = Network::default();
+    network.forwarding_table = [(mac(A), a), (mac(C), c)].into();
+    network.neighbours = [(A.into(), mac(A)), (C.into(), mac(C))].into();
+    network
 }

@@ -72,25 +72,17 @@ fn hostile_vtep() -> Vtep {
     guarded
         .forwarding_table
         .insert(MacAddr::new([2, 0, 0, 0, 0, 9]), Location::Port(port(2)));
-    let network = Network {
-        flood: true,
-        mtu: Some(1280),
-        learning: Some(Learning {
-            max_entries: MAX_LEARNED,
-            ..Learning::default()
-        }),
-        allowed_sources: [(port(1), [A.into(), A6.into()].into())].into(),
-        ..guarded
-    };
+    let mut learning = Learning::default();
+    learning.max_entries = MAX_LEARNED;
+    let mut network = guarded;
+    network.flood = true;
+    network.mtu = Some(1280);
+    network.learning = Some(learning);
+    network.allowed_sources = [(port(1), [A.into(), A6.into()].into())].into();
     vtep.set_network(vni(1), network).unwrap();
-    vtep.set_network(
-        vni(2),
-        Network {
-            encrypted: true,
-            ..Network::default()
-        },
-    )
-    .unwrap();
+    let mut network = Network::default();
+    network.encrypted = true;
+    vtep.set_network(vni(2), network).unwrap();
     vtep
 }
 

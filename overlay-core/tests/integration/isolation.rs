@@ -88,21 +88,19 @@ impl Pair {
             let first = u32::from(index) * 10 + 1;
             let vteps =
                 [1u8, 2].map(|vtep_addr| IpAddr::from([192, 0, 2, index * 100 + vtep_addr]));
-            let network = Network {
-                vteps: vteps.into(),
-                forwarding_table: [
-                    (mac(A), Location::Port(port(first))),
-                    (mac(B), Location::Port(port(first + 1))),
-                    (mac(C), Location::Vtep(vteps[0])),
-                ]
-                .into(),
-                neighbours: [(A.into(), mac(A)), (C.into(), mac(C))].into(),
-                flood,
-                learning: learning.then(Learning::default),
-                encrypted,
-                mtu: Some(1400),
-                ..Network::default()
-            };
+            let mut network = Network::default();
+            network.vteps = vteps.into();
+            network.forwarding_table = [
+                (mac(A), Location::Port(port(first))),
+                (mac(B), Location::Port(port(first + 1))),
+                (mac(C), Location::Vtep(vteps[0])),
+            ]
+            .into();
+            network.neighbours = [(A.into(), mac(A)), (C.into(), mac(C))].into();
+            network.flood = flood;
+            network.learning = learning.then(Learning::default);
+            network.encrypted = encrypted;
+            network.mtu = Some(1400);
             vtep.set_network(vni, network).unwrap();
             Side {
                 vni,
@@ -537,12 +535,10 @@ proptest! {
 /// Addresses 0 and 1 are local, sometimes on ports of another network; 2 is remote.
 fn network_of(vni: usize, ports: usize, [flood, learning, encrypted]: [bool; 3]) -> Network {
     let first = if ports == 5 { 0 } else { vni as u32 * 2 };
-    let mut network = Network {
-        flood,
-        encrypted,
-        learning: learning.then(Learning::default),
-        ..Network::default()
-    };
+    let mut network = Network::default();
+    network.flood = flood;
+    network.encrypted = encrypted;
+    network.learning = learning.then(Learning::default);
     network.vteps.insert(vtep_addr(vni));
     network
         .forwarding_table

@@ -38,10 +38,8 @@ fn the_driver_carries_tcp_and_udp_within_the_configured_mtu() {
 #[tokio::main(flavor = "current_thread")]
 async fn run_driver(mtu: Option<u16>) {
     create_peer();
-    let mut network = Network {
-        mtu,
-        ..Network::default()
-    };
+    let mut network = Network::default();
+    network.mtu = mtu;
     network.add_local(port(1), [2, 0, 0, 0, 0, 1].into(), addresses(1));
     network.add_remote(
         [192, 0, 2, 2].into(),

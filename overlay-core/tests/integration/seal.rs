@@ -371,7 +371,7 @@ fn keys_have_the_right_length_and_are_not_in_debug_output() {
         !text.contains("171") && !text.to_lowercase().contains("abab"),
         "{text}"
     );
-    for algorithm in Algorithm::ALL {
+    for &algorithm in Algorithm::ALL {
         assert_eq!(algorithm.to_string().parse(), Ok(algorithm));
         assert!(SealKey::new(algorithm, &vec![1; algorithm.key_len()]).is_ok());
         assert!(SealKey::new(algorithm, &[1; 15]).is_err());

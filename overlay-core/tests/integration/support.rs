@@ -23,23 +23,22 @@ pub const OTHER_VTEP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 3));
 
 /// A and B on ports 1 and 2, C behind `REMOTE_VTEP`. `OTHER_VTEP` has no forwarding entry.
 pub fn network() -> Network {
-    Network {
-        vteps: [OTHER_VTEP].into(),
-        forwarding_table: [
-            (mac(A), Location::Port(port(1))),
-            (mac(B), Location::Port(port(2))),
-            (mac(C), Location::Vtep(REMOTE_VTEP)),
-        ]
-        .into(),
-        neighbours: [
-            (A.into(), mac(A)),
-            (B.into(), mac(B)),
-            (C.into(), mac(C)),
-            (C6.into(), mac(C)),
-        ]
-        .into(),
-        ..Network::default()
-    }
+    let mut network = Network::default();
+    network.vteps = [OTHER_VTEP].into();
+    network.forwarding_table = [
+        (mac(A), Location::Port(port(1))),
+        (mac(B), Location::Port(port(2))),
+        (mac(C), Location::Vtep(REMOTE_VTEP)),
+    ]
+    .into();
+    network.neighbours = [
+        (A.into(), mac(A)),
+        (B.into(), mac(B)),
+        (C.into(), mac(C)),
+        (C6.into(), mac(C)),
+    ]
+    .into();
+    network
 }
 
 pub fn vtep_with(network: Network) -> Vtep {

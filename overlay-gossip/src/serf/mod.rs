@@ -34,6 +34,7 @@ pub(crate) use self::state::{Effect, Serf};
 
 /// Configuration of serf's protocol.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct Options {
     /// The node's tags. They replace [`Config::metadata`](crate::Config::metadata).
     pub tags: Tags,
@@ -54,6 +55,7 @@ pub enum Event {
 
 /// An event that a member sent to all members.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct UserEvent {
     /// The Lamport timestamp, which orders this event after all that its sender had seen.
     pub ltime: u64,

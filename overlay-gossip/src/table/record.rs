@@ -10,6 +10,7 @@ use crate::{NetworkId, NodeName};
 /// An entry of a replicated table. Only its owner writes it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Record {
     /// The network whose nodes store the record.
     pub network: NetworkId,
@@ -29,8 +30,30 @@ pub struct Record {
     pub stale: bool,
 }
 
+impl Record {
+    /// Creates a ready record without a value, whose version is older than any published one.
+    #[must_use]
+    pub fn new(
+        network: NetworkId,
+        table: impl Into<String>,
+        key: impl Into<String>,
+        owner: NodeName,
+    ) -> Self {
+        Self {
+            network,
+            table: table.into(),
+            key: key.into(),
+            owner,
+            version: 0,
+            phase: Phase::Ready,
+            value: Bytes::new(),
+            stale: false,
+        }
+    }
+}
+
 /// Identifies a record among those of one owner.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct RecordKey<'a> {
     /// The network.
     pub network: &'a NetworkId,

@@ -19,10 +19,9 @@ async fn start_agent(name: &str, keys: &[Key]) -> (Agent, Events) {
 }
 
 fn config(name: &str, keys: &[Key]) -> Config {
-    Config {
-        keys: keys.to_vec(),
-        ..Config::new(NodeName::new(name).unwrap(), Profile::Fast)
-    }
+    let mut config = Config::new(NodeName::new(name).unwrap(), Profile::Fast);
+    config.keys = keys.to_vec();
+    config
 }
 
 async fn wait_until(event: &str, mut has_happened: impl FnMut() -> bool) -> Duration {

@@ -1,21 +1,18 @@
 //! The feature `serde`: values as JSON.
 
 use overlay_gossip::serf::Tags;
-use overlay_gossip::{
-    Key, Member, MemberState, Metadata, NetworkId, NodeName, Phase, ProtocolVersions, Record,
-};
+use overlay_gossip::{Key, Member, MemberState, Metadata, NetworkId, NodeName, Phase, Record};
 use serde_json::{from_value, json, to_value};
 
 #[test]
 fn members_records_and_keys_are_read_as_they_were_written() {
-    let member = Member {
-        name: NodeName::new("a").unwrap(),
-        addr: "10.0.0.1:7946".parse().unwrap(),
-        state: MemberState::Suspect,
-        incarnation: 3,
-        metadata: Metadata::new("db").unwrap(),
-        versions: ProtocolVersions::MEMBERLIST,
-    };
+    let mut member = Member::new(
+        NodeName::new("a").unwrap(),
+        "10.0.0.1:7946".parse().unwrap(),
+    );
+    member.state = MemberState::Suspect;
+    member.incarnation = 3;
+    member.metadata = Metadata::new("db").unwrap();
     let value = to_value(&member).unwrap();
     assert_eq!(
         (&value["name"], &value["state"]),
@@ -23,16 +20,15 @@ fn members_records_and_keys_are_read_as_they_were_written() {
     );
     assert_eq!(from_value::<Member>(value).unwrap(), member);
 
-    let record = Record {
-        network: NetworkId::new("web").unwrap(),
-        table: "endpoints".into(),
-        key: "task-1".into(),
-        owner: member.name,
-        version: 7,
-        phase: Phase::Draining,
-        value: "10.0.9.2".into(),
-        stale: false,
-    };
+    let mut record = Record::new(
+        NetworkId::new("web").unwrap(),
+        "endpoints",
+        "task-1",
+        member.name,
+    );
+    record.version = 7;
+    record.phase = Phase::Draining;
+    record.value = "10.0.9.2".into();
     let value = to_value(&record).unwrap();
     assert_eq!(value["phase"], "draining");
     assert_eq!(from_value::<Record>(value).unwrap(), record);

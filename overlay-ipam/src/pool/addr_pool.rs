@@ -52,7 +52,7 @@ pub struct AddrPool {
 }
 
 /// The kind of a released address, which determines the length of its quarantine.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum AddressKind {
     /// Addresses of tasks, nodes and static owners.

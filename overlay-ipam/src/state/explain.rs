@@ -23,6 +23,7 @@ use crate::{Ipam, NetworkKey, Owner, OwnerKey, state::ipam::NO_NETWORK};
 /// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Explanation {
     /// The address.
     pub addr: IpAddr,

@@ -12,6 +12,7 @@ use crate::{
 /// A released address that is still in quarantine.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct QuarantinedAddress {
     /// The address.
     pub addr: IpAddr,
@@ -162,7 +163,7 @@ impl Ipam {
     /// let mut ipam = Ipam::default();
     /// ipam.apply(0, &Command::CreateNetwork { network: "web".into(), subnets: vec![] })?;
     /// let owner = Owner::Task("web.1".into());
-    /// let request = AddressRequest { network: "web".into(), owner: owner.clone(), addrs: Vec::new(), avoid: Vec::new() };
+    /// let request = AddressRequest::new("web", owner.clone());
     /// ipam.apply(0, &Command::Acquire { requests: vec![request] })?;
     /// ipam.apply(0, &Command::ReleaseOwner { owner })?;
     /// let quarantined = ipam.quarantined(&"web".into(), 0, 10);

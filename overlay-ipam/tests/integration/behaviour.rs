@@ -49,15 +49,10 @@ fn a_full_network_grows_in_place_and_no_address_changes() {
         ),
         (1, net("10.0.0.0/28"), "10.0.0.1")
     );
-    for lease in before {
+    for mut lease in before {
         let now = ipam.lease(&"a".into(), &lease.owner).unwrap();
-        assert_eq!(
-            now,
-            Lease {
-                prefix_len: 28,
-                ..lease
-            }
-        );
+        lease.prefix_len = 28;
+        assert_eq!(now, lease);
     }
     // the former broadcast address can be used now
     assert_eq!(
@@ -226,24 +221,16 @@ fn a_quarantine_of_a_subnet_ends_when_all_nodes_have_acknowledged() {
 fn a_static_owner_keeps_its_address() {
     let mut ipam = Ipam::default();
     create(&mut ipam, "a", "10.0.0.0/24");
-    let request = AddressRequest {
-        network: "a".into(),
-        owner: Owner::Static("db.1".into()),
-        addrs: vec!["10.0.0.77".parse().unwrap()],
-        avoid: Vec::new(),
-    };
+    let request = AddressRequest::new("a", Owner::Static("db.1".into()))
+        .with_addrs(["10.0.0.77".parse().unwrap()]);
     let acquire = Command::Acquire {
         requests: vec![request],
     };
     let first = leases(ipam.apply(0, &acquire).unwrap());
     assert_eq!(first[0].addr.to_string(), "10.0.0.77");
     assert_eq!(leases(ipam.apply(9, &acquire).unwrap()), first);
-    let other = AddressRequest {
-        network: "a".into(),
-        owner: Owner::Vip("web".into()),
-        addrs: vec!["10.0.0.77".parse().unwrap()],
-        avoid: Vec::new(),
-    };
+    let other = AddressRequest::new("a", Owner::Vip("web".into()))
+        .with_addrs(["10.0.0.77".parse().unwrap()]);
     let error = ipam
         .apply(
             9,
@@ -335,10 +322,7 @@ fn explanations_name_the_subnet_the_route_and_the_pool() {
 }
 
 fn create(ipam: &mut Ipam, network: &str, subnet: &str) {
-    let subnets = vec![SubnetRequest {
-        subnet: Some(net(subnet)),
-        ..SubnetRequest::default()
-    }];
+    let subnets = vec![SubnetRequest::new(net(subnet))];
     ipam.apply(
         0,
         &Command::CreateNetwork {
@@ -350,10 +334,7 @@ fn create(ipam: &mut Ipam, network: &str, subnet: &str) {
 }
 
 fn grow(ipam: &mut Ipam, network: &str, subnet: &str) -> Result<Vec<Subnet>, IpamError> {
-    let subnet = SubnetRequest {
-        subnet: Some(net(subnet)),
-        ..SubnetRequest::default()
-    };
+    let subnet = SubnetRequest::new(net(subnet));
     match ipam.apply(
         0,
         &Command::GrowNetwork {
@@ -367,12 +348,7 @@ fn grow(ipam: &mut Ipam, network: &str, subnet: &str) -> Result<Vec<Subnet>, Ipa
 }
 
 fn acquire(ipam: &mut Ipam, task: &str) -> Result<Lease, IpamError> {
-    let request = AddressRequest {
-        network: NetworkKey::new("a"),
-        owner: Owner::Task(task.into()),
-        addrs: Vec::new(),
-        avoid: Vec::new(),
-    };
+    let request = AddressRequest::new(NetworkKey::new("a"), Owner::Task(task.into()));
     ipam.apply(
         0,
         &Command::Acquire {

@@ -74,17 +74,19 @@ fn a_million_random_steps_keep_all_invariants() {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let quarantine = QuarantineTimes {
-            address_ms: 40,
-            vip_ms: 90,
-            subnet_ms: 50,
-        };
+        let mut quarantine = QuarantineTimes::default();
+        quarantine.address_ms = 40;
+        quarantine.vip_ms = 90;
+        quarantine.subnet_ms = 50;
         let pools = vec![PoolSpec {
             base: "10.0.0.0/16".parse().unwrap(),
             subnet_len: 26,
         }];
+        let mut config = Config::default();
+        config.pools = pools;
+        config.quarantine = quarantine;
         let mut world = Self {
-            ipam: Ipam::new(Config { pools, quarantine }).unwrap(),
+            ipam: Ipam::new(config).unwrap(),
             networks: Vec::new(),
             holders: HashMap::new(),
             leases: BTreeMap::new(),
@@ -190,12 +192,7 @@ impl World {
 
     fn acquire(&mut self, network: usize, owner: Owner, addr: Option<IpAddr>) {
         let key = self.networks[network].key.clone();
-        let request = AddressRequest {
-            network: key,
-            owner: owner.clone(),
-            addrs: Vec::from_iter(addr),
-            avoid: Vec::new(),
-        };
+        let request = AddressRequest::new(key, owner.clone()).with_addrs(addr);
         let result = self.ipam.apply(
             self.now,
             &Command::Acquire {
@@ -253,12 +250,8 @@ impl World {
     /// Requests addresses in two networks: both or none.
     fn acquire_two(&mut self, network: usize, owner: Owner) {
         let networks = [network, (network + 1) % 4];
-        let requests = networks.map(|network| AddressRequest {
-            network: self.networks[network].key.clone(),
-            owner: owner.clone(),
-            addrs: Vec::new(),
-            avoid: Vec::new(),
-        });
+        let requests = networks
+            .map(|network| AddressRequest::new(self.networks[network].key.clone(), owner.clone()));
         let command = Command::Acquire {
             requests: requests.to_vec(),
         };
@@ -427,12 +420,11 @@ impl World {
 }
 
 fn subnet_request(subnet: &str, range: &str, router: &str) -> SubnetRequest {
-    SubnetRequest {
-        subnet: subnet.parse().ok(),
-        range: range.parse().ok(),
-        aux: [("router".to_owned(), router.parse().unwrap())].into(),
-        ..SubnetRequest::default()
-    }
+    let mut request = SubnetRequest::default();
+    request.subnet = subnet.parse().ok();
+    request.range = range.parse().ok();
+    request.aux = [("router".to_owned(), router.parse().unwrap())].into();
+    request
 }
 
 /// First and last address.

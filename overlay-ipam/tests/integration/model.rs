@@ -3,8 +3,8 @@
 use crate::naive::{ERROR_NAMES, Model, error_name};
 use ipnet::IpNet;
 use overlay_ipam::{
-    AddressRequest, Command, Config, Ipam, NetworkKey, Owner, OwnerKey, PoolSpec, QuarantineTimes,
-    Reply, SubnetRequest,
+    AddressRequest, Command, Config, Ipam, NetworkKey, Owner, OwnerKey, PoolSpec, Reply,
+    SubnetRequest,
 };
 use proptest::{collection::vec, prelude::*, strategy::ValueTree};
 
@@ -123,9 +123,9 @@ fn assert_nothing_leaks(mut ipam: Ipam, now: u64) {
         .unwrap();
     ipam.apply(late + 1_000_000, &Command::Tick).unwrap();
     let new = Ipam::new(ipam.config().clone()).unwrap().snapshot();
-    let (config, empty) = new.split_at(new.len() - 8); // four counters, four empty lists
+    let (config, empty) = new.split_at(new.len() - 9); // five counters, four empty lists
     let snapshot = ipam.snapshot();
-    assert!(snapshot.starts_with(config) && snapshot.ends_with(&empty[4..]));
+    assert!(snapshot.starts_with(config) && snapshot.ends_with(&empty[5..]));
     assert!(snapshot.len() <= new.len() + 4 * 9);
     assert_eq!(ipam.lease_count(), 0);
     assert_eq!(ipam.audit(), Ok(()));
@@ -145,15 +145,12 @@ fn config(quarantine: u64) -> Config {
         "10.9.0.0/27 29",
         "fd00::/58 64",
     ];
-    let quarantine = QuarantineTimes {
-        address_ms: quarantine % 2 * 300,
-        vip_ms: quarantine / 2 * 600,
-        subnet_ms: quarantine / 2 * 500,
-    };
-    Config {
-        pools: pools.map(pool).to_vec(),
-        quarantine,
-    }
+    let mut config = Config::default();
+    config.quarantine.address_ms = quarantine % 2 * 300;
+    config.quarantine.vip_ms = quarantine / 2 * 600;
+    config.quarantine.subnet_ms = quarantine / 2 * 500;
+    config.pools = pools.map(pool).to_vec();
+    config
 }
 
 fn pool(text: &str) -> PoolSpec {
@@ -199,12 +196,11 @@ fn subnet_request(choice: u8) -> SubnetRequest {
             ),
         );
     }
-    SubnetRequest {
-        subnet: Some(subnet),
-        range: range.parse().ok(),
-        gateway: gateway.parse().ok(),
-        aux,
-    }
+    let mut request = SubnetRequest::new(subnet);
+    request.range = range.parse().ok();
+    request.gateway = gateway.parse().ok();
+    request.aux = aux;
+    request
 }
 
 fn command(draw: Draw, model: &Model, now: &mut u64) -> Command {
@@ -315,19 +311,18 @@ fn growth_request(model: &Model, network: &NetworkKey, b: u8, c: u16) -> SubnetR
     let other = subnet_request(b);
     match own {
         None => other,
-        Some(own) if c & 0x700 == 0x700 => SubnetRequest {
-            subnet: Some(around(own)),
-            ..other
-        },
+        Some(own) if c & 0x700 == 0x700 => {
+            let mut request = other;
+            request.subnet = Some(around(own));
+            request
+        }
         Some(own) => {
             let subnet = around(own);
             let gateway = (c & 0x600 == 0x200)
                 .then(|| crate::naive::addr(subnet, crate::naive::bits(subnet.network()) + 5));
-            SubnetRequest {
-                subnet: Some(subnet),
-                gateway,
-                ..SubnetRequest::default()
-            }
+            let mut request = SubnetRequest::new(subnet);
+            request.gateway = gateway;
+            request
         }
     }
 }
@@ -347,12 +342,7 @@ fn owner(b: u8) -> Owner {
 fn address_request(a: u8, b: u8, c: u16, model: &Model) -> AddressRequest {
     let network = NetworkKey::new(format!("n{}", a % 6));
     let addr = (c % 4 == 1).then(|| model.some_addr(&network, c)).flatten();
-    AddressRequest {
-        network,
-        owner: owner(b.wrapping_add(c as u8)),
-        addrs: Vec::from_iter(addr),
-        avoid: Vec::new(),
-    }
+    AddressRequest::new(network, owner(b.wrapping_add(c as u8))).with_addrs(addr)
 }
 
 #[test]
@@ -372,7 +362,7 @@ fn the_random_commands_cause_all_replies_and_errors() {
             seen.insert(match ipam.apply(now, &command) {
                 Ok(Reply::Subnets(_)) => "Subnets",
                 Ok(Reply::Leases(_)) => "Leases",
-                Ok(Reply::Done) => "Done",
+                Ok(_) => "Done",
                 Err(error) => error_name(&error),
             });
         }

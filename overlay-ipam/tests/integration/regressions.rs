@@ -84,10 +84,8 @@ fn releasing_an_owner_frees_all_its_addresses_if_a_network_was_deleted() {
 fn an_overlap_is_refused_even_if_a_range_is_given() {
     let mut ipam = ipam();
     create(&mut ipam, "a", &[named("10.5.0.0/24")]);
-    let ranged = SubnetRequest {
-        range: Some(net("10.5.0.128/25")),
-        ..named("10.5.0.0/16")
-    };
+    let mut ranged = named("10.5.0.0/16");
+    ranged.range = Some(net("10.5.0.128/25"));
     let error = ipam.apply(0, &create_command("b", &[ranged])).unwrap_err();
     let overlap = IpamError::SubnetOverlap {
         requested: net("10.5.0.0/16"),
@@ -165,14 +163,9 @@ fn a_full_network_is_reported_with_the_time_of_the_next_free_address() {
 fn a_full_range_is_reported_with_the_free_addresses_outside() {
     let mut ipam = ipam();
     let range = Some(net("10.20.0.128/30"));
-    create(
-        &mut ipam,
-        "a",
-        &[SubnetRequest {
-            range,
-            ..named("10.20.0.0/24")
-        }],
-    );
+    let mut wanted = named("10.20.0.0/24");
+    wanted.range = range;
+    create(&mut ipam, "a", &[wanted]);
     for task in ["t1", "t2", "t3"] {
         acquire(&mut ipam, 0, &[request("a", task, None)]).unwrap(); // the gateway has the first address
     }
@@ -188,11 +181,9 @@ fn exhausted_pools_are_reported_with_the_quarantined_subnets() {
         base: net("10.0.0.0/23"),
         subnet_len: 24,
     }];
-    let mut ipam = Ipam::new(Config {
-        pools,
-        ..Config::default()
-    })
-    .unwrap();
+    let mut config = Config::default();
+    config.pools = pools;
+    let mut ipam = Ipam::new(config).unwrap();
     create(&mut ipam, "a", &[]);
     create(&mut ipam, "b", &[]);
     ipam.apply(
@@ -322,10 +313,8 @@ fn a_late_release_does_not_end_a_newer_lease() {
 #[test]
 fn host_bits_are_cleared_and_reported() {
     let mut ipam = ipam();
-    let subnet = SubnetRequest {
-        gateway: "172.19.0.1".parse().ok(),
-        ..named("172.19.0.1/24")
-    };
+    let mut subnet = named("172.19.0.1/24");
+    subnet.gateway = "172.19.0.1".parse().ok();
     let subnet = create(&mut ipam, "a", &[subnet]).remove(0);
     assert_eq!(subnet.net, net("172.19.0.0/24"));
     assert_eq!(subnet.normalised_from, Some(net("172.19.0.1/24")));
@@ -346,10 +335,8 @@ fn the_first_addresses_are_those_of_docker() {
         (net("10.0.0.0/24"), "10.0.0.1".to_owned())
     );
     assert_eq!(create(&mut ipam, "web", &[])[0].net, net("10.0.1.0/24"));
-    let vip = AddressRequest {
-        owner: Owner::Vip("s".into()),
-        ..request("web", "", None)
-    };
+    let mut vip = request("web", "", None);
+    vip.owner = Owner::Vip("s".into());
     let leases = acquire(
         &mut ipam,
         0,
@@ -364,14 +351,9 @@ fn the_first_addresses_are_those_of_docker() {
 fn auxiliary_addresses_are_never_allocated() {
     let mut ipam = ipam();
     let aux = BTreeMap::from([("router".to_owned(), "10.8.0.2".parse().unwrap())]);
-    create(
-        &mut ipam,
-        "a",
-        &[SubnetRequest {
-            aux,
-            ..named("10.8.0.0/29")
-        }],
-    );
+    let mut wanted = named("10.8.0.0/29");
+    wanted.aux = aux;
+    create(&mut ipam, "a", &[wanted]);
     assert_eq!(
         acquire(&mut ipam, 0, &[request("a", "t", None)]).unwrap()[0]
             .addr
@@ -444,11 +426,9 @@ fn subnets_and_pools_cannot_contain_special_purpose_addresses() {
         };
         let error = ipam.apply(0, &Command::AddPool { pool }).unwrap_err();
         assert_eq!(error.to_string(), text);
-        let error = Ipam::new(Config {
-            pools: vec![pool],
-            ..Config::default()
-        })
-        .unwrap_err();
+        let mut config = Config::default();
+        config.pools = vec![pool];
+        let error = Ipam::new(config).unwrap_err();
         assert_eq!(error.to_string(), text);
     }
 }
@@ -645,10 +625,7 @@ fn subnets(reply: Reply) -> Vec<Subnet> {
 }
 
 fn named(subnet: &str) -> SubnetRequest {
-    SubnetRequest {
-        subnet: Some(net(subnet)),
-        ..SubnetRequest::default()
-    }
+    SubnetRequest::new(net(subnet))
 }
 
 fn net(text: &str) -> IpNet {
@@ -656,12 +633,8 @@ fn net(text: &str) -> IpNet {
 }
 
 fn request(network: &str, task_name: &str, addr: Option<&str>) -> AddressRequest {
-    AddressRequest {
-        network: NetworkKey::new(network),
-        owner: task(task_name),
-        addrs: Vec::from_iter(addr.map(|addr| addr.parse().unwrap())),
-        avoid: Vec::new(),
-    }
+    AddressRequest::new(NetworkKey::new(network), task(task_name))
+        .with_addrs(addr.map(|addr| addr.parse().unwrap()))
 }
 
 fn task(name: &str) -> Owner {

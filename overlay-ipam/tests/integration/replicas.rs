@@ -79,14 +79,14 @@ fn config() -> Config {
         subnet_len,
     };
     let pools = vec![pool("10.0.0.0/20", 26), pool("fd00::/56", 64)];
-    Config {
-        pools,
-        quarantine: QuarantineTimes {
-            address_ms: 60,
-            vip_ms: 120,
-            subnet_ms: 100,
-        },
-    }
+    let mut quarantine = QuarantineTimes::default();
+    quarantine.address_ms = 60;
+    quarantine.vip_ms = 120;
+    quarantine.subnet_ms = 100;
+    let mut config = Config::default();
+    config.pools = pools;
+    config.quarantine = quarantine;
+    config
 }
 
 /// Random commands with their times. Most of them succeed.
@@ -108,9 +108,10 @@ fn command(random: &mut Random, ipam: &Ipam) -> Command {
     let network = NetworkKey::new(format!("n{}", random.below(5)));
     match random.below(27) {
         0..=2 => {
-            let any = |text: &str| SubnetRequest {
-                subnet: text.parse().ok(),
-                ..SubnetRequest::default()
+            let any = |text: &str| {
+                let mut request = SubnetRequest::default();
+                request.subnet = text.parse().ok();
+                request
             };
             let subnets = if random.below(2) == 0 {
                 vec![]
@@ -127,12 +128,11 @@ fn command(random: &mut Random, ipam: &Ipam) -> Command {
                 .filter(|_| random.below(3) > 0)
                 .map(|larger| larger.trunc());
             let subnet = larger.or("0.0.0.0/27".parse().ok());
+            let mut wanted = SubnetRequest::default();
+            wanted.subnet = subnet;
             Command::GrowNetwork {
                 network,
-                subnet: SubnetRequest {
-                    subnet,
-                    ..SubnetRequest::default()
-                },
+                subnet: wanted,
             }
         }
         5 => Command::SetNodes {
@@ -169,16 +169,13 @@ fn command(random: &mut Random, ipam: &Ipam) -> Command {
             owner: owner(random),
         },
         _ => {
-            let request = AddressRequest {
-                network,
-                owner: owner(random),
-                addrs: Vec::new(),
-                avoid: Vec::new(),
-            };
+            let request = AddressRequest::new(network, owner(random));
             let mut requests = vec![request.clone()];
             if random.below(3) == 0 {
                 let network = NetworkKey::new(format!("n{}", random.below(5)));
-                requests.push(AddressRequest { network, ..request });
+                let mut request = request;
+                request.network = network;
+                requests.push(request);
             }
             Command::Acquire { requests }
         }

@@ -311,10 +311,10 @@ impl Allocator for OurAllocator {
         subnets: &[&str],
         range: &str,
     ) -> Result<(), String> {
-        let request = |net: &&str| SubnetRequest {
-            subnet: Some(net.parse().unwrap()),
-            range: range.parse().ok(),
-            ..SubnetRequest::default()
+        let request = |net: &&str| {
+            let mut request = SubnetRequest::new(net.parse().unwrap());
+            request.range = range.parse().ok();
+            request
         };
         let subnets = subnets.iter().map(request).collect();
         self.apply(&Command::CreateNetwork {
@@ -345,11 +345,9 @@ impl Allocator for OurAllocator {
         networks: &[&str],
         addr: Option<&str>,
     ) -> Result<(), String> {
-        let request = |network: &&str| AddressRequest {
-            network: (*network).into(),
-            owner: Owner::Task(task.into()),
-            addrs: Vec::from_iter(addr.map(|addr| addr.parse().unwrap())),
-            avoid: Vec::new(),
+        let request = |network: &&str| {
+            AddressRequest::new(*network, Owner::Task(task.into()))
+                .with_addrs(addr.map(|addr| addr.parse().unwrap()))
         };
         self.apply(&Command::Acquire {
             requests: networks.iter().map(request).collect(),
@@ -414,10 +412,9 @@ fn config() -> Config {
         base: "10.0.0.0/20".parse().unwrap(),
         subnet_len: 24,
     }];
-    Config {
-        pools,
-        ..Config::default()
-    }
+    let mut config = Config::default();
+    config.pools = pools;
+    config
 }
 
 fn ensure(condition: bool, failure: &str) -> Result<(), String> {

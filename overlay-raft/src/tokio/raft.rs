@@ -94,13 +94,13 @@ impl<S: StateMachine> Raft<S> {
         // The request may be lost, so repeat it until a leader makes contact. `has_changed` only fails once the member
         // has stopped.
         let ask = async {
-            while status.borrow().leader.is_none() && status.has_changed().is_ok() {
+            while !is_answered(&status.borrow()) && status.has_changed().is_ok() {
                 self.send_input(Input::Join {
                     context: context.clone().into(),
                     peer,
                     peer_context: peer_context.clone().into(),
                 });
-                let contact = status.wait_for(|status| status.leader.is_some());
+                let contact = status.wait_for(is_answered);
                 let _ = timeout(self.election_timeout / 4, contact).await;
             }
         };
@@ -351,6 +351,11 @@ impl<S> fmt::Debug for Raft<S> {
             .field("status", &*self.status.borrow())
             .finish_non_exhaustive()
     }
+}
+
+/// Whether a joining member can stop asking.
+fn is_answered(status: &Status) -> bool {
+    status.leader.is_some() || status.role == Role::Removed
 }
 
 fn check_len(len: usize, max: usize) -> Result<(), ProposeError> {

@@ -16,6 +16,7 @@ use crate::{
 
 /// The result of a command that has been committed and applied locally.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct Applied {
     /// Its index in the log.
     pub index: u64,

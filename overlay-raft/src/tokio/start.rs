@@ -19,6 +19,7 @@ use crate::{
 
 /// How a member starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub enum Start {
     /// Found a new cluster and become its leader. The store must be empty.
     ///

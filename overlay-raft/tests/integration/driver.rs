@@ -16,10 +16,8 @@ use test_harness::scaled;
 #[tokio::main(flavor = "current_thread")]
 async fn the_first_member_leads_and_commits_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    let config = Config {
-        election_ticks: TICKS_PER_HOUR,
-        ..config(1)
-    };
+    let mut config = config(1);
+    config.election_ticks = TICKS_PER_HOUR;
     let (raft, _outgoing) = start(config, dir.path(), bootstrap(), Journal::default()).unwrap();
     wait_until(|| raft.status().borrow().role == Role::Leader).await;
     let applied = in_time(raft.propose(b"a".to_vec())).await.unwrap();
@@ -77,10 +75,8 @@ async fn no_request_is_lost_between_two_batches() {
 #[tokio::main(flavor = "current_thread")]
 async fn an_invalid_configuration_leaves_the_store_empty() {
     let dir = tempfile::tempdir().unwrap();
-    let invalid = Config {
-        context: Some(vec![0; overlay_raft::MAX_CONTEXT_LEN + 1]),
-        ..config(1)
-    };
+    let mut invalid = config(1);
+    invalid.context = Some(vec![0; overlay_raft::MAX_CONTEXT_LEN + 1]);
     assert!(start(invalid, dir.path(), bootstrap(), Journal::default()).is_err());
 
     let (raft, _outgoing) = start(config(1), dir.path(), bootstrap(), Journal::default()).unwrap();
@@ -91,11 +87,9 @@ async fn an_invalid_configuration_leaves_the_store_empty() {
 #[tokio::main(flavor = "current_thread")]
 async fn a_restarted_single_member_has_its_state_and_leads_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    let config = Config {
-        snapshot_every: 7,
-        keep_entries: 2,
-        ..config(1)
-    };
+    let mut config = config(1);
+    config.snapshot_every = 7;
+    config.keep_entries = 2;
     let (raft, _outgoing) =
         start(config.clone(), dir.path(), bootstrap(), Journal::default()).unwrap();
     for n in 0..20 {
@@ -111,10 +105,7 @@ async fn a_restarted_single_member_has_its_state_and_leads_at_once() {
     let second_bootstrap = start(config.clone(), dir.path(), bootstrap(), Journal::default());
     assert!(matches!(second_bootstrap, Err(StartError::NotEmpty)));
     drop(second_bootstrap);
-    let config = Config {
-        election_ticks: TICKS_PER_HOUR,
-        ..config
-    };
+    config.election_ticks = TICKS_PER_HOUR;
     let (raft, _outgoing) = start(config, dir.path(), Start::Resume, Journal::default()).unwrap();
     let applied = in_time(raft.propose(b"z".to_vec())).await.unwrap();
     assert_eq!(applied.reply, b"21:z");
@@ -458,12 +449,10 @@ impl Cluster {
     }
 
     fn start(&self, n: u64, how: Start) {
-        let config = Config {
-            election_ticks: self.election_ticks,
-            snapshot_every: 20,
-            keep_entries: 3,
-            ..config(n)
-        };
+        let mut config = config(n);
+        config.election_ticks = self.election_ticks;
+        config.snapshot_every = 20;
+        config.keep_entries = 3;
         let dir = self.dir.path().join(n.to_string());
         let (raft, mut outgoing) = start(config, &dir, how, Journal::default()).unwrap();
         self.members.lock().unwrap().insert(n, raft);
@@ -537,11 +526,10 @@ async fn in_time<T>(future: impl Future<Output = T>) -> T {
 
 /// Times are a quarter of the default, except for the election timeout.
 fn config(n: u64) -> Config {
-    Config {
-        tick: Duration::from_millis(25),
-        election_ticks: ELECTION_TICKS,
-        ..Config::new(id(n))
-    }
+    let mut config = Config::new(id(n));
+    config.tick = Duration::from_millis(25);
+    config.election_ticks = ELECTION_TICKS;
+    config
 }
 
 fn bootstrap() -> Start {

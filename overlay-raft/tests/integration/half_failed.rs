@@ -114,10 +114,8 @@ async fn a_large_snapshot_gets_more_time_before_it_is_sent_again() {
         ..Counter::default()
     };
     let how = Start::Bootstrap { context: vec![] };
-    let config = Config {
-        snapshot_resend_ticks: 5,
-        ..config(1)
-    };
+    let mut config = config(1);
+    config.snapshot_resend_ticks = 5;
     let (leader, mut outgoing) =
         start_with_store(config, MemoryLog::default(), how, counter).unwrap();
     let (new, mut answers) = start_with_store(
@@ -281,11 +279,10 @@ async fn cluster() -> Vec<Member> {
 
 /// Times are a quarter of the default.
 fn config(number: u64) -> Config {
-    Config {
-        tick: Duration::from_millis(25),
-        admit: |command| (command != REFUSED).then_some(command),
-        ..Config::new(id(number))
-    }
+    let mut config = Config::new(id(number));
+    config.tick = Duration::from_millis(25);
+    config.admit = |command| (command != REFUSED).then_some(command);
+    config
 }
 
 fn id(number: u64) -> MemberId {

@@ -21,10 +21,11 @@ impl Pair {
     pub fn new(seed: u64) -> Self {
         let now = Instant::now();
         let first = PersistentState::bootstrap(id(1), vec![1], Bytes::from_static(b"state"), 1);
-        let config = |n| Config {
-            snapshot_every: 10,
-            keep_entries: 2,
-            ..Config::new(id(n))
+        let config = |n| {
+            let mut config = Config::new(id(n));
+            config.snapshot_every = 10;
+            config.keep_entries = 2;
+            config
         };
         let members = vec![
             Consensus::new(config(1), first, now, seed).unwrap(),

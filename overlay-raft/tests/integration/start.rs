@@ -162,6 +162,25 @@ async fn a_join_that_was_interrupted_while_catching_up_keeps_its_log() {
     assert_eq!(raft.status().borrow().members.len(), 2);
 }
 
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_removed_member_does_not_wait_for_a_vote() {
+    let mut state = founders_state();
+    state.hard_state.member = id(2);
+    state
+        .snapshot
+        .as_mut()
+        .unwrap()
+        .membership
+        .removed
+        .insert(id(2));
+
+    let log = MemoryLog::from(state);
+    let (raft, _) = start_with_store(config(2), log, Start::Resume, Lines::default()).unwrap();
+    let joined = raft.join(vec![], id(1), NOWHERE.into()).await;
+    assert_eq!(joined, Err(ProposeError::MemberRemoved { id: id(2) }));
+}
+
 /// Lets member 2 ask a peer that does not run.
 async fn fail_to_join(dir: &Path) {
     let mut config = config(2);

@@ -241,11 +241,10 @@ impl NetworkView {
 }
 
 fn default_ipam(config: Vec<IpamConfig>) -> IpamSpec {
-    IpamSpec {
-        driver: "default".to_owned(),
-        config,
-        ..IpamSpec::default()
-    }
+    let mut ipam = IpamSpec::default();
+    ipam.driver = "default".to_owned();
+    ipam.config = config;
+    ipam
 }
 
 impl ContainerView {
@@ -299,22 +298,20 @@ fn as_requested(request: &IpamConfig, subnet: IpNet) -> IpamConfig {
         .filter_map(|(name, addr)| Some((name.clone(), addr.parse::<IpAddr>().ok()?.to_string())))
         .collect();
 
-    IpamConfig {
-        subnet: subnet.to_string(),
-        ip_range: or_empty(request.ip_range.parse::<IpNet>().ok()),
-        gateway: or_empty(request.gateway.parse::<IpAddr>().ok()),
-        auxiliary_addresses,
-        ..IpamConfig::default()
-    }
+    let mut ipam_config = IpamConfig::default();
+    ipam_config.subnet = subnet.to_string();
+    ipam_config.ip_range = or_empty(request.ip_range.parse::<IpNet>().ok());
+    ipam_config.gateway = or_empty(request.gateway.parse::<IpAddr>().ok());
+    ipam_config.auxiliary_addresses = auxiliary_addresses;
+    ipam_config
 }
 
 fn allocated(subnet: &Subnet) -> IpamConfig {
-    IpamConfig {
-        subnet: subnet.net.to_string(),
-        ip_range: or_empty(subnet.range),
-        gateway: subnet.gateway.to_string(),
-        ..IpamConfig::default()
-    }
+    let mut ipam_config = IpamConfig::default();
+    ipam_config.subnet = subnet.net.to_string();
+    ipam_config.ip_range = or_empty(subnet.range);
+    ipam_config.gateway = subnet.gateway.to_string();
+    ipam_config
 }
 
 fn has_v4(subnets: &[Subnet]) -> bool {

@@ -142,17 +142,16 @@ impl TaskView {
         let obstacle = state.member_obstacle(member);
         let task_state = obstacle.map_or(TaskState::Running, |_| TaskState::Pending);
 
+        // The Docker CLI reads the image without a nil check.
+        let mut task_spec = TaskSpec::default();
+        task_spec.container_spec = Some(ContainerSpec::default());
         Self {
             id: member.id.to_string(),
             version: member.meta.version.into(),
             created_at: member.meta.created_at,
             updated_at: member.meta.updated_at,
             labels: Labels::from([("attachment".to_owned(), member.name.clone())]),
-            // The Docker CLI reads the image without a nil check.
-            spec: TaskSpec {
-                container_spec: Some(ContainerSpec::default()),
-                ..TaskSpec::default()
-            },
+            spec: task_spec,
             service_id: service.id.to_string(),
             slot: 0,
             node_id: member.node_id.to_string(),
@@ -173,19 +172,18 @@ impl TaskView {
 
     /// Presents an attachment as Docker does the standalone containers in a network.
     pub fn of_attachment(state: &State, attachment: &AttachmentGrant) -> Self {
+        let mut task_spec = TaskSpec::default();
+        task_spec.runtime = "attachment".to_owned();
+        task_spec.network_attachment_spec = Some(NetworkAttachmentSpec {
+            container_id: attachment.owner.clone(),
+            ..NetworkAttachmentSpec::default()
+        });
         Self {
             id: attachment.id.to_string(),
             version: attachment.meta.version.into(),
             created_at: attachment.meta.created_at,
             updated_at: attachment.meta.updated_at,
-            spec: TaskSpec {
-                runtime: "attachment".to_owned(),
-                network_attachment_spec: Some(NetworkAttachmentSpec {
-                    container_id: attachment.owner.clone(),
-                    ..NetworkAttachmentSpec::default()
-                }),
-                ..TaskSpec::default()
-            },
+            spec: task_spec,
             node_id: attachment.node_id.to_string(),
             status: TaskStatusView {
                 timestamp: attachment.meta.created_at,

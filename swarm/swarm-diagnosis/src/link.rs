@@ -45,10 +45,10 @@ impl LinkReport {
         Self {
             peer,
             state: match tunnel.state {
-                TunnelState::Unknown => LinkState::Unknown,
                 TunnelState::Up => LinkState::Up,
                 TunnelState::ReceiveOnly => LinkState::ReceiveOnly,
                 TunnelState::Silent => LinkState::Silent,
+                TunnelState::Unknown | _ => LinkState::Unknown,
             },
             round_trip_us: round_trip.and_then(|time| time.as_micros().try_into().ok()),
             mtu: tunnel.mtu,

@@ -19,19 +19,17 @@ impl NodeConfig {
             .unwrap_or(1)
             .saturating_mul(1_000_000_000);
 
+        let mut platform = Platform::default();
+        platform.architecture = std::env::consts::ARCH.to_owned(); // as `uname -m`
+        platform.os = "linux".to_owned();
+        let mut resources = ResourceLimits::default();
+        resources.nano_cpus = nano_cpus;
+        resources.memory_bytes = total_memory().unwrap_or(0);
+        resources.generic_resources = self.generic_resources();
         NodeDescription {
             hostname: self.hostname.clone(),
-            platform: Platform {
-                architecture: std::env::consts::ARCH.to_owned(), // as `uname -m`
-                os: "linux".to_owned(),
-                ..Platform::default()
-            },
-            resources: ResourceLimits {
-                nano_cpus,
-                memory_bytes: total_memory().unwrap_or(0),
-                generic_resources: self.generic_resources(),
-                ..ResourceLimits::default()
-            },
+            platform,
+            resources,
             engine: EngineDescription {
                 engine_version: self.version.clone(),
                 labels: self.engine_labels(),

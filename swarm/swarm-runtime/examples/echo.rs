@@ -24,18 +24,14 @@ impl TaskRuntime for EchoRuntime {
         launch: &'a LaunchSpec,
         _: &'a NetNs, // a real runtime starts its workload in this network namespace
     ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>> {
-        let lines = launch.args.iter().map(|arg| LogEntry {
-            at_ns: 0,
-            stream: Stream::Stdout,
-            line: format!("{arg}\n").into_bytes(),
-        });
+        let lines = launch
+            .args
+            .iter()
+            .map(|arg| LogEntry::new(0, Stream::Stdout, format!("{arg}\n")));
         let mut output = self.output.lock().expect("no thread has panicked");
         output.insert(launch.task.clone(), lines.collect());
 
-        let running = RunningTask {
-            pid: std::process::id(),
-            container_id: format!("{:0>64}", output.len()),
-        };
+        let running = RunningTask::new(std::process::id(), format!("{:0>64}", output.len()));
         async { Ok(running) }.boxed()
     }
 
@@ -72,18 +68,14 @@ impl TaskRuntime for EchoRuntime {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let runtime = EchoRuntime::default();
-    let launch = LaunchSpec {
-        task: "first".to_owned(),
-        args: ["one", "two", "three"].map(String::from).into(),
-        ..LaunchSpec::default()
-    };
+    let mut launch = LaunchSpec::default();
+    launch.task = "first".to_owned();
+    launch.args = ["one", "two", "three"].map(String::from).into();
     runtime.start(&launch, &NetNs::current()?).await?;
 
-    let last_two = LogOptions {
-        stdout: true,
-        tail: Some(2),
-        ..LogOptions::default()
-    };
+    let mut last_two = LogOptions::default();
+    last_two.stdout = true;
+    last_two.tail = Some(2);
     let mut reader = runtime.logs("first", last_two).await?;
     while let Some(entry) = reader.try_next().await? {
         print!("{}", String::from_utf8_lossy(&entry.line));

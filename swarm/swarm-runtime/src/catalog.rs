@@ -8,6 +8,7 @@ use crate::{hello, launch::LaunchSpec, task_runtime::RuntimeError};
 
 /// The command line that an image resolves to.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct Program {
     /// Path of the executable; `/proc/self/exe` for the built-in program.
     pub path: String,
@@ -23,7 +24,9 @@ pub struct Program {
 /// use swarm_runtime::{Catalog, LaunchSpec};
 ///
 /// fn launch(image: &str) -> LaunchSpec {
-///     LaunchSpec { image: image.into(), ..LaunchSpec::default() }
+///     let mut launch = LaunchSpec::default();
+///     launch.image = image.into();
+///     launch
 /// }
 ///
 /// assert!(Catalog.resolve(&launch("huyinghuan/helloworld:latest")).is_ok());

@@ -12,6 +12,7 @@ use swarm_state::spec::{HealthCheck, NetworkSpec, PortConfig, RegistryAuth, Task
 /// survives an upgrade of the daemon.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct LaunchSpec {
     /// The task's id.
     pub task: String,
@@ -72,6 +73,7 @@ pub struct LaunchSpec {
 /// A bridge, macvlan or ipvlan network of the swarm, of which each node's engine has an instance.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct NetworkDefinition {
     /// The network's id in the swarm.
     pub id: String,
@@ -81,6 +83,7 @@ pub struct NetworkDefinition {
 
 /// A secret or config as a read-only file of a task. `Debug` omits the content.
 #[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
 pub struct TaskFile {
     /// An absolute path without `..`, unique among the task's files.
     pub path: PathBuf,
@@ -92,6 +95,20 @@ pub struct TaskFile {
     pub gid: u32,
     /// The permission bits.
     pub mode: u32,
+}
+
+impl TaskFile {
+    /// Creates a read-only file that belongs to root.
+    #[must_use]
+    pub fn new(path: impl Into<PathBuf>, content: impl Into<Vec<u8>>) -> Self {
+        Self {
+            path: path.into(),
+            content: content.into(),
+            uid: 0,
+            gid: 0,
+            mode: 0o444,
+        }
+    }
 }
 
 impl fmt::Debug for TaskFile {

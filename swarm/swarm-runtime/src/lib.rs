@@ -58,6 +58,8 @@ pub use engine::{
     network_holder_name, remove_default_route, requested_mount_source,
 };
 pub use functions::FunctionRuntime;
+#[doc(no_inline)]
+pub use futures_util::{future::BoxFuture, stream};
 pub use helper_process::run_helper_process;
 pub use launch::{LaunchSpec, NetworkDefinition, TaskFile};
 pub use logs::{LogEntry, LogOptions, LogReader, Stream};

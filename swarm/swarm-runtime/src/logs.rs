@@ -37,8 +37,9 @@ impl LogReader {
     /// use futures_util::stream;
     /// use swarm_runtime::{LogEntry, LogOptions, LogReader, Stream};
     ///
-    /// let earlier = [LogEntry { at_ns: 1, stream: Stream::Stdout, line: b"ready\n".to_vec() }];
-    /// let options = LogOptions { stdout: true, tail: Some(10), ..LogOptions::default() };
+    /// let earlier = [LogEntry::new(1, Stream::Stdout, "ready\n")];
+    /// let mut options = LogOptions::ALL;
+    /// options.tail = Some(10);
     /// let reader = LogReader::select(options, earlier, stream::empty());
     /// # drop(reader);
     /// ```
@@ -81,6 +82,7 @@ impl fmt::Debug for LogReader {
 
 /// One line of output.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct LogEntry {
     /// The timestamp, in nanoseconds since the Unix epoch.
     pub at_ns: u64,
@@ -91,6 +93,16 @@ pub struct LogEntry {
 }
 
 impl LogEntry {
+    /// Creates an entry for one line of output.
+    #[must_use]
+    pub fn new(at_ns: u64, stream: Stream, line: impl Into<Vec<u8>>) -> Self {
+        Self {
+            at_ns,
+            stream,
+            line: line.into(),
+        }
+    }
+
     pub(crate) fn is_selected_by(&self, options: LogOptions) -> bool {
         let is_selected_stream = match self.stream {
             Stream::Stdout => options.stdout,

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 /// How a container resolves names unless it has settings of its own: dockerd's `dns`, `dns-search`,
 /// `dns-opts` and `host-gateway-ip`, or their equivalents in Podman's `containers.conf`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct NameDefaults {
     /// The DNS servers for names outside the swarm. Empty means the host's servers.
     pub servers: Vec<IpAddr>,

@@ -236,7 +236,7 @@ fn find_running(dir: &TaskDir) -> io::Result<Option<(AdoptedTask, Processes)>> {
 
     let task = dir.task();
     let running = running_task(&task, processes);
-    let adopted = AdoptedTask::new(&task, dir.launch(), running, netns)?;
+    let adopted = AdoptedTask::from_saved(&task, dir.launch(), running, netns)?;
     Ok(Some((adopted, processes)))
 }
 
@@ -373,8 +373,7 @@ impl TaskRuntime for ProcessRuntime {
                     Err(_) => KILLED,
                 };
 
-                let cause = ExitCause::StopTimeout;
-                return TaskExit { cause, ..exit };
+                return exit.with_cause(ExitCause::StopTimeout);
             }
         }
         .boxed()

@@ -2,6 +2,8 @@
 //!
 //! Import them from here, where they follow semver. The crate that defines them is internal.
 
+#[doc(no_inline)]
+pub use serde_json::{Map, Value};
 pub use swarm_state::spec::{
     BindOptions, ConfigFrom, ConfigReference, ContainerSpec, CredentialSpec, DnsConfig, Driver,
     Extra, FileTarget, GenericResource, HealthCheck, ImageOptions, IpamConfig, IpamSpec,

@@ -6,6 +6,7 @@ use swarm_state::spec::GenericResource;
 
 /// The container engine of a runtime: see [`TaskRuntime::engine`](crate::TaskRuntime::engine).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct EngineStatus {
     /// The unix socket of its Engine API.
     pub socket: PathBuf,

@@ -14,7 +14,8 @@ use crate::{
 };
 
 /// The result of [`TaskRuntime::prepare`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct PreparedTask {
     /// The health check of the image.
     pub health_check: Option<HealthCheck>,
@@ -30,6 +31,7 @@ pub struct PreparedTask {
 
 /// The result of [`TaskRuntime::create_namespace`].
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct TaskNamespace {
     /// The namespace, with the interfaces `eth0`, `eth1` and so on, one for each network.
     pub netns: NetNs,
@@ -39,8 +41,21 @@ pub struct TaskNamespace {
     pub dns_servers: Vec<IpAddr>,
 }
 
+impl TaskNamespace {
+    /// Wraps a namespace that has no addresses or DNS servers of its own.
+    #[must_use]
+    pub fn new(netns: NetNs) -> Self {
+        Self {
+            netns,
+            addresses: Vec::new(),
+            dns_servers: Vec::new(),
+        }
+    }
+}
+
 /// The result of [`TaskRuntime::exec`].
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct ExecOutput {
     /// The exit code, or `None` if the command timed out.
     pub code: Option<i32>,
@@ -49,12 +64,22 @@ pub struct ExecOutput {
 }
 
 impl ExecOutput {
+    /// Describes how a command ended.
+    #[must_use]
+    pub fn new(code: Option<i32>, output: impl Into<String>) -> Self {
+        Self {
+            code,
+            output: output.into(),
+        }
+    }
+
     /// The output limit, the same as in Docker's health check log.
     pub const MAX_LEN: usize = 4096;
 }
 
 /// A started task.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct RunningTask {
     /// The program's process id in the node's PID namespace.
     pub pid: u32,
@@ -62,8 +87,20 @@ pub struct RunningTask {
     pub container_id: String,
 }
 
+impl RunningTask {
+    /// Describes a task that has started.
+    #[must_use]
+    pub fn new(pid: u32, container_id: impl Into<String>) -> Self {
+        Self {
+            pid,
+            container_id: container_id.into(),
+        }
+    }
+}
+
 /// A running task that a previous daemon started.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct AdoptedTask {
     /// How it was started.
     pub launch: LaunchSpec,
@@ -77,8 +114,19 @@ pub struct AdoptedTask {
 }
 
 impl AdoptedTask {
+    /// Describes a task that is still running with the specification that it was started with.
+    #[must_use]
+    pub fn new(launch: LaunchSpec, running: RunningTask, netns: impl Into<Arc<NetNs>>) -> Self {
+        Self {
+            launch,
+            running,
+            netns: netns.into(),
+            launch_error: None,
+        }
+    }
+
     /// Combines a running task with its stored `launch`, or with the reason why that is unavailable.
-    pub(crate) fn new(
+    pub(crate) fn from_saved(
         task: &str,
         launch: io::Result<LaunchSpec>,
         running: RunningTask,

@@ -4,7 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 /// Which part of a task's output to read. The default selects no stream.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
 pub struct LogOptions {
     /// Whether to wait for further lines after the last one.
     pub follow: bool,
@@ -16,6 +17,17 @@ pub struct LogOptions {
     pub stdout: bool,
     /// Whether to read stderr.
     pub stderr: bool,
+}
+
+impl LogOptions {
+    /// Everything that a task has written so far, on both streams.
+    pub const ALL: Self = Self {
+        follow: false,
+        tail: None,
+        since_ns: 0,
+        stdout: true,
+        stderr: true,
+    };
 }
 
 /// The output stream that a line was written to.

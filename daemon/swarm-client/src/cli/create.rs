@@ -129,32 +129,30 @@ impl CreateArgs {
         }
 
         // The empty sections are those that the Docker CLI sends.
-        let container = ContainerSpec {
-            image: self.image.clone().unwrap_or_default(),
-            args: self.args.clone(),
-            env: self.env.clone(),
-            hostname: self.hostname.clone().unwrap_or_default(),
-            init: Some(false),
-            dns_config: Some(DnsConfig::default()),
-            ..ContainerSpec::default()
-        };
+        let mut container = ContainerSpec::default();
+        container.image = self.image.clone().unwrap_or_default();
+        container.args = self.args.clone();
+        container.env = self.env.clone();
+        container.hostname = self.hostname.clone().unwrap_or_default();
+        container.init = Some(false);
+        container.dns_config = Some(DnsConfig::default());
+
+        let mut resources = Resources::default();
+        resources.limits = Some(ResourceLimits::default());
+        resources.reservations = Some(ResourceLimits::default());
+        let mut placement = Placement::default();
+        placement.constraints = self.constraints.clone();
+
+        let mut task_spec = TaskSpec::default();
+        task_spec.container_spec = Some(container);
+        task_spec.resources = Some(resources);
+        task_spec.placement = Some(placement);
+        task_spec.networks = networks.to_vec();
+
         let mut spec = ServiceSpec {
             name: self.name.clone(),
             labels,
-            task_template: TaskSpec {
-                container_spec: Some(container),
-                resources: Some(Resources {
-                    limits: Some(ResourceLimits::default()),
-                    reservations: Some(ResourceLimits::default()),
-                    ..Resources::default()
-                }),
-                placement: Some(Placement {
-                    constraints: self.constraints.clone(),
-                    ..Placement::default()
-                }),
-                networks: networks.to_vec(),
-                ..TaskSpec::default()
-            },
+            task_template: task_spec,
             mode,
             endpoint_spec: Some(EndpointSpec {
                 mode: Some(EndpointMode::Vip),

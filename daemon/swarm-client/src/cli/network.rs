@@ -199,18 +199,16 @@ impl NetworkCommand {
             } => {
                 let mut ipam = ipam(&subnet, &gateway, &ip_range);
                 add_aux_addresses(&mut ipam.config, &aux_address)?;
-                let body = NetworkSpec {
-                    driver: driver.unwrap_or_else(|| default_driver(&name).to_owned()),
-                    name,
-                    internal,
-                    attachable,
-                    enable_ipv6: Some(ipv6),
-                    ingress,
-                    options: labels(&options),
-                    labels: labels(&pairs),
-                    ipam: Some(ipam),
-                    ..NetworkSpec::default()
-                };
+                let mut body = NetworkSpec::default();
+                body.driver = driver.unwrap_or_else(|| default_driver(&name).to_owned());
+                body.name = name;
+                body.internal = internal;
+                body.attachable = attachable;
+                body.enable_ipv6 = Some(ipv6);
+                body.ingress = ingress;
+                body.options = labels(&options);
+                body.labels = labels(&pairs);
+                body.ipam = Some(ipam);
 
                 out::line(post(&client, "/networks/create", &body).await?);
             }
@@ -270,11 +268,9 @@ async fn grow(
     subnet: String,
     ip_range: String,
 ) -> Result<(), ClientError> {
-    let body = IpamConfig {
-        subnet,
-        ip_range,
-        ..IpamConfig::default()
-    };
+    let mut body = IpamConfig::default();
+    body.subnet = subnet;
+    body.ip_range = ip_range;
     post(
         client,
         &format!("/networks/{}/grow", encode(network)),

@@ -73,11 +73,9 @@ impl NetworkOption {
 
     /// Returns the entry for `TaskTemplate.Networks`.
     pub(super) async fn resolve(&self, client: &Client) -> Result<NetworkTarget, ClientError> {
-        Ok(NetworkTarget {
-            target: network_id(client, &self.name).await?,
-            aliases: self.aliases.clone(),
-            ..NetworkTarget::default()
-        })
+        let mut network_target = NetworkTarget::new(network_id(client, &self.name).await?);
+        network_target.aliases = self.aliases.clone();
+        Ok(network_target)
     }
 }
 
@@ -109,13 +107,12 @@ impl ServiceOptions {
             config.monitor = Some(monitor.into());
         }
         if let Some(condition) = self.restart_condition {
-            let policy = template
-                .restart_policy
-                .get_or_insert_with(|| RestartPolicy {
-                    delay: Some(RestartPolicy::default().delay()),
-                    max_attempts: Some(0),
-                    ..RestartPolicy::default()
-                });
+            let policy = template.restart_policy.get_or_insert_with(|| {
+                let mut restart_policy = RestartPolicy::default();
+                restart_policy.delay = Some(RestartPolicy::default().delay());
+                restart_policy.max_attempts = Some(0);
+                restart_policy
+            });
             policy.condition = Some(condition);
         }
     }

@@ -118,17 +118,17 @@ fn host_port_object(text: &str) -> Option<HostPort> {
 /// Pairs up subnets, gateways and ranges by position. A surplus gateway is kept so that the daemon rejects it.
 pub(super) fn ipam(subnets: &[String], gateways: &[String], ranges: &[String]) -> IpamSpec {
     let count = subnets.len().max(gateways.len()).max(ranges.len());
-    let entries = (0..count).map(|i| IpamConfig {
-        subnet: subnets.get(i).cloned().unwrap_or_default(),
-        gateway: gateways.get(i).cloned().unwrap_or_default(),
-        ip_range: ranges.get(i).cloned().unwrap_or_default(),
-        ..IpamConfig::default()
+    let entries = (0..count).map(|i| {
+        let mut ipam_config = IpamConfig::default();
+        ipam_config.subnet = subnets.get(i).cloned().unwrap_or_default();
+        ipam_config.gateway = gateways.get(i).cloned().unwrap_or_default();
+        ipam_config.ip_range = ranges.get(i).cloned().unwrap_or_default();
+        ipam_config
     });
-    IpamSpec {
-        driver: "default".to_owned(),
-        config: entries.collect(),
-        ..IpamSpec::default()
-    }
+    let mut ipam = IpamSpec::default();
+    ipam.driver = "default".to_owned();
+    ipam.config = entries.collect();
+    ipam
 }
 
 /// Adds each pair of a name and an address to the entry of [`ipam`] whose subnet contains it.
@@ -211,12 +211,13 @@ fn port_objects(text: &str) -> Option<Vec<PortConfig>> {
         return None;
     };
 
-    let objects = pairs.into_iter().map(|(published, target)| PortConfig {
-        protocol: Some(protocol),
-        target_port: target,
-        published_port: published,
-        publish_mode: Some(mode),
-        ..PortConfig::default()
+    let objects = pairs.into_iter().map(|(published, target)| {
+        let mut port = PortConfig::default();
+        port.protocol = Some(protocol);
+        port.target_port = target;
+        port.published_port = published;
+        port.publish_mode = Some(mode);
+        port
     });
     Some(objects.collect())
 }

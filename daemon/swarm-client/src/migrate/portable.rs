@@ -7,16 +7,14 @@ use super::swarm::Swarm;
 use crate::api::{ApiError, encode};
 
 pub(super) fn network(network: NetworkView) -> NetworkSpec {
-    let mut spec = NetworkSpec {
-        name: network.name,
-        driver: network.driver,
-        scope: network.scope,
-        attachable: network.attachable,
-        internal: network.internal,
-        labels: network.labels,
-        config_from: network.config_from,
-        ..NetworkSpec::default()
-    };
+    let mut spec = NetworkSpec::default();
+    spec.name = network.name;
+    spec.driver = network.driver;
+    spec.scope = network.scope;
+    spec.attachable = network.attachable;
+    spec.internal = network.internal;
+    spec.labels = network.labels;
+    spec.config_from = network.config_from;
 
     // A configuration-only network stays in each engine, and supplies the rest.
     if spec.config_from().is_some() {

@@ -52,12 +52,8 @@ pub(super) async fn recent(
         ));
     }
 
-    let options = LogOptions {
-        tail: Some(MAX_LINES / tasks.len().max(1)),
-        stdout: true,
-        stderr: true,
-        ..LogOptions::default()
-    };
+    let mut options = LogOptions::ALL;
+    options.tail = Some(MAX_LINES / tasks.len().max(1));
     let source = node.raw().logs(tasks, options).await?;
     if timeout(TIMEOUT, logs.read(source)).await.is_err() {
         logs.gaps.push("a node has not answered in time".to_owned());

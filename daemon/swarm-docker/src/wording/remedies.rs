@@ -262,10 +262,8 @@ mod tests {
 
     #[test]
     fn a_wrong_target_port_is_replaced_or_removed_under_its_published_number() {
-        let port = PortConfig {
-            published_port: 1,
-            ..PortConfig::default()
-        };
+        let mut port = PortConfig::default();
+        port.published_port = 1;
         let [tcp, udp] = [Protocol::Tcp, Protocol::Udp].map(|protocol| TaskPort {
             number: 80,
             protocol,

@@ -159,10 +159,7 @@ fn services_equal_the_recorded_ones() {
     assert_eq!(scrubbed(&ours), scrub(theirs.clone()));
 
     let hello = world.create_network(json!({"Name": "helloNet", "Driver": "overlay"}));
-    let target = NetworkTarget {
-        target: hello.to_string(),
-        ..Default::default()
-    };
+    let target = NetworkTarget::new(hello.to_string());
     world.update_service(id, |spec| spec.task_template.networks = vec![target]);
     world.run_for(Duration::from_secs(120));
     let ours = ServiceView::new(world.state.service(id).unwrap()).with_defaults();
@@ -215,10 +212,7 @@ fn tasks_have_the_fields_of_docker() {
     let mut world = recorded_cluster();
     let hello = world.create_network(json!({"Name": "helloNet", "Driver": "overlay"}));
     let id = helloworld(&mut world);
-    let target = NetworkTarget {
-        target: hello.to_string(),
-        ..Default::default()
-    };
+    let target = NetworkTarget::new(hello.to_string());
     world.update_service(id, |spec| spec.task_template.networks = vec![target]);
     world.run_for(Duration::from_secs(120));
     let mut tasks = world.state.tasks_of(id).filter(|task| task.should_run());

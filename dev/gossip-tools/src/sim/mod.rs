@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use overlay_gossip::{
-    Config, DialId, Event, Member, MemberState, Membership, Metadata, NodeName, ProtocolVersions,
+    Config, DialId, Event, Member, MemberState, Membership, NodeName, ProtocolVersions,
 };
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -210,12 +210,10 @@ impl World {
         let state = &mut self.nodes[node];
         state.runs += 1;
         state.generation += 1;
-        let config = Config {
-            name: name(node),
-            advertise: state.addr,
-            generation: 1_000_000 * state.generation,
-            ..self.config.clone()
-        };
+        let mut config = self.config.clone();
+        config.name = name(node);
+        config.advertise = state.addr;
+        config.generation = 1_000_000 * state.generation;
         state.membership = Some(Membership::new(config, self.now, seed));
         state.is_powered = true;
         state.next_timeout = None;
@@ -398,12 +396,7 @@ fn first_addr(node: usize) -> SocketAddr {
 }
 
 fn member(node: usize, versions: ProtocolVersions) -> Member {
-    Member {
-        name: name(node),
-        addr: first_addr(node),
-        state: MemberState::Alive,
-        incarnation: 1,
-        metadata: Metadata::default(),
-        versions,
-    }
+    let mut member = Member::new(name(node), first_addr(node));
+    member.versions = versions;
+    member
 }

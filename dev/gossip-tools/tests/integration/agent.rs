@@ -81,7 +81,7 @@ fn errors_have_the_address_and_the_reason() {
         b.wait("join-failed")["why"]
             .as_str()
             .unwrap()
-            .contains("another key")
+            .contains("same encryption keys")
     };
     assert!((0..3).any(|_| has_other_key()));
     let in_use = Command::new(PROGRAM)

@@ -44,10 +44,8 @@ fn violations_of_rules_are_detected() {
 
 /// Runs a cluster with random faults, then without faults.
 fn run(seed: u64, broken_rule: Option<ProtocolRule>) -> Result<(), String> {
-    let config = Config {
-        broken_rule,
-        ..Config::new(name(0), Profile::Fast)
-    };
+    let mut config = Config::new(name(0), Profile::Fast);
+    config.broken_rule = broken_rule;
     let network = NetworkId::new("net").unwrap();
     let mut world = World::new(seed, NODES, &config);
     world.join_all(0);

@@ -138,11 +138,9 @@ impl Manager {
             .ok()
             .flatten()
             .expect("a disk is created with a log");
-        let raft_config = overlay_raft::Config {
-            snapshot_every: config.snapshot_every,
-            keep_entries: 10,
-            ..overlay_raft::Config::new(disk.member)
-        };
+        let mut raft_config = overlay_raft::Config::new(disk.member);
+        raft_config.snapshot_every = config.snapshot_every;
+        raft_config.keep_entries = 10;
         let raft =
             Consensus::new(raft_config, saved, now, seed).expect("a log in memory is not damaged");
         let join_deadline =

@@ -63,6 +63,7 @@ pub struct Endpoint {
 /// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Interface {
     /// The network.
     pub network: NetworkId,
@@ -110,10 +111,20 @@ impl Interface {
             }
         };
 
+        Self::with_mac(network, [addr], MacAddr::from_ipv4(last_bytes))
+    }
+
+    /// Creates an interface with any number of addresses and a MAC address of your choice.
+    #[must_use]
+    pub fn with_mac(
+        network: impl Into<NetworkId>,
+        addresses: impl IntoIterator<Item = IpAddr>,
+        mac: MacAddr,
+    ) -> Self {
         Self {
             network: network.into(),
-            addresses: vec![addr],
-            mac: MacAddr::from_ipv4(last_bytes),
+            addresses: addresses.into_iter().collect(),
+            mac,
         }
     }
 }

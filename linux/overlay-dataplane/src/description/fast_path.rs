@@ -15,6 +15,7 @@ use std::{fmt, str::FromStr};
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
+#[non_exhaustive]
 pub enum FastPath {
     /// Use it wherever it is available and bypasses nothing that the administrator has set up.
     Auto,

@@ -71,6 +71,7 @@ pub struct HostProfile {
 /// ```
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub enum GroPort {
     /// The data plane binds this port at [`Config::addr`](crate::Config::addr).
     Dedicated(u16),

@@ -20,11 +20,12 @@ pub use id::{HostId, NetworkId, ObjectId, ServiceId, WorkloadId};
 pub use keyring::Keyring;
 pub use network::{Forwarding, Network, NetworkKind};
 pub use overlay_core::{
-    MacAddr, Vni,
-    seal::{Algorithm, KeyError},
+    MacAddr, MacAddrError, Vni, VniError,
+    seal::{Algorithm, AlgorithmError, KeyError, KeyId},
+    wire::IpVersion,
 };
 pub use overlay_lb::{
-    Protocol,
+    Protocol, UnknownProtocol,
     swarm::{
         AccessPolicy, AccessRule, AllowList, AllowListError, NamedPort, Permission, Phase,
         PolicyClient, PortKey, PortRange, PublishedPort, ServicePolicy,

@@ -41,9 +41,10 @@ pub struct Network {
 }
 
 /// What a [`Network`] is for.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
+#[non_exhaustive]
 pub enum NetworkKind {
     /// Workloads can reach each other and, through the gateway bridge, the outside world.
     #[default]
@@ -60,9 +61,10 @@ pub enum NetworkKind {
 }
 
 /// Where a [`Network`]'s packets are forwarded.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
+#[non_exhaustive]
 pub enum Forwarding {
     /// In the kernel if it supports VXLAN, otherwise in user space.
     #[default]

@@ -80,6 +80,7 @@ pub struct Service {
 /// ```
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct PublishOn {
     /// Connections may arrive on these interfaces.
     #[cfg_attr(feature = "serde", serde(default))]

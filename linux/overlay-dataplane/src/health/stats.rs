@@ -11,7 +11,7 @@ use overlay_linux::{proc_net::DropCounters, userspace::UserPlaneStats};
 use crate::dns::QueryCounters;
 
 /// Counters of a [`DataPlane`](crate::DataPlane). None of them decreases while it runs.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct DataPlaneStats {
     /// DNS queries of workloads by outcome: `answered`, `not_found`, `forwarded`,

@@ -5,7 +5,7 @@ use ipnet::IpNet;
 use crate::{ServiceId, WorkloadId};
 
 /// The client or the server of [`Connections`](crate::Connections).
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum Peer {

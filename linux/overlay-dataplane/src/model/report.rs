@@ -45,6 +45,7 @@ pub struct Report {
 
 /// A part of the description that could not be applied.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct DataPlaneFailure {
     /// What is affected.
     pub object: FailedObject,
@@ -66,7 +67,8 @@ pub struct DataPlaneFailure {
 pub struct FailureSource(Option<Arc<dyn Error + Send + Sync>>);
 
 /// What a [`DataPlaneFailure`] affects.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+#[non_exhaustive]
 pub enum FailedObject {
     /// The whole host: published ports and traffic to other networks.
     Host,
@@ -213,10 +215,9 @@ impl Report {
 }
 
 impl DataPlaneFailure {
-    pub(crate) fn new(
-        object: FailedObject,
-        reason: impl Into<Box<dyn Error + Send + Sync>>,
-    ) -> Self {
+    /// Describes a failure of `object`, and recognises missing permissions and file descriptors in `reason`.
+    #[must_use]
+    pub fn new(object: FailedObject, reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         let reason = reason.into();
         let open_file_limit = OpenFileLimit::cause_of(&*reason);
         Self {

@@ -265,12 +265,10 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
 
     let mut tables = BTreeMap::new();
     for (id, network) in topology.user_space_networks() {
-        let mut table = Network {
-            mtu: Some(topology.mtu_of(network)),
-            flood: true,
-            encrypted: network.is_encrypted(),
-            ..Network::default()
-        };
+        let mut table = Network::default();
+        table.mtu = Some(topology.mtu_of(network));
+        table.flood = true;
+        table.encrypted = network.is_encrypted();
         for remote in state.tables.remote_of(id).keys() {
             table.add_remote(remote.vtep, remote.mac, [remote.ip]);
         }

@@ -31,13 +31,10 @@ use crate::keeper::SocketKeeper;
 ///
 /// let plane = UserPlane::start(UserPlaneConfig::default())?;
 /// plane.attach(PortId::new(7), PacketSocket::open(12)?)?;
-/// plane.set_network(Vni::new(4097)?, Network {
-///     forwarding_table: [
-///         (local_task, Location::Port(PortId::new(7))),
-///         (remote_task, Location::Vtep([192, 0, 2, 2].into())),
-///     ].into(),
-///     ..Network::default()
-/// })?;
+/// let mut network = Network::default();
+/// network.forwarding_table.insert(local_task, Location::Port(PortId::new(7)));
+/// network.forwarding_table.insert(remote_task, Location::Vtep([192, 0, 2, 2].into()));
+/// plane.set_network(Vni::new(4097)?, network)?;
 /// println!("{:?}", plane.stats());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

@@ -277,10 +277,8 @@ mod tests {
     /// Networks with one local task each: VNI, port and MTU.
     fn networks<const N: usize>(networks: [(u32, u32, u16); N]) -> BTreeMap<Vni, Network> {
         let networks = networks.map(|(vni, port, mtu)| {
-            let mut network = Network {
-                mtu: Some(mtu),
-                ..Network::default()
-            };
+            let mut network = Network::default();
+            network.mtu = Some(mtu);
             network.add_local(PortId::new(port), [2, 0, 0, 0, 0, 1].into(), []);
             (Vni::new(vni).unwrap(), network)
         });

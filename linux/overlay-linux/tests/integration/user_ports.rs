@@ -102,10 +102,8 @@ fn invalid_networks_and_used_addresses_are_rejected() {
         .run(|| UserPlane::start(UserPlaneConfig::default()))
         .unwrap();
     assert!(matches!(second, Err(UserPlaneError::Listen { .. })));
-    let group = Network {
-        forwarding_table: [(MacAddr::new([1; 6]), Location::Port(port(0)))].into(),
-        ..Network::default()
-    };
+    let mut group = Network::default();
+    group.forwarding_table = [(MacAddr::new([1; 6]), Location::Port(port(0)))].into();
     assert!(matches!(
         host.plane.set_network(vni(9), group),
         Err(UserPlaneError::Network(_))
@@ -127,14 +125,12 @@ impl Host {
         };
         let all = || 0..host.tasks.len();
         all().for_each(|number| host.attach(number));
-        let network = Network {
-            forwarding_table: all()
-                .map(|number| (mac(number), Location::Port(port(number))))
-                .collect(),
-            neighbours: all().map(|number| (ip(number), mac(number))).collect(),
-            flood,
-            ..Network::default()
-        };
+        let mut network = Network::default();
+        network.forwarding_table = all()
+            .map(|number| (mac(number), Location::Port(port(number))))
+            .collect();
+        network.neighbours = all().map(|number| (ip(number), mac(number))).collect();
+        network.flood = flood;
         host.plane.set_network(vni(VNI), network).unwrap();
         for task in &host.tasks {
             allow_ping(task);

@@ -183,19 +183,18 @@ fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {
 
 pub fn network(own: &Side, other: &Side, sealed: bool) -> Network {
     let neighbours = |side: &Side| side.addrs.map(|addr| (addr, side.mac));
-    Network {
-        forwarding_table: [
-            (own.mac, Location::Port(PORT)),
-            (other.mac, Location::Vtep(other.ip)),
-        ]
-        .into(),
-        neighbours: [neighbours(own), neighbours(other)]
-            .concat()
-            .into_iter()
-            .collect(),
-        encrypted: sealed,
-        ..Network::default()
-    }
+    let mut network = Network::default();
+    network.forwarding_table = [
+        (own.mac, Location::Port(PORT)),
+        (other.mac, Location::Vtep(other.ip)),
+    ]
+    .into();
+    network.neighbours = [neighbours(own), neighbours(other)]
+        .concat()
+        .into_iter()
+        .collect();
+    network.encrypted = sealed;
+    network
 }
 
 pub fn keys(algorithm: Algorithm, ids: &[u16]) -> BTreeMap<KeyId, SealKey> {

@@ -274,31 +274,28 @@ pub fn vtep(data: &[u8]) {
 fn vtep_with_all_options() -> Vtep {
     let mut vtep = Vtep::new();
     let [a, b, c] = [3, 4, 5].map(|last| Ipv4Addr::new(10, 0, 1, last));
-    let network = Network {
-        vteps: [IpAddr::from([192, 0, 2, 3])].into(),
-        forwarding_table: [
-            (MacAddr::from_ipv4(a), Location::Port(PortId::new(1))),
-            (MacAddr::from_ipv4(b), Location::Port(PortId::new(2))),
-            (
-                MacAddr::from_ipv4(c),
-                Location::Vtep(IpAddr::from([192, 0, 2, 2])),
-            ),
-        ]
-        .into(),
-        neighbours: [
-            (a.into(), MacAddr::from_ipv4(a)),
-            (c.into(), MacAddr::from_ipv4(c)),
-        ]
-        .into(),
-        flood: true,
-        mtu: Some(1280),
-        learning: Some(Learning {
-            max_entries: 8,
-            ..Learning::default()
-        }),
-        allowed_sources: [(PortId::new(1), [a.into()].into())].into(),
-        ..Network::default()
-    };
+    let mut learning = Learning::default();
+    learning.max_entries = 8;
+    let mut network = Network::default();
+    network.vteps = [IpAddr::from([192, 0, 2, 3])].into();
+    network.forwarding_table = [
+        (MacAddr::from_ipv4(a), Location::Port(PortId::new(1))),
+        (MacAddr::from_ipv4(b), Location::Port(PortId::new(2))),
+        (
+            MacAddr::from_ipv4(c),
+            Location::Vtep(IpAddr::from([192, 0, 2, 2])),
+        ),
+    ]
+    .into();
+    network.neighbours = [
+        (a.into(), MacAddr::from_ipv4(a)),
+        (c.into(), MacAddr::from_ipv4(c)),
+    ]
+    .into();
+    network.flood = true;
+    network.mtu = Some(1280);
+    network.learning = Some(learning);
+    network.allowed_sources = [(PortId::new(1), [a.into()].into())].into();
     vtep.set_network(vni(1), network).expect("a valid network");
     vtep
 }

@@ -14,15 +14,9 @@ fn an_encrypted_frame_arrives() {
         (mac(C), Location::Port(port(9))),
     ]
     .into();
-    receiver
-        .set_network(
-            vni(1),
-            Network {
-                forwarding_table,
-                ..encrypted()
-            },
-        )
-        .unwrap();
+    let mut network = encrypted();
+    network.forwarding_table = forwarding_table;
+    receiver.set_network(vni(1), network).unwrap();
     let (mut sealing, mut opening) = (seal(OTHER_VTEP), seal(REMOTE_VTEP));
 
     let bytes = frame(mac(A), mac(C), b"secret");
@@ -86,10 +80,9 @@ fn decrypted_frames_have_the_same_checks_as_plain_ones() {
 }
 
 fn encrypted() -> Network {
-    Network {
-        encrypted: true,
-        ..network()
-    }
+    let mut network = network();
+    network.encrypted = true;
+    network
 }
 
 fn seal(local: IpAddr) -> Seal {

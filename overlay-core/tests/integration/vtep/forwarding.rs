@@ -5,8 +5,7 @@ use overlay_core::wire::{
     NeighbourAdvertisement, protocol,
 };
 use overlay_core::{
-    DropReason, Encapsulation, Location, MacAddr, Network, NetworkError, OuterHeaders, Verdict,
-    Vtep,
+    DropReason, Encapsulation, Location, MacAddr, NetworkError, OuterHeaders, Verdict, Vtep,
 };
 use proptest::prelude::*;
 
@@ -233,14 +232,9 @@ fn broadcasts_need_a_network_that_floods() {
     );
 
     let mut vtep = vtep();
-    vtep.set_network(
-        vni(1),
-        Network {
-            flood: true,
-            ..network()
-        },
-    )
-    .unwrap();
+    let mut network = network();
+    network.flood = true;
+    vtep.set_network(vni(1), network).unwrap();
     let Verdict::Flood { ports, outer, .. } = send(&mut vtep, port(1), &broadcast) else {
         panic!()
     };

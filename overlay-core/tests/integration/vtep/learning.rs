@@ -134,14 +134,11 @@ fn a_new_configuration_replaces_only_contradicting_entries() {
 
 #[test]
 fn a_full_table_learns_nothing_until_entries_expire() {
-    let learning = Learning {
-        max_entries: 10,
-        ..Learning::default()
-    };
-    let mut vtep = vtep_with(Network {
-        learning: Some(learning),
-        ..network()
-    });
+    let mut learning = Learning::default();
+    learning.max_entries = 10;
+    let mut network = network();
+    network.learning = Some(learning);
+    let mut vtep = vtep_with(network);
     for index in 0..20 {
         let source = MacAddr::new([2, 0, 0, 0, 1, index]);
         let _ = receive_at(&mut vtep, at(0), REMOTE_VTEP, &frame(source, mac(A), b""));
@@ -164,15 +161,12 @@ fn a_full_table_learns_nothing_until_entries_expire() {
 #[test]
 fn any_ageing_time_works() {
     for time in [Duration::ZERO, Duration::MAX] {
-        let learning = Some(Learning {
-            ageing_time: time,
-            ..Learning::default()
-        });
-        let mut vtep = vtep_with(Network {
-            flood: true,
-            learning,
-            ..network()
-        });
+        let mut learning = Learning::default();
+        learning.ageing_time = time;
+        let mut network = network();
+        network.flood = true;
+        network.learning = Some(learning);
+        let mut vtep = vtep_with(network);
         let _ = receive_at(
             &mut vtep,
             at(0),
@@ -227,10 +221,9 @@ fn unknown_addresses_are_flooded_only_with_learning() {
         mac(A),
         Ipv4Addr::new(10, 0, 1, 99),
     );
-    let mut vtep = vtep_with(Network {
-        flood: true,
-        ..network()
-    });
+    let mut network = network();
+    network.flood = true;
+    let mut vtep = vtep_with(network);
     assert_eq!(
         dropped(send(&mut vtep, port(1), &unknown)),
         Some(DropReason::UnknownDestination)
@@ -240,10 +233,9 @@ fn unknown_addresses_are_flooded_only_with_learning() {
         Some(DropReason::UnknownNeighbour)
     );
 
-    let mut vtep = vtep_with(Network {
-        flood: true,
-        ..learning()
-    });
+    let mut network = learning();
+    network.flood = true;
+    let mut vtep = vtep_with(network);
     let Verdict::Flood { ports, outer, .. } = send(&mut vtep, port(1), &unknown) else {
         panic!()
     };
@@ -263,8 +255,7 @@ fn unknown_addresses_are_flooded_only_with_learning() {
 }
 
 fn learning() -> Network {
-    Network {
-        learning: Some(Learning::default()),
-        ..network()
-    }
+    let mut network = network();
+    network.learning = Some(Learning::default());
+    network
 }

@@ -2,7 +2,7 @@
 
 use overlay_core::offload::{Offload, SegmentChecksums, segment};
 use overlay_core::wire::{ArpOperation, EthernetHeader};
-use overlay_core::{DropReason, MacAddr, Network, Vtep};
+use overlay_core::{DropReason, MacAddr, Vtep};
 use proptest::prelude::*;
 
 use crate::frames::{self, ChecksumField, Frame};
@@ -17,7 +17,9 @@ proptest! {
             partial.extend(vec![7; padding]);
             complete.extend(vec![7; padding]);
 
-            let mut vtep = vtep_with(Network { flood: true, ..network() });
+            let mut network = network();
+network.flood = true;
+let mut vtep = vtep_with(network);
             prop_assert_eq!(&deliver(&mut vtep, &partial), &complete);
             prop_assert_eq!(&deliver(&mut vtep, &complete), &complete);
             prop_assert_eq!(&deliver(&mut vtep.with_partial_checksums(), &partial), &partial);

@@ -5,7 +5,7 @@ use overlay_core::wire::{
     Checksum, EtherType, EthernetFrame, FragmentationNeeded, Ipv4Packet, Ipv6Packet, PacketTooBig,
     TcpFlags, TcpHeader, protocol,
 };
-use overlay_core::{DropReason, MacAddr, Network, NetworkError, Verdict, Vtep};
+use overlay_core::{DropReason, MacAddr, NetworkError, Verdict, Vtep};
 
 use crate::support::*;
 
@@ -234,30 +234,20 @@ fn a_partial_checksum_does_not_change() {
 #[test]
 fn an_mtu_below_68_is_refused() {
     let mut vtep = Vtep::new();
-    let too_small = vtep.set_network(
-        vni(1),
-        Network {
-            mtu: Some(67),
-            ..network()
-        },
-    );
+    let mut network = network();
+    network.mtu = Some(67);
+    let too_small = vtep.set_network(vni(1), network.clone());
     assert_eq!(too_small, Err(NetworkError::MtuTooSmall { mtu: 67 }));
-    vtep.set_network(
-        vni(1),
-        Network {
-            mtu: Some(68),
-            ..network()
-        },
-    )
-    .unwrap();
+
+    network.mtu = Some(68);
+    vtep.set_network(vni(1), network).unwrap();
 }
 
 fn vtep() -> Vtep {
-    vtep_with(Network {
-        mtu: Some(MTU),
-        flood: true,
-        ..network()
-    })
+    let mut network = network();
+    network.mtu = Some(MTU);
+    network.flood = true;
+    vtep_with(network)
 }
 
 fn packet_v4(len: usize, to: MacAddr) -> Vec<u8> {

@@ -2,7 +2,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use overlay_core::offload::{Offload, PartialChecksum};
 use overlay_core::wire::{ArpOperation, EtherType, protocol};
-use overlay_core::{DropReason, Network, Verdict, Vtep};
+use overlay_core::{DropReason, Verdict, Vtep};
 
 use crate::support::*;
 
@@ -59,11 +59,10 @@ fn a_port_that_is_not_listed_uses_any_address() {
 
 #[test]
 fn a_router_uses_any_address_except_those_of_other_endpoints() {
-    let mut vtep = vtep_with(Network {
-        allowed_sources: [(port(1), [A.into()].into())].into(),
-        routers: [port(1)].into(),
-        ..network()
-    });
+    let mut network = network();
+    network.allowed_sources = [(port(1), [A.into()].into())].into();
+    network.routers = [port(1)].into();
+    let mut vtep = vtep_with(network);
     let udp = udp(b"hi");
 
     let unassigned: [IpAddr; 2] = [OTHERS[2].into(), "fd99::1".parse().unwrap()];
@@ -204,20 +203,18 @@ fn passes(vtep: &mut Vtep, frame: &[u8]) -> bool {
 
 fn vtep_with_source_guard() -> Vtep {
     let guard = [(port(1), [A.into(), A6.into()].into())].into();
-    vtep_with(Network {
-        flood: true,
-        allowed_sources: guard,
-        ..network()
-    })
+    let mut network = network();
+    network.flood = true;
+    network.allowed_sources = guard;
+    vtep_with(network)
 }
 
 #[test]
 fn an_empty_list_allows_no_ip_packet() {
     let guard = [(port(1), [].into())].into();
-    let mut vtep = vtep_with(Network {
-        allowed_sources: guard,
-        ..network()
-    });
+    let mut network = network();
+    network.allowed_sources = guard;
+    let mut vtep = vtep_with(network);
     assert!(!passes(&mut vtep, &packet_from(A.into(), &udp(b""))));
     assert!(!passes(
         &mut vtep,

@@ -8,6 +8,7 @@ use crate::wire::{Reader, WireError, Writer, tag};
 
 /// The body of a suspect or dead message.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct FailureReport<'a> {
     /// Incarnation of the member that the report refers to.
     pub incarnation: u32,

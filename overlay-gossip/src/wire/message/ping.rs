@@ -7,6 +7,7 @@ use crate::wire::{Reader, WireError, Writer, tag};
 
 /// Asks a member for an [`Ack`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct Ping<'a> {
     /// The sequence number, echoed in the ack.
     pub seq: u32,

@@ -135,20 +135,14 @@ async fn start_agent(name: &str, net: u8, host: u8, keys: &[Key]) -> (Agent, Eve
 }
 
 fn config(name: &str, keys: &[Key]) -> (Config, Options) {
-    let config = Config {
-        keys: keys.to_vec(),
-        compress: true,
-        ..Config::new(NodeName::new(name).unwrap(), Profile::Lan)
-    };
+    let mut config = Config::new(NodeName::new(name).unwrap(), Profile::Lan);
+    config.keys = keys.to_vec();
+    config.compress = true;
     let mut tags = Tags::new();
     tags.insert("kind", name).unwrap();
-    (
-        config,
-        Options {
-            tags,
-            ..Options::default()
-        },
-    )
+    let mut options = Options::default();
+    options.tags = tags;
+    (config, options)
 }
 
 /// A loopback address that other runs of these tests do not use.

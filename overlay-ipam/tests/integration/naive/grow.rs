@@ -41,12 +41,10 @@ impl Model {
                 .cursor
                 .clamp(bits(bounds.network()), bits(bounds.broadcast()));
             let normalised_from = given.filter(|given| *given != net).or(old.normalised_from);
-            subnet.subnet = Subnet {
-                net,
-                gateway: old.gateway,
-                normalised_from,
-                range,
-            };
+            let mut grown = Subnet::new(net, old.gateway);
+            grown.normalised_from = normalised_from;
+            grown.range = range;
+            subnet.subnet = grown;
 
             let generation = self.generation + 1;
             for (name, addr) in &request.aux {

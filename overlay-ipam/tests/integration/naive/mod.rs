@@ -243,12 +243,9 @@ impl Model {
             let normalised_from = request
                 .subnet
                 .filter(|given| !given.network().is_unspecified() && *given != net);
-            let subnet = Subnet {
-                net,
-                gateway,
-                normalised_from,
-                range,
-            };
+            let mut subnet = Subnet::new(net, gateway);
+            subnet.normalised_from = normalised_from;
+            subnet.range = range;
             network.subnets.push(SubnetModel {
                 subnet,
                 cursor,
@@ -438,7 +435,7 @@ pub(crate) fn error_name(error: &IpamError) -> &'static str {
         .unwrap_or("unknown")
 }
 
-/// All errors except `TooManySubnets`, which needs 65,536 subnets.
+/// All errors except `TooManySubnets`, which needs 65,536 subnets, and `SubnetLength`.
 pub(crate) const ERROR_NAMES: [&str; 17] = [
     "AddressesExhausted",
     "AuxOutside",

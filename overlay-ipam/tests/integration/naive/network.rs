@@ -16,12 +16,14 @@ impl Network {
             true => (subnet_index(*addr), *addr),
             false => (usize::from(addr.is_ipv4() != self.is_ipv4_first()), *addr),
         });
-        let lease = |addr: IpAddr| Lease {
-            network: key.clone(),
-            owner: owner.clone(),
-            addr,
-            prefix_len: self.subnets[subnet_index(addr)].subnet.net.prefix_len(),
-            generation: *generation,
+        let lease = |addr: IpAddr| {
+            Lease::new(
+                key.clone(),
+                owner.clone(),
+                addr,
+                self.subnets[subnet_index(addr)].subnet.net.prefix_len(),
+                *generation,
+            )
         };
         addrs.into_iter().map(lease).collect()
     }

@@ -39,7 +39,7 @@ pub struct Permission<P> {
 }
 
 /// Consecutive ports of one protocol.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct PortRange {
     /// The transport protocol.
     pub protocol: Protocol,

@@ -59,6 +59,7 @@ pub struct Question<'a> {
 
 /// DNS record types.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[non_exhaustive]
 pub enum Kind {
     /// IPv4 addresses.
     A,
@@ -74,6 +75,7 @@ pub enum Kind {
 
 /// The answer to a [`Question`].
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub enum Answer {
     /// Addresses of the requested IP version; never empty.
     Addresses {

@@ -586,12 +586,10 @@ impl World {
             .load()
             .unwrap()
             .unwrap_or(PersistentState::empty(id(member)));
-        let config = Config {
-            snapshot_every: 25,
-            keep_entries: 5,
-            tick: self.tick,
-            ..Config::new(id(member))
-        };
+        let mut config = Config::new(id(member));
+        config.snapshot_every = 25;
+        config.keep_entries = 5;
+        config.tick = self.tick;
         node.consensus = Some(Consensus::new(config, state, now, seed).unwrap());
         self.handle_outputs(member);
     }

@@ -65,12 +65,10 @@ fn only_pulled_images_are_removed(layer: &str) {
     for image in [IMAGE, &pinned] {
         let texts = Mutex::new(Vec::new());
         for (task, image) in [("loaded", "busybox"), ("pulled", image)] {
-            let launch = LaunchSpec {
-                task: task.to_owned(),
-                image: image.to_owned(),
-                registry_auth: serde_json::from_value(REGISTRY_AUTH.into()).unwrap(),
-                ..LaunchSpec::default()
-            };
+            let mut launch = LaunchSpec::default();
+            launch.task = task.to_owned();
+            launch.image = image.to_owned();
+            launch.registry_auth = serde_json::from_value(REGISTRY_AUTH.into()).unwrap();
             tokio
                 .block_on(runtime.prepare(&launch, &|text| texts.lock().unwrap().push(text)))
                 .unwrap();
@@ -105,11 +103,9 @@ fn only_images_from_the_registry_follow_their_tag(layer: &str) {
     config.engine = EngineChoice::Socket(host.path(host.engine_socket()));
     let tokio = tokio::runtime::Runtime::new().unwrap();
     let _context = tokio.enter();
-    let launch = LaunchSpec {
-        image: IMAGE.to_owned(),
-        registry_auth: serde_json::from_value(REGISTRY_AUTH.into()).unwrap(),
-        ..LaunchSpec::default()
-    };
+    let mut launch = LaunchSpec::default();
+    launch.image = IMAGE.to_owned();
+    launch.registry_auth = serde_json::from_value(REGISTRY_AUTH.into()).unwrap();
     let restarted = || tokio.block_on(EngineRuntime::connect(config.clone()));
     let tagged_id = || host.sh(&format!("engine image inspect -f '{{{{.Id}}}}' {IMAGE}"));
     let prepared_id = || {

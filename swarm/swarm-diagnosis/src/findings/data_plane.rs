@@ -120,7 +120,7 @@ fn subject(failure: &DataPlaneFailure, view: &SwarmView<'_>) -> Option<String> {
             return Some(format!("task {}", assigned.task.name));
         }
         FailedObject::Network(id) => id,
-        FailedObject::Host | FailedObject::OtherProgram | FailedObject::Description => {
+        FailedObject::Host | FailedObject::OtherProgram | FailedObject::Description | _ => {
             failure.impaired_network.as_ref()?
         }
     };
@@ -138,14 +138,8 @@ mod tests {
             (FailedObject::Host, true, false),
             (FailedObject::OtherProgram, false, false),
         ] {
-            let failure = DataPlaneFailure {
-                source: Default::default(),
-                object,
-                impaired_network: None,
-                reason: String::new(),
-                permission_denied: true,
-                open_file_limit: None,
-            };
+            let mut failure = DataPlaneFailure::new(object, "");
+            failure.permission_denied = true;
             assert_eq!(remedy(&failure, is_root).contains("as root"), helps);
         }
     }

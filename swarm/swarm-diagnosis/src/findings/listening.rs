@@ -284,11 +284,10 @@ mod tests {
     }
 
     fn published(target_port: u16) -> PortConfig {
-        PortConfig {
-            target_port,
-            published_port: 1,
-            ..PortConfig::default()
-        }
+        let mut port = PortConfig::default();
+        port.target_port = target_port;
+        port.published_port = 1;
+        port
     }
 
     fn listener(text: &str) -> ListeningSocket {

@@ -135,13 +135,11 @@ impl ManagerCore {
             node: config.node,
             addr: config.addr,
         };
-        let raft_config = Config {
-            tick: config.tick,
-            context: Some(context.to_bytes()),
-            proposal_timeout: PROPOSE_TIMEOUT,
-            admit,
-            ..Config::new(config.raft_id)
-        };
+        let mut raft_config = Config::new(config.raft_id);
+        raft_config.tick = config.tick;
+        raft_config.context = Some(context.to_bytes());
+        raft_config.proposal_timeout = PROPOSE_TIMEOUT;
+        raft_config.admit = admit;
         let state = ReplicatedState::new(config.changes);
         let (raft, outgoing) =
             overlay_raft::tokio::start_with_store(raft_config, config.log, config.start, state)?;
@@ -476,6 +474,7 @@ pub(super) fn propose_error(error: &ProposeError) -> RequestError {
         | ProposeError::Busy
         | ProposeError::MemberRemoved { .. }
         | ProposeError::MemberNotFound { .. }
+        | ProposeError::JoinUnanswered
         | ProposeError::QuorumLoss { .. }
         | _ => RequestError::rpc(Unavailable, error),
     }

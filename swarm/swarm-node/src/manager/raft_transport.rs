@@ -57,6 +57,7 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut outgoing: UnboundedReceiv
             context,
             message,
             is_snapshot,
+            ..
         } = transmit;
 
         // Snapshots have their own connection, so that they do not delay heartbeats.

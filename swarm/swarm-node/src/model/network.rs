@@ -111,24 +111,22 @@ impl NetworkOptions {
     }
 
     pub(crate) fn to_spec(&self) -> NetworkSpec {
-        let subnets = self.subnets.iter().map(|subnet| IpamConfig {
-            subnet: subnet.to_string(),
-            ..IpamConfig::default()
+        let subnets = self.subnets.iter().map(|subnet| {
+            let mut ipam_config = IpamConfig::default();
+            ipam_config.subnet = subnet.to_string();
+            ipam_config
         });
 
-        let mut spec = NetworkSpec {
-            name: self.name.clone(),
-            driver: "overlay".to_owned(),
-            enable_ipv6: self.ipv6.then_some(true),
-            internal: self.internal,
-            attachable: true,
-            ipam: Some(IpamSpec {
-                driver: "default".to_owned(),
-                config: subnets.collect(),
-                ..IpamSpec::default()
-            }),
-            ..NetworkSpec::default()
-        };
+        let mut ipam = IpamSpec::default();
+        ipam.driver = "default".to_owned();
+        ipam.config = subnets.collect();
+        let mut spec = NetworkSpec::default();
+        spec.name = self.name.clone();
+        spec.driver = "overlay".to_owned();
+        spec.enable_ipv6 = self.ipv6.then_some(true);
+        spec.internal = self.internal;
+        spec.attachable = true;
+        spec.ipam = Some(ipam);
         if self.encrypted {
             spec.options.insert("encrypted".to_owned(), String::new());
         }

@@ -164,20 +164,20 @@ impl ServiceOptions {
 
     pub(crate) fn to_spec(&self) -> ServiceSpec {
         let mut spec = ServiceSpec::without_tasks(&self.name);
-        spec.task_template.networks.push(NetworkTarget {
-            target: self.network.clone(),
-            ..NetworkTarget::default()
-        });
+        spec.task_template
+            .networks
+            .push(NetworkTarget::new(self.network.clone()));
         self.apply_to(&mut spec);
         spec
     }
 
     pub(crate) fn apply_to(&self, spec: &mut ServiceSpec) {
-        let ports = self.ports.iter().map(|port| PortConfig {
-            protocol: Some(port.protocol.to_spec()),
-            published_port: port.published_port,
-            target_port: port.target_port,
-            ..PortConfig::default()
+        let ports = self.ports.iter().map(|port| {
+            let mut port_config = PortConfig::default();
+            port_config.protocol = Some(port.protocol.to_spec());
+            port_config.published_port = port.published_port;
+            port_config.target_port = port.target_port;
+            port_config
         });
         spec.endpoint_spec.get_or_insert_default().ports = ports.collect();
 

@@ -58,10 +58,8 @@ impl RawNode {
     /// The runtime of an embedding program can have images of its own. A manager without a runtime
     /// cannot tell, and leaves the decision to the other nodes.
     fn has_image(&self, image: &str) -> bool {
-        let launch = LaunchSpec {
-            image: image.to_owned(),
-            ..LaunchSpec::default()
-        };
+        let mut launch = LaunchSpec::default();
+        launch.image = image.to_owned();
         let runtime = self.inner.config.runtime.as_ref();
         let checked = runtime.map(|runtime| runtime.check(&launch));
         !matches!(checked, Some(Err(RuntimeError::NoSuchImage { .. })))

@@ -90,10 +90,9 @@ fn full_network_is_emptied_and_grown_while_leaders_change() {
     println!("status of the waiting task: {}", reason().unwrap());
     replace_leader(&mut cluster);
     let before = Holders::read(&cluster, 1);
-    let subnet = Box::new(IpamConfig {
-        subnet: "10.7.0.0/27".to_owned(),
-        ..IpamConfig::default()
-    });
+    let mut ipam_config = IpamConfig::default();
+    ipam_config.subnet = "10.7.0.0/27".to_owned();
+    let subnet = Box::new(ipam_config);
     cluster
         .propose(1, Operation::GrowNetwork { id: small, subnet })
         .unwrap();

@@ -352,11 +352,9 @@ impl Cluster {
     pub fn logs(&self, manager: usize, task: TaskId) -> (String, String) {
         let handle = self.nodes[manager].handle.clone();
         self.run(manager, async move {
-            let options = LogOptions {
-                stdout: true,
-                stderr: true,
-                ..LogOptions::default()
-            };
+            let mut options = LogOptions::default();
+            options.stdout = true;
+            options.stderr = true;
             let mut lines = handle.logs(vec![task], options).await.unwrap();
             let (mut stdout, mut stderr) = (String::new(), String::new());
             while let Some(line) = lines.recv().await {

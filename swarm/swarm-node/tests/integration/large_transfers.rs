@@ -62,11 +62,9 @@ fn the_log_requests_of_a_follower_share_a_connection_and_wait_for_their_reader()
     };
     let before = count_connections();
 
-    let options = LogOptions {
-        follow: true,
-        stdout: true,
-        ..LogOptions::default()
-    };
+    let mut options = LogOptions::default();
+    options.follow = true;
+    options.stdout = true;
     let requests = (0..12).map(|_| {
         let follower = cluster.nodes[1].handle.clone();
         cluster.run(1, async move {

@@ -31,20 +31,16 @@ fn the_lines_of_an_own_runtime_arrive_through_the_node() {
         node.init_with(InitRequest::default()).await.unwrap();
         let task = start_task(&node).await;
 
-        let last = LogOptions {
-            stdout: true,
-            tail: Some(1),
-            ..LogOptions::default()
-        };
+        let mut last = LogOptions::default();
+        last.stdout = true;
+        last.tail = Some(1);
         let mut lines = node.logs(vec![task], last).await.unwrap();
         let line = lines.recv().await.unwrap();
         assert_eq!((line.task, line.line), (task, b"line 2\n".to_vec()));
         assert!(lines.recv().await.is_none());
 
-        let followed = LogOptions {
-            follow: true,
-            ..last
-        };
+        let mut followed = last;
+        followed.follow = true;
         let mut lines = node.logs(vec![task], followed).await.unwrap();
         assert_eq!(lines.recv().await.unwrap().line, b"line 2\n");
         assert_eq!(lines.recv().await.unwrap().line, b"line 3\n");
@@ -94,10 +90,7 @@ impl TaskRuntime for ScriptedRuntime {
         _: &'a LaunchSpec,
         _: &'a NetNs,
     ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>> {
-        let running = RunningTask {
-            pid: std::process::id(),
-            container_id: "0".repeat(64),
-        };
+        let running = RunningTask::new(std::process::id(), "0".repeat(64));
         async { Ok(running) }.boxed()
     }
 
@@ -121,9 +114,5 @@ impl TaskRuntime for ScriptedRuntime {
 }
 
 fn line(number: u64) -> LogEntry {
-    LogEntry {
-        at_ns: number,
-        stream: Stream::Stdout,
-        line: format!("line {number}\n").into_bytes(),
-    }
+    LogEntry::new(number, Stream::Stdout, format!("line {number}\n"))
 }

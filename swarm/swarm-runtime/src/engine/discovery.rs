@@ -18,6 +18,7 @@ use crate::status::EngineStatus;
 /// Which container engine to use. Parses from `auto`, `none`, or a socket path with or without
 /// `unix://`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
 pub enum EngineChoice {
     /// The first engine that responds at one of the [`DEFAULT_SOCKETS`](Self::DEFAULT_SOCKETS).
     #[default]

@@ -100,13 +100,11 @@ fn create_request(
     // We copy the configuration, because dockerd allows no labels on a network with `ConfigFrom`.
     spec.labels
         .insert(CONFIG_LABEL.to_owned(), config.id.clone());
-    NetworkSpec {
-        ipam: Some(config.ipam.clone()),
-        options: config.options.clone(),
-        enable_ipv4: config.enable_ipv4.or(spec.enable_ipv4),
-        enable_ipv6: Some(config.enable_ipv6),
-        ..spec
-    }
+    spec.ipam = Some(config.ipam.clone());
+    spec.options = config.options.clone();
+    spec.enable_ipv4 = config.enable_ipv4.or(spec.enable_ipv4);
+    spec.enable_ipv6 = Some(config.enable_ipv6);
+    spec
 }
 
 async fn list(client: &Client) -> Result<Vec<NetworkView>, EngineError> {

@@ -279,13 +279,11 @@ fn request_body(
     // Mount the directory rather than the socket, which is recreated whenever the daemon restarts.
     if let Some(socket) = api_socket {
         let socket = std::path::absolute(socket)?;
-        mounts.push(Mount {
-            bind_options: Some(BindOptions {
-                non_recursive: true,
-                ..BindOptions::default()
-            }),
-            ..bind(socket.parent().unwrap_or(&socket), API_DIR)
-        });
+        let mut bind_options = BindOptions::default();
+        bind_options.non_recursive = true;
+        let mut mount = bind(socket.parent().unwrap_or(&socket), API_DIR);
+        mount.bind_options = Some(bind_options);
+        mounts.push(mount);
 
         instructions.api = Some(ApiRelay {
             target: Path::new(API_DIR).join(socket.file_name().unwrap_or_default()),

@@ -84,7 +84,7 @@ pub(super) async fn adopt(task: &Task) -> Result<Option<AdoptedTask>, RuntimeErr
     let running = container.running_task();
     let adopted = task
         .dir
-        .access(|dir| AdoptedTask::new(&dir.task(), dir.launch(), running, netns));
+        .access(|dir| AdoptedTask::from_saved(&dir.task(), dir.launch(), running, netns));
     adopted.await.map(Some).map_err(system_error(FIND))
 }
 

@@ -154,7 +154,7 @@ async fn exit_of(task: &Task, state: &ContainerState) -> Option<TaskExit> {
         // The pause container is gone too, so blame the engine rather than the application.
         ExitCause::Engine
     };
-    Some(TaskExit { code, cause })
+    Some(TaskExit::new(code).with_cause(cause))
 }
 
 /// A fallback that resolves when the process is gone but the engine has not reported how it exited.
@@ -179,10 +179,7 @@ async fn watch_process(shared: &Shared, task: &Task) -> TaskExit {
     }
 
     match task.state.borrow().kill {
-        Some(cause) => TaskExit {
-            code: KILLED_CODE,
-            cause,
-        },
+        Some(cause) => TaskExit::new(KILLED_CODE).with_cause(cause),
         None => LOST,
     }
 }

@@ -20,10 +20,7 @@ use crate::{
 };
 
 /// The result recorded when a container's exit code is unknown. Docker uses the same code.
-pub(super) const LOST: TaskExit = TaskExit {
-    code: 255,
-    cause: ExitCause::Engine,
-};
+pub(super) const LOST: TaskExit = TaskExit::new(255).with_cause(ExitCause::Engine);
 
 /// A task from its start until it is removed.
 #[derive(Debug)]

@@ -314,12 +314,10 @@ mod tests {
 
             for tail in [None, Some(0), Some(1), Some(13), Some(400), Some(5000)] {
                 for (since_ns, stdout) in [(0, true), (0, false), (480, true), (9000, true)] {
-                    let options = LogOptions {
-                        tail,
-                        since_ns,
-                        stdout,
-                        ..BOTH
-                    };
+                    let mut options = LogOptions::ALL;
+                    options.tail = tail;
+                    options.since_ns = since_ns;
+                    options.stdout = stdout;
                     let reader;
                     (reader, index) = read(path.clone(), index, options).await.unwrap();
 
@@ -335,10 +333,8 @@ mod tests {
     fn a_second_request_for_the_tail_reads_only_the_end() {
         let (_dir, path, mut writer) = new_log();
         append_full_lines(&mut writer, 0..900);
-        let options = LogOptions {
-            tail: Some(1),
-            ..BOTH
-        };
+        let mut options = LogOptions::ALL;
+        options.tail = Some(1);
         let mut index = LogIndex::default();
         Cursor::open(path.clone(), &mut index, options).unwrap();
 
@@ -356,11 +352,9 @@ mod tests {
     async fn a_follower_gets_the_tail_and_then_new_lines_in_pieces() {
         let (_dir, path, mut writer) = new_log();
         append_full_lines(&mut writer, 1..3);
-        let options = LogOptions {
-            follow: true,
-            tail: Some(1),
-            ..BOTH
-        };
+        let mut options = LogOptions::ALL;
+        options.follow = true;
+        options.tail = Some(1);
         let (reader, _) = read(path, LogIndex::default(), options).await.unwrap();
 
         writer
@@ -383,10 +377,8 @@ mod tests {
     #[tokio::main(flavor = "current_thread")]
     async fn a_slow_follower_loses_nothing_in_two_rotations() {
         let (_dir, path, mut writer) = new_log();
-        let options = LogOptions {
-            follow: true,
-            ..BOTH
-        };
+        let mut options = LogOptions::ALL;
+        options.follow = true;
         let (reader, _) = read(path.clone(), LogIndex::default(), options)
             .await
             .unwrap();
@@ -431,12 +423,4 @@ mod tests {
         let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
         counters.split_whitespace().nth(1).unwrap().parse().unwrap()
     }
-
-    const BOTH: LogOptions = LogOptions {
-        follow: false,
-        tail: None,
-        since_ns: 0,
-        stdout: true,
-        stderr: true,
-    };
 }

@@ -12,7 +12,11 @@ use tokio::sync::mpsc;
 #[test]
 fn without_follow_the_log_ends_after_the_earlier_lines() {
     let runtime = MemoryRuntime::with_four_lines();
-    let mut reader = runtime.logs("task", BOTH).now_or_never().unwrap().unwrap();
+    let mut reader = runtime
+        .logs("task", LogOptions::ALL)
+        .now_or_never()
+        .unwrap()
+        .unwrap();
     runtime.write(5, Stream::Stdout);
 
     assert_eq!(available(&mut reader), [1, 2, 3, 4]);
@@ -23,11 +27,9 @@ fn without_follow_the_log_ends_after_the_earlier_lines() {
 fn tail_counts_only_the_selected_lines() {
     let runtime = MemoryRuntime::with_four_lines();
     for (tail, expected) in [(0, &[][..]), (1, &[3]), (9, &[1, 3])] {
-        let options = LogOptions {
-            tail: Some(tail),
-            stderr: false,
-            ..BOTH
-        };
+        let mut options = LogOptions::ALL;
+        options.tail = Some(tail);
+        options.stderr = false;
         let mut reader = runtime
             .logs("task", options)
             .now_or_never()
@@ -40,10 +42,8 @@ fn tail_counts_only_the_selected_lines() {
 #[test]
 fn since_includes_a_line_with_that_time() {
     let runtime = MemoryRuntime::with_four_lines();
-    let options = LogOptions {
-        since_ns: 3,
-        ..BOTH
-    };
+    let mut options = LogOptions::ALL;
+    options.since_ns = 3;
     let mut reader = runtime
         .logs("task", options)
         .now_or_never()
@@ -55,12 +55,10 @@ fn since_includes_a_line_with_that_time() {
 #[test]
 fn follow_waits_for_later_lines_and_tail_does_not_limit_them() {
     let runtime = MemoryRuntime::with_four_lines();
-    let options = LogOptions {
-        follow: true,
-        tail: Some(1),
-        stdout: false,
-        ..BOTH
-    };
+    let mut options = LogOptions::ALL;
+    options.follow = true;
+    options.tail = Some(1);
+    options.stdout = false;
     let mut reader = runtime
         .logs("task", options)
         .now_or_never()
@@ -154,11 +152,7 @@ impl TaskRuntime for MemoryRuntime {
 }
 
 fn entry(at_ns: u64, stream: Stream) -> LogEntry {
-    LogEntry {
-        at_ns,
-        stream,
-        line: b"line\n".to_vec(),
-    }
+    LogEntry::new(at_ns, stream, b"line\n")
 }
 
 /// The times of the lines that can be read without waiting.
@@ -169,11 +163,3 @@ fn available(reader: &mut LogReader) -> Vec<u64> {
     }
     times
 }
-
-const BOTH: LogOptions = LogOptions {
-    follow: false,
-    tail: None,
-    since_ns: 0,
-    stdout: true,
-    stderr: true,
-};

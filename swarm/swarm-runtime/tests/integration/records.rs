@@ -21,11 +21,9 @@ async fn the_files_of_version_0_3_are_loaded() {
     assert_eq!(runtime.ended().await, [task]);
     assert_eq!(runtime.past_exit(task).await, Some(TaskExit::new(7)));
 
-    let options = LogOptions {
-        stdout: true,
-        stderr: true,
-        ..LogOptions::default()
-    };
+    let mut options = LogOptions::default();
+    options.stdout = true;
+    options.stderr = true;
     let reader = runtime.logs(task, options).await.unwrap();
     let lines: Vec<_> = reader
         .map_ok(|entry| (entry.stream, entry.line))
@@ -89,11 +87,9 @@ async fn dropping_a_runtime_ends_its_background_tasks() {
 #[tokio::main(flavor = "current_thread")]
 async fn a_function_that_has_panicked_is_not_adopted() {
     let runtime = FunctionRuntime::new().with_image("faulty", |_| async { panic!("a bug") });
-    let launch = LaunchSpec {
-        task: "task".into(),
-        image: "faulty".into(),
-        ..LaunchSpec::default()
-    };
+    let mut launch = LaunchSpec::default();
+    launch.task = "task".into();
+    launch.image = "faulty".into();
     runtime
         .start(&launch, &NetNs::current().unwrap())
         .await

@@ -29,7 +29,7 @@ impl State {
         let command = IpamCommand::Acquire { requests };
         match self.ipam.apply(self.now.as_millis(), &command)? {
             IpamReply::Leases(leases) => Ok(leases),
-            IpamReply::Subnets(_) | IpamReply::Done => Ok(Vec::new()),
+            IpamReply::Subnets(_) | IpamReply::Done | _ => Ok(Vec::new()),
         }
     }
 
@@ -243,12 +243,8 @@ pub(crate) fn task_requests(state: &State, service: &Service, task: &Task) -> Ve
 
     let requests = task_networks(state, service).into_iter().map(|network| {
         let addresses = fixed.iter().copied();
-        AddressRequest {
-            addrs: addresses
-                .filter(|addr| state.is_in_network(network.id, *addr))
-                .collect(),
-            ..request(network.id, &owner)
-        }
+        request(network.id, &owner)
+            .with_addrs(addresses.filter(|addr| state.is_in_network(network.id, *addr)))
     });
     requests.collect()
 }
@@ -370,12 +366,7 @@ pub(super) fn free_hint(next_free: Option<impl Display>) -> String {
 }
 
 pub(super) fn request(network: NetworkId, owner: &Owner) -> AddressRequest {
-    AddressRequest {
-        network: network_key(network),
-        owner: owner.clone(),
-        addrs: Vec::new(),
-        avoid: Vec::new(),
-    }
+    AddressRequest::new(network_key(network), owner.clone())
 }
 
 pub(crate) fn network_key(network: NetworkId) -> NetworkKey {

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use overlay_core::MacAddr;
-use overlay_ipam::{AddressRequest, AddressState, Command as IpamCommand, IpamError, Lease};
+use overlay_ipam::{AddressState, Command as IpamCommand, IpamError, Lease};
 
 use super::address::{network_attachment, network_key, request, task_owner};
 use crate::object::{AttachmentGrant, AttachmentReport, Meta, Network};
@@ -389,10 +389,7 @@ impl State {
         addrs: Vec<IpAddr>,
     ) -> Result<Vec<Lease>, RequestError> {
         let owner = task_owner(checked.request.id);
-        let mut requests = vec![AddressRequest {
-            addrs,
-            ..request(checked.network, &owner)
-        }];
+        let mut requests = vec![request(checked.network, &owner).with_addrs(addrs)];
         requests.extend(checked.ingress.map(|ingress| request(ingress, &owner)));
         requests.extend(self.node_requests(checked.node, &[checked.network]));
 

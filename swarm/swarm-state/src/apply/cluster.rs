@@ -4,7 +4,7 @@ use std::hash::Hasher as _;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use overlay_ipam::{Command as IpamCommand, Ipam, IpamError, PoolSpec, QuarantineTimes};
+use overlay_ipam::{Command as IpamCommand, Ipam, IpamError, PoolSpec};
 
 use super::keys::no_random_bytes;
 use super::{check_version, failed_precondition, invalid_argument, no_swarm};
@@ -32,10 +32,8 @@ impl State {
             ));
         }
 
-        let ipam_config = overlay_ipam::Config {
-            pools: pools(cluster)?,
-            quarantine: QUARANTINE,
-        };
+        let mut ipam_config = overlay_ipam::Config::default();
+        ipam_config.pools = pools(cluster)?;
 
         // Build a new state and keep it only if all steps succeed.
         let mut next = Self {
@@ -271,10 +269,8 @@ fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
 
     // Try creating a network in a scratch allocator, so that unusable pools are reported as such rather than as a
     // failure to create the ingress network.
-    let config = overlay_ipam::Config {
-        pools: pools.clone(),
-        ..overlay_ipam::Config::default()
-    };
+    let mut config = overlay_ipam::Config::default();
+    config.pools = pools.clone();
     let network = overlay_ipam::NetworkKey::new("trial");
     let command = IpamCommand::CreateNetwork {
         network,
@@ -306,17 +302,6 @@ const DEFAULT_POOLS: [Ipv4Net; 2] = [
     Cluster::DEFAULT_POOL,
     Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 16),
 ];
-
-/// The longest quarantine of released addresses. It ends earlier when all ready nodes have
-/// acknowledged the release.
-///
-/// The 30 s for tasks and nodes match AWS's VPC CNI. Virtual IPs get longer because clients cache DNS
-/// answers.
-const QUARANTINE: QuarantineTimes = QuarantineTimes {
-    address_ms: 30_000,
-    vip_ms: 60_000,
-    subnet_ms: 60_000,
-};
 
 #[cfg(test)]
 mod tests {

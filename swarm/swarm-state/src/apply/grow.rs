@@ -62,7 +62,7 @@ impl State {
         let reply = self.ipam.apply(self.now.as_millis(), &command);
         let subnets = match reply.map_err(|error| self.network_error(&error))? {
             IpamReply::Subnets(subnets) => subnets,
-            IpamReply::Leases(_) | IpamReply::Done => Vec::new(),
+            IpamReply::Leases(_) | IpamReply::Done | _ => Vec::new(),
         };
 
         // The allocator has accepted the request without changing anything, so there is nothing to record.

@@ -78,7 +78,7 @@ impl State {
             .map_err(|error| self.network_error(&error))?;
         let subnets = match reply {
             IpamReply::Subnets(subnets) => subnets,
-            IpamReply::Leases(_) | IpamReply::Done => Vec::new(),
+            IpamReply::Leases(_) | IpamReply::Done | _ => Vec::new(),
         };
         self.vnis = vni_pool;
 
@@ -388,16 +388,10 @@ fn subnet_requests(spec: &NetworkSpec) -> Result<Vec<SubnetRequest>, RequestErro
     let has_ipv4 = !subnet_requests.iter().all(is_ipv6);
     let has_ipv6 = subnet_requests.iter().any(is_ipv6);
     if !has_ipv4 && spec.enable_ipv4.unwrap_or(true) {
-        subnet_requests.push(SubnetRequest {
-            subnet: Some(IpNet::V4(Ipv4Net::default())),
-            ..SubnetRequest::default()
-        });
+        subnet_requests.push(SubnetRequest::new(IpNet::V4(Ipv4Net::default())));
     }
     if !has_ipv6 && spec.enable_ipv6.unwrap_or(false) {
-        subnet_requests.push(SubnetRequest {
-            subnet: Some(IpNet::V6(Ipv6Net::default())),
-            ..SubnetRequest::default()
-        });
+        subnet_requests.push(SubnetRequest::new(IpNet::V6(Ipv6Net::default())));
     }
 
     if subnet_requests.is_empty() {
@@ -466,12 +460,12 @@ pub(super) fn subnet_request(config: &IpamConfig) -> Result<SubnetRequest, Reque
         aux.insert(name.clone(), addr);
     }
 
-    Ok(SubnetRequest {
-        subnet: subnet.or(Some(IpNet::V4(Ipv4Net::default()))),
-        range,
-        gateway,
-        aux,
-    })
+    let mut request = SubnetRequest::default();
+    request.subnet = subnet.or(Some(IpNet::V4(Ipv4Net::default())));
+    request.range = range;
+    request.gateway = gateway;
+    request.aux = aux;
+    Ok(request)
 }
 
 /// Parses an API field in which an empty string means that the value is absent.

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_ipam::{AddressRequest, AddressState, Usage};
+use overlay_ipam::{AddressState, Usage};
 
 use super::address::{network_attachment, network_key, request, task_owner};
 use crate::object::{AttachmentGrant, AttachmentReport, Meta, Node, Reservation, Service};
@@ -96,10 +96,7 @@ impl State {
         let mut addrs = self.last_free_addresses(network);
         addrs.retain(|addr| self.check_outside_fixed_ranges(&[*addr], None).is_ok());
 
-        let leases = self.acquire(vec![AddressRequest {
-            addrs,
-            ..request(network, &task_owner(id))
-        }]);
+        let leases = self.acquire(vec![request(network, &task_owner(id)).with_addrs(addrs)]);
         let Some(mut interface) = network_attachment(id, network, &leases.unwrap_or_default())
         else {
             return;

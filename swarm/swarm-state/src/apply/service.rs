@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use overlay_ipam::{AddressRequest, IpamError, Lease};
+use overlay_ipam::{IpamError, Lease};
 
 use super::address::{network_key, request, task_networks, vip_owner, virtual_ips};
 use super::names::check_dns_name;
@@ -269,11 +269,10 @@ impl State {
         let mut requests = Vec::new();
         if service.spec.endpoint().mode() == EndpointMode::Vip {
             for network in task_networks(self, service) {
-                requests.push(AddressRequest {
-                    addrs: self.prepare_fixed_vips(service, network.id),
-                    avoid: fixed.task_ranges.clone(),
-                    ..request(network.id, &vip_owner(service.id))
-                });
+                let mut request = request(network.id, &vip_owner(service.id))
+                    .with_addrs(self.prepare_fixed_vips(service, network.id));
+                request.avoid = fixed.task_ranges.clone();
+                requests.push(request);
             }
         }
         requests.extend(self.member_requests(service));

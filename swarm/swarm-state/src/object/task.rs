@@ -276,6 +276,7 @@ impl fmt::Display for TaskPort {
 
 /// How a task's process exited.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
 pub struct TaskExit {
     /// The exit code or, as in shells, 128 plus the number of the signal that killed the process.
     pub code: i32,
@@ -290,6 +291,12 @@ impl TaskExit {
             code,
             cause: ExitCause::Program,
         }
+    }
+
+    /// Says why the task ended.
+    #[must_use]
+    pub const fn with_cause(self, cause: ExitCause) -> Self {
+        Self { cause, ..self }
     }
 }
 
@@ -321,6 +328,7 @@ pub struct NetworkAttachment {
 
 keywords! {
     /// What caused a task's process to exit.
+    #[non_exhaustive]
     ExitCause {
         /// The program itself, or a signal.
         Program = "program",

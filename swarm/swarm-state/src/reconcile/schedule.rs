@@ -495,12 +495,7 @@ fn can_attach(state: &State, now: Timestamp, task: &Task, node: &Node) -> bool {
     for attachment in &task.networks {
         if !node.attachments.contains_key(&attachment.network_id) {
             let network = network_key(attachment.network_id);
-            requests.push(AddressRequest {
-                network,
-                owner: node_owner(node.id),
-                addrs: Vec::new(),
-                avoid: Vec::new(),
-            });
+            requests.push(AddressRequest::new(network, node_owner(node.id)));
         }
     }
 

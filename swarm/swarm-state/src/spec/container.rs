@@ -11,6 +11,7 @@ use crate::api_objects;
 /// The container of a task, or the process that runs in its place.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct ContainerSpec {
     /// The image's name.
     #[serde(
@@ -136,6 +137,7 @@ impl ContainerSpec {
 
 api_objects! {
     /// A resource limit of a process.
+    #[non_exhaustive]
     pub struct Ulimit {
         name: String = "Name" or Zero,
         soft: i64 = "Soft" or Zero,
@@ -146,6 +148,7 @@ api_objects! {
 /// Resolver settings of a container.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct DnsConfig {
     /// Upstream servers.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
@@ -164,6 +167,7 @@ pub struct DnsConfig {
 /// A secret of a container.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct SecretReference {
     /// The file in the container.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -182,6 +186,7 @@ pub struct SecretReference {
 /// A config of a container.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct ConfigReference {
     /// The file in the container.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -203,6 +208,7 @@ pub struct ConfigReference {
 /// The file in a container that has the data of a secret or config.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct FileTarget {
     /// The file's path. A relative one is resolved against `/run/secrets` for a secret, and `/` for a
     /// config.

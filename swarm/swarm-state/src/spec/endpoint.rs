@@ -43,6 +43,7 @@ impl EndpointSpec {
 /// One published port.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct PortConfig {
     /// The port's name, which gives it SRV records at `_name._tcp.SERVICE`.
     #[serde(

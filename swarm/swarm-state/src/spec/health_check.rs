@@ -11,6 +11,7 @@ api_objects! {
     ///
     /// Services and images use the same format. A zero in any numeric field falls back to the image's
     /// value, and then to Docker's default.
+    #[non_exhaustive]
     pub struct HealthCheck {
         /// `["CMD", program, args…]`, `["CMD-SHELL", line]`, `["NONE"]`, or empty for the image's.
         test: Vec<String> = "Test",

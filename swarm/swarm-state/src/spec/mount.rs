@@ -5,6 +5,7 @@ use crate::api_objects;
 
 api_objects! {
     /// A mount, as it is requested.
+    #[non_exhaustive]
     pub struct Mount {
         /// See [`kind`](Self::kind).
         type_name: String = "Type",
@@ -19,6 +20,7 @@ api_objects! {
     }
 
     /// The options of a bind mount.
+    #[non_exhaustive]
     pub struct BindOptions {
         propagation: String = "Propagation",
         non_recursive: bool = "NonRecursive",
@@ -28,6 +30,7 @@ api_objects! {
     }
 
     /// The options of a volume.
+    #[non_exhaustive]
     pub struct VolumeOptions {
         no_copy: bool = "NoCopy",
         labels: Labels = "Labels",
@@ -36,6 +39,7 @@ api_objects! {
     }
 
     /// The options of a tmpfs.
+    #[non_exhaustive]
     pub struct TmpfsOptions {
         size_bytes: u64 = "SizeBytes",
         mode: u32 = "Mode",
@@ -44,6 +48,7 @@ api_objects! {
     }
 
     /// The options of a mounted image.
+    #[non_exhaustive]
     pub struct ImageOptions {
         subpath: String = "Subpath",
     }

@@ -9,6 +9,7 @@ use crate::api_objects;
 /// The body of `POST /networks/create`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct NetworkSpec {
     /// Unique among networks.
     #[serde(deserialize_with = "nullable")]
@@ -102,6 +103,7 @@ const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
 api_objects! {
     /// The IP address management of a network.
+    #[non_exhaustive]
     pub struct IpamSpec {
         driver: String = "Driver" or Zero,
         options: Labels = "Options" or Null,
@@ -110,6 +112,7 @@ api_objects! {
     }
 
     /// One subnet, as the user wrote it. The managers parse it, so that their errors can name the value.
+    #[non_exhaustive]
     pub struct IpamConfig {
         /// Such as `10.0.9.0/24`. If empty, the next free one is used.
         subnet: String = "Subnet",

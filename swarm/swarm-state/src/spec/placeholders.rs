@@ -15,7 +15,8 @@ use super::{ContainerSpec, Labels, Mount};
 /// use swarm_state::spec::{ContainerSpec, Placeholders};
 ///
 /// let values = Placeholders { service_name: "web", task_slot: "3", ..Placeholders::default() };
-/// let mut spec = ContainerSpec { hostname: "{{.Service.Name}}-{{.Task.Slot}}".to_owned(), ..Default::default() };
+/// let mut spec = ContainerSpec::default();
+/// spec.hostname = "{{.Service.Name}}-{{.Task.Slot}}".to_owned();
 /// values.expand(&mut spec)?;
 /// assert_eq!(spec.hostname, "web-3");
 /// # Ok::<(), swarm_state::spec::PlaceholderError>(())

@@ -8,6 +8,7 @@ use super::lenient::nullable;
 /// Architecture and operating system.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct Platform {
     /// Such as `x86_64`.
     #[serde(

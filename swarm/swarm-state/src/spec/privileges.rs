@@ -4,6 +4,7 @@ use crate::api_objects;
 
 api_objects! {
     /// The security options of a container.
+    #[non_exhaustive]
     pub struct Privileges {
         credential_spec: CredentialSpec = "CredentialSpec",
         selinux: SelinuxContext = "SELinuxContext",
@@ -13,6 +14,7 @@ api_objects! {
     }
 
     /// Where Windows finds a service account.
+    #[non_exhaustive]
     pub struct CredentialSpec {
         config: String = "Config",
         file: String = "File",
@@ -20,6 +22,7 @@ api_objects! {
     }
 
     /// The SELinux label of a container.
+    #[non_exhaustive]
     pub struct SelinuxContext {
         disable: bool = "Disable",
         user: String = "User",
@@ -29,6 +32,7 @@ api_objects! {
     }
 
     /// The choice of a seccomp or AppArmor profile.
+    #[non_exhaustive]
     pub struct SecurityProfile {
         mode: String = "Mode",
         /// A custom seccomp profile, as JSON in base 64.

@@ -14,6 +14,7 @@ use crate::api_objects;
 /// The specification of a service's tasks.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct TaskSpec {
     /// The container.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -99,6 +100,7 @@ impl TaskSpec {
 /// A network of a task.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct NetworkTarget {
     /// A name or an id in requests; in the state the id, or `host`.
     #[serde(
@@ -118,6 +120,15 @@ pub struct NetworkTarget {
 }
 
 impl NetworkTarget {
+    /// Refers to the network with this name or id.
+    #[must_use]
+    pub fn new(target: impl Into<String>) -> Self {
+        Self {
+            target: target.into(),
+            ..Self::default()
+        }
+    }
+
     /// The target that stands for the network namespace of the task's node.
     pub const HOST: &str = "host";
 
@@ -130,6 +141,7 @@ impl NetworkTarget {
 /// Limits and reservations.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct Resources {
     /// The most that a task can use.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -151,6 +163,7 @@ pub struct Resources {
 /// Amounts of processor time and memory.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct ResourceLimits {
     /// Billionths of a processor.
     #[serde(
@@ -226,6 +239,7 @@ impl ResourceLimits {
 /// When an ended task is replaced.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct RestartPolicy {
     /// Absent means [`RestartCondition::Any`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -269,6 +283,7 @@ impl RestartPolicy {
 /// Conditions for the nodes of tasks.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct Placement {
     /// `key==value` or `key!=value`, all must hold.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
@@ -297,6 +312,7 @@ impl Placement {
 /// One placement preference.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
 pub struct Preference {
     /// Distribute tasks evenly among the values of a label.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -331,12 +331,13 @@ fn a_full_network_can_grow() {
         "no address is left for the task"
     );
 
-    let grow = |subnet: &str| Operation::GrowNetwork {
-        id: network,
-        subnet: Box::new(IpamConfig {
-            subnet: subnet.to_owned(),
-            ..IpamConfig::default()
-        }),
+    let grow = |subnet: &str| {
+        let mut ipam_config = IpamConfig::default();
+        ipam_config.subnet = subnet.to_owned();
+        Operation::GrowNetwork {
+            id: network,
+            subnet: Box::new(ipam_config),
+        }
     };
     world.ok(grow("10.9.0.0/27"));
     world.settle();

@@ -427,19 +427,14 @@ fn refused_service(world: &mut World, spec: &str) -> String {
 
 fn create_web(world: &mut World) -> ServiceId {
     let mut spec = ServiceSpec::without_tasks("web");
-    spec.task_template.networks.push(NetworkTarget {
-        target: "app".to_owned(),
-        ..NetworkTarget::default()
-    });
+    spec.task_template.networks.push(NetworkTarget::new("app"));
     world.create_service(serde_json::to_string(&spec).unwrap())
 }
 
 fn port_8080() -> EndpointSpec {
-    let port = PortConfig {
-        published_port: 8080,
-        target_port: 80,
-        ..PortConfig::default()
-    };
+    let mut port = PortConfig::default();
+    port.published_port = 8080;
+    port.target_port = 80;
     EndpointSpec {
         ports: vec![port],
         ..EndpointSpec::default()

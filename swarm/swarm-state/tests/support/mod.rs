@@ -108,19 +108,17 @@ impl World {
         } else {
             self.ok(Operation::JoinNode { node: node.clone() });
         }
+        let mut platform = Platform::default();
+        platform.architecture = "x86_64".to_owned();
+        platform.os = "linux".to_owned();
+        let mut resources = ResourceLimits::default();
+        resources.nano_cpus = 2_000_000_000;
+        resources.memory_bytes = 25_276_514_304;
         let description = NodeDescription {
             hostname: node.hostname,
             installed: Some(InstalledVersion::current(self.now)),
-            platform: Platform {
-                architecture: "x86_64".to_owned(),
-                os: "linux".to_owned(),
-                ..Default::default()
-            },
-            resources: ResourceLimits {
-                nano_cpus: 2_000_000_000,
-                memory_bytes: 25_276_514_304,
-                ..Default::default()
-            },
+            platform,
+            resources,
             ..Default::default()
         };
         self.ok(Operation::RegisterNode {
@@ -387,13 +385,11 @@ impl World {
     }
 
     pub fn grow(&mut self, id: NetworkId, subnet: &str) -> Result<Reply, RequestError> {
-        let subnet = IpamConfig {
-            subnet: subnet.to_owned(),
-            ..IpamConfig::default()
-        };
+        let mut config = IpamConfig::default();
+        config.subnet = subnet.to_owned();
         self.apply(Operation::GrowNetwork {
             id,
-            subnet: Box::new(subnet),
+            subnet: Box::new(config),
         })
     }
 

@@ -91,30 +91,28 @@ impl<'a> Helper<'a> {
         secrets: &[SecretReference],
         configs: &[ConfigReference],
     ) -> Result<String, MigrateError> {
-        let container = ContainerSpec {
-            image: self.image.clone(),
-            command: self.command.clone(),
-            labels: labels(),
-            stop_signal: "SIGKILL".to_owned(),
-            secrets: secrets.to_vec(),
-            configs: configs.to_vec(),
-            ..ContainerSpec::default()
-        };
+        let mut container = ContainerSpec::default();
+        container.image = self.image.clone();
+        container.command = self.command.clone();
+        container.labels = labels();
+        container.stop_signal = "SIGKILL".to_owned();
+        container.secrets = secrets.to_vec();
+        container.configs = configs.to_vec();
+
+        let mut restart_policy = RestartPolicy::default();
+        restart_policy.condition = Some(RestartCondition::None);
+        let mut placement = Placement::default();
+        placement.constraints = vec![format!("node.id=={}", self.node.id)];
+
+        let mut task_spec = TaskSpec::default();
+        task_spec.container_spec = Some(container);
+        task_spec.restart_policy = Some(restart_policy);
+        task_spec.placement = Some(placement);
+
         let spec = ServiceSpec {
             name: format!("{NAME}-{suffix}"),
             labels: labels(),
-            task_template: TaskSpec {
-                container_spec: Some(container),
-                restart_policy: Some(RestartPolicy {
-                    condition: Some(RestartCondition::None),
-                    ..RestartPolicy::default()
-                }),
-                placement: Some(Placement {
-                    constraints: vec![format!("node.id=={}", self.node.id)],
-                    ..Placement::default()
-                }),
-                ..TaskSpec::default()
-            },
+            task_template: task_spec,
             mode: ServiceMode::replicated(1),
             ..ServiceSpec::default()
         };

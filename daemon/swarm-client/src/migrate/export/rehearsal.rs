@@ -65,13 +65,12 @@ fn with_stand_ins(snapshot: &Snapshot) -> Snapshot {
     let mut copy = snapshot.clone();
     for spec in &mut copy.networks {
         if copy.skipped.remove(&Spec::Network(spec).object()) {
-            *spec = NetworkSpec {
-                name: spec.name.clone(),
-                driver: "overlay".to_owned(),
-                scope: spec.scope.clone(),
-                ingress: spec.ingress,
-                ..NetworkSpec::default()
-            };
+            let mut network_spec = NetworkSpec::default();
+            network_spec.name = spec.name.clone();
+            network_spec.driver = "overlay".to_owned();
+            network_spec.scope = spec.scope.clone();
+            network_spec.ingress = spec.ingress;
+            *spec = network_spec;
         }
     }
     for spec in &mut copy.configs {

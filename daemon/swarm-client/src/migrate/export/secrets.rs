@@ -124,32 +124,31 @@ fn plain_configs(configs: Vec<ConfigView>) -> Vec<ConfigReference> {
     configs
         .into_iter()
         .filter(|config| config.spec.templating.name.is_empty())
-        .map(|config| ConfigReference {
-            file: Some(file(&config.spec.name)),
-            config_id: config.id,
-            config_name: config.spec.name,
-            ..ConfigReference::default()
+        .map(|config| {
+            let mut reference = ConfigReference::default();
+            reference.file = Some(file(&config.spec.name));
+            reference.config_id = config.id;
+            reference.config_name = config.spec.name;
+            reference
         })
         .collect()
 }
 
 fn reference(id: &str, name: &str, target: &str) -> SecretReference {
-    SecretReference {
-        file: Some(file(target)),
-        secret_id: id.to_owned(),
-        secret_name: name.to_owned(),
-        ..SecretReference::default()
-    }
+    let mut reference = SecretReference::default();
+    reference.file = Some(file(target));
+    reference.secret_id = id.to_owned();
+    reference.secret_name = name.to_owned();
+    reference
 }
 
 fn file(target: &str) -> FileTarget {
-    FileTarget {
-        name: target.to_owned(),
-        uid: "0".to_owned(),
-        gid: "0".to_owned(),
-        mode: 0o400,
-        ..FileTarget::default()
-    }
+    let mut file_target = FileTarget::default();
+    file_target.name = target.to_owned();
+    file_target.uid = "0".to_owned();
+    file_target.gid = "0".to_owned();
+    file_target.mode = 0o400;
+    file_target
 }
 
 fn is_template(secret: &SecretView) -> bool {

@@ -287,10 +287,8 @@ impl FollowedTasks {
         let is_lasting = followed.failures == REPORTED_FAILURES;
 
         let since_ns = followed.read_until.saturating_add(1);
-        let rest = LogOptions {
-            since_ns,
-            ..options
-        };
+        let mut rest = options;
+        rest.since_ns = since_ns;
         followed.request = self.request(vec![task], rest, RETRY_INTERVAL);
         followed.requested_at_ns = now_ns;
         self.tasks.insert(task, followed);
@@ -365,13 +363,13 @@ fn options(params: &Params) -> Result<LogOptions, ApiError> {
     // As in Docker, any value that is not a number means all lines.
     let tail = params.text("tail").parse().ok();
 
-    Ok(LogOptions {
-        follow: params.flag("follow"),
-        tail,
-        since_ns,
-        stdout,
-        stderr,
-    })
+    let mut options = LogOptions::default();
+    options.follow = params.flag("follow");
+    options.tail = tail;
+    options.since_ns = since_ns;
+    options.stdout = stdout;
+    options.stderr = stderr;
+    Ok(options)
 }
 
 /// How log lines are formatted in the response.

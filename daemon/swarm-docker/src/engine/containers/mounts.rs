@@ -3,7 +3,7 @@
 
 use swarm_api::{ContainerConfig, ContainerDetails, HostConfig, MountPoint};
 use swarm_node::runtime::requested_mount_source;
-use swarm_state::spec::{BindOptions, Labels, Mount};
+use swarm_state::spec::{Labels, Mount};
 
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
@@ -83,22 +83,21 @@ fn copy_mounts(source: &ContainerDetails, force_read_only: bool, body: &mut Cont
 
         let HostConfig { binds, mounts, .. } = &mut body.host_config;
         match (mount.kind.as_str(), with_subpath) {
-            ("volume", Some(request)) => mounts.push(Mount {
-                read_only,
-                ..request.clone()
-            }),
+            ("volume", Some(request)) => {
+                let mut translated = request.clone();
+                translated.read_only = read_only;
+                mounts.push(translated);
+            }
             // Use `Binds`, because Podman ignores volume options in `Mounts`.
             ("volume", None) => {
                 let access = if read_only { "ro" } else { "rw" };
                 binds.push(format!("{}:{target}:{access},nocopy", mount.name));
             }
-            ("bind", _) => mounts.push(Mount {
-                bind_options: Some(BindOptions {
-                    propagation: mount.propagation.clone(),
-                    ..BindOptions::default()
-                }),
-                ..Mount::bind(&mount.source, target, read_only)
-            }),
+            ("bind", _) => {
+                let mut bind = Mount::bind(&mount.source, target, read_only);
+                bind.bind_options.get_or_insert_default().propagation = mount.propagation.clone();
+                mounts.push(bind);
+            }
             _ => {}
         }
     }

@@ -98,12 +98,10 @@ impl Options {
     }
 
     pub(crate) fn config(&self) -> Config {
-        let config = Config {
-            keys: self.keys.clone(),
-            label: self.label.clone(),
-            compress: self.compress,
-            ..Config::new(self.name.clone(), self.profile)
-        };
+        let mut config = Config::new(self.name.clone(), self.profile);
+        config.keys = self.keys.clone();
+        config.label = self.label.clone();
+        config.compress = self.compress;
         if self.has_extensions {
             config
         } else {
@@ -117,10 +115,8 @@ impl Options {
             return None;
         }
 
-        let mut options = serf::Options {
-            tags: self.tags.clone(),
-            ..serf::Options::default()
-        };
+        let mut options = serf::Options::default();
+        options.tags = self.tags.clone();
 
         // The serf agent delays user events to merge equal ones. This one does it only for
         // comparisons.

@@ -29,7 +29,8 @@ pub struct Tunnel {
 }
 
 /// In which directions packets pass through a [`Tunnel`]. Only a running data plane answers probes.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+#[non_exhaustive]
 pub enum TunnelState {
     /// The first probes have not completed yet.
     #[default]

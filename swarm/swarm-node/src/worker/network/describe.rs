@@ -174,11 +174,8 @@ pub(super) fn service(assigned: &AssignedService) -> Service {
 }
 
 pub(super) fn interface(attachment: &NetworkAttachment) -> Interface {
-    Interface {
-        network: attachment.network_id.as_str().into(),
-        addresses: attachment.addresses.iter().map(IpNet::addr).collect(),
-        mac: attachment.mac,
-    }
+    let addresses = attachment.addresses.iter().map(IpNet::addr);
+    Interface::with_mac(attachment.network_id.as_str(), addresses, attachment.mac)
 }
 
 pub(super) fn publish_on(limit: &spec::PublishOn) -> Option<PublishOn> {
@@ -186,10 +183,10 @@ pub(super) fn publish_on(limit: &spec::PublishOn) -> Option<PublishOn> {
         return None;
     }
 
-    Some(PublishOn {
-        interfaces: limit.interfaces.clone(),
-        networks: limit.networks.clone(),
-    })
+    let mut publish_on = PublishOn::default();
+    publish_on.interfaces = limit.interfaces.clone();
+    publish_on.networks = limit.networks.clone();
+    Some(publish_on)
 }
 
 pub(super) const fn protocol(protocol: spec::Protocol) -> Protocol {

@@ -504,16 +504,16 @@ fn to_record(saved: &SavedEndpoint) -> Option<Record> {
         overlay_gossip::Phase::Starting
     };
 
-    Some(Record {
-        network: overlay_gossip::NetworkId::new(saved.network.as_str()).ok()?,
-        table: TABLE.to_owned(),
-        key: saved.workload.to_string(),
-        owner: NodeName::new(saved.node.as_str()).ok()?,
-        version: 0,
-        phase,
-        value: saved.discovery.to_bytes(),
-        stale: true,
-    })
+    let mut record = Record::new(
+        overlay_gossip::NetworkId::new(saved.network.as_str()).ok()?,
+        TABLE,
+        saved.workload.to_string(),
+        NodeName::new(saved.node.as_str()).ok()?,
+    );
+    record.phase = phase;
+    record.value = saved.discovery.to_bytes();
+    record.stale = true;
+    Some(record)
 }
 
 fn phase(record: &Record) -> Phase {

@@ -1,4 +1,3 @@
-use bytes::Bytes;
 use overlay_gossip::{NodeName, Record};
 use serde_json::json;
 use swarm_io::addresses::{MappedAddr, NodeAddresses};
@@ -57,10 +56,9 @@ fn a_record_that_arrives_before_its_assignment_counts_afterwards() {
 #[test]
 fn an_endpoint_gets_new_connections_until_its_node_has_failed() {
     let swarm = Swarm::new();
-    swarm.receive(vec![Record {
-        stale: true,
-        ..record(swarm.web, swarm.node, swarm.ingress)
-    }]);
+    let mut record = record(swarm.web, swarm.node, swarm.ingress);
+    record.stale = true;
+    swarm.receive(vec![record]);
     assert!(swarm.network.is_ready(swarm.web));
 
     let mut absent = AbsentMembers::default();
@@ -79,20 +77,20 @@ fn an_endpoint_gets_new_connections_until_its_node_has_failed() {
 #[test]
 fn a_starting_task_can_be_discoverable_by_its_host_name_and_its_short_id() {
     let swarm = Swarm::new();
-    let starting = |discovery: Discovery| Record {
-        phase: overlay_gossip::Phase::Starting,
-        value: discovery.to_bytes(),
-        ..record(swarm.web, swarm.node, swarm.ingress)
+    let starting = |discovery: Discovery| {
+        let mut record = record(swarm.web, swarm.node, swarm.ingress);
+        record.phase = overlay_gossip::Phase::Starting;
+        record.value = discovery.to_bytes();
+        record
     };
 
     swarm.receive(vec![starting(Discovery::Hidden)]);
     assert_eq!(swarm.phases(), [(swarm.web, Phase::Starting)]);
 
     let discoverable = Discovery::of_container(Some("00c0ffee1234abcd"));
-    swarm.receive(vec![Record {
-        version: 99,
-        ..starting(discoverable)
-    }]);
+    let mut record = starting(discoverable);
+    record.version = 99;
+    swarm.receive(vec![record]);
     assert_eq!(swarm.phases(), [(swarm.web, Phase::Discoverable)]);
     assert_eq!(swarm.network.endpoints_to_save()[0].discovery, discoverable);
 
@@ -259,14 +257,12 @@ fn assignment(web: TaskId, owner: NodeId, networks: [NetworkId; 2]) -> Arc<Assig
 }
 
 fn record(task: TaskId, publisher: NodeId, network: NetworkId) -> Record {
-    Record {
-        network: overlay_gossip::NetworkId::new(network.as_str()).unwrap(),
-        table: "endpoints".to_owned(),
-        key: task.to_string(),
-        owner: NodeName::new(publisher.as_str()).unwrap(),
-        version: 1,
-        phase: overlay_gossip::Phase::Ready,
-        value: Bytes::new(),
-        stale: false,
-    }
+    let mut record = Record::new(
+        overlay_gossip::NetworkId::new(network.as_str()).unwrap(),
+        "endpoints",
+        task.to_string(),
+        NodeName::new(publisher.as_str()).unwrap(),
+    );
+    record.version = 1;
+    record
 }

@@ -12,10 +12,10 @@ use super::Tasks;
 use crate::runtime::{NetworkDefinition, TaskRuntime};
 
 pub(crate) fn definition(network: &EngineNetwork) -> NetworkDefinition {
-    NetworkDefinition {
-        id: network.id.to_string(),
-        spec: network.spec.clone(),
-    }
+    let mut definition = NetworkDefinition::default();
+    definition.id = network.id.to_string();
+    definition.spec = network.spec.clone();
+    definition
 }
 
 pub(super) fn of_task(assignment: Option<&Assignment>, task: &Task) -> Vec<NetworkDefinition> {

@@ -58,13 +58,10 @@ pub(super) fn task_files(
 
         // Drop the setuid, setgid and sticky bits.
         let mode = source.target.mode & 0o777;
-        let file = TaskFile {
-            path: path.clone(),
-            content,
-            uid,
-            gid,
-            mode,
-        };
+        let mut file = TaskFile::new(path.clone(), content);
+        file.uid = uid;
+        file.gid = gid;
+        file.mode = mode;
         files.insert(path, file);
     }
     Ok(files.into_values().collect())

@@ -33,10 +33,8 @@ pub(in crate::worker) fn launch_spec(
     spec.env
         .extend(GenericResource::environment(&task.generic_resources));
 
-    let expanded = TaskSpec {
-        container_spec: Some(spec.clone()),
-        ..TaskSpec::clone(&task.spec)
-    };
+    let mut expanded = TaskSpec::clone(&task.spec);
+    expanded.container_spec = Some(spec.clone());
 
     let host_network = task.spec.networks.iter().any(NetworkTarget::is_host);
     let hostname = if !spec.hostname.is_empty() {
@@ -59,30 +57,24 @@ pub(in crate::worker) fn launch_spec(
         dns::resolv_conf(&config.search, &config.options)
     };
 
-    Ok(LaunchSpec {
-        labels: container_labels(assigned),
-        spec: expanded,
-        health_check: None,
-        host_ports: Vec::new(),
-        engine_networks: Vec::new(),
-        namespace_dns_servers: Vec::new(),
-        default_dns_servers: Vec::new(),
-        files: Vec::new(),
-        registry_auth: assigned.registry_auth.clone(),
-        task: task.id.to_string(),
-        name: task.name.clone(),
-        node: config.hostname.clone(),
-        image: spec.image,
-        command: spec.command,
-        args: spec.args,
-        env: spec.env,
-        user: spec.user,
-        hosts: spec.hosts,
-        hostname,
-        dir: Some(spec.dir).filter(|dir| !dir.is_empty()),
-        resolv_conf,
-        host_network,
-    })
+    let mut launch = LaunchSpec::default();
+    launch.labels = container_labels(assigned);
+    launch.spec = expanded;
+    launch.registry_auth = assigned.registry_auth.clone();
+    launch.task = task.id.to_string();
+    launch.name = task.name.clone();
+    launch.node = config.hostname.clone();
+    launch.image = spec.image;
+    launch.command = spec.command;
+    launch.args = spec.args;
+    launch.env = spec.env;
+    launch.user = spec.user;
+    launch.hosts = spec.hosts;
+    launch.hostname = hostname;
+    launch.dir = Some(spec.dir).filter(|dir| !dir.is_empty());
+    launch.resolv_conf = resolv_conf;
+    launch.host_network = host_network;
+    Ok(launch)
 }
 
 /// Returns the spec's container labels plus the ones that Docker clients use to recognize a task.

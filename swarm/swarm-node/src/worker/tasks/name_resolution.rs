@@ -120,19 +120,16 @@ mod tests {
 
     fn launch(host_network: bool) -> LaunchSpec {
         let spec = json!({"ContainerSpec": {"DNSConfig": {"Search": ["own.test"]}}});
-        let launch = LaunchSpec {
-            host_network,
-            resolv_conf: "nameserver 127.0.0.53\nsearch lan\nsortlist 10.0.0.0\n".to_owned(),
-            hosts: vec!["host-gateway a b".to_owned(), "10.0.0.1 c".to_owned()],
-            spec: serde_json::from_value(spec).unwrap(),
-            ..LaunchSpec::default()
-        };
-        let defaults = NameDefaults {
-            servers: vec![[10, 0, 0, 53].into()],
-            search: vec!["engine.test".to_owned()],
-            options: vec!["rotate".to_owned()],
-            host_gateway: vec![[172, 17, 0, 1].into()],
-        };
+        let mut launch = LaunchSpec::default();
+        launch.host_network = host_network;
+        launch.resolv_conf = "nameserver 127.0.0.53\nsearch lan\nsortlist 10.0.0.0\n".to_owned();
+        launch.hosts = vec!["host-gateway a b".to_owned(), "10.0.0.1 c".to_owned()];
+        launch.spec = serde_json::from_value(spec).unwrap();
+        let mut defaults = NameDefaults::default();
+        defaults.servers = vec![[10, 0, 0, 53].into()];
+        defaults.search = vec!["engine.test".to_owned()];
+        defaults.options = vec!["rotate".to_owned()];
+        defaults.host_gateway = vec![[172, 17, 0, 1].into()];
         with_defaults(launch, defaults)
     }
 

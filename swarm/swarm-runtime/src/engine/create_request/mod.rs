@@ -56,6 +56,9 @@ impl CreateRequest<'_> {
             None
         };
 
+        // The node runs health checks itself, because Podman cannot without systemd.
+        let mut health_check = HealthCheck::default();
+        health_check.test = vec!["NONE".to_owned()];
         ContainerConfig {
             image: launch.image.clone(),
             entrypoint: launch.command.clone(),
@@ -69,11 +72,7 @@ impl CreateRequest<'_> {
             open_stdin: container.open_stdin,
             stop_signal: container.stop_signal.clone(),
             stop_timeout: grace.try_into().ok(),
-            // The node runs health checks itself, because Podman cannot without systemd.
-            health_check: Some(HealthCheck {
-                test: vec!["NONE".to_owned()],
-                ..HealthCheck::default()
-            }),
+            health_check: Some(health_check),
             ..ContainerConfig::default()
         }
     }

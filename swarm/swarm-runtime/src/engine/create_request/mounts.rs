@@ -113,10 +113,11 @@ impl HostMounts {
             }
             Some(MountKind::Volume) => self.add_volume(request, mount).await?,
             Some(MountKind::Tmpfs) => self.add_tmpfs(engine, mount),
-            Some(MountKind::Image) => self.mounts.push(Mount {
-                type_name: "image".to_owned(),
-                ..mount.clone()
-            }),
+            Some(MountKind::Image) => {
+                let mut translated = mount.clone();
+                translated.type_name = "image".to_owned();
+                self.mounts.push(translated);
+            }
             None => options::mounts::check(mount)?,
         }
         Ok(())
@@ -141,10 +142,9 @@ impl HostMounts {
                 .map_err(system_error("source of a bind mount"))?;
         }
 
-        self.mounts.push(Mount {
-            bind_options,
-            ..Mount::bind(&mount.source, &mount.target, mount.read_only)
-        });
+        let mut mount = Mount::bind(&mount.source, &mount.target, mount.read_only);
+        mount.bind_options = bind_options;
+        self.mounts.push(mount);
         Ok(())
     }
 
@@ -176,18 +176,15 @@ impl HostMounts {
         }
 
         // Without the client's spelling, an empty `DriverConfig` is left out.
-        let options = VolumeOptions {
-            rest: Rest::default(),
-            ..options.clone()
-        };
-        self.mounts.push(Mount {
-            type_name: "volume".to_owned(),
-            source: name,
-            target: mount.target.clone(),
-            read_only: mount.read_only,
-            volume_options: Some(options),
-            ..Mount::default()
-        });
+        let mut options = options.clone();
+        options.rest = Rest::default();
+        let mut translated = Mount::default();
+        translated.type_name = "volume".to_owned();
+        translated.source = name;
+        translated.target = mount.target.clone();
+        translated.read_only = mount.read_only;
+        translated.volume_options = Some(options);
+        self.mounts.push(translated);
         Ok(())
     }
 

@@ -225,10 +225,7 @@ fn swarm(subnet: &str) -> (World, NetworkId) {
 
 fn create_web(world: &mut World) -> ServiceId {
     let mut spec = ServiceSpec::without_tasks("web");
-    spec.task_template.networks.push(NetworkTarget {
-        target: "app".to_owned(),
-        ..NetworkTarget::default()
-    });
+    spec.task_template.networks.push(NetworkTarget::new("app"));
     let ports = json!({"Ports": [{"PublishedPort": 8080, "TargetPort": 80}]});
     spec.endpoint_spec = serde_json::from_value(ports).unwrap();
     world.create_service(serde_json::to_string(&spec).unwrap())

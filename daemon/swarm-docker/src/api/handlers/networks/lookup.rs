@@ -148,11 +148,10 @@ fn local_network(app: &AppState, name: &str, driver: &str) -> NetworkView {
 /// The gateway bridge; `subnet` contains its address.
 fn gateway_bridge(app: &AppState, subnet: Ipv4Net) -> NetworkView {
     let mut bridge = local_network(app, GATEWAY_BRIDGE, "bridge");
-    bridge.ipam.config.push(IpamConfig {
-        subnet: subnet.trunc().to_string(),
-        gateway: subnet.addr().to_string(),
-        ..IpamConfig::default()
-    });
+    let mut ipam_config = IpamConfig::default();
+    ipam_config.subnet = subnet.trunc().to_string();
+    ipam_config.gateway = subnet.addr().to_string();
+    bridge.ipam.config.push(ipam_config);
     bridge.options = gateway_options();
     bridge
 }

@@ -579,10 +579,8 @@ mod tests {
     }
 
     fn check(mtu: &str, ipv6: bool, encrypted: bool) -> Result<(), String> {
-        let mut spec = NetworkSpec {
-            enable_ipv6: Some(ipv6),
-            ..NetworkSpec::default()
-        };
+        let mut spec = NetworkSpec::default();
+        spec.enable_ipv6 = Some(ipv6);
         spec.options
             .insert("com.docker.network.driver.mtu".to_owned(), mtu.to_owned());
         if encrypted {

@@ -161,6 +161,7 @@ Scenarios:
   blackhole    one host is turned off
   slow-nodes   some nodes stall most of the time for 120 s: which nodes are declared dead?
   burst        one node creates many records at once
+  busy-records some records change all the time: what do idle ones add to the traffic?
   partition    the cluster is split into halves for 60 s
   churn        nodes join and die during 40 of 60 s
   idle         nothing happens: how much traffic is there?
