@@ -101,3 +101,9 @@ pub(super) fn invalid_argument(text: impl Into<String>) -> RequestError {
 pub(super) fn unavailable(text: impl Into<String>) -> RequestError {
     RequestError::new(RequestErrorKind::Unavailable, text.into())
 }
+
+/// For a change that has left this node. Repeating it could make it twice, so it is never [`unavailable`].
+pub(super) fn outcome_unknown(reason: impl fmt::Display) -> RequestError {
+    let text = format!("{reason}; check whether the change was made before you try again");
+    RequestError::rpc(RequestErrorKind::OutcomeUnknown, text)
+}

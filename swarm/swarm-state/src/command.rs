@@ -15,7 +15,7 @@ use crate::spec::{
     Availability, ConfigSpec, IpamConfig, Labels, NetworkSpec, NodeDescription, NodeRole, NodeSpec,
     NodeState, PolicyDefault, SecretSpec, ServiceSpec, SwarmSpec,
 };
-use crate::store::Batch;
+use crate::store::{Batch, Sequence};
 use crate::{AttachRequest, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
 
 /// An entry of the replicated log, in JSON.
@@ -365,9 +365,11 @@ pub enum Operation {
     RemoveConfig {
         id: ConfigId,
     },
-    /// Changes the embedding program's store.
+    /// Changes the embedding program's store for `node`. Each batch succeeds or fails on its own.
     WriteStore {
-        batch: Batch,
+        node: NodeId,
+        sequence: Sequence,
+        batches: Vec<Batch>,
     },
     /// Advances the state's clock.
     Tick {},

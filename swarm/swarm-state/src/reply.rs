@@ -27,8 +27,8 @@ pub enum ReplyValue {
     SkippedCount(usize),
     /// The attachments that were not created, with the reasons.
     Refused(Vec<(TaskId, RequestError)>),
-    /// The store's revision after a write.
-    Revision(u64),
+    /// The store's revision after each batch, or why that batch was rejected.
+    Revisions(Vec<Result<u64, RequestError>>),
 }
 
 /// A changed object.
@@ -243,6 +243,8 @@ pub enum RequestErrorKind {
     OutOfSequence,
     /// The request can succeed later. 503.
     Unavailable,
+    /// A change was proposed, and may or may not take effect. 503.
+    OutcomeUnknown,
     /// No address, VNI or port is free. 400.
     ResourceExhausted,
     /// Not supported, as in Docker. 501.
@@ -279,6 +281,7 @@ impl RequestErrorKind {
             Self::PermissionDenied => "PermissionDenied",
             Self::OutOfSequence | Self::WrongSwarm => "Unknown",
             Self::Unavailable
+            | Self::OutcomeUnknown
             | Self::NotInSwarm
             | Self::AlreadyInSwarm
             | Self::NotManager
@@ -301,6 +304,7 @@ impl RequestErrorKind {
             Self::OutOfSequence | Self::Host | Self::Internal | Self::WrongSwarm => 500,
             Self::Unimplemented => 501,
             Self::Unavailable
+            | Self::OutcomeUnknown
             | Self::NotInSwarm
             | Self::AlreadyInSwarm
             | Self::NotManager

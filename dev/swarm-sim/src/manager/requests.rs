@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use overlay_raft::{Input, MemberChange, MemberId};
 use serde_json::json;
 use swarm_state::spec::{Availability, Nanos, NodeRole, NodeSpec, UpdateConfig, UpdateOrder};
-use swarm_state::store::Batch;
+use swarm_state::store::{Batch, Sequence};
 use swarm_state::{NodeId, Operation, Reply, RequestError, State};
 
 use super::{Manager, ManagerOutput, Purpose, Time};
@@ -96,7 +96,17 @@ impl Manager {
                 store.get(&condition.key).map(|entry| entry.revision) != condition.revision
             });
         }
-        self.forward(time, Operation::WriteStore { batch }, Purpose::User(id));
+
+        // Unlike a real node, this does not wait for the previous write, so writes can overtake each other.
+        let write = Operation::WriteStore {
+            node: self.me.node_id(),
+            sequence: Sequence {
+                run: 0,
+                number: id.0,
+            },
+            batches: vec![batch],
+        };
+        self.forward(time, write, Purpose::User(id));
     }
 
     fn forward(&mut self, time: Time, operation: Operation, purpose: Purpose) {

@@ -53,7 +53,10 @@ impl World {
         result: Result<Reply, RequestFailure>,
     ) {
         let answer = match result.map(|reply| reply.value) {
-            Ok(ReplyValue::Revision(revision)) => StoreAnswer::Written(revision),
+            Ok(ReplyValue::Revisions(mut revisions)) => match revisions.remove(0) {
+                Ok(revision) => StoreAnswer::Written(revision),
+                Err(error) => StoreAnswer::Rejected(error.kind),
+            },
             Ok(other) => panic!("a write got the reply of another command: {other:?}"),
             Err(RequestFailure::Rejected(error)) => StoreAnswer::Rejected(error.kind),
             Err(RequestFailure::Unavailable) => return,

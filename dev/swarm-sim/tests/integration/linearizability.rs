@@ -147,6 +147,7 @@ struct Run {
 }
 
 struct Call {
+    node: NodeIndex,
     id: RequestId,
     deadline: Duration,
     /// Without its receipt. Empty for a read.
@@ -205,15 +206,16 @@ impl Run {
         };
 
         if let Some(id) = id {
-            self.record_start(id, batch);
+            self.record_start(node, id, batch);
         }
     }
 
-    fn record_start(&mut self, id: RequestId, batch: Batch) {
+    fn record_start(&mut self, node: NodeIndex, id: RequestId, batch: Batch) {
         self.waiting.push(self.calls.len());
         self.actions.push(Action::Call(self.calls.len()));
         let deadline = self.world.elapsed() + Duration::from_millis(700);
         self.calls.push(Call {
+            node,
             id,
             deadline,
             batch,
@@ -252,6 +254,11 @@ impl Run {
                 continue;
             };
 
+            // A later write of the same manager has overtaken this one, which therefore had no effect.
+            if matches!(answer, StoreAnswer::Rejected(RequestErrorKind::Unavailable)) {
+                continue;
+            }
+
             self.actions.push(Action::Response(index));
             call.outcome = Some(match answer {
                 StoreAnswer::Content(store) => {
@@ -273,8 +280,9 @@ impl Run {
         self.collect_answers();
 
         // The last read shows whether an acknowledged write was lost.
-        let id = self.world.read_store(self.world.leader().unwrap()).unwrap();
-        self.record_start(id, Batch::default());
+        let leader = self.world.leader().unwrap();
+        let id = self.world.read_store(leader).unwrap();
+        self.record_start(leader, id, Batch::default());
         self.world.run_for(secs(1)).unwrap();
         self.collect_answers();
         assert!(self.calls.last().unwrap().outcome.is_some());
@@ -287,6 +295,14 @@ impl Run {
             {
                 call.outcome = Some(Outcome::Written(call.batch.clone(), receipt.revision));
                 self.actions.push(Action::Response(index));
+            }
+        }
+
+        let mut last_writes = BTreeMap::new();
+        for call in &self.calls {
+            if let Some(Outcome::Written(_, revision)) = call.outcome {
+                let last = last_writes.insert(call.node, revision);
+                assert!(last < Some(revision), "a manager's writes are out of order");
             }
         }
 

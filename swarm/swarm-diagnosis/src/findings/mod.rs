@@ -87,6 +87,8 @@ pub enum Cause {
     SlowDisk,
     /// The manager does not apply committed changes.
     StuckManager,
+    /// The node was promoted, but cannot become a manager.
+    StuckPromotion,
     /// Sockets may not stay open while the daemon restarts. Lasts until that restart.
     SocketsNotKept,
     /// The file system of the data directory will soon be full.

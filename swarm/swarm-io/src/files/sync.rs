@@ -68,10 +68,9 @@ pub fn save<T: Serialize + ?Sized>(path: &Path, value: &T) -> io::Result<()> {
 /// # Errors
 /// The file cannot be written, in which case it keeps its previous content.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".draft");
-    create(draft.as_ref(), content, mode)?;
-    rename(draft.as_ref(), path)
+    let draft = draft_of(path);
+    create(&draft, content, mode)?;
+    rename(&draft, path)
 }
 
 /// Creates a file and fsyncs it. An existing one is deleted first, so that the mode is always set.
@@ -96,10 +95,33 @@ pub fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// The file cannot be renamed, or the directory cannot be synced.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
+    sync_name(to)
+}
 
+/// Deletes a file and whatever an interrupted [`replace`] has left of it, so that no power cut brings it back.
+///
+/// # Errors
+/// A file cannot be deleted, or the directory cannot be synced.
+pub fn erase(path: &Path) -> io::Result<()> {
+    for file in [&draft_of(path), path] {
+        if file.try_exists()? {
+            remove(file)?;
+            sync_name(file)?;
+        }
+    }
+    Ok(())
+}
+
+fn draft_of(path: &Path) -> PathBuf {
+    let mut draft = path.as_os_str().to_owned();
+    draft.push(".draft");
+    draft.into()
+}
+
+fn sync_name(path: &Path) -> io::Result<()> {
     // The name is part of the directory, which needs an fsync of its own. The parent of a bare file name is
     // the empty path, which cannot be opened.
-    if let Some(dir) = std::path::absolute(to)?.parent() {
+    if let Some(dir) = std::path::absolute(path)?.parent() {
         File::open(dir)?.sync_all()?;
     }
     Ok(())

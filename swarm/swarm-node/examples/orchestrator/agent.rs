@@ -41,7 +41,7 @@ async fn reconcile(node: &Node, state: &State) -> Result<()> {
             Err(error) => format!("failed: {error}"),
         };
         if state.get(&prefix, name) != Some(report.as_str()) {
-            batch = batch.put(&format!("{prefix}{name}"), report);
+            batch = batch.put(format!("{prefix}{name}"), report);
         }
     }
 

@@ -57,7 +57,7 @@ async fn execute(node: &Node, args: &[&str]) -> Result<String> {
         ["ticket", "worker"] => Ok(node.ticket(Role::Worker).await?.to_string()),
         ["submit", name, network, command @ ..] => submit(node, name, network, command).await,
         ["remove", name] => {
-            node.store().delete(&format!("{JOBS}{name}")).await?;
+            node.store().delete(format!("{JOBS}{name}")).await?;
             Ok(format!("removed {name}"))
         }
         ["jobs"] => list_jobs(node).await,
@@ -88,7 +88,7 @@ async fn submit(node: &Node, name: &str, network: &str, command: &[&str]) -> Res
         network: network.to_owned(),
         command: command.iter().map(ToString::to_string).collect(),
     })?;
-    node.store().put(&format!("{JOBS}{name}"), job).await?;
+    node.store().put(format!("{JOBS}{name}"), job).await?;
     Ok(format!("submitted {name}"))
 }
 

@@ -2,7 +2,7 @@
 //! on three simulated hosts, without root: `cargo run -p swarm-node --example orchestrator`.
 //!
 //! ```text
-//!   user ─▶ control ─▶ jobs/ ─▶ scheduler ─▶ placements/ ─▶ agent ─▶ private/ID/reports/
+//!   user ─▶ control ─▶ jobs/ ─▶ scheduler ─▶ placements/ ─▶ agent ─▶ private/outbox/ID/reports/
 //!         (any manager)        (the leader)             (every host)
 //! ```
 //!

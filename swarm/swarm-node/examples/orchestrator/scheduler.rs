@@ -72,7 +72,7 @@ fn place(state: &State, peers: &[Peer]) -> Batch {
     for job in unplaced {
         if let Some((host, count)) = load.iter_mut().min_by_key(|(_, count)| **count) {
             *count += 1;
-            batch = batch.put(&format!("{PLACEMENTS}{job}"), host.as_str());
+            batch = batch.put(format!("{PLACEMENTS}{job}"), host.as_str());
         }
     }
 

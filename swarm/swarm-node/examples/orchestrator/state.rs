@@ -5,12 +5,12 @@
 //! | `jobs/NAME` | a [`Job`] in JSON | any manager |
 //! | `placements/NAME` | the id of the job's host | the leader |
 //! | `leader` | its host name | the leader |
-//! | `private/ID/reports/NAME` | the job's address, or why it does not run | that host |
+//! | `private/outbox/ID/reports/NAME` | the job's address, or why it does not run | that host |
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use swarm_node::store::{KeyValue, Watch, private_prefix};
+use swarm_node::store::{KeyValue, Watch, outbox_prefix};
 use swarm_node::{Id, Node};
 use tokio::time::timeout;
 
@@ -29,22 +29,20 @@ pub(crate) struct Job {
     pub(crate) command: Vec<String>,
 }
 
-/// Returns the prefix of a host's reports. They are in its private area, which even a worker may write.
+/// Returns the prefix of a host's reports. They are in its outbox, which even a worker may write.
 pub(crate) fn reports(host: Id) -> String {
-    private_prefix(host) + "reports/"
+    outbox_prefix(host) + "reports/"
 }
 
 /// Everything that this node may read. With a single watch, jobs and placements are from the same revision.
 pub(crate) struct State {
     watch: Watch,
-    is_stale: bool,
 }
 
 impl State {
     pub(crate) fn new(node: &Node) -> Self {
         Self {
             watch: node.store().watch(""),
-            is_stale: true,
         }
     }
 
@@ -54,10 +52,10 @@ impl State {
     /// but it must not start any, since they may have been moved.
     pub(crate) async fn refresh(&mut self) -> Result<()> {
         if let Ok(update) = timeout(Duration::from_secs(2), self.watch.next()).await {
-            self.is_stale = update?.is_stale;
+            update?;
         }
-        while self.is_stale {
-            self.is_stale = self.watch.next().await?.is_stale;
+        while self.watch.is_stale() {
+            self.watch.next().await?;
         }
         Ok(())
     }

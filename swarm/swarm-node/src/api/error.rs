@@ -25,6 +25,9 @@ pub enum ErrorKind {
     /// A transient failure, such as a leader election or an unreachable manager. This is the only kind that
     /// is worth retrying unchanged.
     Unavailable,
+    /// A change was sent to the managers, but no answer arrived, so it may have been made or may still be. Repeat
+    /// the call only if making the change twice does no harm.
+    OutcomeUnknown,
     /// An option is malformed, or is not valid for this host or cluster.
     InvalidArgument,
     /// A network, service, node, namespace or device does not exist.
@@ -70,7 +73,8 @@ impl Error {
         self.kind
     }
 
-    /// Returns whether the failure is transient, so that the same call may succeed later.
+    /// Returns whether the failure is transient, so that the same call may succeed later and is safe to make.
+    /// That excludes [`OutcomeUnknown`](ErrorKind::OutcomeUnknown).
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self.kind, ErrorKind::Unavailable)
@@ -83,7 +87,9 @@ impl Error {
         self.http_status
     }
 
-    pub(super) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+    /// Creates an error, for example to test how your program handles one.
+    #[must_use]
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
             kind,
             message: message.into(),
@@ -102,6 +108,7 @@ impl Error {
             Raw::InvalidArgument | Raw::Unimplemented | Raw::WrongSwarm => {
                 ErrorKind::InvalidArgument
             }
+            Raw::OutcomeUnknown => ErrorKind::OutcomeUnknown,
             Raw::NotFound => ErrorKind::NotFound,
             Raw::AlreadyExists => ErrorKind::AlreadyExists,
             Raw::PermissionDenied => ErrorKind::PermissionDenied,

@@ -29,6 +29,8 @@ use crate::{
 ///
 /// A call that "runs to completion" continues in the background once it has been polled, unless the node
 /// stops first. After the node has stopped, every fallible method returns `Closed`.
+///
+/// A call that changes the cluster fails with `OutcomeUnknown` if it cannot tell whether the change was made.
 #[derive(Clone, Debug)]
 pub struct Node {
     pub(super) raw: RawNode,
@@ -272,6 +274,8 @@ impl Node {
     }
 
     /// Waits until this node is the leader of the managers. A worker waits too, since it may be promoted.
+    ///
+    /// By then, this node's copy of the store has everything that was written under earlier leaders.
     ///
     /// ```no_run
     /// # async fn schedule(_: &swarm_node::store::Leadership) {}

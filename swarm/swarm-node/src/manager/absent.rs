@@ -7,7 +7,7 @@ use swarm_diagnosis::{ClusterReport, Trace, TraceRequest, findings::Finding};
 use swarm_state::{
     NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
     spec::NodeRole,
-    store::{Batch, Store},
+    store::{Batch, Sequence, Store},
 };
 use tokio::sync::watch;
 
@@ -45,7 +45,11 @@ impl Manager {
         match *self {}
     }
 
-    pub(crate) fn read_store<R>(&self, _: impl FnOnce(&Store, bool) -> R) -> Option<R> {
+    pub(crate) fn read_store<R>(&self, _: impl FnOnce(&Store, bool) -> R) -> R {
+        match *self {}
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
         match *self {}
     }
 
@@ -57,7 +61,11 @@ impl Manager {
         match *self {}
     }
 
-    pub(crate) async fn write_store(&self, _: Batch, _: Option<Term>) -> Result<u64, RequestError> {
+    pub(crate) async fn write_store(
+        &self,
+        _: Sequence,
+        _: Vec<Batch>,
+    ) -> Result<Vec<Result<u64, RequestError>>, RequestError> {
         match *self {}
     }
 
@@ -66,6 +74,10 @@ impl Manager {
     }
 
     pub(crate) fn watch_raft(&self) -> watch::Receiver<()> {
+        match *self {}
+    }
+
+    pub(crate) fn watch_freshness(&self) -> watch::Receiver<()> {
         match *self {}
     }
 

@@ -28,7 +28,10 @@ impl FailedCommand {
         let Self { command, error } = self;
 
         // Any leader change can interrupt a command, and persistent causes are reported as findings.
-        if error.kind == RequestErrorKind::Unavailable {
+        if matches!(
+            error.kind,
+            RequestErrorKind::Unavailable | RequestErrorKind::OutcomeUnknown
+        ) {
             tracing::info!(%command, error = %wording().message(error), "a leader command was interrupted");
         } else {
             tracing::warn!(%command, error = %wording().message(error), "a leader command failed");

@@ -46,6 +46,7 @@ pub(crate) mod sole_member;
 mod state_machine;
 mod store;
 mod store_feed;
+mod store_freshness;
 mod store_throttle;
 #[cfg(feature = "unstable")]
 pub(crate) mod stored_log;
@@ -105,6 +106,7 @@ pub(crate) async fn start(
         raft_transport::run(Arc::clone(&core), outgoing),
     );
     tasks.spawn("leader", leader::run(Arc::clone(&core)));
+    tasks.spawn("store checks", Arc::clone(&core).check_store());
     tasks.spawn("leader changes", leader::log_changes(Arc::clone(&core)));
     tasks.spawn("epoch fence", fence::run(Arc::clone(&core)));
     tasks.spawn("root rotation", root_rotation::run(Arc::clone(&core)));

@@ -30,6 +30,7 @@ use super::{
     log_throttle::LogThrottle,
     node_requests::NodeRequests,
     state_machine::{MemberContext, ReplicatedState, admit, decode_reply},
+    store_freshness::Freshness,
     store_throttle::StoreThrottle,
 };
 #[cfg(feature = "unstable")]
@@ -37,6 +38,7 @@ use crate::rpc::{ListenerStats, logs::WeakLogClient};
 use crate::{
     clock,
     credentials::Credentials,
+    errors::outcome_unknown,
     kind::kind_of,
     rpc::{
         Listener, ListenerHandle,
@@ -79,6 +81,7 @@ pub(crate) struct ManagerCore {
     pub(super) node_requests: NodeRequests,
     pub(super) log_throttle: LogThrottle,
     pub(super) store_throttle: StoreThrottle,
+    pub(super) store_freshness: Freshness,
     /// The commit index at the start, up to which the log is replayed even without a leader.
     pub(super) saved_commit: u64,
     /// A follower's connection to the leader for task logs, if one is open.
@@ -159,6 +162,7 @@ impl ManagerCore {
             node_requests: NodeRequests::default(),
             log_throttle: LogThrottle::default(),
             store_throttle: StoreThrottle::new(),
+            store_freshness: Freshness::default(),
             #[cfg(feature = "unstable")]
             leader_logs: Mutex::default(),
             decisions: Mutex::new(Leader::new(config.node, clock::instant())),
@@ -218,10 +222,18 @@ impl ManagerCore {
         Some(format!("this manager has stopped: {error}{advice}"))
     }
 
+    /// Converts the error of a request that changes nothing, and so can always be repeated.
     pub(super) fn request_error(&self, error: &ProposeError) -> RequestError {
+        let mut error = self.proposal_error(error);
+        error.kind = RequestErrorKind::Unavailable;
+        error
+    }
+
+    fn proposal_error(&self, error: &ProposeError) -> RequestError {
+        let error = propose_error(error);
         match self.failure() {
-            Some(failure) => RequestError::new(RequestErrorKind::Unavailable, failure),
-            None => propose_error(error),
+            Some(failure) => RequestError::new(error.kind, failure),
+            None => error,
         }
     }
 
@@ -305,9 +317,14 @@ impl ManagerCore {
     }
 
     async fn propose_entry(&self, entry: Vec<u8>) -> Result<Reply, RequestError> {
+        // Afterwards we could not tell whether Raft had stopped before or after it took the entry.
+        if self.raft.fatal_error().is_some() || self.is_replaced() {
+            return Err(self.request_error(&ProposeError::Stopped));
+        }
+
         match self.raft.propose(entry).await {
             Ok(applied) => outcome(&applied),
-            Err(error) => Err(self.request_error(&error)),
+            Err(error) => Err(self.proposal_error(&error)),
         }
     }
 
@@ -457,7 +474,7 @@ fn log_lifted_policies(reply: &Reply) {
 
 /// Converts a failed proposal into a user-facing error.
 pub(super) fn propose_error(error: &ProposeError) -> RequestError {
-    use RequestErrorKind::{InvalidArgument, Unavailable};
+    use RequestErrorKind::{InvalidArgument, OutcomeUnknown, Unavailable};
 
     match error {
         ProposeError::NotLeader { leader: None } => no_leader(),
@@ -466,18 +483,15 @@ pub(super) fn propose_error(error: &ProposeError) -> RequestError {
             InvalidArgument,
             "the leader does not understand this command",
         ),
-        ProposeError::Hanging => RequestError::rpc(Unavailable, HANGING),
-        ProposeError::LeadershipLost | ProposeError::Timeout => {
-            let text = format!("{error}; check whether the change was made before you try again");
-            RequestError::rpc(Unavailable, text)
-        }
         ProposeError::NotLeader { .. }
-        | ProposeError::Stopped
         | ProposeError::Busy
         | ProposeError::MemberRemoved { .. }
         | ProposeError::MemberNotFound { .. }
-        | ProposeError::QuorumLoss { .. }
-        | _ => RequestError::rpc(Unavailable, error),
+        | ProposeError::QuorumLoss { .. } => RequestError::rpc(Unavailable, error),
+        ProposeError::Hanging => RequestError::rpc(OutcomeUnknown, HANGING),
+        ProposeError::LeadershipLost | ProposeError::Timeout | ProposeError::Stopped | _ => {
+            outcome_unknown(error)
+        }
     }
 }
 

@@ -176,7 +176,7 @@ async fn run(
     let feed = StoreFeed::default();
     let end = tokio::select! {
         Err(end) = read_loop(manager, reader, session, requests, log_batches, &feed) => end,
-        Err(end) = write_loop(manager, writer, session, messages, outbox, log_requests) => end,
+        Err(end) = write_loop(manager, writer, session, messages, outbox, log_requests, &feed) => end,
         Some(never) = feed.serve(manager, node, responses.clone()) => match never {},
         () = answer_loop(manager, node, &feed, inbox, responses) => SessionEnd::Stopping,
     };
@@ -376,6 +376,7 @@ async fn write_loop(
     mut messages: mpsc::UnboundedReceiver<LeaderMessage>,
     mut responses: mpsc::Receiver<LeaderMessage>,
     mut logs: LogOutbox,
+    feed: &StoreFeed,
 ) -> Result<Infallible, SessionEnd> {
     // The state's time never goes backwards, so it can be ahead of this manager's clock.
     let time = manager.read(State::now).max(clock::now());
@@ -401,7 +402,7 @@ async fn write_loop(
                     send_assignment(manager, &mut writer, update).await?;
                 }
                 if heartbeat {
-                    writer.send(&LeaderMessage::Heartbeat).await?;
+                    writer.send(&feed.heartbeat()).await?;
                 }
             }
             SessionOutput::Removed => {

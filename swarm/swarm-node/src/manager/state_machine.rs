@@ -81,8 +81,10 @@ fn log_outcome(index: u64, command: &Command, result: &Result<Reply, RequestErro
     };
 
     tracing::debug!(index, command = kind_of(operation), "applied a command");
-    if let ReplyValue::Revision(revision) = reply.value {
-        tracing::debug!(index, revision, "the store has changed");
+    if let ReplyValue::Revisions(revisions) = &reply.value {
+        for revision in revisions.iter().flatten() {
+            tracing::debug!(index, revision, "the store has changed");
+        }
     }
     for change in &reply.changes {
         tracing::debug!(index, kind = ?change.kind, id = %change.id, event = ?change.event, "an object has changed");

@@ -1,16 +1,24 @@
 //! A manager's reads and writes of the embedding program's store.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use overlay_raft::{ProposeError, Role, Status};
 use swarm_state::{
     NodeId, Operation, Reply, ReplyValue, RequestError,
-    store::{Batch, Store},
+    store::{Batch, Sequence, Store},
 };
-use tokio::{sync::watch, time::timeout};
-use tracing::Instrument;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
-use super::raft_member::{ManagerCore, propose_error};
+use super::{
+    raft_member::{ManagerCore, propose_error},
+    store_freshness::Barrier,
+};
 use crate::{
     clock,
     errors::{internal, unavailable},
@@ -18,71 +26,119 @@ use crate::{
 };
 
 impl ManagerCore {
-    /// Passes the store to `read`, and whether it is stale. Returns `None` while the manager is replaying
-    /// the log, because keys would seem to have been deleted.
-    pub(crate) fn read_store<R>(&self, read: impl FnOnce(&Store, bool) -> R) -> Option<R> {
-        if !self.has_vote() || self.raft.status().borrow().applied < self.saved_commit {
-            return None;
-        }
+    /// Passes the store to `read`, and whether it is stale.
+    pub(crate) fn read_store<R>(&self, read: impl FnOnce(&Store, bool) -> R) -> R {
+        let freshness = &self.store_freshness;
+        freshness.has_reader.store(true, Ordering::Relaxed);
 
-        let has_leader = self.raft.status().borrow().leader.is_some();
-        let is_stale = !has_leader || self.failure().is_some();
-        Some(self.read(|state| read(state.store(), is_stale)))
+        let is_current = self
+            .term_with_leader()
+            .is_some_and(|term| freshness.is_current_in(term));
+        let is_stale = !is_current || self.failure().is_some();
+        self.read(|state| read(state.store(), is_stale))
     }
 
-    /// Waits until a restarted manager has applied what it had saved.
+    /// Whether this manager has everything that was committed before it started.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.store_freshness.term().is_some()
+    }
+
+    /// Waits until a restarted manager has applied what it can without the others.
     pub(crate) async fn replay_log(&self) {
         let mut status = self.raft.status();
         let replayed = status.wait_for(|status| status.applied >= self.saved_commit);
         let _ = timeout(START_TIMEOUT, replayed).await;
+
+        if status.borrow().voters.len() == 1 {
+            let _ = timeout(OWN_ELECTION_TIMEOUT, self.sync_store()).await;
+        }
     }
 
     /// Catches up with all acknowledged writes, and returns the revision.
     pub(crate) async fn sync_store(&self) -> Result<u64, RequestError> {
+        let barrier = Barrier::begin(self.raft.status().borrow().term);
         self.read_barrier().await?;
+        self.store_freshness.record(barrier);
         Ok(self.read(|state| state.store().revision()))
     }
 
-    /// Commits a batch, and returns the new revision.
-    pub(crate) async fn write_store(
-        self: &Arc<Self>,
-        batch: Batch,
-        leader: Option<Term>,
-    ) -> Result<u64, RequestError> {
-        batch.check()?;
-        self.check_leading(leader)?;
-        let permit = self.store_throttle.admit(&batch).await?;
+    /// Confirms after each election, and then regularly, that the replica keeps up. Returns when Raft stops.
+    pub(super) async fn check_store(self: Arc<Self>) {
+        let freshness = &self.store_freshness;
+        let mut status = self.raft.status();
 
-        // A proposal cannot be withdrawn, so it keeps its permit even if the caller gives up. Otherwise
-        // callers with short timeouts could fill Raft's queue.
-        let manager = Arc::clone(self);
-        let write = async move {
-            let _permit = permit;
-            manager.commit_batch(batch, leader).await
-        };
-        let write = self.tasks.spawn("store write", write.in_current_span());
-        write.await.unwrap_or_else(|| {
-            Err(unavailable(
-                "this manager has stopped; check whether the write was made",
-            ))
-        })
+        while status.has_changed().is_ok() {
+            let Some(term) = self.term_with_leader() else {
+                let _ = status.changed().await;
+                continue;
+            };
+
+            // An empty store that nobody reads, such as the daemon's, is not worth any traffic.
+            let is_in_use = freshness.has_reader.load(Ordering::Relaxed)
+                || self.read(|state| state.store().list("").next().is_some());
+            if !is_in_use && freshness.is_current_in(term) {
+                freshness.record(Barrier::begin(term));
+            } else if self.sync_store().await.is_err() {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+
+            let _ = timeout(
+                CHECK_INTERVAL,
+                status.wait_for(|status| status.term != term),
+            )
+            .await;
+        }
     }
 
-    /// Like [`write_store`](Self::write_store), for a batch from a worker, which we do not trust.
+    /// Commits this node's batches as one entry, and returns the result of each. Fails with [`Term::ended`] if
+    /// one of them has a term and this manager does not lead.
+    pub(crate) async fn write_store(
+        &self,
+        sequence: Sequence,
+        batches: Vec<Batch>,
+    ) -> Result<Vec<Result<u64, RequestError>>, RequestError> {
+        let is_fenced = batches.iter().any(|batch| batch.term.is_some());
+        let write = Operation::WriteStore {
+            node: self.node,
+            sequence,
+            batches,
+        };
+        if !is_fenced {
+            return revisions_in(self.propose(write).await?);
+        }
+
+        // We may have been replaced without knowing it. The entry is never forwarded, so it cannot commit
+        // in that case. A batch's term covers a pause right here, during which we are replaced and elected again.
+        revisions_in(self.write_as_leader(write, Term::ended).await?)
+    }
+
+    /// Commits a batch from a worker, which we do not trust, and returns the new revision.
     pub(super) async fn write_store_for(
         &self,
-        worker: NodeId,
+        node: NodeId,
+        sequence: Sequence,
         batch: Batch,
     ) -> Result<u64, RequestError> {
-        batch.check_for_worker(worker)?;
-        self.store_throttle.pace(worker, &batch).await;
-
+        batch.check_for_worker(node)?;
+        self.store_throttle.pace(node, &batch).await;
         let _permit = self.store_throttle.admit(&batch).await?;
-        self.commit_batch(batch, None).await
+
+        // If we forwarded the write to our successor, it could arrive long after the worker has given up.
+        let write = Operation::WriteStore {
+            node,
+            sequence,
+            batches: vec![batch],
+        };
+        let reply = self
+            .write_as_leader(write, || unavailable("the leader has changed; try again"))
+            .await?;
+        revisions_in(reply)?.pop().expect("each batch has a result")
     }
 
-    /// Returns the current term if this manager is the leader.
+    /// Returns the current term if this manager is the leader, and has applied the writes of all earlier terms.
     pub(crate) fn leading_term(&self) -> Option<Term> {
+        let number = self.store_freshness.term()?;
         if !self.is_leader() {
             return None;
         }
@@ -90,10 +146,10 @@ impl ManagerCore {
         // Look at the role again, so that it belongs to the same term.
         let receiver = self.raft.status();
         let status = receiver.borrow();
-        (status.role == Role::Leader).then_some(Term {
+        (status.role == Role::Leader && status.term == number).then_some(Term {
             leader: self.node,
             epoch: self.epoch,
-            number: status.term,
+            number,
         })
     }
 
@@ -102,38 +158,41 @@ impl ManagerCore {
         self.raft.status()
     }
 
-    fn check_leading(&self, required: Option<Term>) -> Result<(), RequestError> {
-        if required.is_some() && self.leading_term() != required {
-            return Err(Term::ended());
-        }
-        Ok(())
+    /// Changes when the replica stops being stale.
+    pub(crate) fn watch_freshness(&self) -> watch::Receiver<Option<Barrier>> {
+        self.store_freshness.last_barrier.subscribe()
     }
 
-    async fn commit_batch(&self, batch: Batch, leader: Option<Term>) -> Result<u64, RequestError> {
-        let reply = match leader {
-            Some(term) => self.write_as_leader(batch, term).await?,
-            None => self.propose(Operation::WriteStore { batch }).await?,
-        };
-        let ReplyValue::Revision(revision) = reply.value else {
-            return Err(internal("the write did not return a revision"));
-        };
-        Ok(revision)
+    fn term_with_leader(&self) -> Option<u64> {
+        let receiver = self.raft.status();
+        let status = receiver.borrow();
+        status.leader.map(|_| status.term)
     }
 
-    async fn write_as_leader(&self, mut batch: Batch, term: Term) -> Result<Reply, RequestError> {
-        self.check_leading(Some(term))?;
-
-        // We may have been replaced without knowing it. The batch is never forwarded, so it cannot commit
-        // in that case. Its term covers a pause right here, during which we are replaced and elected again.
-        batch.term = Some(term.number);
-        let command = Operation::WriteStore { batch }.at(clock::now());
-        match self.propose_as_leader(&command).await {
+    async fn write_as_leader(
+        &self,
+        write: Operation,
+        not_leader: fn() -> RequestError,
+    ) -> Result<Reply, RequestError> {
+        match self.propose_as_leader(&write.at(clock::now())).await {
             Ok(result) => result,
-            Err(ProposeError::NotLeader { .. }) => Err(Term::ended()),
+            Err(ProposeError::NotLeader { .. }) => Err(not_leader()),
             Err(error) => Err(propose_error(&error)),
         }
     }
 }
 
+fn revisions_in(reply: Reply) -> Result<Vec<Result<u64, RequestError>>, RequestError> {
+    let ReplyValue::Revisions(revisions) = reply.value else {
+        return Err(internal("the write did not return a revision"));
+    };
+    Ok(revisions)
+}
+
 /// How long to wait for a manager that is starting.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for a cluster's only manager to elect itself, which takes two writes to its disk.
+const OWN_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Leaves each barrier 1.5 s before the replica counts as stale.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);

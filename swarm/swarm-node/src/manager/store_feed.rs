@@ -3,7 +3,11 @@
 //! The worker asks for each update once it has saved the previous one. A slow worker therefore gets fewer
 //! and larger updates, and nothing is sent while nothing changes.
 
-use std::{convert::Infallible, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use swarm_state::{
     NodeId,
@@ -23,6 +27,8 @@ pub(super) struct StoreFeed {
     /// The revision in the worker's last request.
     requests: watch::Sender<Option<u64>>,
     flush: Notify,
+    /// Set from the start of an update until the worker has saved it and there is no further one.
+    is_behind: AtomicBool,
 }
 
 impl StoreFeed {
@@ -34,6 +40,15 @@ impl StoreFeed {
     /// Tells the worker the current revision, even if none of its keys has changed.
     pub(super) fn flush(&self) {
         self.flush.notify_one();
+    }
+
+    /// Returns the session's next heartbeat, from which the worker learns whether it keeps up.
+    pub(super) fn heartbeat(&self) -> LeaderMessage {
+        if self.is_behind.load(Ordering::Relaxed) {
+            LeaderMessage::StoreBehind
+        } else {
+            LeaderMessage::Heartbeat
+        }
     }
 
     /// Answers the requests that are made after this call. Ends when the session is about to end.
@@ -53,6 +68,7 @@ impl StoreFeed {
             // From here on we know the worker's revision, so it cannot make us send everything again.
             loop {
                 let sent = changes.revision;
+                self.is_behind.store(true, Ordering::Relaxed);
                 send(&messages, changes).await?;
                 requests.changed().await.ok()?;
                 changes = self.next_changes(manager, node, sent).await?;
@@ -87,6 +103,7 @@ impl StoreFeed {
                 return Some(changes);
             }
             examined = changes.revision;
+            self.is_behind.store(false, Ordering::Relaxed);
         }
     }
 }

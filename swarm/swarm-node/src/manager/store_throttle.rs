@@ -1,7 +1,7 @@
-//! Keeps writes to the store from crowding out heartbeats and the cluster's own commands.
+//! Keeps the workers' writes to the store from crowding out heartbeats and the cluster's own commands.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -10,7 +10,7 @@ use swarm_state::{
     store::{Batch, MAX_BATCH_SIZE, WriteBudget},
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::{Semaphore, SemaphorePermit},
     time::{sleep_until, timeout},
 };
 
@@ -18,22 +18,22 @@ use crate::{clock, errors::unavailable};
 
 pub(super) struct StoreThrottle {
     /// One permit for each byte that this manager may have proposed but not yet applied.
-    in_flight: Arc<Semaphore>,
+    in_flight: Semaphore,
     workers: Mutex<WriteBudget>,
 }
 
 impl StoreThrottle {
     pub(super) fn new() -> Self {
         Self {
-            in_flight: Arc::new(Semaphore::new(MAX_BATCH_SIZE)),
+            in_flight: Semaphore::new(MAX_BATCH_SIZE),
             workers: Mutex::default(),
         }
     }
 
     /// Waits until a checked batch may be proposed. Keep the permit until it has been applied.
-    pub(super) async fn admit(&self, batch: &Batch) -> Result<OwnedSemaphorePermit, RequestError> {
+    pub(super) async fn admit(&self, batch: &Batch) -> Result<SemaphorePermit<'_>, RequestError> {
         let bytes = u32::try_from(batch.size().max(MIN_WRITE_SIZE)).expect("the size is checked");
-        let permit = Arc::clone(&self.in_flight).acquire_many_owned(bytes);
+        let permit = self.in_flight.acquire_many(bytes);
         match timeout(QUEUE_TIMEOUT, permit).await {
             Ok(permit) => Ok(permit.expect("the semaphore is never closed")),
             Err(_) => Err(unavailable(

@@ -1,5 +1,5 @@
 //! Handles the requests that a worker sends over its session. A worker may only change its own attachments
-//! and its area of the store, and restart its own tasks. What it can look up is limited too: attachable
+//! and its outbox in the store, and restart its own tasks. What it can look up is limited too: attachable
 //! networks and services, and findings.
 
 use swarm_state::{
@@ -65,8 +65,8 @@ pub(super) async fn answer(
             feed.flush();
             Ok(Response::Revision(revision))
         }
-        Request::WriteStore(batch) => manager
-            .write_store_for(node, batch)
+        Request::WriteStore { sequence, batch } => manager
+            .write_store_for(node, sequence, batch)
             .await
             .map(Response::Revision),
         Request::StartAgain(task) => start_again(manager, node, task).await,

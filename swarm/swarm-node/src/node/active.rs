@@ -1,6 +1,11 @@
 //! A node that is in a swarm.
 
-use std::{future::pending, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use swarm_io::{Alarm, TaskGroup, addresses::NodeAddresses};
 use swarm_state::{Assignment, ClusterId, NodeId, RequestError};
@@ -30,6 +35,8 @@ pub(crate) struct ActiveNode {
     pub(super) state: StateFile,
     /// Raised if a task of the worker or the manager panics.
     pub(super) alarm: Alarm,
+    /// Why the last attempt to change its role has failed.
+    pub(super) role_failure: Mutex<Option<String>>,
     upkeep: TaskGroup,
     has_stopped: watch::Sender<bool>,
 }
@@ -110,6 +117,7 @@ impl ActiveNode {
             worker,
             state: state.clone(),
             alarm: launch.alarm.clone(),
+            role_failure: Mutex::default(),
             upkeep,
             has_stopped: watch::Sender::new(false),
         })

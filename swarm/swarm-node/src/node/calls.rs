@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use swarm_state::{RequestError, RequestErrorKind};
+use swarm_state::{RequestError, RequestErrorKind, spec::NodeRole};
 use tokio::{sync::OwnedMutexGuard, time::timeout};
 use tracing::{Instrument, Span};
 
@@ -71,6 +71,19 @@ impl RawNode {
         T: Send + 'static,
         F: Future<Output = Result<T, RequestError>> + Send + 'static,
     {
+        self.transition_as(None, work).await
+    }
+
+    /// Like [`transition`](Self::transition), but first lets a change to `role` finish.
+    pub(super) async fn transition_as<T, F>(
+        &self,
+        role: Option<NodeRole>,
+        work: impl FnOnce(Self) -> F,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, RequestError>> + Send + 'static,
+    {
         let turn = self.inner.calls.enqueue(TRANSITIONS);
         let node = self.unowned();
 
@@ -79,6 +92,10 @@ impl RawNode {
 
         self.run_to_completion("transition", async move {
             turn.wait().await;
+            if let Some(role) = role {
+                node.wait_for_role(role).await;
+            }
+
             let _transition = node.begin_transition().await?;
             work.await
         })

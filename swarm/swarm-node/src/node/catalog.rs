@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::RawNode;
 use crate::{
     clock,
-    errors::{internal, unavailable},
+    errors::{internal, outcome_unknown, unavailable},
     model::{AttachableObjects, Id, Network, NetworkOptions, Service, ServiceOptions},
     rpc::session::{Request, Response},
     worker::attachments::LEADER_TIMEOUT,
@@ -155,7 +155,7 @@ impl RawNode {
                 .await;
 
             // Look again before reporting an error, because another manager may have just created the network.
-            found = self.find_network(name).await?;
+            found = look_again(&created, self.find_network(name)).await?;
             if found.is_none() {
                 created?;
             }
@@ -198,7 +198,7 @@ impl RawNode {
         };
 
         // Look again before reporting an error, because another manager may have just made the same change.
-        match self.find_service(name).await? {
+        match look_again(&changed, self.find_service(name)).await? {
             Some(service)
                 if service.networks.contains(&network.name) && options.are_met_by(&service) =>
             {
@@ -295,6 +295,20 @@ impl RawNode {
             let text = format!("no leader of the swarm has answered within {limit:?}; try again");
             Err(unavailable(text))
         })
+    }
+}
+
+/// Runs the lookup that follows a change. Its failure must not suggest that nothing has changed.
+async fn look_again<T>(
+    changed: &Result<(), RequestError>,
+    lookup: impl Future<Output = Result<T, RequestError>>,
+) -> Result<T, RequestError> {
+    match changed {
+        Ok(()) => lookup
+            .await
+            .map_err(|_| outcome_unknown("the leader did not return the result")),
+        Err(error) if error.kind == RequestErrorKind::OutcomeUnknown => Err(error.clone()),
+        Err(_) => lookup.await,
     }
 }
 

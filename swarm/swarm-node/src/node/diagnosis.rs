@@ -63,7 +63,10 @@ impl RawNode {
             }
 
             let session = node.worker.leader().session().await;
-            match session.ask(Request::Diagnose).await? {
+
+            // In a task, because a caller that stops polling would hold up the session's other requests.
+            let answer = async move { session.ask(Request::Diagnose).await };
+            match node.worker.run(answer).await?? {
                 Ok(Response::Diagnosis(diagnosis)) => Some(Ok(diagnosis)),
                 Ok(_) => None,
                 Err(error) => Some(Err(error)),

@@ -4,8 +4,9 @@ use std::{pin::pin, time::Duration};
 
 use swarm_diagnosis::findings::{Cause, Finding, disk, host, log::FindingLog};
 use swarm_io::{files, tick};
+use swarm_state::spec::NodeRole;
 
-use super::{RawNode, lock};
+use super::{ActiveNode, RawNode, lock};
 
 /// How often changes to [`RawNode::findings`] are logged and passed to the worker.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,6 +36,7 @@ impl RawNode {
             findings.extend(node.worker.session_finding());
             findings.extend(node.worker.diagnostics().host_findings());
             findings.extend(node.worker.gateway_finding());
+            findings.extend(self.stuck_promotion(&node));
 
             let keeper_failure = node.worker.data_plane().keeper_failure();
             findings.extend(keeper_failure.as_deref().map(unkept_sockets));
@@ -49,6 +51,25 @@ impl RawNode {
 
         findings.extend(self.clone_finding());
         findings
+    }
+
+    fn stuck_promotion(&self, node: &ActiveNode) -> Option<Finding> {
+        if !self.is_changing_to(NodeRole::Manager) {
+            // The next promotion must not be blamed for this one's failure.
+            *lock(&node.role_failure) = None;
+            return None;
+        }
+
+        let reason = if cfg!(feature = "manager") {
+            lock(&node.role_failure).clone()?
+        } else {
+            "it was built without the feature `manager`".to_owned()
+        };
+        Some(Finding::new(
+            Cause::StuckPromotion,
+            format!("this node was promoted, but is still a worker: {reason}"),
+            "Fix that cause, or make the node a worker again",
+        ))
     }
 
     /// Starts the background tasks for findings.

@@ -88,6 +88,7 @@ impl RawNode {
                 Err(error) => {
                     let error = wording().message(&error);
                     tracing::warn!(node = %node.node_id, error, "cannot change the node's role");
+                    *lock(&node.role_failure) = Some(error);
 
                     // If the node has stopped, the new role was persisted but failed to start.
                     if node.has_stopped() {

@@ -65,7 +65,10 @@ impl From<JoinError> for RequestError {
             JoinError::Rejected(error) => error,
             JoinError::Failed(mut error) => {
                 // A program that retried automatically would add a node to the swarm each time.
-                if error.kind == RequestErrorKind::Unavailable {
+                if matches!(
+                    error.kind,
+                    RequestErrorKind::Unavailable | RequestErrorKind::OutcomeUnknown
+                ) {
                     error.kind = RequestErrorKind::NeedsOperator;
                 }
                 error
@@ -456,6 +459,8 @@ fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> Joi
             .into(),
         EnrollmentError::Refused { reason, cause } => match cause {
             Some(cause) if cause.kind == RequestErrorKind::Unavailable => cause.into(),
+            // Asking again with the same key settles whether the node was added.
+            Some(cause) if cause.kind == RequestErrorKind::OutcomeUnknown => JoinError::Busy,
             Some(cause) => invalid_argument(wording().message(&cause)).into(),
             None => invalid_argument(reason).into(),
         },

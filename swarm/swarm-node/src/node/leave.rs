@@ -18,10 +18,8 @@ impl RawNode {
     /// Fails with Docker's message if the node is not in a swarm, or is a manager and `force` is not set.
     pub async fn leave(&self, force: bool) -> Result<(), RequestError> {
         // A manager that has just been demoted may leave without `force`, once the demotion has taken effect.
-        if !force {
-            self.wait_for_role(NodeRole::Worker).await;
-        }
-        self.transition(async move |node| node.leave_now(force).await)
+        let role = (!force).then_some(NodeRole::Worker);
+        self.transition_as(role, async move |node| node.leave_now(force).await)
             .await
     }
 

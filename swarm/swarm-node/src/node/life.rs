@@ -13,6 +13,7 @@ use tracing::Instrument;
 use super::{
     Inner, Membership, RawNode,
     data_dir::{DataDirLock, Stage, StartError},
+    store_writes::WriteQueue,
 };
 #[cfg(feature = "tasks")]
 use crate::worker::tasks::{Shutdown, stop_unsupervised};
@@ -68,6 +69,8 @@ impl RawNode {
                 transition: Arc::default(),
                 calls: CallOrder::default(),
                 attachment_calls: CallOrder::default(),
+                store_writes: WriteQueue::default(),
+                store_shown: Mutex::default(),
                 changes: broadcast::channel(1024).0,
                 health_changes: crate::worker::HealthChanges::default(),
                 standby: Mutex::default(),
@@ -87,6 +90,9 @@ impl RawNode {
         tokio::spawn(supervisor.run().instrument(node.config().span()));
 
         node.watch_findings();
+        node.inner
+            .tasks
+            .spawn_loop("store writes", node.unowned().send_writes());
         let resumed = node.transition(async |node| {
             node.resume_or_retry().await;
             Ok(())
@@ -149,6 +155,7 @@ impl RawNode {
         if let Some(node) = self.active() {
             node.hand_over_leadership().await;
             node.stop().await;
+            self.save_shown_revision().await;
         }
         self.stop_standby().await;
     }

@@ -50,6 +50,7 @@ mod stats;
 #[cfg(feature = "unstable")]
 mod status;
 mod store;
+mod store_writes;
 #[cfg(feature = "unstable")]
 mod unlock;
 
@@ -107,6 +108,9 @@ struct Inner {
     calls: CallOrder,
     /// Serializes attachment calls per owner.
     attachment_calls: CallOrder,
+    store_writes: store_writes::WriteQueue,
+    /// `None` while it is unknown what the program has seen of the store.
+    store_shown: Mutex<Option<store::Shown>>,
     /// Changes to the replicated state. Kept here so that subscriptions survive a restart of the manager.
     changes: broadcast::Sender<Change>,
     health_changes: crate::worker::HealthChanges,

@@ -13,7 +13,6 @@ use tokio::time::{sleep, timeout};
 
 use super::RawNode;
 use crate::{
-    errors::unavailable,
     rpc::{LogOptions, session::Request},
     runtime::{LogReader, process_container_id},
     worker::tasks::{engine_networks::definition, launch_spec::container_labels},
@@ -143,7 +142,8 @@ impl RawNode {
         });
 
         let Ok(Some(answer)) = answer.await? else {
-            return Err(unavailable(wording().restart_not_confirmed(&task)));
+            let text = wording().restart_not_confirmed(&task);
+            return Err(RequestError::new(RequestErrorKind::OutcomeUnknown, text));
         };
         answer.map(drop)
     }

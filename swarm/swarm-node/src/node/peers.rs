@@ -62,7 +62,7 @@ impl RawNode {
 
     pub(crate) async fn set_role(&self, peer: Id, role: Role) -> Result<(), RequestError> {
         let id = NodeId::new(peer.0);
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async move |node| {
             let mut peer = node.latest_peer(id).await?;
@@ -90,7 +90,7 @@ impl RawNode {
 
     pub(crate) async fn remove_peer(&self, peer: Id) -> Result<(), RequestError> {
         let id = NodeId::new(peer.0);
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async move |node| {
             node.read_barrier().await?;
@@ -122,7 +122,7 @@ impl RawNode {
         value: Option<String>,
     ) -> Result<(), RequestError> {
         let id = NodeId::new(peer.0);
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async move |node| {
             let mut peer = node.latest_peer(id).await?;
@@ -155,7 +155,7 @@ impl RawNode {
     }
 
     pub(crate) async fn rotate_tokens(&self) -> Result<(), RequestError> {
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async |node| {
             node.read_barrier().await?;
@@ -185,7 +185,7 @@ impl RawNode {
         network: String,
     ) -> Result<(), RequestError> {
         let id = NodeId::new(peer.0);
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async move |node| {
             node.read_barrier().await?;
@@ -222,6 +222,15 @@ impl RawNode {
     }
 
     /// Fails early on a worker. Queueing first could time out with "try again", which would never help.
+    ///
+    /// This must not wait for a promotion, or a call that is cancelled meanwhile would not run to completion.
+    fn reject_worker(&self) -> Result<(), RequestError> {
+        if !self.is_being_promoted() && self.require_active()?.manager.is_none() {
+            return Err(not_a_manager());
+        }
+        Ok(())
+    }
+
     pub(crate) async fn require_manager_role(&self) -> Result<(), RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
         match self.require_active()?.manager {

@@ -50,7 +50,11 @@ impl RawNode {
         wait_for_role_change(|| !self.is_changing_to(role)).await;
     }
 
-    fn is_changing_to(&self, role: NodeRole) -> bool {
+    pub(super) fn is_being_promoted(&self) -> bool {
+        cfg!(feature = "manager") && self.is_changing_to(NodeRole::Manager)
+    }
+
+    pub(super) fn is_changing_to(&self, role: NodeRole) -> bool {
         let Membership::Active(node) = self.membership() else {
             return false;
         };

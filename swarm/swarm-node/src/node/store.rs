@@ -1,19 +1,20 @@
-//! Directs calls on the store to the node's manager or, on a worker, to its copy and its session.
+//! Directs reads of the store to the node's manager or, on a worker, to its copy and its session.
 
-use std::{future::pending, time::Duration};
+use std::{fs, future::pending, sync::Arc, time::Duration};
 
 use futures_util::future::Either;
+use serde::{Deserialize, Serialize};
+use swarm_io::{Task, files};
 use swarm_state::{
     NodeId, RequestError, RequestErrorKind,
-    spec::NodeRole,
-    store::{Area, Batch, Store},
+    store::{Area, Store},
 };
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
-use super::RawNode;
+use super::{ActiveNode, RawNode, lock};
 use crate::{errors::unavailable, model::Term};
 
 /// The store as this node has it.
@@ -26,15 +27,54 @@ pub(crate) struct StoreView<'a> {
 /// Determines which keys a [`StoreView`] has.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct StoreReader {
-    pub(crate) node: NodeId,
+    node: NodeId,
     is_manager: bool,
+}
+
+/// The highest revision that the program may have seen.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Shown {
+    node: NodeId,
+    revision: u64,
 }
 
 impl RawNode {
     /// Waits until a restarted node can read the content that it had saved.
     pub(crate) async fn load_store(&self) {
+        // The file is out of date as soon as we show more, so it must not be there after a crash.
+        let file = self.config().data_dir.join(SHOWN_FILE);
+        let shown = files::with(&file, |file| {
+            let shown = files::sync::load(file);
+            files::sync::erase(file).ok()?;
+            shown.ok()?
+        })
+        .await;
+        *lock(&self.inner.store_shown) = shown;
+
         if let Some(manager) = self.active().and_then(|node| node.manager.clone()) {
             manager.replay_log().await;
+        }
+    }
+
+    /// Lets a manager that has just stopped show its content at the next start, without waiting for a leader.
+    pub(super) async fn save_shown_revision(&self) {
+        if self.manager().is_err() {
+            return;
+        }
+        let Ok(shown) = self.read_store("", |view| Shown {
+            node: view.reader.node,
+            revision: view.store.revision(),
+        }) else {
+            return;
+        };
+
+        // Losing the file is safe, so it needs no fsync.
+        let file = self.config().data_dir.join(SHOWN_FILE);
+        let saved = files::with(&file, move |file| {
+            fs::write(file, serde_json::to_vec(&shown)?)
+        });
+        if let Err(error) = saved.await {
+            tracing::debug!(%error, "the next start will need a leader to read the store");
         }
     }
 
@@ -51,26 +91,60 @@ impl RawNode {
         };
 
         // A worker never receives these keys, and must not conclude that they don't exist.
-        if let Some(Area::Private(owner)) = Area::of(prefix)
-            && owner != reader.node
-            && !reader.is_manager
+        if !reader.is_manager
+            && Area::of(prefix).is_some()
+            && !Area::is_visible(prefix, reader.node)
         {
-            let text = format!("only node {owner} and the managers can read {prefix:?}");
-            return Err(RequestError::new(RequestErrorKind::PermissionDenied, text));
+            let text = format!("this worker may not read {prefix:?}");
+            let denied = RequestError::new(RequestErrorKind::PermissionDenied, text);
+            return Err(self.unless_being_promoted(denied));
         }
 
+        // A worker saves each update before it shows it, but a manager applies entries before it has saved them
+        // as committed.
+        let may_have_forgotten = node
+            .manager
+            .as_ref()
+            .is_some_and(|manager| !manager.has_caught_up());
         let view = |store: &Store, is_stale| {
-            read(StoreView {
-                store,
-                reader,
-                is_stale,
-            })
+            let is_stale = is_stale || node.has_stopped();
+            self.advance_shown(reader.node, store.revision(), may_have_forgotten)
+                .then(|| {
+                    read(StoreView {
+                        store,
+                        reader,
+                        is_stale,
+                    })
+                })
         };
         let result = match &node.manager {
             Some(manager) => manager.read_store(view),
-            None => node.worker.store().read(view),
+            None => node.worker.store().read(view).flatten(),
         };
         result.ok_or_else(|| unavailable("this node has not received the store yet; try again"))
+    }
+
+    /// Records that the program sees this revision, unless it may have seen a later one.
+    fn advance_shown(&self, node: NodeId, revision: u64, may_have_forgotten: bool) -> bool {
+        let mut shown = lock(&self.inner.store_shown);
+        let is_behind = match *shown {
+            Some(shown) if shown.node == node => revision < shown.revision,
+            Some(_) | None => may_have_forgotten,
+        };
+
+        if !is_behind {
+            *shown = Some(Shown { node, revision });
+        }
+        !is_behind
+    }
+
+    /// Makes a worker's lack of permission retryable if it is about to become a manager.
+    pub(super) fn unless_being_promoted(&self, denied: RequestError) -> RequestError {
+        if self.is_being_promoted() {
+            changing_role()
+        } else {
+            denied
+        }
     }
 
     /// A linearizable [`read_store`](Self::read_store).
@@ -85,39 +159,28 @@ impl RawNode {
         self.read_store(prefix, |view| {
             (view.store.revision() >= latest).then(|| read(view))
         })?
-        .ok_or_else(|| unavailable("this node is changing its role; try again"))
+        .ok_or_else(changing_role)
     }
 
     /// Waits until this node has every write that was acknowledged before the call, and returns a revision
     /// that includes them.
-    pub(crate) async fn sync_store(&self) -> Result<u64, RequestError> {
-        self.wait_for_role(NodeRole::Manager).await;
-        let node = self.require_active()?;
-        match &node.manager {
-            Some(manager) => self.while_active(manager.sync_store()).await,
-            None => self.while_active(node.worker.store().sync()).await,
-        }
+    async fn sync_store(&self) -> Result<u64, RequestError> {
+        self.in_current_role(|node| async move {
+            match &node.manager {
+                Some(manager) => manager.sync_store().await,
+                None => node.worker.store().sync().await,
+            }
+        })
+        .await
     }
 
-    /// Commits a batch, if this node is still the `leader` that it requires. Returns the new revision.
-    pub(crate) async fn write_store(
-        &self,
-        batch: Batch,
-        leader: Option<Term>,
-    ) -> Result<u64, RequestError> {
-        self.wait_for_role(NodeRole::Manager).await;
-        let node = self.require_active()?;
-        if let Some(manager) = &node.manager {
-            return self.while_active(manager.write_store(batch, leader)).await;
-        }
-
-        if leader.is_some() {
-            return Err(Term::ended());
-        }
-
-        // The leader checks this too, but would close the session if the batch were huge.
-        batch.check_for_worker(node.node_id)?;
-        self.while_active(node.worker.store().write(batch)).await
+    /// Runs [`sync_store`](Self::sync_store) in a task, which returns whether it has succeeded in time.
+    pub(crate) fn sync_store_for_watch(&self, limit: Duration) -> Task<bool> {
+        let node = self.unowned();
+        self.inner.tasks.spawn("store watch", async move {
+            let synced = timeout(limit, node.call("store.watch", node.sync_store()));
+            matches!(synced.await, Ok(Ok(_)))
+        })
     }
 
     /// Returns the current term if this node is the leader.
@@ -133,7 +196,16 @@ impl RawNode {
     /// Waits until the store or the leadership may have changed after this call.
     pub(crate) fn store_changed(&self) -> impl Future<Output = ()> + use<> {
         let changed = self.active().map(|node| match &node.manager {
-            Some(manager) => Either::Left(next_change(manager.watch_raft())),
+            Some(manager) => {
+                let applied = next_change(manager.watch_raft());
+                let confirmed = next_change(manager.watch_freshness());
+                Either::Left(async {
+                    tokio::select! {
+                        () = applied => {}
+                        () = confirmed => {}
+                    }
+                })
+            }
             None => Either::Right(next_change(node.worker.store().subscribe())),
         });
 
@@ -143,27 +215,42 @@ impl RawNode {
         }
     }
 
-    /// Ends a request when the node stops or leaves. It would otherwise wait for a leader, and then advise
-    /// the caller to try again.
-    async fn while_active(
+    /// Runs a request that changes nothing, and starts it again if the node restarts in another role. If the
+    /// node stops or leaves instead, this fails rather than waiting for a leader.
+    pub(super) async fn in_current_role<T, F>(
         &self,
-        request: impl Future<Output = Result<u64, RequestError>>,
-    ) -> Result<u64, RequestError> {
-        let ended = async {
-            loop {
-                sleep(POLL_INTERVAL).await;
-                if let Err(error) = self.require_active() {
-                    return error;
+        request: impl Fn(Arc<ActiveNode>) -> F,
+    ) -> Result<T, RequestError>
+    where
+        F: Future<Output = Result<T, RequestError>>,
+    {
+        loop {
+            let node = timeout(RESTART_TIMEOUT, self.running_node())
+                .await
+                .map_err(|_| changing_role())??;
+            tokio::select! {
+                biased;
+                () = node.stopped() => {}
+                result = request(Arc::clone(&node)) => {
+                    return result.map_err(|error| self.require_active().err().unwrap_or(error));
                 }
             }
-        };
-
-        tokio::select! {
-            biased;
-            result = request => result.map_err(|error| self.require_active().err().unwrap_or(error)),
-            error = ended => Err(error),
         }
     }
+
+    async fn running_node(&self) -> Result<Arc<ActiveNode>, RequestError> {
+        loop {
+            let node = self.require_active()?;
+            if !node.has_stopped() {
+                return Ok(node);
+            }
+            sleep(RESTART_POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn changing_role() -> RequestError {
+    unavailable("this node is changing its role; try again")
 }
 
 /// Never returns once the sender is gone, so that a stopped manager or worker causes no busy loop.
@@ -176,5 +263,8 @@ fn next_change<T>(mut receiver: watch::Receiver<T>) -> impl Future<Output = ()> 
     }
 }
 
-/// The membership has no change notification.
+/// Nothing announces a change of the membership, or that a copy has gone unconfirmed for too long.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+const SHOWN_FILE: &str = "store-revision.json";

@@ -10,7 +10,7 @@ use swarm_state::{
     leader::Move,
     object::{AttachmentReport, HostNetworks},
     spec::NodeDescription,
-    store::{Batch, Changes},
+    store::{Batch, Changes, Sequence},
 };
 
 use super::{
@@ -107,9 +107,7 @@ impl WorkerMessage {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LeaderMessage {
     /// This manager is not the leader. Includes the leader's address, if known.
-    Redirect {
-        leader: Option<SocketAddr>,
-    },
+    Redirect { leader: Option<SocketAddr> },
     /// Acknowledges [`WorkerMessage::Register`].
     Registered {
         /// The cluster time, which does not go backwards when the leader changes.
@@ -121,24 +119,22 @@ pub(crate) enum LeaderMessage {
     AssignmentChanges(Box<AssignmentChanges>),
     /// Answers [`WorkerMessage::Request`].
     Response(Result<Response, RequestError>),
+    /// Also tells a worker that follows the store that its copy is current.
     Heartbeat,
+    /// Takes the place of the heartbeat while that copy is not known to be current.
+    StoreBehind,
     /// Answers [`WorkerMessage::FollowStore`].
     Store(StorePage),
     /// Starts, continues or stops a log stream.
     Logs(LogRequest),
     /// Answered by [`WorkerMessage::Answer`].
-    Question {
-        request: u64,
-        question: Question,
-    },
+    Question { request: u64, question: Question },
     /// The node was removed from the swarm.
     Removed,
     /// The leader cannot tell yet whether the node is still running at another address. The worker must retry.
     Undecided,
     /// The worker is a clone: the node is also running at `original`, which keeps the identity.
-    Duplicate {
-        original: IpAddr,
-    },
+    Duplicate { original: IpAddr },
 }
 
 /// A part of one update of the store.
@@ -183,8 +179,8 @@ pub(crate) enum Request {
     StartAgain(TaskId),
     /// Asks for a [`Response::Revision`] that includes all acknowledged writes, and for an update up to it.
     SyncStore,
-    /// Writes to the sender's private area. Answered by [`Response::Revision`].
-    WriteStore(Batch),
+    /// Writes to the sender's outbox. Answered by [`Response::Revision`].
+    WriteStore { sequence: Sequence, batch: Batch },
     /// Collects a report from every node.
     Diagnose,
 }

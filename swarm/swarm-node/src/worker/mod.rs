@@ -185,6 +185,7 @@ impl Worker {
         // pending.
         saved::save(self.data_dir(), &self.cluster).await;
         saved_endpoints::save(self.data_dir(), &self.network).await;
+        self.store.purge().await;
         if let Some(agent) = self.cluster.gossip() {
             agent.shutdown().await;
         }
@@ -345,6 +346,11 @@ impl Worker {
 
         let clock_check = clock_check::run(self.leader.clone(), self.diagnostics.clock.clone());
         self.group.spawn_loop("clock check", clock_check);
+
+        self.group
+            .spawn_loop("store reads", Arc::clone(&self.store).ask_for_readers());
+        self.group
+            .spawn_loop("store file", Arc::clone(&self.store).purge_when_due());
     }
 
     fn data_dir(&self) -> &Path {

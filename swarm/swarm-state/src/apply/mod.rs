@@ -188,7 +188,11 @@ impl State {
             } => self.update_config(changes, *id, *version, labels),
             RemoveConfig { id } => self.remove_config(changes, *id),
 
-            WriteStore { batch } => self.write_store(batch),
+            WriteStore {
+                node,
+                sequence,
+                batches,
+            } => self.write_store(*node, *sequence, batches),
             Tick {} => Ok(self.tick()),
         }
     }

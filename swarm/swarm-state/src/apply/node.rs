@@ -257,7 +257,7 @@ impl State {
         self.release_all(node_owner(id));
         self.set_host_networks(id, &HostNetworks::default());
         self.detached_networks.remove(&id);
-        self.store.remove_area(id);
+        self.store.remove_node(id);
         self.nodes.remove(&id);
         self.raise_cluster_version();
 

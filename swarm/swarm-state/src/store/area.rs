@@ -9,35 +9,57 @@ use crate::NodeId;
 pub enum Area {
     /// Managers write it, and every node reads it.
     Shared,
-    /// Only this node and the managers read and write it.
-    Private(NodeId),
+    /// Only the managers read and write it.
+    Managers,
+    /// What this node is given: managers write it, and no other worker reads it.
+    Inbox(NodeId),
+    /// What this node reports: only it and the managers read and write it.
+    Outbox(NodeId),
 }
 
 impl Area {
-    /// Returns the area of a key, or `None` if it starts with `private/` but names no node. Such a key is
-    /// invalid, so that a mistake in the id cannot publish a secret.
+    /// Returns the area of a key, or `None` if it starts with `private/` but names no area. Such a key is
+    /// invalid, so that a mistake in the rest of the prefix cannot publish a secret.
     pub fn of(key: &str) -> Option<Self> {
-        let Some(rest) = key.strip_prefix(PRIVATE_PREFIX) else {
-            return Some(Self::Shared);
-        };
-        let (node, _) = rest.split_once('/')?;
-        node.parse().ok().map(Self::Private)
+        if !key.starts_with(PRIVATE_PREFIX) {
+            Some(Self::Shared)
+        } else if key.starts_with(MANAGERS_PREFIX) {
+            Some(Self::Managers)
+        } else if let Some(node) = node_after(INBOXES_PREFIX, key) {
+            Some(Self::Inbox(node))
+        } else {
+            node_after(OUTBOXES_PREFIX, key).map(Self::Outbox)
+        }
     }
 
-    /// Returns the prefix of all keys in a node's area.
-    pub fn prefix(node: NodeId) -> String {
-        format!("{PRIVATE_PREFIX}{node}/")
+    /// Returns the prefix of all keys in this area.
+    pub fn prefix(self) -> String {
+        match self {
+            Self::Shared => String::new(),
+            Self::Managers => MANAGERS_PREFIX.to_owned(),
+            Self::Inbox(node) => format!("{INBOXES_PREFIX}{node}/"),
+            Self::Outbox(node) => format!("{OUTBOXES_PREFIX}{node}/"),
+        }
     }
 
     /// Whether a worker may read this key.
     pub fn is_visible(key: &str, worker: NodeId) -> bool {
-        Self::of(key).is_some_and(|area| area == Self::Shared || area == Self::Private(worker))
+        Self::of(key).is_some_and(|area| area == Self::Shared || area.node() == Some(worker))
     }
 
-    pub(super) const fn quota(self) -> usize {
+    /// Returns how many bytes the area may hold. It is small because nodes keep their copies in memory.
+    pub const fn quota(self) -> usize {
         match self {
-            Self::Shared => MAX_SHARED_SIZE,
-            Self::Private(_) => MAX_PRIVATE_SIZE,
+            Self::Shared | Self::Managers => 16 << 20,
+            Self::Inbox(_) | Self::Outbox(_) => 512 << 10,
+        }
+    }
+
+    /// Returns the node with which this area is deleted.
+    pub(crate) const fn node(self) -> Option<NodeId> {
+        match self {
+            Self::Shared | Self::Managers => None,
+            Self::Inbox(node) | Self::Outbox(node) => Some(node),
         }
     }
 }
@@ -46,14 +68,22 @@ impl fmt::Display for Area {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Shared => f.write_str("the shared area"),
-            Self::Private(node) => write!(f, "the private area of node {node}"),
+            Self::Managers => f.write_str("the managers' area"),
+            Self::Inbox(node) => write!(f, "the inbox of node {node}"),
+            Self::Outbox(node) => write!(f, "the outbox of node {node}"),
         }
     }
 }
 
-/// The common prefix of all private areas.
-pub const PRIVATE_PREFIX: &str = "private/";
-/// The quota of the shared area in bytes. It is small because every node keeps a copy in memory.
-pub const MAX_SHARED_SIZE: usize = 16 << 20;
-/// The quota of each private area in bytes.
-pub const MAX_PRIVATE_SIZE: usize = 512 << 10;
+fn node_after(prefix: &str, key: &str) -> Option<NodeId> {
+    let (node, _) = key.strip_prefix(prefix)?.split_once('/')?;
+    node.parse().ok()
+}
+
+/// The prefix of the managers' area.
+pub const MANAGERS_PREFIX: &str = "private/managers/";
+/// The common prefix of all inboxes.
+pub const INBOXES_PREFIX: &str = "private/inbox/";
+/// The common prefix of all outboxes.
+pub const OUTBOXES_PREFIX: &str = "private/outbox/";
+pub(super) const PRIVATE_PREFIX: &str = "private/";

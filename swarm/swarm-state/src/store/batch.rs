@@ -1,11 +1,11 @@
 //! An atomic write, and the checks that do not depend on the store's content.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::area::{Area, PRIVATE_PREFIX};
+use super::area::{Area, INBOXES_PREFIX, MANAGERS_PREFIX, OUTBOXES_PREFIX, PRIVATE_PREFIX};
 use super::value::Value;
 use crate::{NodeId, RequestError, RequestErrorKind};
 
@@ -14,6 +14,9 @@ use crate::{NodeId, RequestError, RequestErrorKind};
 pub struct Batch {
     /// The new value of each key, or `None` to delete it.
     pub writes: BTreeMap<Arc<str>, Option<Value>>,
+    /// Deletes the keys that have one of these prefixes and lie in its area, unless they are in `writes`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub deleted_prefixes: BTreeSet<Arc<str>>,
     /// What must be true before the writes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
@@ -29,6 +32,16 @@ pub struct Condition {
     pub key: Arc<str>,
     /// The revision of its last write, or `None` if it must not exist.
     pub revision: Option<u64>,
+}
+
+/// The place of a write among those of its node. A write that the node has given up on can still be on its way,
+/// and is rejected if it arrives after a later one.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Sequence {
+    /// Chosen at random when the node starts.
+    pub run: u64,
+    /// Increases with each write of that run.
+    pub number: u64,
 }
 
 impl Batch {
@@ -76,8 +89,8 @@ impl Batch {
             return Err(denied("a worker cannot write as the leader".to_owned()));
         }
 
-        let own = Area::prefix(worker);
-        if let Some(key) = self.writes.keys().find(|key| !key.starts_with(&own)) {
+        let own = Area::Outbox(worker).prefix();
+        if let Some(key) = self.changed_keys().find(|key| !key.starts_with(&own)) {
             return Err(denied(format!(
                 "cannot write {key:?}: a worker can only write keys that start with {own:?}"
             )));
@@ -85,14 +98,22 @@ impl Batch {
 
         // The outcome of a condition reveals whether its key exists.
         match self.keys().find(|key| !Area::is_visible(key, worker)) {
-            Some(key) => Err(denied(format!("{key:?} belongs to another node"))),
+            Some(key) => Err(denied(format!("this worker may not read {key:?}"))),
             None => Ok(()),
         }
     }
 
     fn keys(&self) -> impl Iterator<Item = &str> {
-        let compared = self.conditions.iter().map(|condition| &condition.key);
-        self.writes.keys().chain(compared).map(|key| &**key)
+        let compared = self.conditions.iter().map(|condition| &*condition.key);
+        self.changed_keys().chain(compared)
+    }
+
+    /// Includes the deleted prefixes, which follow the same rules as keys.
+    fn changed_keys(&self) -> impl Iterator<Item = &str> {
+        self.writes
+            .keys()
+            .chain(&self.deleted_prefixes)
+            .map(|key| &**key)
     }
 }
 
@@ -108,7 +129,8 @@ fn check_key(key: &str) -> Result<(), RequestError> {
     }
     if Area::of(key).is_none() {
         return Err(invalid(format!(
-            "{key:?} is invalid, because {PRIVATE_PREFIX:?} must be followed by a node's id and a slash"
+            "{key:?} is invalid, because the only areas below {PRIVATE_PREFIX} are {MANAGERS_PREFIX}, \
+             {INBOXES_PREFIX}ID/ and {OUTBOXES_PREFIX}ID/"
         )));
     }
     Ok(())

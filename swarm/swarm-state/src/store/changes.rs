@@ -1,6 +1,7 @@
 //! The difference between two revisions of the store.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -42,4 +43,6 @@ impl Changes {
     }
 }
 
+/// A copy is stale unless it was known to have all acknowledged writes less than this long ago.
+pub const STALE_AFTER: Duration = Duration::from_secs(5);
 const PAGE_SIZE: usize = 256 << 10;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::area::Area;
-use super::batch::{Batch, Condition, KEY_OVERHEAD};
+use super::batch::{Batch, Condition, KEY_OVERHEAD, Sequence};
 use super::changes::Changes;
 use super::history::History;
 use super::value::{Entry, Value};
@@ -22,6 +22,8 @@ pub struct Store {
     /// The highest [`Batch::term`] of this epoch.
     term: u64,
     entries: BTreeMap<Arc<str>, Entry>,
+    /// The last write of each node.
+    sequences: BTreeMap<NodeId, Sequence>,
     /// The bytes in use, for each area that is not empty.
     #[serde(skip)]
     usage: BTreeMap<Area, usize>,
@@ -35,6 +37,8 @@ struct Saved {
     revision: u64,
     term: u64,
     entries: BTreeMap<Arc<str>, Entry>,
+    #[serde(default)]
+    sequences: BTreeMap<NodeId, Sequence>,
 }
 
 impl Store {
@@ -94,8 +98,22 @@ impl Store {
         }
     }
 
-    pub(crate) const fn is_unused(&self) -> bool {
-        self.revision == 0 && self.term == 0
+    pub(crate) fn is_unused(&self) -> bool {
+        self.revision == 0 && self.term == 0 && self.sequences.is_empty()
+    }
+
+    /// Records a node's next write, or fails if a later one has overtaken it.
+    pub(crate) fn advance(&mut self, node: NodeId, next: Sequence) -> Result<(), RequestError> {
+        if let Some(last) = self.sequences.get(&node)
+            && last.run == next.run
+            && last.number >= next.number
+        {
+            let text = "a later write of this node has already been applied";
+            return Err(RequestError::new(RequestErrorKind::Unavailable, text));
+        }
+
+        self.sequences.insert(node, next);
+        Ok(())
     }
 
     /// Applies a batch that has passed [`Batch::check`]. An error changes nothing.
@@ -107,24 +125,28 @@ impl Store {
         for condition in &batch.conditions {
             self.check_condition(condition)?;
         }
-        self.check_quotas(batch)?;
+
+        let writes = self.writes_of(batch);
+        self.check_quotas(&writes)?;
 
         self.term = batch.term.unwrap_or(self.term);
         let revision = self.revision + 1;
-        for (key, value) in &batch.writes {
-            if value.is_some() || self.entries.contains_key(key) {
+        for (key, value) in writes {
+            if value.is_some() || self.entries.contains_key(&key) {
                 self.revision = revision;
-                let entry = value.clone().map(|value| Entry { value, revision });
-                self.set(Arc::clone(key), entry);
+                let entry = value.map(|value| Entry { value, revision });
+                self.set(key, entry);
             }
         }
         Ok(())
     }
 
-    /// Deletes the private area of a node.
-    pub(crate) fn remove_area(&mut self, node: NodeId) {
+    /// Deletes the inbox and the outbox of a node.
+    pub(crate) fn remove_node(&mut self, node: NodeId) {
+        self.sequences.remove(&node);
         let keys: Vec<_> = self
-            .list(&Area::prefix(node))
+            .list(&Area::Inbox(node).prefix())
+            .chain(self.list(&Area::Outbox(node).prefix()))
             .map(|(key, _)| Arc::clone(key))
             .collect();
 
@@ -167,9 +189,22 @@ impl Store {
         Err(RequestError::new(RequestErrorKind::OutOfSequence, text))
     }
 
-    fn check_quotas(&self, batch: &Batch) -> Result<(), RequestError> {
+    /// Returns the writes of a batch, with its deleted prefixes replaced by their keys.
+    fn writes_of(&self, batch: &Batch) -> BTreeMap<Arc<str>, Option<Value>> {
+        let mut writes = batch.writes.clone();
+        for prefix in &batch.deleted_prefixes {
+            // A shared prefix such as "p" must not reach into the areas below "private/".
+            let area = Area::of(prefix);
+            for (key, _) in self.list(prefix).filter(|(key, _)| Area::of(key) == area) {
+                writes.entry(Arc::clone(key)).or_insert(None);
+            }
+        }
+        writes
+    }
+
+    fn check_quotas(&self, writes: &BTreeMap<Arc<str>, Option<Value>>) -> Result<(), RequestError> {
         let mut usage = BTreeMap::new();
-        for (key, value) in &batch.writes {
+        for (key, value) in writes {
             let area = Area::of(key).expect("the batch has been checked");
             let used = usage.entry(area).or_insert_with(|| self.used(area));
             *used = *used + size(key, value.as_ref()) - self.size_of(key);
@@ -222,6 +257,7 @@ impl From<Saved> for Store {
         Self {
             revision: saved.revision,
             term: saved.term,
+            sequences: saved.sequences,
             history: History::starting_at(saved.revision),
             ..store
         }

@@ -4,8 +4,8 @@
 //!   Batch ──▶ log ──▶ Store of each manager ── changes_since ──▶ Changes ── update ──▶ Store of a worker
 //! ```
 //!
-//! Keys below `private/ID/` are the *area* of the node with that id, which other workers never see. All
-//! remaining keys form the shared area. Each area has its own quota, so no node can use up another's space.
+//! A key's prefix selects its [`Area`], which determines who may read and write it. Each area has its own quota,
+//! so no node can use up another's space.
 
 mod area;
 mod batch;
@@ -15,9 +15,11 @@ mod history;
 mod value;
 mod write_budget;
 
-pub use area::{Area, MAX_PRIVATE_SIZE, MAX_SHARED_SIZE, PRIVATE_PREFIX};
-pub use batch::{Batch, Condition, KEY_OVERHEAD, MAX_BATCH_SIZE, MAX_KEY_LEN, MAX_VALUE_LEN};
-pub use changes::Changes;
+pub use area::{Area, INBOXES_PREFIX, MANAGERS_PREFIX, OUTBOXES_PREFIX};
+pub use batch::{
+    Batch, Condition, KEY_OVERHEAD, MAX_BATCH_SIZE, MAX_KEY_LEN, MAX_VALUE_LEN, Sequence,
+};
+pub use changes::{Changes, STALE_AFTER};
 pub use content::Store;
 pub use value::{Entry, Value};
 pub use write_budget::WriteBudget;

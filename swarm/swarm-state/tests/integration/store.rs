@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use proptest::prelude::*;
 use swarm_state::object::Epoch;
 use swarm_state::store::{
-    Area, Batch, Condition, KEY_OVERHEAD, MAX_KEY_LEN, MAX_PRIVATE_SIZE, MAX_SHARED_SIZE,
-    MAX_VALUE_LEN, Store, WriteBudget,
+    Area, Batch, Condition, KEY_OVERHEAD, MANAGERS_PREFIX, MAX_KEY_LEN, MAX_VALUE_LEN, Sequence,
+    Store, WriteBudget,
 };
-use swarm_state::{Operation, RequestErrorKind as Kind, State};
+use swarm_state::{Operation, ReplyValue, RequestErrorKind as Kind, State};
 
 use crate::support::World;
 
@@ -20,7 +20,7 @@ proptest! {
     ) {
         let mut world = World::new(2);
         let worker = world.nodes[1];
-        let prefixes = [String::new(), Area::prefix(worker), Area::prefix(world.nodes[0])];
+        let prefixes = [String::new(), Area::Outbox(worker).prefix(), Area::Outbox(world.nodes[0]).prefix()];
         let mut visible = BTreeMap::new();
         let mut copy = Store::default();
 
@@ -65,12 +65,46 @@ fn a_batch_applies_completely_or_not_at_all() {
 }
 
 #[test]
+fn a_deleted_prefix_spares_other_areas_and_the_writes_of_its_batch() {
+    let mut world = World::new(1);
+    write(&mut world, put(["p1", "p2", MANAGERS_PREFIX, "q"], 1)).unwrap();
+    write(&mut world, clearing(put(["p2"], 1), "p")).unwrap();
+
+    let keys = world.state.store().list("").map(|(key, _)| &**key);
+    assert!(keys.eq(["p2", MANAGERS_PREFIX, "q"]));
+}
+
+#[test]
+fn a_write_that_arrives_after_a_later_one_of_its_node_is_rejected() {
+    let mut world = World::new(2);
+    for (node, run, number, is_applied) in [
+        (0, 7, 2, true),
+        (1, 7, 1, true),
+        (0, 7, 1, false),
+        (0, 7, 2, false),
+        (0, 3, 1, true),
+    ] {
+        world.state = State::from_json(&world.state.to_json()).unwrap();
+        let result = world.apply(Operation::WriteStore {
+            node: world.nodes[node],
+            sequence: Sequence { run, number },
+            batches: vec![put(["a"], 1)],
+        });
+        assert_eq!(result.is_ok(), is_applied);
+    }
+    assert_eq!(world.state.store().revision(), 3);
+}
+
+#[test]
 fn malformed_and_oversized_batches_are_rejected() {
     let mut world = World::new(1);
     for batch in [
         put([""], 0),
         put(["a\n"], 0),
         put(["private/web/password"], 0),
+        put(["private/inbox/web/password"], 0),
+        clearing(Batch::default(), ""),
+        clearing(Batch::default(), "private/outbox/"),
         put(["k".repeat(MAX_KEY_LEN + 1)], 0),
         put(["a"], MAX_VALUE_LEN + 1),
         put(0..4, MAX_VALUE_LEN),
@@ -84,12 +118,13 @@ fn malformed_and_oversized_batches_are_rejected() {
 #[test]
 fn each_area_has_its_own_quota() {
     let mut world = World::new(1);
-    let private = Area::prefix(world.nodes[0]);
+    let node = world.nodes[0];
 
-    for (prefix, quota) in [(private.as_str(), MAX_PRIVATE_SIZE), ("", MAX_SHARED_SIZE)] {
+    for area in [Area::Inbox(node), Area::Outbox(node), Area::Shared] {
+        let prefix = area.prefix();
         let key = |number: usize| format!("{prefix}{number:03}");
         let len = MAX_VALUE_LEN - KEY_OVERHEAD - key(0).len();
-        for number in 0..quota / MAX_VALUE_LEN {
+        for number in 0..area.quota() / MAX_VALUE_LEN {
             write(&mut world, put([key(number)], len)).unwrap();
         }
 
@@ -101,14 +136,16 @@ fn each_area_has_its_own_quota() {
         batch.writes.insert(key(0).into(), None);
         write(&mut world, batch).unwrap();
     }
+    write(&mut world, put([MANAGERS_PREFIX], MAX_VALUE_LEN)).unwrap();
 }
 
 #[test]
 fn a_worker_is_confined_to_its_area_which_goes_with_it() {
     let mut world = World::new(2);
     let worker = world.nodes[1];
-    let own = put([Area::prefix(worker) + "status"], 1);
-    let foreign = Area::prefix(world.nodes[0]) + "password";
+    let own = put([Area::Outbox(worker).prefix() + "status"], 1);
+    let given = put([Area::Inbox(worker).prefix() + "password"], 1);
+    let foreign = Area::Outbox(world.nodes[0]).prefix() + "password";
 
     guarded(own.clone(), "jobs/web", None)
         .check_for_worker(worker)
@@ -116,6 +153,9 @@ fn a_worker_is_confined_to_its_area_which_goes_with_it() {
     for batch in [
         put(["jobs/web"], 1),
         put([&foreign], 1),
+        given.clone(),
+        clearing(own.clone(), "jobs/"),
+        guarded(own.clone(), MANAGERS_PREFIX, None),
         guarded(own.clone(), &foreign, None),
         in_term(own.clone(), u64::MAX),
     ] {
@@ -124,6 +164,7 @@ fn a_worker_is_confined_to_its_area_which_goes_with_it() {
     }
 
     write(&mut world, own.clone()).unwrap();
+    write(&mut world, given).unwrap();
     world.ok(Operation::RemoveNode {
         id: worker,
         force: true,
@@ -225,6 +266,11 @@ fn guarded(mut batch: Batch, key: &str, revision: Option<u64>) -> Batch {
     batch
 }
 
+fn clearing(mut batch: Batch, prefix: &str) -> Batch {
+    batch.deleted_prefixes.insert(prefix.into());
+    batch
+}
+
 fn in_term(batch: Batch, term: u64) -> Batch {
     Batch {
         term: Some(term),
@@ -234,10 +280,21 @@ fn in_term(batch: Batch, term: u64) -> Batch {
 
 /// Returns the new revision, and checks that a rejected batch has changed nothing.
 fn write(world: &mut World, batch: Batch) -> Result<u64, Kind> {
-    let before = world.state.store().clone();
-    if let Err(error) = world.apply(Operation::WriteStore { batch }) {
-        assert_eq!(*world.state.store(), before);
-        return Err(error.kind);
-    }
-    Ok(world.state.store().revision())
+    let before = world.state.store().changes_since(None, |_| true);
+    let reply = world.apply(Operation::WriteStore {
+        node: world.nodes[0],
+        sequence: Sequence {
+            run: 0,
+            number: world.state.index(),
+        },
+        batches: vec![batch],
+    });
+    let ReplyValue::Revisions(mut results) = reply.unwrap().value else {
+        panic!("the reply is for another command");
+    };
+
+    results.remove(0).map_err(|error| {
+        assert_eq!(world.state.store().changes_since(None, |_| true), before);
+        error.kind
+    })
 }

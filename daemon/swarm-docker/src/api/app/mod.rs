@@ -94,7 +94,7 @@ pub(crate) fn warning(reply: Reply) -> Option<String> {
         ReplyValue::Warning(_)
         | ReplyValue::Done
         | ReplyValue::SkippedCount(_)
-        | ReplyValue::Revision(_)
+        | ReplyValue::Revisions(_)
         | ReplyValue::Refused(_) => None,
     }
 }

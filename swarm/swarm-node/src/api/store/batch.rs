@@ -1,6 +1,6 @@
 //! Several writes as one.
 
-use swarm_state::store::{self, Condition};
+use swarm_state::store::{self, Area, Condition};
 
 use super::{entry::Revision, leadership::Leadership};
 use crate::model::Term;
@@ -16,7 +16,7 @@ use crate::model::Term;
 ///     .put("running/backup", "host-2")
 ///     .delete("queued/backup");
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[must_use = "a batch does nothing until it is committed"]
 pub struct Batch {
     pub(super) inner: store::Batch,
@@ -30,23 +30,34 @@ impl Batch {
     }
 
     /// Sets the value of a key.
-    pub fn put(mut self, key: &str, value: impl AsRef<[u8]>) -> Self {
+    pub fn put(mut self, key: impl AsRef<str>, value: impl AsRef<[u8]>) -> Self {
         self.inner
             .writes
-            .insert(key.into(), Some(value.as_ref().into()));
+            .insert(key.as_ref().into(), Some(value.as_ref().into()));
         self
     }
 
     /// Deletes a key, if it exists.
-    pub fn delete(mut self, key: &str) -> Self {
-        self.inner.writes.insert(key.into(), None);
+    pub fn delete(mut self, key: impl AsRef<str>) -> Self {
+        self.inner.writes.insert(key.as_ref().into(), None);
+        self
+    }
+
+    /// Deletes all keys that start with `prefix`. The prefix must itself be a valid key, and only affects the
+    /// [area](super#areas) that it lies in.
+    pub fn delete_prefix(mut self, prefix: impl AsRef<str>) -> Self {
+        let prefix = prefix.as_ref();
+        self.inner
+            .writes
+            .retain(|key, _| !key.starts_with(prefix) || Area::of(key) != Area::of(prefix));
+        self.inner.deleted_prefixes.insert(prefix.into());
         self
     }
 
     /// Requires that a key was last written at `revision` or, with `None`, that it does not exist.
-    pub fn if_revision(mut self, key: &str, revision: Option<Revision>) -> Self {
+    pub fn if_revision(mut self, key: impl AsRef<str>, revision: Option<Revision>) -> Self {
         self.inner.conditions.push(Condition {
-            key: key.into(),
+            key: key.as_ref().into(),
             revision: revision.map(u64::from),
         });
         self
@@ -62,6 +73,6 @@ impl Batch {
     /// Returns whether the batch has no writes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.inner.writes.is_empty()
+        self.inner.writes.is_empty() && self.inner.deleted_prefixes.is_empty()
     }
 }

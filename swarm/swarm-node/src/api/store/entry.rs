@@ -23,7 +23,7 @@ pub struct KeyValue {
     pub revision: Revision,
 }
 
-/// The result of [`Store::cached`](super::Store::cached).
+/// The result of [`Store::list`](super::Store::list) and [`Store::cached`](super::Store::cached).
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Snapshot {
@@ -31,18 +31,31 @@ pub struct Snapshot {
     pub entries: Vec<KeyValue>,
     /// The revision at which the store had this content.
     pub revision: Revision,
-    /// Whether this node is not being updated by a leader, so that the content may be arbitrarily old. It
-    /// takes a node a few seconds to notice that it has been cut off.
+    /// Whether the content may be arbitrarily old, because this node has no leader or does not keep up with it, for
+    /// example on a slow link or disk. It takes a node about five seconds to notice that.
     pub is_stale: bool,
 }
 
 impl KeyValue {
-    pub(super) fn new(key: &str, entry: &Entry) -> Self {
+    /// Creates an entry, for example as input for a unit test of your scheduler.
+    ///
+    /// ```
+    /// use swarm_node::store::{KeyValue, Revision};
+    ///
+    /// let job = KeyValue::new("jobs/web", "nginx", Revision::from(1));
+    /// assert_eq!(job.value, b"nginx");
+    /// ```
+    #[must_use]
+    pub fn new(key: impl Into<String>, value: impl Into<Vec<u8>>, revision: Revision) -> Self {
         Self {
-            key: key.to_owned(),
-            value: entry.value.0.to_vec(),
-            revision: Revision(entry.revision),
+            key: key.into(),
+            value: value.into(),
+            revision,
         }
+    }
+
+    pub(super) fn of(key: &str, entry: &Entry) -> Self {
+        Self::new(key, &*entry.value.0, Revision(entry.revision))
     }
 }
 
@@ -66,6 +79,12 @@ impl FromStr for Revision {
 
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
         text.parse().map(Self)
+    }
+}
+
+impl From<u64> for Revision {
+    fn from(number: u64) -> Self {
+        Self(number)
     }
 }
 

@@ -1,6 +1,9 @@
 //! Reads and writes.
 
-use swarm_state::{NodeId, RequestErrorKind, store::Area};
+use swarm_state::{
+    NodeId, RequestErrorKind,
+    store::{self, Area},
+};
 
 use super::{
     batch::Batch,
@@ -13,17 +16,31 @@ use crate::{Error, ErrorKind, model::Id, node::RawNode};
 /// node running.
 ///
 /// All calls need a cluster, and all `async` ones a leader, with the errors listed for
-/// [`Node`](crate::Node).
+/// [`Node`](crate::Node). Reads are safe to cancel, and concurrent ones share their round trips to the leader.
 #[derive(Clone, Debug)]
 pub struct Store {
     node: RawNode,
 }
 
-/// Returns `private/ID/`, the prefix of the keys that only this node and the managers can read and write. They
-/// are deleted when the node is removed.
+/// `private/managers/`, the prefix of the keys that only the managers can read and write.
+pub const MANAGERS_PREFIX: &str = store::MANAGERS_PREFIX;
+/// `private/inbox/`, with which a manager can list or watch the [inboxes](inbox_prefix) of all nodes.
+pub const INBOXES_PREFIX: &str = store::INBOXES_PREFIX;
+/// `private/outbox/`, with which a manager can list or watch the [outboxes](outbox_prefix) of all nodes.
+pub const OUTBOXES_PREFIX: &str = store::OUTBOXES_PREFIX;
+
+/// Returns `private/inbox/ID/`, the prefix of what a node is given, such as its secrets. Only managers can write
+/// these keys, and no other worker can read them. They are deleted when the node is removed.
 #[must_use]
-pub fn private_prefix(node: Id) -> String {
-    Area::prefix(NodeId::new(node.0))
+pub fn inbox_prefix(node: Id) -> String {
+    Area::Inbox(NodeId::new(node.0)).prefix()
+}
+
+/// Returns `private/outbox/ID/`, the prefix of what a node reports, such as its status. Only that node and the
+/// managers can read and write these keys. They are deleted when the node is removed.
+#[must_use]
+pub fn outbox_prefix(node: Id) -> String {
+    Area::Outbox(NodeId::new(node.0)).prefix()
 }
 
 impl Store {
@@ -31,10 +48,11 @@ impl Store {
     /// was acknowledged on any node before this call.
     ///
     /// # Errors
-    /// `PermissionDenied` on a worker, for a key in the private area of another node.
-    pub async fn get(&self, key: &str) -> Result<Option<KeyValue>, Error> {
+    /// `PermissionDenied` on a worker, for a key in an [area](super#areas) that it may not read.
+    pub async fn get(&self, key: impl AsRef<str>) -> Result<Option<KeyValue>, Error> {
+        let key = key.as_ref();
         let result = self.node.read_latest_store(key, |view| {
-            view.store.get(key).map(|entry| KeyValue::new(key, entry))
+            view.store.get(key).map(|entry| KeyValue::of(key, entry))
         });
         self.node
             .call("store.get", result)
@@ -43,14 +61,15 @@ impl Store {
     }
 
     /// Returns the keys that start with `prefix` and that this node may read, in order. They are all from
-    /// one revision, which is as recent as for [`get`](Self::get).
+    /// one revision, which is as recent as for [`get`](Self::get), so the result is never stale.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
-    pub async fn list(&self, prefix: &str) -> Result<Vec<KeyValue>, Error> {
+    pub async fn list(&self, prefix: impl AsRef<str>) -> Result<Snapshot, Error> {
+        let prefix = prefix.as_ref();
         let result = self
             .node
-            .read_latest_store(prefix, |view| list(view.store, prefix));
+            .read_latest_store(prefix, |view| snapshot(view.store, prefix, false));
         self.node
             .call("store.list", result)
             .await
@@ -59,31 +78,35 @@ impl Store {
 
     /// Like [`list`](Self::list), but answers at once with the last content that this node has seen. That
     /// works without a leader, even after a restart, but may lack a write that has just been acknowledged.
-    /// A worker saves each update before you see it, whereas a manager that has crashed may need a leader to
-    /// get its last writes back.
+    /// It never goes back behind a revision that this node has shown.
     ///
     /// # Errors
-    /// Also `Unavailable` if the node has not received the store since it joined or changed its role.
-    pub fn cached(&self, prefix: &str) -> Result<Snapshot, Error> {
-        let result = self.node.read_store(prefix, |view| Snapshot {
-            entries: list(view.store, prefix),
-            revision: Revision(view.store.revision()),
-            is_stale: view.is_stale,
-        });
+    /// Also `Unavailable` until the node has heard from a leader, if it has just joined or changed its role, or
+    /// if its disk may have less than it has shown. That applies to a manager that has crashed, and to any node
+    /// that restarts after its disk was full.
+    pub fn cached(&self, prefix: impl AsRef<str>) -> Result<Snapshot, Error> {
+        let prefix = prefix.as_ref();
+        let result = self
+            .node
+            .read_store(prefix, |view| snapshot(view.store, prefix, view.is_stale));
         result.map_err(Error::from_request)
     }
 
     /// Follows the keys that start with `prefix`, beginning with their current content.
     #[must_use]
-    pub fn watch(&self, prefix: &str) -> Watch {
-        Watch::new(self.node.clone(), prefix)
+    pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
+        Watch::new(self.node.clone(), prefix.as_ref())
     }
 
     /// Sets the value of a key, and returns its new revision.
     ///
     /// # Errors
     /// As for [`commit`](Self::commit).
-    pub async fn put(&self, key: &str, value: impl AsRef<[u8]>) -> Result<Revision, Error> {
+    pub async fn put(
+        &self,
+        key: impl AsRef<str>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Revision, Error> {
         self.commit(Batch::new().put(key, value)).await
     }
 
@@ -91,8 +114,16 @@ impl Store {
     ///
     /// # Errors
     /// As for [`commit`](Self::commit).
-    pub async fn delete(&self, key: &str) -> Result<Revision, Error> {
+    pub async fn delete(&self, key: impl AsRef<str>) -> Result<Revision, Error> {
         self.commit(Batch::new().delete(key)).await
+    }
+
+    /// Deletes [all keys with a prefix](Batch::delete_prefix) at once, and returns the store's revision.
+    ///
+    /// # Errors
+    /// As for [`commit`](Self::commit).
+    pub async fn delete_prefix(&self, prefix: impl AsRef<str>) -> Result<Revision, Error> {
+        self.commit(Batch::new().delete_prefix(prefix)).await
     }
 
     /// Sets the value of a key if it was last written at `expected` or, with `None`, if it does not exist.
@@ -101,30 +132,31 @@ impl Store {
     /// `Conflict` if that is not the case, and otherwise as for [`commit`](Self::commit).
     pub async fn compare_and_swap(
         &self,
-        key: &str,
+        key: impl AsRef<str>,
         expected: Option<Revision>,
         value: impl AsRef<[u8]>,
     ) -> Result<Revision, Error> {
-        let batch = Batch::new().if_revision(key, expected).put(key, value);
+        let batch = Batch::new().if_revision(&key, expected).put(key, value);
         self.commit(batch).await
     }
 
     /// Applies a batch atomically, and returns the store's revision afterwards.
     ///
-    /// If you drop the future, or if it fails with `Unavailable` or because the node has stopped, the batch
-    /// may still be applied, but at most once. Give it a condition to make repeating it safe.
+    /// The writes of a running node take effect in the order in which they were first polled. If you drop the
+    /// future, or if it fails with `OutcomeUnknown`, the batch may or may not be applied, but at most once and
+    /// never after a later write. So once a later write has succeeded, a read tells you which it was.
     ///
     /// # Errors
-    /// After these errors, nothing has changed:
+    /// After any error other than `OutcomeUnknown`, nothing has changed.
     ///
     /// | kind | cause |
     /// |---|---|
     /// | `Conflict` | a key does not have the [required revision](Batch::if_revision) |
     /// | `NotLeader` | the [required leadership](Batch::if_leading) has ended |
     /// | `InvalidArgument` | a malformed key; a key, value or batch over [its limit](super) |
-    /// | `ResourceExhausted` | the shared area or a private one is full |
-    /// | `PermissionDenied` | a worker writes outside its private area |
-    /// | `NotFound` | a private key names a node that is not in the cluster |
+    /// | `ResourceExhausted` | an area is full |
+    /// | `PermissionDenied` | a worker writes outside its outbox |
+    /// | `NotFound` | an inbox or outbox belongs to no node of the cluster |
     pub async fn commit(&self, batch: Batch) -> Result<Revision, Error> {
         let write = async {
             tracing::debug!(keys = ?batch.inner.writes.keys(), "writing to the store");
@@ -152,9 +184,13 @@ impl Store {
     }
 }
 
-fn list(store: &swarm_state::store::Store, prefix: &str) -> Vec<KeyValue> {
-    store
-        .list(prefix)
-        .map(|(key, entry)| KeyValue::new(key, entry))
-        .collect()
+fn snapshot(store: &store::Store, prefix: &str, is_stale: bool) -> Snapshot {
+    Snapshot {
+        entries: store
+            .list(prefix)
+            .map(|(key, entry)| KeyValue::of(key, entry))
+            .collect(),
+        revision: Revision(store.revision()),
+        is_stale,
+    }
 }

@@ -1,10 +1,17 @@
 //! Follows a prefix by comparing it with this node's copy of the store. Nothing is queued for a watcher, so
 //! a slow one neither misses a change nor holds up the node.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    future::poll_fn,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
+use futures_util::{FutureExt, Stream};
 use swarm_state::{RequestError, RequestErrorKind, store::Changes};
-use tokio::time::timeout;
 
 use super::entry::{KeyValue, Revision};
 use crate::{
@@ -14,13 +21,17 @@ use crate::{
 
 /// Follows the keys with a prefix, from [`Store::watch`](super::Store::watch). It continues across elections,
 /// partitions, role changes and restores, and does not keep the node running.
-#[derive(Debug)]
+///
+/// It is also a [`Stream`] of the results of [`next`](Self::next), which ends after the first error.
 pub struct Watch {
     node: RawNode,
     prefix: String,
     entries: BTreeMap<String, KeyValue>,
     /// Where `entries` comes from. `None` before the first update.
     position: Option<Position>,
+    /// Kept here, so that a caller with short timeouts does not start the wait anew each time.
+    wait: Option<Pin<Box<dyn Future<Output = Wakeup> + Send + Sync>>>,
+    has_ended: bool,
 }
 
 /// What has changed since the previous update of a [`Watch`].
@@ -51,26 +62,33 @@ struct Position {
     is_stale: bool,
 }
 
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Wakeup {
+    Changed,
+    CaughtUp,
+    CannotCatchUp,
+}
+
 impl Watch {
     /// Returns the current content at the first call. Later calls wait until a key has changed, or until the
     /// content becomes stale or current again. Cancel-safe.
     ///
     /// Writes that happen between two calls are merged, so you may not see every value of a key, but you
     /// always get its last one, and never a part of a batch. The first update that is not stale includes
-    /// everything that was acknowledged before the call, and so does the first one after each outage.
+    /// everything that was acknowledged before the first call, and the watch catches up likewise after each outage.
     ///
     /// # Errors
     /// `NotInCluster` if the node has left or was removed, and `Closed` if it has stopped. `PermissionDenied`
     /// and `FailedPrecondition` as for [`Store::get`](super::Store::get). A missing leader is not an error.
     pub async fn next(&mut self) -> Result<Update, Error> {
-        loop {
-            let changed = self.node.store_changed();
-            match self.look().await {
-                Ok(Some(update)) => return Ok(update),
-                Err(error) if !is_passing(&error) => return Err(Error::from_request(error)),
-                Ok(None) | Err(_) => changed.await,
-            }
-        }
+        poll_fn(|cx| self.poll_update(cx)).await
+    }
+
+    /// Returns whether the last update was [stale](super::Snapshot::is_stale). That also holds before the first
+    /// update, and after an error.
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.position.is_none_or(|position| position.is_stale)
     }
 
     /// Returns the content as of the last update, ordered by key.
@@ -90,54 +108,62 @@ impl Watch {
             prefix: prefix.to_owned(),
             entries: BTreeMap::new(),
             position: None,
+            wait: None,
+            has_ended: false,
         }
     }
 
-    async fn look(&mut self) -> Result<Option<Update>, RequestError> {
-        let was_stale = self.position.map(|position| position.is_stale);
-        let has_caught_up = was_stale == Some(false) || self.catch_up().await?;
+    fn poll_update(&mut self, cx: &mut Context<'_>) -> Poll<Result<Update, Error>> {
+        loop {
+            let wakeup = match &mut self.wait {
+                Some(wait) => ready!(wait.poll_unpin(cx)),
+                None => Wakeup::Changed,
+            };
+            self.wait = None;
+            let changed = self.node.store_changed();
 
-        let (mut position, changes) = match self
+            // Even a copy that is not stale can lack the last few writes.
+            if wakeup == Wakeup::Changed
+                && self.is_stale()
+                && self.node.read_store(&self.prefix, |view| view.is_stale) == Ok(false)
+            {
+                let synced = self.node.sync_store_for_watch(CATCH_UP_TIMEOUT);
+                self.wait = Some(Box::pin(synced.map(|is_synced| match is_synced {
+                    Some(true) => Wakeup::CaughtUp,
+                    Some(false) | None => Wakeup::CannotCatchUp,
+                })));
+                continue;
+            }
+
+            if let Some(update) = self.look(wakeup == Wakeup::CaughtUp || !self.is_stale())? {
+                return Poll::Ready(Ok(update));
+            }
+            self.wait = Some(Box::pin(changed.map(|()| Wakeup::Changed)));
+        }
+    }
+
+    fn look(&mut self, has_caught_up: bool) -> Result<Option<Update>, Error> {
+        let found = self
             .node
-            .read_store(&self.prefix, |view| self.compare(&view))
-        {
-            Ok(Some(found)) => found,
-            Err(error) if !is_passing(&error) => return Err(error),
-            Ok(None) | Err(_) => return Ok(self.become_stale()),
+            .read_store(&self.prefix, |view| self.compare(&view));
+        let (mut position, changes) = match found {
+            Ok(found) => found,
+            Err(error) if is_passing(&error) => return Ok(self.become_stale()),
+            Err(error) => {
+                self.become_stale();
+                return Err(Error::from_request(error));
+            }
         };
         position.is_stale |= !has_caught_up;
-        self.position = Some(position);
+        let former = self.position.replace(position);
 
         let changes = self.apply(changes);
-        let has_news = !changes.is_empty() || was_stale != Some(position.is_stale);
+        let has_news =
+            !changes.is_empty() || former.is_none_or(|former| former.is_stale != position.is_stale);
         Ok(has_news.then(|| position.update(changes)))
     }
 
-    /// Returns whether this node has all acknowledged writes. Having a leader is not enough, because a node
-    /// that has just found one is still behind.
-    async fn catch_up(&self) -> Result<bool, RequestError> {
-        if self.node.read_store(&self.prefix, |view| view.is_stale) == Ok(true) {
-            return Ok(false);
-        }
-
-        let synced = self.node.call("store.watch", self.node.sync_store());
-        match timeout(CATCH_UP_TIMEOUT, synced).await {
-            Ok(Ok(_)) => Ok(true),
-            Ok(Err(error)) if !is_passing(&error) => Err(error),
-            Ok(Err(_)) | Err(_) => Ok(false),
-        }
-    }
-
-    /// Returns `None` if the node's copy is older than ours, as it is while a new manager replays the log.
-    fn compare(&self, view: &StoreView<'_>) -> Option<(Position, Changes)> {
-        let revision = view.store.revision();
-        if let Some(known) = self.position
-            && known.reader.node == view.reader.node
-            && known.revision > revision
-        {
-            return None;
-        }
-
+    fn compare(&self, view: &StoreView<'_>) -> (Position, Changes) {
         // In another role or cluster, the node sees other keys even if none was written.
         let known = self
             .position
@@ -149,10 +175,10 @@ impl Watch {
 
         let position = Position {
             reader: view.reader,
-            revision,
+            revision: view.store.revision(),
             is_stale: view.is_stale,
         };
-        Some((position, changes))
+        (position, changes)
     }
 
     fn become_stale(&mut self) -> Option<Update> {
@@ -182,7 +208,7 @@ impl Watch {
                 continue;
             };
 
-            let new = KeyValue::new(&key, &entry);
+            let new = KeyValue::of(&key, &entry);
             if old.as_ref() != Some(&new) {
                 applied.push(Change::Put(new.clone()));
             }
@@ -191,6 +217,29 @@ impl Watch {
 
         applied.extend(unconfirmed.into_values().map(Change::Delete));
         applied
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<Update, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+
+        let result = ready!(self.poll_update(cx));
+        self.has_ended = result.is_err();
+        Poll::Ready(Some(result))
+    }
+}
+
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watch")
+            .field("prefix", &self.prefix)
+            .field("position", &self.position)
+            .finish_non_exhaustive()
     }
 }
 

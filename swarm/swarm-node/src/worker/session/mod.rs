@@ -328,7 +328,8 @@ impl Session {
                 }
                 LeaderMessage::Response(response) => drop(response_queue.try_send(response)),
                 LeaderMessage::Store(page) => drop(page_queue.send(page).await),
-                LeaderMessage::Heartbeat => {}
+                LeaderMessage::Heartbeat => self.store.confirm(),
+                LeaderMessage::StoreBehind => {}
                 LeaderMessage::Redirect { leader } => {
                     self.record_failure(manager, SessionFailure::NotLeader);
                     return WorkerInput::Redirected(leader);

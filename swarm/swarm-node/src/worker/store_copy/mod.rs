@@ -8,43 +8,63 @@
 
 mod journal;
 
-use std::{convert::Infallible, path::Path, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use swarm_state::{
     NodeId, RequestError,
-    store::{Batch, Changes, Store},
+    store::{Batch, Changes, STALE_AFTER, Sequence, Store},
 };
 use tokio::{
-    sync::{Mutex, mpsc, watch},
-    time::timeout,
+    sync::{Mutex, MutexGuard, mpsc, watch},
+    time::{sleep, timeout, timeout_at},
 };
 
 use self::journal::Journal;
 pub(super) use self::journal::delete;
 use super::leader_requests::{LeaderRequests, LeaderSession};
 use crate::{
-    errors::{internal, unavailable},
+    clock,
+    errors::{internal, outcome_unknown, unavailable},
     model::Role,
     rpc::session::{Request, Response, StorePage, WorkerMessage},
 };
 
 pub(crate) struct StoreCopy {
     content: watch::Sender<Content>,
-    /// Locked by the session that updates the content. `None` on a manager.
+    /// Locked while the content or the file changes. `None` on a manager.
     journal: Option<Mutex<Journal>>,
+    /// Held by the session that updates the content, whose task can briefly overlap with the next one.
+    follower: Mutex<()>,
     leader: LeaderRequests,
-    /// Held during a request, so that the node's own requests never queue behind more than one of ours.
-    turn: Mutex<()>,
+    /// Counts the linearizable reads that have begun.
+    reads: watch::Sender<u64>,
+    latest: watch::Sender<Latest>,
 }
 
 pub(crate) struct Content {
     /// `None` until it is first received.
     store: Option<Store>,
-    is_stale: bool,
+    /// When the content was last known to be current. `None` until the first update of each session.
+    confirmed_at: Option<Instant>,
+}
+
+/// The leader's last answer to the question for its revision.
+struct Latest {
+    /// How many reads had begun before the question. Only those may use the answer.
+    reads: u64,
+    revision: Result<u64, RequestError>,
 }
 
 /// Marks the content as stale when it is dropped.
-struct Following<'a>(&'a StoreCopy);
+struct Following<'a> {
+    copy: &'a StoreCopy,
+    _turn: MutexGuard<'a, ()>,
+}
 
 impl StoreCopy {
     /// Starts with the content that the node had before its restart.
@@ -59,22 +79,27 @@ impl StoreCopy {
             delete(data_dir).await;
         }
 
-        let journal = Journal::new(data_dir, node);
+        let mut journal = Journal::new(data_dir, node);
         Self {
             content: watch::Sender::new(Content {
                 store: journal.load().await,
-                is_stale: true,
+                confirmed_at: None,
             }),
             journal: (role == Role::Worker).then(|| Mutex::new(journal)),
+            follower: Mutex::default(),
             leader,
-            turn: Mutex::default(),
+            reads: watch::Sender::new(0),
+            latest: watch::Sender::new(Latest {
+                reads: 0,
+                revision: Ok(0),
+            }),
         }
     }
 
     /// Passes the store to `read`, and whether it is stale. Returns `None` if there is no content yet.
     pub(crate) fn read<R>(&self, read: impl FnOnce(&Store, bool) -> R) -> Option<R> {
         let content = self.content.borrow();
-        Some(read(content.store.as_ref()?, content.is_stale))
+        Some(read(content.store.as_ref()?, content.is_stale()))
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Content> {
@@ -83,12 +108,18 @@ impl StoreCopy {
 
     /// Catches up with all acknowledged writes, and returns the revision.
     pub(crate) async fn sync(&self) -> Result<u64, RequestError> {
-        // Unlike a write, this request can be repeated if an election interrupts it.
-        let mut latest = self.ask(Request::SyncStore).await?;
-        if latest.is_none() {
-            latest = self.ask(Request::SyncStore).await?;
-        }
-        let latest = latest.ok_or_else(no_leader)?;
+        let mut number = 0;
+        self.reads.send_modify(|reads| {
+            *reads += 1;
+            number = *reads;
+        });
+
+        let mut answers = self.latest.subscribe();
+        let answered = answers.wait_for(|latest| latest.reads >= number);
+        let latest = match timeout(LEADER_TIMEOUT, answered).await {
+            Ok(Ok(latest)) => latest.revision.clone()?,
+            Ok(Err(_)) | Err(_) => return Err(no_leader()),
+        };
 
         let mut content = self.subscribe();
         let arrived = content.wait_for(|content| content.revision() >= Some(latest));
@@ -100,11 +131,34 @@ impl StoreCopy {
         }
     }
 
+    /// Asks the leader for its revision, once for all reads that are waiting.
+    pub(super) async fn ask_for_readers(self: Arc<Self>) {
+        let mut begun = self.reads.subscribe();
+        let mut answered = 0;
+        while begun.wait_for(|reads| *reads > answered).await.is_ok() {
+            let session = self.leader.session().await;
+            let reads = *begun.borrow();
+
+            // Unlike a write, this request can be repeated if an election interrupts it.
+            if let Some(response) = session.ask(Request::SyncStore).await {
+                let revision = response.and_then(revision_in);
+                self.latest.send_replace(Latest { reads, revision });
+                answered = reads;
+            }
+        }
+    }
+
     /// Commits a batch, and returns the new revision.
-    pub(crate) async fn write(&self, batch: Batch) -> Result<u64, RequestError> {
-        self.ask(Request::WriteStore(batch)).await?.ok_or_else(|| {
-            unavailable("the connection to the leader was lost; check whether the write was made")
-        })
+    pub(crate) async fn write(
+        &self,
+        sequence: Sequence,
+        batch: Batch,
+    ) -> Result<u64, RequestError> {
+        let request = Request::WriteStore { sequence, batch };
+        match self.session().await?.ask(request).await {
+            Some(response) => revision_in(response?),
+            None => Err(outcome_unknown("the connection to the leader was lost")),
+        }
     }
 
     /// Keeps the content up to date during one session.
@@ -113,10 +167,14 @@ impl StoreCopy {
         messages: mpsc::Sender<WorkerMessage>,
         mut pages: mpsc::Receiver<StorePage>,
     ) -> Option<Infallible> {
-        let mut journal = self.journal.as_ref()?.lock().await;
-        let _following = Following(&self);
+        let journal = self.journal.as_ref()?;
+        let _following = Following {
+            copy: &self,
+            _turn: self.follower.lock().await,
+        };
 
         loop {
+            let asked_at = clock::instant();
             let known = self.content.borrow().revision();
             messages
                 .send(WorkerMessage::FollowStore { known })
@@ -125,53 +183,70 @@ impl StoreCopy {
             let changes = receive(&mut pages).await?;
 
             // Save first, so that the program never finds older content after a crash than it has seen.
-            self.save(&mut journal, &changes).await;
+            let mut journal = journal.lock().await;
+            if known != Some(changes.revision) || changes.is_complete {
+                self.read(|store, _| journal.plan_purge(store, &changes));
+                while journal
+                    .record(&changes, || self.everything())
+                    .await
+                    .is_err()
+                {
+                    sleep(SAVE_RETRY_INTERVAL).await;
+                }
+            }
+
             tracing::debug!(
                 revision = changes.revision,
                 "updating the copy of the store"
             );
             self.content.send_modify(|content| {
                 content.store.get_or_insert_default().update(changes);
-                content.is_stale = false;
+
+                // On a slow link or disk, an update can be out of date by the time that it gets here.
+                content.confirmed_at = content.confirmed_at.max(Some(asked_at));
             });
         }
     }
 
-    async fn save(&self, journal: &mut Journal, changes: &Changes) {
-        let mut saved = pin!(journal.record(changes, || {
-            self.read(|store, _| store.changes_since(None, |_| true))
-        }));
-
-        // A hanging disk holds up the updates, which readers need to know.
-        if timeout(SLOW_DISK, &mut saved).await.is_err() {
-            self.mark_stale();
-            saved.await;
-        }
+    /// Notes that the leader has no update for this copy.
+    pub(super) fn confirm(&self) {
+        self.content.send_if_modified(|content| {
+            let was_stale = content.is_stale();
+            content.confirmed_at = content.confirmed_at.map(|_| clock::instant());
+            was_stale != content.is_stale()
+        });
     }
 
-    fn mark_stale(&self) {
-        self.content.send_modify(|content| content.is_stale = true);
-    }
-
-    /// Returns the revision in the leader's response, or `None` if the session ended before it.
-    async fn ask(&self, request: Request) -> Result<Option<u64>, RequestError> {
-        // Wait for a session without holding the turn, so that all callers time out together.
-        let (session, _turn) = loop {
-            let session = self.session().await?;
-            let turn = self.turn.lock().await;
-            if session.is_open() {
-                break (session, turn);
-            }
+    /// Removes deleted and replaced values from the disk, with or without a leader.
+    pub(super) async fn purge_when_due(self: Arc<Self>) {
+        let Some(journal) = &self.journal else {
+            return std::future::pending().await;
         };
 
-        match session.ask(request).await.transpose()? {
-            Some(Response::Revision(revision)) => Ok(Some(revision)),
-            Some(_) => Err(internal("the leader did not return a revision")),
-            None => Ok(None),
+        let mut content = self.subscribe();
+        loop {
+            let due = journal.lock().await.purge_due();
+            match due {
+                Some(due) if due <= clock::instant() => self.purge().await,
+                Some(due) => drop(timeout_at(due.into(), content.changed()).await),
+                None => drop(content.changed().await),
+            }
         }
     }
 
-    async fn session(&self) -> Result<LeaderSession, RequestError> {
+    /// Rewrites the file if it has values that are no longer in the store.
+    pub(super) async fn purge(&self) {
+        if let Some(journal) = &self.journal {
+            journal.lock().await.purge(|| self.everything()).await;
+        }
+    }
+
+    fn everything(&self) -> Option<Changes> {
+        self.read(|store, _| store.changes_since(None, |_| true))
+    }
+
+    /// Waits for a session with the leader.
+    pub(crate) async fn session(&self) -> Result<LeaderSession, RequestError> {
         timeout(LEADER_TIMEOUT, self.leader.session())
             .await
             .map_err(|_| no_leader())
@@ -179,6 +254,11 @@ impl StoreCopy {
 }
 
 impl Content {
+    fn is_stale(&self) -> bool {
+        self.confirmed_at
+            .is_none_or(|time| time.elapsed() >= STALE_AFTER)
+    }
+
     fn revision(&self) -> Option<u64> {
         self.store.as_ref().map(Store::revision)
     }
@@ -186,7 +266,9 @@ impl Content {
 
 impl Drop for Following<'_> {
     fn drop(&mut self) {
-        self.0.mark_stale();
+        self.copy
+            .content
+            .send_modify(|content| content.confirmed_at = None);
     }
 }
 
@@ -205,9 +287,16 @@ async fn receive(pages: &mut mpsc::Receiver<StorePage>) -> Option<Changes> {
     }
 }
 
+fn revision_in(response: Response) -> Result<u64, RequestError> {
+    let Response::Revision(revision) = response else {
+        return Err(internal("the leader did not return a revision"));
+    };
+    Ok(revision)
+}
+
 fn no_leader() -> RequestError {
     unavailable("this node cannot reach a leader; more than half of the managers must be online")
 }
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-const SLOW_DISK: Duration = Duration::from_secs(5);
+const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(2);

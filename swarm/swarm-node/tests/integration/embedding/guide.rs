@@ -11,7 +11,7 @@ use std::{
 
 use overlay_lab::{Guest, Lab};
 use overlay_linux::{mount, netns::NetNs};
-use swarm_node::store::{Batch, Store, private_prefix};
+use swarm_node::store::{Batch, Change, Store, inbox_prefix, outbox_prefix};
 use swarm_node::{
     AttachOptions, Attachment, ClusterOptions, Error, ErrorKind, Event, Events, Id, LeaveOptions,
     NetworkOptions, Node, Role, Service, ServiceOptions, Ticket, Workload, diagnosis::TraceRequest,
@@ -105,20 +105,28 @@ fn a_virtual_machine_reaches_a_container_as_the_guide_says() {
 async fn place_a_job(node: &Node) {
     let store = node.store();
     let me = node.status().id.unwrap();
-    assert_eq!(submit(&store, "web", "nginx").await, Ok(true));
-    assert_eq!(submit(&store, "web", "caddy").await, Ok(false));
+    let placed = inbox_prefix(me) + "jobs/web";
+    let mut revisions = Vec::new();
 
-    let reported = async {
-        let mut reports = store.watch(&private_prefix(me));
-        while !reports.entries().any(|entry| entry.value == b"running: 1") {
-            reports.next().await.unwrap();
+    // The second round repeats everything, as a program would after an unknown outcome.
+    for (job, status) in [("web", b"running: 1"), ("www", b"running: 2")] {
+        assert_eq!(submit(&store, job, "nginx").await, Ok(true));
+        assert_eq!(submit(&store, "web", "caddy").await, Ok(false));
+
+        let reported = async {
+            let mut reports = store.watch(outbox_prefix(me));
+            while !reports.entries().any(|entry| entry.value == status) {
+                reports.next().await.unwrap();
+            }
+        };
+        tokio::select! {
+            result = schedule(node, || me) => panic!("{result:?}"),
+            result = follow(&store, me) => panic!("{result:?}"),
+            result = tokio::time::timeout(scaled(TIMEOUT), reported) => result.unwrap(),
         }
-    };
-    tokio::select! {
-        result = schedule(node, || me) => panic!("{result:?}"),
-        result = follow(&store, me) => panic!("{result:?}"),
-        result = tokio::time::timeout(scaled(TIMEOUT), reported) => result.unwrap(),
+        revisions.push(store.get(&placed).await.unwrap().unwrap().revision);
     }
+    assert_eq!(revisions[0], revisions[1], "the job was placed twice");
 }
 
 /// Runs the script in the guest. From then on, this test has the guest's `/etc/resolv.conf`.
@@ -198,14 +206,14 @@ async fn submit(store: &Store, name: &str, image: &str) -> Result<bool, Error> {
     let key = format!("jobs/{name}");
     match store.compare_and_swap(&key, None, image).await {
         Ok(_revision) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::Conflict => Ok(false), // it is already waiting
+        Err(error) if error.kind() == ErrorKind::Conflict => Ok(false), // it already exists
         Err(error) => Err(error),
     }
 }
 
 async fn follow(store: &Store, me: Id) -> Result<(), Error> {
-    let status = private_prefix(me) + "status";
-    let mut placements = store.watch(&format!("placed/{me}/"));
+    let status = outbox_prefix(me) + "status";
+    let mut placements = store.watch(inbox_prefix(me) + "jobs/");
     loop {
         let update = placements.next().await?;
         let count = placements.entries().count(); // start and stop your workloads here
@@ -219,18 +227,24 @@ async fn schedule(node: &Node, choose_host: impl Fn() -> Id) -> Result<(), Error
     let leadership = node.leadership().await?;
     let mut jobs = node.store().watch("jobs/");
     loop {
-        tokio::select! {
+        let update = tokio::select! {
             () = leadership.lost() => return Ok(()),
             update = jobs.next() => update?,
         };
-        for job in jobs.entries() {
-            let placed = format!("placed/{}/{}", choose_host(), job.key);
+        for change in update.changes {
+            let Change::Put(job) = change else { continue };
+            let host = choose_host();
+            let placement = format!("placements/{}", job.key);
             let batch = Batch::new()
                 .if_leading(&leadership)
                 .if_revision(&job.key, Some(job.revision))
-                .delete(&job.key)
-                .put(&placed, &job.value);
-            node.store().commit(batch).await?;
+                .if_revision(&placement, None)
+                .put(&placement, host.as_str())
+                .put(inbox_prefix(host) + &job.key, &job.value);
+            match node.store().commit(batch).await {
+                Err(error) if error.kind() != ErrorKind::Conflict => return Err(error),
+                _ => {} // placed, now or earlier, or changed in the meantime
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use overlay_lab::Lab;
 use serde_json::json;
 use swarm_node::{
-    ClusterOptions, LeaveOptions, NetworkOptions, Node, Role, store::private_prefix,
+    ClusterOptions, LeaveOptions, NetworkOptions, Node, Role, store::outbox_prefix,
     unstable::security,
 };
 use swarm_state::{
@@ -82,14 +82,27 @@ fn a_join_an_attach_and_a_write_can_be_followed_from_the_call_to_the_other_nodes
     trio.find(LEADER, &["the store has changed", &index, &revision]);
     trio.find(WORKER, &["updating the copy of the store", &revision]);
 
+    let store = trio.nodes[WORKER].store();
+    let reads = futures_util::future::try_join_all((0..200).map(|_| store.get("greeting")));
+    trio.machines[WORKER].run(reads).unwrap();
+
     drop(sandboxes);
-    assert_calls_end(&trio.finish());
+    let log = trio.finish();
+    assert_calls_end(&log);
+
+    let round_trips = log
+        .matches("asking the leader request=\"sync_store\"")
+        .count();
+    assert!(
+        (1..100).contains(&round_trips),
+        "concurrent reads took {round_trips} round trips"
+    );
 }
 
 #[test(namespaces)]
 fn no_secret_is_logged_even_at_the_trace_level() {
     let trio = Trio::start("trace");
-    let own_key = private_prefix(trio.nodes[WORKER].status().id.unwrap()) + "key";
+    let own_key = outbox_prefix(trio.nodes[WORKER].status().id.unwrap()) + "key";
     trio.put(WORKER, &own_key, CANARY);
     trio.put(FOLLOWER, "shared", CANARY);
     trio.run_service_with_secrets();

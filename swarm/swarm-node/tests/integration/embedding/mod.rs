@@ -9,6 +9,7 @@ mod logs;
 mod objects;
 mod second_day;
 mod store;
+mod store_failures;
 mod wording;
 
 use std::{path::PathBuf, time::Duration};

@@ -2,11 +2,13 @@
 
 use std::{fs, net::SocketAddr, path::Path};
 
+use base64::{Engine, engine::general_purpose::STANDARD};
+use futures_util::{FutureExt, StreamExt, future::join_all};
 use overlay_lab::Lab;
 use serde_json::{Value, json};
 use swarm_node::{
     ClusterOptions, ErrorKind, Node, Role,
-    store::{Batch, Change, Update, Watch, private_prefix},
+    store::{Batch, Change, MANAGERS_PREFIX, Update, Watch, inbox_prefix, outbox_prefix},
     unstable::{
         rpc::{Connection, messages::Hello},
         security::{self, tls},
@@ -24,15 +26,15 @@ fn a_worker_follows_the_store_and_writes_only_its_own_area() {
     let manager = first.manager();
     let worker = second.join(&manager, Role::Worker);
     let store = manager.store();
-    let status = private(&worker, "status");
-    let secret = private(&manager, "password");
+    let status = outbox(&worker, "status");
+    let secret = outbox(&manager, "password");
 
     let mut watch = worker.store().watch("");
     second.run(async {
         // These need several pages.
         for number in 0..5 {
             store
-                .put(&format!("large/{number}"), vec![number; 128 << 10])
+                .put(format!("large/{number}"), vec![number; 128 << 10])
                 .await
                 .unwrap();
         }
@@ -58,6 +60,8 @@ fn a_worker_follows_the_store_and_writes_only_its_own_area() {
         }
 
         check_own_area(&manager, &worker).await;
+        check_order(&manager).await;
+        check_order(&worker).await;
     });
     assert!(
         !contains(&first.data_dir(), "jobs/web"),
@@ -75,6 +79,12 @@ fn a_worker_follows_the_store_and_writes_only_its_own_area() {
     assert_eq!(
         second.run(watch.next()).unwrap_err().kind(),
         ErrorKind::Closed
+    );
+
+    assert_eq!(
+        second.run(watch.count()),
+        1,
+        "the stream ends after its error"
     );
 
     let worker = second.start();
@@ -97,12 +107,53 @@ fn a_worker_follows_the_store_and_writes_only_its_own_area() {
 }
 
 #[test(namespaces)]
+fn a_secret_reaches_only_its_node_and_leaves_its_disk_again() {
+    let mut lab = Lab::new().unwrap();
+    let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
+    let manager = first.manager();
+    let worker = second.join(&manager, Role::Worker);
+    let (store, own) = (manager.store(), worker.store());
+    let inbox = inbox_prefix(worker.status().id.unwrap());
+    let given = format!("{inbox}password");
+    let kept = format!("{MANAGERS_PREFIX}password");
+    let is_on_disk = |value: &str| contains(&second.data_dir(), &STANDARD.encode(value));
+    let deliver = |batch| {
+        let revision = first.run(store.commit(batch)).unwrap();
+        assert_eq!(second.run(own.list("")).unwrap().revision, revision);
+    };
+
+    deliver(
+        Batch::new()
+            .put(&kept, "kept secret")
+            .put(&given, "first secret"),
+    );
+    assert!(is_on_disk("first secret") && !is_on_disk("kept secret"));
+    for error in [
+        second.run(own.get(&kept)).err(),
+        second.run(own.delete(&given)).err(),
+    ] {
+        assert_eq!(error.unwrap().kind(), ErrorKind::PermissionDenied);
+    }
+
+    deliver(Batch::new().put(&given, "second secret"));
+    wait_until("the replaced value is purged", TIMEOUT, || {
+        !is_on_disk("first secret")
+    });
+
+    let deletion = Batch::new().put(&given, "").delete_prefix(&inbox);
+    assert_eq!(deletion, Batch::new().delete_prefix(&inbox));
+    deliver(deletion);
+    second.run(worker.shutdown());
+    assert!(!is_on_disk("second secret"));
+}
+
+#[test(namespaces)]
 fn a_former_leader_cannot_write_and_watches_outlast_role_changes() {
     let mut lab = Lab::new().unwrap();
     let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
     let old = first.manager();
     let new = second.join(&old, Role::Worker);
-    let secret = private(&new, "password");
+    let secret = outbox(&new, "password");
 
     first.run(async {
         let leadership = old.leadership().await.unwrap();
@@ -153,12 +204,12 @@ fn a_former_leader_cannot_write_and_watches_outlast_role_changes() {
 }
 
 #[test(namespaces)]
-fn abandoned_writes_do_not_get_past_the_throttle() {
+fn abandoned_writes_do_not_pile_up() {
     let mut lab = Lab::new().unwrap();
     let machine = Machine::new(&mut lab, 1);
     machine.host.netns().enter().unwrap();
 
-    // On a single thread, no write can finish and make room while the loop runs.
+    // On a single thread, no write can be sent while the loop runs.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -168,13 +219,12 @@ fn abandoned_writes_do_not_get_past_the_throttle() {
         let store = node.store();
         store.put("first", "").await.unwrap();
 
-        // With their keys, three of these fit into the throttle's 512 KiB.
         let value = vec![0; 128 << 10];
         for number in 0..100 {
-            unconstrained(cancel(store.put(&format!("abandoned/{number}"), &value))).await;
+            unconstrained(cancel(store.put(format!("abandoned/{number}"), &value))).await;
         }
         store.put("last", "").await.unwrap();
-        assert_eq!(store.list("abandoned/").await.unwrap().len(), 3);
+        assert_eq!(store.list("abandoned/").await.unwrap().entries, []);
         node.shutdown().await;
     });
 }
@@ -219,8 +269,8 @@ fn the_leader_confines_a_worker_that_speaks_the_protocol_itself() {
     let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
     let manager = first.manager();
     let worker = second.join(&manager, Role::Worker);
-    let own = private(&worker, "status");
-    let secret = private(&manager, "password");
+    let own = outbox(&worker, "status");
+    let secret = outbox(&manager, "password");
     first.run(manager.store().put(&secret, "hunter2")).unwrap();
     second.run(worker.shutdown());
 
@@ -239,6 +289,7 @@ fn the_leader_confines_a_worker_that_speaks_the_protocol_itself() {
         for (batch, kind) in [
             (json!({"writes": {&own: "", "jobs/web": ""}}), denied),
             (json!({"writes": {&secret: null}}), denied),
+(json!({"writes": {}, "deleted_prefixes": ["jobs/"]}), denied),
             (
                 json!({"writes": {}, "conditions": [{"key": secret}]}),
                 denied,
@@ -250,7 +301,7 @@ fn the_leader_confines_a_worker_that_speaks_the_protocol_itself() {
             ),
             (json!({"writes": {&own: ""}}), None),
         ] {
-            let request = json!({"request": {"write_store": batch}});
+            let request = json!({"request": {"write_store": {"sequence": {"run": 1, "number": 1}, "batch": batch}}});
             let response = exchange(&mut session, request, "response").await;
             assert_eq!(response["Err"]["kind"].as_str(), kind, "{response}");
         }
@@ -259,7 +310,10 @@ fn the_leader_confines_a_worker_that_speaks_the_protocol_itself() {
         let page = exchange(&mut session, request, "store").await.to_string();
         assert!(page.contains(&own) && !page.contains(&secret), "{page}");
     });
-    assert_eq!(first.run(manager.store().list("")).unwrap().len(), 2);
+    assert_eq!(
+        first.run(manager.store().list("")).unwrap().entries.len(),
+        2
+    );
 }
 
 /// Sends a message, and returns the leader's next one of this kind.
@@ -273,15 +327,47 @@ async fn exchange(session: &mut Connection, message: Value, kind: &str) -> Value
     }
 }
 
+async fn check_order(node: &Node) {
+    let store = node.store();
+    let key = outbox(node, "order");
+    for _ in 0..10 {
+        let mut parked = Box::pin(store.put(&key, "parked"));
+        let early = (&mut parked).now_or_never();
+        cancel(store.put(&key, "dropped")).await;
+        let last = store.put(&key, "last").await.unwrap();
+
+        if early.is_none() {
+            assert!(parked.await.unwrap() < last);
+        }
+        assert_eq!(store.get(&key).await.unwrap().unwrap().revision, last);
+    }
+
+    // Fenced and rejected batches can share a log entry with others.
+    let leadership = node.leadership().now_or_never();
+    let writes = (0..30).map(|number| {
+        let batch = Batch::new().put(&key, "");
+        store.commit(match (number % 3, &leadership) {
+            (1, Some(Ok(leadership))) => batch.if_leading(leadership),
+            (2, _) => batch.if_revision(&key, None),
+            _ => batch,
+        })
+    });
+    let revisions: Vec<_> = join_all(writes).await.into_iter().flatten().collect();
+    assert!(
+        revisions.len() == 20 && revisions.is_sorted(),
+        "{revisions:?}"
+    );
+}
+
 async fn check_own_area(manager: &Node, worker: &Node) {
     let store = manager.store();
-    let status = private(worker, "status");
-    let secret = private(manager, "password");
+    let status = outbox(worker, "status");
+    let secret = outbox(manager, "password");
 
     let own = worker.store();
     let created = own.compare_and_swap(&status, None, "up").await.unwrap();
     assert_eq!(store.get(&status).await.unwrap().unwrap().revision, created);
-    assert_eq!(own.list("private/").await.unwrap().len(), 1);
+    assert_eq!(own.list("private/").await.unwrap().entries.len(), 1);
     for (error, kind) in [
         (
             own.compare_and_swap(&status, None, "").await.err(),
@@ -301,12 +387,12 @@ async fn check_own_area(manager: &Node, worker: &Node) {
     }
 }
 
-fn private(node: &Node, name: &str) -> String {
-    private_prefix(node.status().id.unwrap()) + name
+pub(super) fn outbox(node: &Node, name: &str) -> String {
+    outbox_prefix(node.status().id.unwrap()) + name
 }
 
 /// Returns all changes up to the first update that satisfies `is_last`.
-async fn until(watch: &mut Watch, is_last: impl Fn(&Update) -> bool) -> Vec<Change> {
+pub(super) async fn until(watch: &mut Watch, is_last: impl Fn(&Update) -> bool) -> Vec<Change> {
     let mut changes = Vec::new();
     loop {
         let update = timeout(scaled(TIMEOUT), watch.next())
@@ -321,7 +407,7 @@ async fn until(watch: &mut Watch, is_last: impl Fn(&Update) -> bool) -> Vec<Chan
 }
 
 /// Whether any file below `path` contains the text.
-fn contains(path: &Path, text: &str) -> bool {
+pub(super) fn contains(path: &Path, text: &str) -> bool {
     if let Ok(entries) = fs::read_dir(path) {
         return entries.flatten().any(|entry| contains(&entry.path(), text));
     }
