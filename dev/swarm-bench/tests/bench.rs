@@ -75,6 +75,7 @@ fn the_store_is_measured_with_embedded_nodes() {
 
     for name in [
         "writes",
+        "concurrent_reads/vs_manager",
         "watch/all_nodes",
         "idle_traffic/vs_empty",
         "failover/silent/vs_idle",

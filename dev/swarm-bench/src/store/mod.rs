@@ -3,6 +3,7 @@
 mod cluster;
 mod failover;
 mod node;
+mod reads;
 mod watches;
 mod writes;
 
@@ -16,19 +17,20 @@ use crate::error::BenchError;
 use crate::rows::{RATIO, Row};
 use crate::swarms::{SwarmReport, run_with_swarms};
 
-/// Measures writes, watches and failover of the embedding program's store; needs root
+/// Measures writes, reads, watches and failover of the embedding program's store; needs root
 ///
 /// Starts programs that embed a node in network namespaces, and etcd if it is installed. Takes about three minutes.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
 Rows:
   store/writes            puts per second over HTTP; /vs_etcd: divided by etcd's in the same round
+  store/concurrent_reads  200 gets at once on a worker that is 40 ms from the leader; /vs_manager: divided by that on a manager
   store/watch/all_nodes   from the start of a put until the watches on all nodes have returned it
   store/idle_traffic      of a worker that watches --keys keys; /vs_empty: divided by that with an empty store
   store/failover/killed   from `kill -9` of the leader to the next write, during a flood; /vs_idle: divided by that without
   store/failover/silent   the same if the leader's host answers nothing, as after a power cut")]
 pub(crate) struct StoreArgs {
-    /// Number of rounds for writes and watches
+    /// Number of rounds for writes, reads and watches
     #[arg(long, default_value_t = 5)]
     rounds: u32,
     /// Duration of the writes to each side
@@ -63,6 +65,7 @@ impl StoreArgs {
     pub(crate) fn run(self, dir: &Path, json: bool) -> Result<(), BenchError> {
         let rows = run_with_swarms(dir, async {
             let mut rows = writes::measure(dir, &self).await?;
+            rows.extend(reads::measure(dir, &self).await?);
             rows.extend(watches::measure(dir, &self).await?);
             rows.extend(failover::measure(dir, &self).await?);
             Ok(rows)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::{Json, Router, extract::State, http::StatusCode, routing::post};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::try_join_all};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use swarm_node::store::{Batch, Store, Watch};
@@ -33,6 +33,8 @@ pub(super) enum Order {
     Join(String),
     /// Answers after a linearizable read, so the node has caught up.
     IsLeader,
+    /// Makes this many linearizable reads at once.
+    Read(u16),
     /// Writes or deletes the first `count` keys, and returns the revision.
     SetKeys {
         count: u32,
@@ -125,6 +127,9 @@ impl Program {
             Order::IsLeader => {
                 store.get("key0").await?;
                 return Ok(matches!(self.node.leadership().now_or_never(), Some(Ok(_))).into());
+            }
+            Order::Read(count) => {
+                try_join_all((0..count).map(|_| store.get("key0"))).await?;
             }
             Order::SetKeys { count, exist } => {
                 return Ok(set_keys(&store, count, exist).await?.into());
