@@ -7,7 +7,7 @@ use swarm_diagnosis::{ClusterReport, Trace, TraceRequest, findings::Finding};
 use swarm_state::{
     NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
     spec::NodeRole,
-    store::{Batch, Store},
+    store::{Batch, Sequence, Store},
     succession::Testimony,
 };
 use tokio::sync::watch;
@@ -46,7 +46,11 @@ impl Manager {
         match *self {}
     }
 
-    pub(crate) fn read_store<R>(&self, _: impl FnOnce(&Store, bool) -> R) -> Option<R> {
+    pub(crate) fn read_store<R>(&self, _: impl FnOnce(&Store, bool) -> R) -> R {
+        match *self {}
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
         match *self {}
     }
 
@@ -58,7 +62,11 @@ impl Manager {
         match *self {}
     }
 
-    pub(crate) async fn write_store(&self, _: Batch, _: Option<Term>) -> Result<u64, RequestError> {
+    pub(crate) async fn write_store(
+        &self,
+        _: Sequence,
+        _: Vec<Batch>,
+    ) -> Result<Vec<Result<u64, RequestError>>, RequestError> {
         match *self {}
     }
 
@@ -71,6 +79,10 @@ impl Manager {
     }
 
     pub(crate) fn yields_to(&self, _: &Testimony) -> bool {
+        match *self {}
+    }
+
+    pub(crate) fn watch_freshness(&self) -> watch::Receiver<()> {
         match *self {}
     }
 

@@ -1,6 +1,11 @@
 //! A node that is in a swarm.
 
-use std::{future::pending, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use swarm_diagnosis::findings::Finding;
 use swarm_io::{Alarm, TaskGroup, addresses::NodeAddresses};
@@ -33,6 +38,8 @@ pub(crate) struct ActiveNode {
     /// Raised if a task of the worker or the manager panics.
     pub(super) alarm: Alarm,
     pub(super) replaced_logs: watch::Sender<Vec<Finding>>,
+    /// Why the last attempt to change its role has failed.
+    pub(super) role_failure: Mutex<Option<String>>,
     upkeep: TaskGroup,
     has_stopped: watch::Sender<bool>,
 }
@@ -117,6 +124,7 @@ impl ActiveNode {
             state: state.clone(),
             alarm: launch.alarm.clone(),
             replaced_logs,
+            role_failure: Mutex::default(),
             upkeep,
             has_stopped: watch::Sender::new(false),
         })

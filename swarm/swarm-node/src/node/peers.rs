@@ -63,7 +63,7 @@ impl RawNode {
 
     pub(crate) async fn set_role(&self, peer: Id, role: Role) -> Result<(), RequestError> {
         let id = NodeId::new(peer.0);
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async move |node| {
             let mut peer = node.latest_peer(id).await?;
@@ -91,7 +91,7 @@ impl RawNode {
 
     pub(crate) async fn remove_peer(&self, peer: Id) -> Result<(), RequestError> {
         let id = NodeId::new(peer.0);
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async move |node| {
             node.read_barrier().await?;
@@ -123,7 +123,7 @@ impl RawNode {
         value: Option<String>,
     ) -> Result<(), RequestError> {
         let id = NodeId::new(peer.0);
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async move |node| {
             let mut peer = node.latest_peer(id).await?;
@@ -179,7 +179,7 @@ impl RawNode {
 
     /// Replaces the join tokens, and applies `edit` to the cluster's settings in the same log entry.
     pub(crate) async fn rotate_tokens(&self, edit: fn(&mut SwarmSpec)) -> Result<(), RequestError> {
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async move |node| {
             node.read_barrier().await?;
@@ -210,7 +210,7 @@ impl RawNode {
         network: String,
     ) -> Result<(), RequestError> {
         let id = NodeId::new(peer.0);
-        self.require_manager_role().await?;
+        self.reject_worker()?;
 
         self.change_in_turn(async move |node| {
             node.read_barrier().await?;
@@ -247,6 +247,15 @@ impl RawNode {
     }
 
     /// Fails early on a worker. Queueing first could time out with "try again", which would never help.
+    ///
+    /// This must not wait for a promotion, or a call that is cancelled meanwhile would not run to completion.
+    fn reject_worker(&self) -> Result<(), RequestError> {
+        if !self.is_being_promoted() && self.require_active()?.manager.is_none() {
+            return Err(not_a_manager());
+        }
+        Ok(())
+    }
+
     pub(crate) async fn require_manager_role(&self) -> Result<(), RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
         match self.require_active()?.manager {

@@ -43,7 +43,7 @@ impl RawNode {
         state
             .epoch
             .enter(testimony.lineage, successor.statement.origin);
-        state.epoch.seen_revision = state.epoch.seen_revision.max(last_revision(stopped));
+        state.epoch.seen_revision = state.epoch.seen_revision.max(self.last_revision(stopped));
 
         let saved = state.save_with_identity(&config.data_dir, &identity).await;
         if stopped.manager.is_some() {
@@ -66,16 +66,5 @@ impl RawNode {
 
         self.activate(ActiveNode::start(&self.launch(), credentials, &state, None).await?);
         Ok(())
-    }
-}
-
-fn last_revision(node: &ActiveNode) -> u64 {
-    match &node.manager {
-        Some(manager) => manager.read(|state| state.store().revision()),
-        None => node
-            .worker
-            .store()
-            .read(|store, _| store.revision())
-            .unwrap_or(0),
     }
 }

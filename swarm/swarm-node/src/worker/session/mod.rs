@@ -319,6 +319,7 @@ impl Session {
 
             // A redirect does not count as contact, because it comes from a manager that is not the leader.
             if !matches!(message, LeaderMessage::Redirect { .. }) {
+                self.managers.credentials().epochs.note_leader_message();
                 self.machine()
                     .handle_input(clock::instant(), WorkerInput::Received);
             }
@@ -352,9 +353,8 @@ impl Session {
                 }
                 LeaderMessage::Response(response) => drop(response_queue.try_send(response)),
                 LeaderMessage::Store(page) => drop(page_queue.send(page).await),
-                LeaderMessage::Heartbeat => {
-                    self.managers.credentials().epochs.note_leader_message()
-                }
+                LeaderMessage::Heartbeat => self.store.confirm(),
+                LeaderMessage::StoreBehind => {}
                 LeaderMessage::Catalog(update) => self.cluster.catalog.update(update),
                 LeaderMessage::Redirect { leader } => {
                     self.record_failure(manager, SessionFailure::NotLeader);

@@ -7,10 +7,11 @@ mod host_errors;
 mod life;
 mod logs;
 mod objects;
-mod recovery;
 mod proxy;
+mod recovery;
 mod second_day;
 mod store;
+mod store_failures;
 mod testing;
 mod wording;
 
