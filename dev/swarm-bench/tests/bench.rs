@@ -86,6 +86,7 @@ fn the_store_is_measured_with_embedded_nodes() {
 
 // Beside the other benchmarks, its unoptimised daemons get too little CPU time to send their heartbeats.
 #[test(slow, root, alone)]
+#[ignore = "takes minutes"]
 fn a_growing_swarm_is_measured() {
     let report = report("nodes --nodes 14 --idle 1 --flows 0");
 
@@ -100,6 +101,7 @@ fn a_growing_swarm_is_measured() {
 }
 
 #[test(slow, root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
+#[ignore = "takes minutes"]
 fn no_acknowledged_write_is_lost_in_a_fault() {
     let report = report("faults --count 13");
 

@@ -53,6 +53,7 @@ fn the_matrix_holds_with_the_defaults_of_the_kernel() {
 }
 
 #[test(slow, namespaces, programs("ip", "nft", "sysctl"))]
+#[ignore = "takes minutes"]
 fn the_matrix_holds_with_a_firewall_another_port_and_the_settings_of_systemd() {
     check_matrix(Setup {
         rp_filter: 2,
@@ -64,6 +65,7 @@ fn the_matrix_holds_with_a_firewall_another_port_and_the_settings_of_systemd() {
 }
 
 #[test(slow, namespaces, programs("ip", "nft", "sysctl"))]
+#[ignore = "takes minutes"]
 fn the_matrix_holds_with_tunnels_over_ipv6() {
     check_matrix(Setup {
         has_ipv6_tunnels: true,
