@@ -163,13 +163,22 @@ fn priority(level: Level) -> &'static str {
 
 /// Rejects a misspelt level, which [`Targets`] would take for the name of a module.
 fn parse_log_level(text: &str) -> Result<Targets, String> {
-    for part in text.split(',') {
+    // `Targets` would read an empty part as `error`, and a space as part of a name.
+    let parts: Vec<&str> = text
+        .split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+        .collect();
+    for part in &parts {
         // The names of all our crates have an underscore, and no level has one.
         if !part.contains(['=', '_', ':']) && part.parse::<LevelFilter>().is_err() {
             return Err(format!("{part:?} is neither a level nor MODULE=LEVEL"));
         }
     }
-    text.parse::<Targets>().map_err(|error| error.to_string())
+    parts
+        .join(",")
+        .parse::<Targets>()
+        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -209,11 +218,11 @@ mod tests {
     #[test]
     fn levels_are_set_for_all_modules_or_for_single_ones() {
         assert!(
-            parse_log_level("debug")
+            parse_log_level("debug,")
                 .unwrap()
                 .would_enable("swarm_node::unstable::manager", &Level::DEBUG)
         );
-        let mixed = CommandLine::parse_from(["x", "--log-level", "warn,swarm_node=debug"])
+        let mixed = CommandLine::parse_from(["x", "--log-level", "warn, swarm_node=debug"])
             .log
             .log_level
             .unwrap();

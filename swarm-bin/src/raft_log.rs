@@ -30,7 +30,10 @@ impl RaftLogArgs {
             Err(ReadLogError::Locked) => {
                 let read = prompt::read_secret("Enter the unlock key of the swarm:");
                 let key = until_interrupted(read)?.ok_or(ReadLogError::Locked)?;
-                read_log(&self.data_dir, Some(&key.context("read the unlock key")?))?
+                read_log(
+                    &self.data_dir,
+                    Some(key.context("read the unlock key")?.trim()),
+                )?
             }
             other => other?,
         };

@@ -4,7 +4,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
 
-/// Reads one line and trims it. On a terminal, it prints `prompt` and turns off the echo.
+/// Reads one line, without its ending. On a terminal, it prints `prompt` and turns off the echo.
 ///
 /// The terminal is restored when the future completes or is dropped. The caller should therefore
 /// handle SIGINT by dropping the future, instead of letting the signal kill the process.
@@ -39,7 +39,7 @@ async fn on_thread(
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(read()));
     let line = receiver.await.map_err(io::Error::other)??;
-    Ok(line.trim().to_owned())
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 fn read_line() -> io::Result<String> {

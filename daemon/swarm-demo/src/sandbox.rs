@@ -179,8 +179,19 @@ pub fn enter() -> Result<(), SystemError> {
         .context("create namespaces")?;
     // Make the mounts private first, or the new `/proc` would propagate to the host.
     mount::make_private().context("make mounts private")?;
-    mount::proc(Path::new("/proc")).context("mount /proc")?;
+    mount::proc(Path::new("/proc"))
+        .map_err(explain_masked_proc)
+        .context("mount /proc")?;
     set_up_loopback().context("set up the loopback interface")
+}
+
+fn explain_masked_proc(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::PermissionDenied {
+        return error;
+    }
+    io::Error::other(
+        "parts of it are masked; run the demo outside this container, or start that with --privileged",
+    )
 }
 
 fn set_up_loopback() -> io::Result<()> {

@@ -121,6 +121,10 @@ fn files_from_before_the_first_release_are_refused_and_left_alone() {
         let output = host.sh("swarm-bin daemon 2>&1 || echo status $?");
         assert!(output.contains(NO_UPGRADE), "{output}");
         assert!(output.ends_with("status 2"), "{output}");
+        let error = host
+            .run("swarm-bin raft-log --data-dir /var/lib/swarm-bin")
+            .expect_error();
+        assert!(error.contains(NO_UPGRADE), "{error}");
         assert_eq!(host.sh(CHECKSUMS), before);
         host.sh(REQUEST);
     }

@@ -144,9 +144,9 @@ impl VersionStamp {
     }
 }
 
-/// Checks that this version may use the data directory.
-pub(crate) async fn check_version(data_dir: &Path) -> Result<(), VersionError> {
-    match files::load(&path(data_dir)).await {
+/// Checks that this version may use the data directory. This blocks.
+pub(crate) fn check_version(data_dir: &Path) -> Result<(), VersionError> {
+    match files::sync::load(&path(data_dir)) {
         Ok(Some(stamp)) => VersionStamp::check(&stamp),
         // A file that cannot be loaded is reported, and checked again, when the node resumes.
         Ok(None) | Err(_) => Ok(()),

@@ -91,7 +91,7 @@ pub(super) async fn unlock(client: &Client) -> Result<(), ClientError> {
     })?;
 
     let body = UnlockKeyBody {
-        unlock_key: key,
+        unlock_key: key.trim().to_owned(),
         ..UnlockKeyBody::default()
     };
     client.post("/swarm/unlock", &body).await?;

@@ -80,7 +80,9 @@ async fn passphrase(file: Option<&Path>) -> Result<String, MigrateError> {
         Some(path) => fs::read_to_string(path).map_err(MigrateError::file(path))?,
         None => ask("Passphrase:").await?,
     };
-    match text.trim() {
+
+    // Spaces count, as they do for the `age` program.
+    match text.trim_end_matches(['\r', '\n']) {
         "" => Err(MigrateError::InvalidPassphrase),
         trimmed => Ok(trimmed.to_owned()),
     }

@@ -7,11 +7,12 @@ use overlay_raft::{
 };
 use serde_json::{Value, json};
 use swarm_diagnosis::wording::wording;
+use swarm_state::VersionError;
 
 use super::{MemberContext, state_machine::snapshot_to_json};
 use crate::{
     security::{DataKey, DataKeyError, UnlockKey, UnlockKeyError},
-    state_file::raft_dir,
+    state_file::{check_version, raft_dir},
 };
 
 /// Why the log cannot be read.
@@ -24,6 +25,9 @@ pub enum ReadLogError {
         /// The data directory.
         data_dir: PathBuf,
     },
+    /// The data directory belongs to a version that is too old or too new.
+    #[error(transparent)]
+    Version(#[from] VersionError),
     /// The log is encrypted with the unlock key of the swarm.
     #[error("{}", wording().locked_log())]
     Locked,
@@ -50,6 +54,8 @@ pub enum ReadLogError {
 /// # Errors
 /// See [`ReadLogError`].
 pub fn read_log(data_dir: &Path, unlock_key: Option<&str>) -> Result<Vec<Value>, ReadLogError> {
+    check_version(data_dir)?;
+
     let dir = raft_dir(data_dir);
     let unlock_key: Option<UnlockKey> = unlock_key.map(str::parse).transpose()?;
     let data_key = match DataKey::load(&dir, unlock_key.as_ref()) {

@@ -44,7 +44,7 @@ impl RawNode {
 
     async fn start_in_span(config: NodeConfig) -> Result<Self, StartError> {
         // This comes first, because even locking the directory changes its mode.
-        if let Err(source) = check_version(&config.data_dir).await {
+        if let Err(source) = files::with(&config.data_dir, check_version).await {
             let path = config.data_dir;
             return Err(StartError::Version { path, source });
         }

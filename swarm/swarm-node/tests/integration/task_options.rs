@@ -79,6 +79,29 @@ fn secrets_and_configs_are_files_that_only_the_task_has() {
 }
 
 #[test(namespaces)]
+fn the_error_for_a_secret_with_an_invalid_template_does_not_quote_it() {
+    let cluster = Cluster::with_workers(0);
+    let id = SecretId::from_random(unique());
+    let data = "e3tzM2NyM3R9fQ=="; // {{s3cr3t}}
+    let spec = from(json!({"Name": "pw", "Data": data, "Templating": {"Name": "golang"}}));
+    cluster
+        .propose(0, Operation::CreateSecret { id, spec })
+        .unwrap();
+
+    let container =
+        json!({"Args": ["-c", "true"], "Secrets": [{"SecretID": id, "File": {"Name": "pw"}}]});
+    let service = cluster.create_service(script_service("app", container));
+    let task = wait_for("a rejection", TIMEOUT, || {
+        tasks(&cluster, service).into_iter().find(Task::has_ended)
+    });
+    let error = task.status.err;
+    assert!(
+        error.contains("template") && !error.contains("s3cr3t"),
+        "{error}"
+    );
+}
+
+#[test(namespaces)]
 fn a_task_serves_only_while_it_is_healthy_also_across_a_restart() {
     let mut cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "app", "Driver": "overlay"}));

@@ -48,7 +48,16 @@ pub(super) fn task_files(
         let content = if source.is_template {
             let text = String::from_utf8_lossy(&source.content);
             with_placeholders(config, assigned, |values| values.render(&text, &data))
-                .map_err(|error| format!("the template {} is invalid: {error}", path.display()))?
+                .map_err(|error| {
+                    let problem = format!("the template {} is invalid", path.display());
+
+                    // The reason quotes the template, and ends up in logs and in `service ps`.
+                    if source.is_secret {
+                        format!("{problem}; try it as a config to see why")
+                    } else {
+                        format!("{problem}: {error}")
+                    }
+                })?
                 .into_bytes()
         } else {
             source.content
