@@ -113,7 +113,9 @@ async fn passphrase(file: Option<&Path>, prompt: &str) -> Result<String, Encrypt
             .await
             .map_err(file_error(Path::new("/dev/stdin")))?,
     };
-    match text.trim() {
+
+    // Spaces count, as they do for the `age` program.
+    match text.trim_end_matches(['\r', '\n']) {
         "" => Err(EncryptionError::InvalidPassphrase),
         trimmed => Ok(trimmed.to_owned()),
     }

@@ -11,7 +11,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::{FutureExt as _, future::try_join_all};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use swarm_node::store::{Batch, Store, Watch, private_prefix};
+use swarm_node::store::{Batch, Store, Watch, outbox_prefix};
 use swarm_node::{
     AttachOptions, ClusterOptions, Event, NetworkOptions, Node, Role, ServiceOptions,
 };
@@ -138,7 +138,7 @@ impl Program {
             Order::Subscribe(workloads) => subscribe(&self.node, workloads).await?,
             Order::Report => {
                 let id = self.node.status().id.ok_or("the node is not active")?;
-                let key = private_prefix(id) + "status";
+                let key = outbox_prefix(id) + "status";
                 store.put(&key, VALUE).await?;
             }
             Order::IsLeader => {
