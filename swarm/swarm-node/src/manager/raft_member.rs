@@ -314,7 +314,7 @@ impl ManagerCore {
 
     async fn propose_entry(&self, entry: Vec<u8>) -> Result<Reply, RequestError> {
         // Afterwards we could not tell whether Raft had stopped before or after it took the entry.
-        if self.raft.fatal_error().is_some() || self.is_replaced() {
+        if self.raft.fatal_error().is_some() {
             return Err(self.request_error(&ProposeError::Stopped));
         }
 

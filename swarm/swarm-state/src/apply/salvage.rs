@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use overlay_ipam::{AddressRequest, AddressState, Command as IpamCommand, Owner};
+use overlay_ipam::{AddressState, Command as IpamCommand, Owner};
 
 use super::address::{
     network_attachment, network_key, request, task_owner, vip_owner, virtual_ips,
@@ -278,10 +278,8 @@ impl Salvage<'_> {
                 // Clients find another VIP by its name, so any address is better than none.
                 self.make_room(network, &addrs);
                 let any = request(network, &owner);
-                let same = AddressRequest {
-                    addrs,
-                    ..any.clone()
-                };
+                let mut same = any.clone();
+                same.addrs = addrs;
                 let acquired = self
                     .state
                     .acquire(vec![same])
