@@ -38,8 +38,8 @@ use crate::{
 pub struct Ipam {
     pub(crate) config: Config,
     pub(crate) clock: QuarantineClock,
-    /// The latest timestamp, while timestamps lag far behind `clock`.
-    pub(crate) lagging_ms: Option<u64>,
+    /// How far recent timestamps were behind `clock`, in ascending order. Empty while the clocks agree.
+    pub(crate) lags_ms: Vec<u64>,
     /// Generation of the last lease.
     pub(crate) generation: u64,
     /// The sequence number of the last release.
@@ -78,7 +78,7 @@ impl Ipam {
             subnet_pool: SubnetPool::new(&config.pools),
             config,
             clock: QuarantineClock::default(),
-            lagging_ms: None,
+            lags_ms: Vec::new(),
             generation: 0,
             release_seq: 0,
             network_ids: BTreeMap::new(),

@@ -33,7 +33,10 @@ impl Ipam {
 
         write_config(&mut writer, &self.config);
         writer.number(self.clock.now_ms);
-        writer.number(self.lagging_ms.map_or(0, |at_ms| at_ms + 1));
+        writer.count(self.lags_ms.len());
+        for lag_ms in &self.lags_ms {
+            writer.number(*lag_ms);
+        }
         writer.number(self.clock.acked_seq);
         writer.number(self.generation);
         writer.number(self.release_seq);
@@ -86,7 +89,9 @@ impl Ipam {
 
         let mut ipam = Self::with_valid_config(read_config(&mut reader)?);
         ipam.clock.now_ms = reader.number()?;
-        ipam.lagging_ms = reader.number()?.checked_sub(1);
+        for _ in 0..reader.count()? {
+            ipam.lags_ms.push(reader.number()?);
+        }
         ipam.clock.acked_seq = reader.number()?;
         ipam.generation = reader.number()?;
         ipam.release_seq = reader.number()?;

@@ -23,11 +23,9 @@ impl Ipam {
     /// ```
     pub fn time_at(&self, at_ms: u64) -> u64 {
         let now_ms = self.clock.now_ms;
-        match self.lagging_ms {
-            Some(last_ms) if lags(at_ms, now_ms) => {
-                now_ms.saturating_add(at_ms.saturating_sub(last_ms))
-            }
-            Some(_) | None => now_ms.max(at_ms.min(MAX_TIMESTAMP_MS)),
+        match self.clock_of(at_ms) {
+            Some((_, time_ms)) => now_ms.max(time_ms),
+            None => now_ms,
         }
     }
 
@@ -40,23 +38,32 @@ impl Ipam {
     }
 
     pub(crate) fn advance_clock(&mut self, at_ms: u64) {
-        let is_lagging = lags(at_ms, self.clock.now_ms);
-        self.clock = self.clock_at(at_ms);
+        if let Some((position, time_ms)) = self.clock_of(at_ms) {
+            self.clock.now_ms = self.clock.now_ms.max(time_ms);
+            self.lags_ms.truncate(position);
+        } else {
+            self.lags_ms.truncate(MAX_LAGS - 1);
+            self.lags_ms.push(
+                self.clock
+                    .now_ms
+                    .saturating_sub(at_ms.min(MAX_TIMESTAMP_MS)),
+            );
+        }
+    }
 
-        self.lagging_ms = match self.lagging_ms {
-            // The way back from a timestamp that was too low is not time that has passed.
-            _ if !is_lagging => None,
-            // Commands may be slightly out of order, and no interval must be counted twice.
-            Some(last_ms) if !lags(at_ms, last_ms) => Some(last_ms.max(at_ms)),
-            Some(_) | None => Some(at_ms),
-        };
+    /// Finds the smallest known lag that brings a timestamp up to date, and returns its position and the result.
+    /// A larger one would count the way back from a timestamp that was too low as time that has passed.
+    fn clock_of(&self, at_ms: u64) -> Option<(usize, u64)> {
+        std::iter::once(&0)
+            .chain(&self.lags_ms)
+            .map(|lag_ms| at_ms.min(MAX_TIMESTAMP_MS).saturating_add(*lag_ms))
+            .enumerate()
+            .find(|(_, time_ms)| time_ms.saturating_add(MAX_SKEW_MS) >= self.clock.now_ms)
     }
 }
 
-fn lags(at_ms: u64, reference_ms: u64) -> bool {
-    reference_ms.saturating_sub(at_ms) > MAX_SKEW_MS
-}
-
+/// How many clocks that are each far behind the previous one can be told apart.
+const MAX_LAGS: usize = 8;
 /// Timestamps that are this close are taken to come from clocks that agree.
 const MAX_SKEW_MS: u64 = 10_000;
 /// Leaves room for time to go on after any timestamp.

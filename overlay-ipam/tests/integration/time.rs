@@ -12,8 +12,10 @@ fn quarantines_take_their_usual_time_after_a_wrong_timestamp() {
 #[test]
 fn a_proposer_whose_clock_is_behind_does_not_shorten_a_quarantine() {
     for lag in [5, 9_000, 10_500, 60_000, HOUR, NOW] {
-        let seconds = quarantine_seconds(NOW, |now| vec![now, now - lag, now - lag, now - 1]);
-        assert_eq!(seconds, 30, "{lag}");
+        for first in [NOW, NOW + HOUR] {
+            let seconds = quarantine_seconds(first, |now| vec![now, now - lag, now - lag, now - 1]);
+            assert_eq!(seconds, 30, "{lag} after {first}");
+        }
     }
 }
 

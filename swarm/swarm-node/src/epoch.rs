@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -64,7 +64,7 @@ pub(crate) struct Epochs {
     pub(crate) stored: StoredEpoch,
     /// Set once the node has decided to leave its epoch.
     pub(crate) successor: watch::Sender<Option<Successor>>,
-    /// Contains the epoch if it is contested.
+    /// Contains the epoch and its contesters.
     contest_file: PathBuf,
     started: Instant,
     seen: Mutex<Seen>,
@@ -75,11 +75,12 @@ struct Seen {
     age_at_start: Duration,
     last_leader_message: Option<Instant>,
     replaces_older: bool,
-    is_contested: bool,
+    /// The hosts that were alive in another epoch, and have not been seen in ours since.
+    contesters: BTreeMap<IpAddr, Epoch>,
     /// Addresses at which there may be a manager of another epoch.
     to_greet: BTreeSet<SocketAddr>,
-    /// The other epochs that are alive, and when we last heard of them.
-    rivals: BTreeMap<SocketAddr, (Epoch, Instant)>,
+    /// When we last heard of those that are still alive.
+    rivals: BTreeMap<IpAddr, Instant>,
 }
 
 impl StoredEpoch {
@@ -104,9 +105,13 @@ impl Statement {
 
 impl Epochs {
     pub(crate) async fn load(stored: StoredEpoch, contest_file: PathBuf) -> Self {
-        // If in doubt, attract no workers.
-        let contested = files::load::<Epoch>(&contest_file).await;
-        let is_contested = !contested.is_ok_and(|epoch| epoch != Some(stored.lineage.epoch));
+        let own = stored.lineage.epoch;
+        let contesters = match files::load::<(Epoch, _)>(&contest_file).await {
+            Ok(Some((epoch, contesters))) if epoch == own => contesters,
+            Ok(_) => BTreeMap::new(),
+            // If in doubt, attract no workers.
+            Err(_) => BTreeMap::from([([0; 4].into(), Epoch::default())]),
+        };
 
         Self {
             stored,
@@ -114,7 +119,7 @@ impl Epochs {
             contest_file,
             started: clock::instant(),
             seen: Mutex::new(Seen {
-                is_contested,
+                contesters,
                 ..Seen::default()
             }),
         }
@@ -131,7 +136,7 @@ impl Epochs {
             age: seen.age_at_start.saturating_add(self.started.elapsed()),
             leader_silence: seen.last_leader_message.map(|time| time.elapsed()),
             replaces_older: seen.replaces_older,
-            is_contested: seen.is_contested,
+            is_contested: !seen.contesters.is_empty(),
         };
         Statement {
             testimony,
@@ -168,39 +173,41 @@ impl Epochs {
         std::mem::take(&mut self.seen().to_greet)
     }
 
-    /// Notes that another epoch is alive at `addr`. From then on no worker comes over to ours by itself, not
-    /// even when that epoch falls silent: its managers may only be restarting.
+    /// Notes that another epoch is alive at `addr`. Until that host comes over, no worker enters our epoch by
+    /// itself, not even when the other one falls silent: its managers may only be restarting.
     pub(crate) async fn note_rival(&self, addr: SocketAddr, epoch: Epoch) {
-        let was_contested = {
+        let is_new = {
             let mut seen = self.seen();
-            if seen.rivals.len() < MAX_ADDRESSES || seen.rivals.contains_key(&addr) {
-                seen.rivals.insert(addr, (epoch, clock::instant()));
+            if seen.rivals.len() >= MAX_ADDRESSES && !seen.rivals.contains_key(&addr.ip()) {
+                return;
             }
-            std::mem::replace(&mut seen.is_contested, true)
+            seen.rivals.insert(addr.ip(), clock::instant());
+            seen.contesters.len() < MAX_ADDRESSES
+                && seen.contesters.insert(addr.ip(), epoch) != Some(epoch)
         };
-
-        if !was_contested && let Err(error) = files::save(&self.contest_file, &self.own()).await {
-            tracing::warn!(%error, "cannot record the conflict with another epoch");
+        if is_new {
+            self.save_contesters().await;
         }
     }
 
-    pub(crate) fn rivals(&self) -> Vec<Epoch> {
-        let mut rivals = Vec::new();
-        for (epoch, _) in self.seen().rivals.values() {
-            if !rivals.contains(epoch) {
-                rivals.push(*epoch);
-            }
+    /// Notes that the host at `addr` is in our epoch.
+    #[cfg(feature = "manager")]
+    pub(crate) async fn note_member(&self, addr: SocketAddr) {
+        self.seen().rivals.remove(&addr.ip());
+        if self.seen().contesters.remove(&addr.ip()).is_some() {
+            self.save_contesters().await;
         }
+    }
+
+    /// The other epochs that may still be alive.
+    pub(crate) fn rivals(&self) -> Vec<Epoch> {
+        let mut rivals: Vec<Epoch> = self.seen().contesters.values().copied().collect();
+        rivals.dedup();
         rivals
     }
 
     pub(crate) fn conflict(&self) -> Option<Finding> {
-        let hosts: Vec<String> = self
-            .seen()
-            .rivals
-            .keys()
-            .map(|addr| addr.ip().to_string())
-            .collect();
+        let hosts: Vec<String> = self.seen().rivals.keys().map(ToString::to_string).collect();
         if hosts.is_empty() {
             return None;
         }
@@ -216,10 +223,17 @@ impl Epochs {
         ))
     }
 
+    async fn save_contesters(&self) {
+        let content = (self.own(), self.seen().contesters.clone());
+        if let Err(error) = files::save(&self.contest_file, &content).await {
+            tracing::warn!(%error, "cannot record the conflict with another epoch");
+        }
+    }
+
     fn seen(&self) -> MutexGuard<'_, Seen> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.rivals
-            .retain(|_, (_, time)| time.elapsed() < RIVAL_RETENTION);
+            .retain(|_, time| time.elapsed() < RIVAL_RETENTION);
         seen
     }
 }

@@ -188,6 +188,11 @@ pub(crate) fn verdict_file(data_dir: &Path) -> PathBuf {
     data_dir.join("clone-of")
 }
 
+/// On a manager, contains the last revision of the store that its program may have seen.
+pub(crate) fn shown_revision_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("store-revision.json")
+}
+
 fn contest_file(data_dir: &Path) -> PathBuf {
     data_dir.join("contested")
 }

@@ -1,5 +1,6 @@
 //! Runs the jobs that are placed on this host, and reports on them.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::{collections::BTreeMap, time::Duration};
 
 use swarm_node::store::{Batch, KeyValue};
@@ -95,9 +96,11 @@ async fn stop(attachment: &Attachment) -> Result<()> {
     Ok(attachment.detach().await?)
 }
 
-/// Identifies one version of a job, so that submitting it again replaces its program.
+/// Identifies one version of a job, so that changing it replaces its program. The revision would not do,
+/// because it also changes when a write is repeated or the cluster is recovered.
 fn owner(job: &KeyValue) -> String {
-    format!("{}@{}", job.key, job.revision)
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&job.value);
+    format!("{}@{hash:x}", job.key)
 }
 
 /// Calls the script that stands in for a container runtime or a hypervisor, and returns its output.

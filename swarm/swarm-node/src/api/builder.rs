@@ -169,12 +169,10 @@ impl Builder {
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
 
-        let addr = match self.addresses.advertise.or(self.addresses.listen) {
-            Some(addr) => addr,
-            None => loopback::address_for(&self.config.data_dir)
-                .await
-                .map_err(Error::from_request)?,
-        };
+        let chosen = self.addresses.advertise.or(self.addresses.listen);
+        let addr = loopback::address_for(&self.config.data_dir, chosen)
+            .await
+            .map_err(Error::from_request)?;
         self.addresses.advertise = Some(addr);
         self.addresses.listen.get_or_insert(addr);
         Ok(())

@@ -26,17 +26,22 @@ struct Subnet {
 
 static SUBNETS: Mutex<Vec<Subnet>> = Mutex::new(Vec::new());
 
-/// Returns the address of the cluster member in this directory, or else an unused one.
-pub(super) async fn address_for(data_dir: &Path) -> Result<IpAddr, RequestError> {
+/// Returns the `chosen` address, that of the cluster member in this directory, or else an unused one.
+pub(super) async fn address_for(
+    data_dir: &Path,
+    chosen: Option<IpAddr>,
+) -> Result<IpAddr, RequestError> {
     // If the file is unreadable, the node's status says so.
     match StateFile::load(data_dir).await {
         Ok(Some(state)) if state.addresses.control.local.is_loopback() => {
-            Ok(state.addresses.control.local)
+            Ok(chosen.unwrap_or(state.addresses.control.local))
         }
         Ok(Some(_)) => Err(invalid_argument(
             "the data directory belongs to a real node, so a test node must not use it",
         )),
-        Ok(None) | Err(_) => allocate().map_err(|error| listen_error("127.0.0.1", error)),
+        Ok(None) | Err(_) => chosen
+            .map_or_else(allocate, Ok)
+            .map_err(|error| listen_error("127.0.0.1", error)),
     }
 }
 

@@ -32,6 +32,7 @@ impl Manager {
     pub(crate) async fn wait_until_registered(&self) {}
     pub(crate) async fn serve(&self, _: &NodeConfig, _: &Worker) {}
     pub(crate) fn add_findings(&self, _: &NodeConfig, _: &mut Vec<Finding>) {}
+    pub(crate) fn await_node(&self, _: NodeId) {}
     pub(crate) fn set_credentials(&self, _: Credentials) {}
 
     pub(crate) fn read<R>(&self, _: impl FnOnce(&State) -> R) -> R {

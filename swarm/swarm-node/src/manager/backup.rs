@@ -179,7 +179,9 @@ mod tests {
         });
         let header = serde_json::json!({"membership": {"installed": installed}});
 
-        let error = parse(format!("{header}\nsnapshot").as_bytes()).unwrap_err();
+        let error = parse(format!("{header}\nsnapshot").as_bytes())
+            .map(drop)
+            .unwrap_err();
         assert!(
             error.message.contains("99.1.0, which is too new"),
             "{error}"

@@ -68,6 +68,8 @@ pub(super) async fn welcome(
     let is_other_epoch = greeting.statement.epoch() != epochs.own();
     if is_other_epoch {
         meet(manager, role, &greeting).await;
+    } else {
+        epochs.note_member(greeting.addr).await;
     }
 
     let mut refusal = None;

@@ -13,7 +13,7 @@ use swarm_state::{
 };
 use tokio::time::sleep;
 
-use super::{Manager, ManagerConfig, ManagerCore};
+use super::{Manager, ManagerConfig, ManagerCore, store_freshness};
 use crate::{
     clock,
     config::NodeConfig,
@@ -143,7 +143,12 @@ pub(crate) async fn start(
     data_key: Option<DataKey>,
 ) -> Result<Arc<Manager>, StartManagerError> {
     let config = &launch.config;
-    let (data_key, log) = files::with(&config.data_dir, |dir| open_log(dir, data_key)).await?;
+    let (data_key, log) = files::with(&config.data_dir, |dir| {
+        let (data_key, mut log) = open_log(dir, data_key)?;
+        store_freshness::check_shown_revision(dir, &mut log);
+        Ok::<_, StartManagerError>((data_key, log))
+    })
+    .await?;
     let config = ManagerConfig {
         node: credentials.identity.subject().node_id,
         raft_id: member.id,
@@ -242,6 +247,25 @@ async fn announce_address(manager: Arc<ManagerCore>, member: RaftMember) {
     // After a crash during its join, this manager's state may not know of the promotion yet.
     while manager.raft.read_barrier().await.is_err() {
         sleep(ANNOUNCE_INTERVAL).await;
+    }
+
+    // A forced new cluster was interrupted after it had saved its epoch. Only a sole manager gets here then.
+    if manager.read(|state| {
+        state
+            .cluster()
+            .is_some_and(|cluster| cluster.epoch != manager.epoch)
+    }) && manager.members().len() == 1
+    {
+        let finish = Operation::ForceNewCluster {
+            node: manager.node,
+            raft_id: member.id.get(),
+            addr: member.addr,
+            epoch: manager.epoch,
+            rehearsal: None,
+        };
+        if let Err(error) = manager.propose(finish).await {
+            tracing::error!(%error, "cannot finish forcing a new cluster; repeat the command");
+        }
     }
 
     while !manager.read(|state| is_announced(state, manager.node, member)) {

@@ -3,14 +3,23 @@
 use std::time::Duration;
 
 use swarm_state::{
-    NodeId, Operation, ReplyValue, RequestError, RequestErrorKind, State, spec::NodeRole,
+    NodeId, Operation, ReplyValue, RequestError, RequestErrorKind, State, leader::Input,
+    spec::NodeRole,
 };
 
 use super::raft_member::ManagerCore;
+use crate::clock;
 use crate::rpc::{
     Connection,
     session::{ReturnRefusal, ReturnStep, worker_message_limit},
 };
+
+impl ManagerCore {
+    /// Keeps the tasks of a node that has not returned yet from being replaced.
+    pub(crate) fn await_node(&self, node: NodeId) {
+        self.decide(|leader| leader.handle_input(clock::instant(), Input::Awaited(node)));
+    }
+}
 
 /// Serves a `Hello::Return`. After an error the connection is closed, and the node tries again.
 pub(super) async fn serve(

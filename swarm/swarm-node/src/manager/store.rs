@@ -1,9 +1,6 @@
 //! A manager's reads and writes of the embedding program's store.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use overlay_raft::{ProposeError, Role, Status};
 use swarm_state::{
@@ -29,8 +26,6 @@ impl ManagerCore {
     /// Passes the store to `read`, and whether it is stale.
     pub(crate) fn read_store<R>(&self, read: impl FnOnce(&Store, bool) -> R) -> R {
         let freshness = &self.store_freshness;
-        freshness.has_reader.store(true, Ordering::Relaxed);
-
         let is_current = self
             .term_with_leader()
             .is_some_and(|term| freshness.is_current_in(term));
@@ -64,7 +59,6 @@ impl ManagerCore {
 
     /// Confirms after each election, and then regularly, that the replica keeps up. Returns when Raft stops.
     pub(super) async fn check_store(self: Arc<Self>) {
-        let freshness = &self.store_freshness;
         let mut status = self.raft.status();
 
         while status.has_changed().is_ok() {
@@ -73,12 +67,7 @@ impl ManagerCore {
                 continue;
             };
 
-            // An empty store that nobody reads, such as the daemon's, is not worth any traffic.
-            let is_in_use = freshness.has_reader.load(Ordering::Relaxed)
-                || self.read(|state| state.store().list("").next().is_some());
-            if !is_in_use && freshness.is_current_in(term) {
-                freshness.record(Barrier::begin(term));
-            } else if self.sync_store().await.is_err() {
+            if self.sync_store().await.is_err() {
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }

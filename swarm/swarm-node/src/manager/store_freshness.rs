@@ -1,18 +1,20 @@
 //! Tracks whether a manager's replica of the store is current.
 
-use std::{sync::atomic::AtomicBool, time::Instant};
+use std::{path::Path, time::Instant};
 
+use overlay_raft::{Entry, LogStore as _, Payload, RedbLog};
+use swarm_io::files;
 use swarm_state::store::STALE_AFTER;
+use swarm_state::{Command, Operation};
 use tokio::sync::watch;
 
-use crate::clock;
+use crate::{clock, state_file::shown_revision_file};
 
 /// What a manager knows about how recent its replica is. Having a leader says little, because a full disk or a
 /// slow link can hold the replica back, so only a completed read barrier counts.
 #[derive(Default)]
 pub(super) struct Freshness {
     pub(super) last_barrier: watch::Sender<Option<Barrier>>,
-    pub(super) has_reader: AtomicBool,
 }
 
 /// When a read barrier began.
@@ -49,4 +51,27 @@ impl Barrier {
             time: clock::instant(),
         }
     }
+}
+
+/// Deletes the note of the last shown revision if a crash may have left it behind. That is the case if the log
+/// ends with writes that are not replayed, although they may have been committed and shown. This blocks.
+pub(super) fn check_shown_revision(data_dir: &Path, log: &mut RedbLog) {
+    let file = shown_revision_file(data_dir);
+    if file.exists()
+        && let Ok(Some(stored)) = log.load()
+        && stored
+            .entries
+            .iter()
+            .any(|entry| entry.index > stored.hard_state.commit && is_write(entry))
+    {
+        files::sync::discard(&file);
+    }
+}
+
+fn is_write(entry: &Entry) -> bool {
+    let (Payload::Command(command) | Payload::Forwarded { command, .. }) = &entry.payload else {
+        return false;
+    };
+    Command::from_json(command)
+        .is_ok_and(|command| matches!(command.operation, Operation::WriteStore { .. }))
 }

@@ -7,12 +7,11 @@ use std::{
     time::Duration,
 };
 
-use swarm_diagnosis::findings::Finding;
 use swarm_io::{Alarm, TaskGroup, addresses::NodeAddresses};
 use swarm_state::{Assignment, ClusterId, NodeId, RequestError};
 use tokio::{sync::watch, time::timeout};
 
-use super::{certificate, replaced_logs, rivals};
+use super::{certificate, rivals};
 use crate::{
     config::NodeConfig,
     credentials::Credentials,
@@ -37,7 +36,6 @@ pub(crate) struct ActiveNode {
     pub(super) state: StateFile,
     /// Raised if a task of the worker or the manager panics.
     pub(super) alarm: Alarm,
-    pub(super) replaced_logs: watch::Sender<Vec<Finding>>,
     /// Why the last attempt to change its role has failed.
     pub(super) role_failure: Mutex<Option<String>>,
     upkeep: TaskGroup,
@@ -111,9 +109,6 @@ impl ActiveNode {
         let upkeep = TaskGroup::new(&launch.alarm, launch.config.span());
         let work = maintain(launch.config.clone(), Arc::clone(&worker), manager.clone());
         upkeep.spawn_loop("upkeep", work);
-        let replaced_logs = watch::Sender::default();
-        let reports = replaced_logs::report(launch.config.data_dir.clone(), replaced_logs.clone());
-        upkeep.spawn("replaced logs", reports);
 
         Ok(Self {
             node_id: identity.subject().node_id,
@@ -123,7 +118,6 @@ impl ActiveNode {
             worker,
             state: state.clone(),
             alarm: launch.alarm.clone(),
-            replaced_logs,
             role_failure: Mutex::default(),
             upkeep,
             has_stopped: watch::Sender::new(false),

@@ -7,7 +7,7 @@ use swarm_io::{files, tick};
 use swarm_state::spec::NodeRole;
 use tokio::sync::watch;
 
-use super::{ActiveNode, RawNode, lock};
+use super::{ActiveNode, RawNode, lock, replaced_logs};
 
 /// How often changes to [`RawNode::findings`] are logged and passed to the worker.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ impl RawNode {
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        findings.extend(lock(&self.inner.disk_finding).clone());
+        findings.extend(lock(&self.inner.disk_findings).clone());
         let engine = self.inner.config.container_engine();
         findings.extend(engine.as_ref().and_then(host::examine_engine));
         #[cfg(feature = "unstable")]
@@ -35,7 +35,6 @@ impl RawNode {
 
         if let Some(node) = self.active() {
             findings.extend(node.credentials().epochs.conflict());
-            findings.extend(node.replaced_logs.borrow().clone());
             findings.extend(node.worker.session_finding());
             findings.extend(node.worker.diagnostics().host_findings());
             findings.extend(node.worker.gateway_finding());
@@ -102,7 +101,7 @@ fn unkept_sockets(reason: &str) -> Finding {
 
 async fn watch_disk(node: RawNode) {
     let data_dir = &node.inner.config.data_dir;
-    let set_finding = |finding| *lock(&node.inner.disk_finding) = finding;
+    let set_findings = |findings| *lock(&node.inner.disk_findings) = findings;
     let mut write_times = disk::WriteTimes::default();
 
     // Queue the checks under their own path, so that they hold up no other file but shutdown still waits for
@@ -115,17 +114,22 @@ async fn watch_disk(node: RawNode) {
         let access = files::with(&turn, move |_| {
             let is_write_due = round.is_multiple_of(CHECKS_PER_WRITE);
             let write_time = is_write_due.then(|| disk::write_and_sync(&dir));
-            (write_time, disk::examine(&dir))
+            (
+                write_time,
+                disk::examine(&dir),
+                replaced_logs::findings(&dir),
+            )
         });
 
-        let report_hang = |finding| set_finding(Some(finding));
-        let (write_time, finding) =
+        let report_hang = |finding| set_findings(vec![finding]);
+        let (write_time, finding, mut findings) =
             disk::report_if_hanging(data_dir, HANG_TIME, pin!(access), report_hang).await;
 
         if let Some(duration) = write_time {
             write_times.record(duration);
         }
-        set_finding(finding.or_else(|| write_times.finding(data_dir)));
+        findings.extend(finding.or_else(|| write_times.finding(data_dir)));
+        set_findings(findings);
         tick(DISK_CHECK_INTERVAL).await;
     }
 }

@@ -77,7 +77,7 @@ impl RawNode {
                 data_key: Mutex::default(),
                 gateway: Mutex::new(gateway),
                 findings: watch::Sender::default(),
-                disk_finding: Mutex::default(),
+                disk_findings: Mutex::default(),
                 clone_finding: Mutex::default(),
             }),
         };

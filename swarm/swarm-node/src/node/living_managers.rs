@@ -8,10 +8,12 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use swarm_diagnosis::wording::wording;
 use swarm_state::{RequestError, RequestErrorKind, object::Epoch};
 use tokio::time::sleep;
 
+use super::rivals::is_listening;
 use crate::{
     config::NodeConfig, epoch::StoredEpoch, rpc::greeting::Welcome, security::NodeIdentity,
     state_file::StateFile,
@@ -84,18 +86,30 @@ impl LivingManagers {
             } else {
                 continue;
             };
-
-            let option = wording().replace_option();
-            let text = format!(
-                "{problem}. Nothing was changed. To replace its state all the same, use {option}"
-            );
-            return Err(RequestError::new(
-                RequestErrorKind::FailedPrecondition,
-                text,
-            ));
+            return Err(refusal(&problem));
         }
         Ok(())
     }
+}
+
+/// Fails if one of a backup's managers is listening, although it has not answered. It may be stuck, or reject
+/// our certificate.
+pub(super) async fn check_closed(managers: &[SocketAddr]) -> Result<(), RequestError> {
+    let states = join_all(managers.iter().copied().map(is_listening)).await;
+    match managers.iter().zip(states).find(|(_, is_open)| *is_open) {
+        Some((addr, _)) => Err(refusal(&format!(
+            "the manager at {addr} may be alive: its port is open, but it is stuck, or has another CA or time. \
+             If so, its nodes would only follow after a join"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn refusal(problem: &str) -> RequestError {
+    let option = wording().replace_option();
+    let text =
+        format!("{problem}. Nothing was changed. To replace its state all the same, use {option}");
+    RequestError::new(RequestErrorKind::FailedPrecondition, text)
 }
 
 /// Each takes a socket.

@@ -134,8 +134,8 @@ struct Inner {
     gateway: Mutex<Option<Ipv4Net>>,
     /// All findings, as of the last check.
     findings: watch::Sender<Vec<Finding>>,
-    /// The result of the last check of the data directory's file system.
-    disk_finding: Mutex<Option<Finding>>,
+    /// The result of the last check of the data directory and its file system.
+    disk_findings: Mutex<Vec<Finding>>,
     /// Set while this host is known to be a clone of another node.
     clone_finding: Mutex<Option<Finding>>,
 }

@@ -167,8 +167,14 @@ impl RawNode {
     }
 
     async fn wait_for_new_authority(self) -> Result<(), RequestError> {
-        // If the manager has restarted meanwhile, it may not have replayed the request yet.
-        self.read_barrier().await?;
+        // If the manager has restarted meanwhile, it may not have replayed the request yet. That has been
+        // committed, so an election is no reason to tell the caller to try again.
+        while let Err(error) = self.read_barrier().await {
+            if error.kind != RequestErrorKind::Unavailable {
+                return Err(error);
+            }
+            self.store_changed().await;
+        }
 
         let mut log = self.manager()?.watch_raft();
         while self.read(|state| state.cluster().is_some_and(Cluster::is_rotating_root))? {

@@ -3,13 +3,11 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use swarm_diagnosis::findings::{Cause, Finding};
-use swarm_io::{files, tick};
+use swarm_io::files;
 use swarm_state::{RequestError, object::Epoch};
-use tokio::sync::watch;
 
 use crate::{
     errors::host_error,
@@ -44,16 +42,10 @@ pub(super) async fn set_aside(
     state.save(&kept).await
 }
 
-/// Reports the logs that are set aside, until there are none.
-pub(super) async fn report(data_dir: PathBuf, findings: watch::Sender<Vec<Finding>>) {
-    loop {
-        let kept = files::list(&folder(&data_dir)).await.unwrap_or_default();
-        findings.send_replace(kept.iter().map(|dir| describe(dir)).collect());
-        if kept.is_empty() {
-            return;
-        }
-        tick(CHECK_INTERVAL).await;
-    }
+/// Reports the logs that are set aside. This blocks.
+pub(super) fn findings(data_dir: &Path) -> Vec<Finding> {
+    let kept = files::sync::list(&folder(data_dir)).unwrap_or_default();
+    kept.iter().map(|dir| describe(dir)).collect()
 }
 
 /// Hard links need no space, and the log never disappears from one place before it is in the other.
@@ -84,5 +76,3 @@ fn describe(dir: &Path) -> Finding {
 fn folder(data_dir: &Path) -> PathBuf {
     data_dir.join("replaced")
 }
-
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);

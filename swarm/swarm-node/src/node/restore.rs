@@ -4,8 +4,9 @@ use swarm_io::{blocking, files};
 use swarm_state::{NodeId, RequestError, State, object::Epoch, succession::Takeover};
 
 use super::{
-    Membership, RawNode, advertise, force_new_cluster::with_addresses,
-    living_managers::LivingManagers,
+    Membership, RawNode, advertise,
+    force_new_cluster::with_addresses,
+    living_managers::{LivingManagers, check_closed},
 };
 use crate::{
     clock,
@@ -181,15 +182,20 @@ impl RawNode {
         }
 
         let nodes = || backup.nodes().values();
-        let managers = nodes()
+        let managers: Vec<_> = nodes()
             .filter_map(|node| Some(node.manager.as_ref()?.addr))
             .collect();
         let hosts = nodes().filter_map(|node| node.status.addr).collect();
-        let living = LivingManagers::find(self.config(), state, identity, managers, hosts).await?;
+        let (living, are_closed) = tokio::join!(
+            LivingManagers::find(self.config(), state, identity, managers.clone(), hosts),
+            check_closed(&managers)
+        );
+        let living = living?;
 
         if mode == RestoreMode::Recover {
             return living
                 .check_dispensable(&state.epoch, None)
+                .and(are_closed)
                 .map(|()| Vec::new());
         }
         Ok(living.epochs().chain([state.epoch.lineage.epoch]).collect())

@@ -7,10 +7,14 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream};
 use overlay_gossip::{Config, NameProbe, NodeName, Profile};
 use swarm_io::tick;
-use swarm_state::State;
-use tokio::net::UdpSocket;
+use swarm_state::{NodeId, State};
+use tokio::{
+    net::{TcpStream, UdpSocket},
+    time::timeout,
+};
 
 use crate::{
     clock,
@@ -109,22 +113,42 @@ pub(super) async fn call_missing_nodes(
 
     loop {
         tick(INTERVAL).await;
-        if let Err(error) = call(source, &manager.read(missing_nodes), config.gossip_port).await {
+        let missing = manager.read(missing_nodes);
+        if let Err(error) = call(source, &missing, config.gossip_port).await {
             tracing::debug!(%error, "cannot call the nodes that have not returned");
         }
+
+        // A node that needs an operator's `join` is not down, and must not find its tasks replaced by then.
+        let checks =
+            stream::iter(missing).for_each_concurrent(MAX_CHECKS, |(node, ip)| async move {
+                if is_listening(SocketAddr::new(ip, config.gossip_port)).await {
+                    manager.await_node(node);
+                }
+            });
+        checks.await;
     }
 }
 
-fn missing_nodes(state: &State) -> Vec<IpAddr> {
-    state
+pub(super) async fn is_listening(addr: SocketAddr) -> bool {
+    matches!(timeout(INTERVAL, TcpStream::connect(addr)).await, Ok(Ok(_)))
+}
+
+/// Leaves out the nodes whose address now belongs to another one.
+fn missing_nodes(state: &State) -> Vec<(NodeId, IpAddr)> {
+    let (missing, present): (Vec<_>, Vec<_>) = state
         .nodes()
         .values()
-        .filter(|node| node.status.is_returning && node.manager.is_none())
-        .filter_map(|node| node.status.addr)
+        .partition(|node| node.status.is_returning && node.manager.is_none());
+    let taken: BTreeSet<IpAddr> = present.iter().filter_map(|node| node.status.addr).collect();
+
+    missing
+        .iter()
+        .filter_map(|node| Some((node.id, node.status.addr?)))
+        .filter(|(_, ip)| !taken.contains(ip))
         .collect()
 }
 
-async fn call(source: SocketAddr, nodes: &[IpAddr], port: u16) -> io::Result<()> {
+async fn call(source: SocketAddr, nodes: &[(NodeId, IpAddr)], port: u16) -> io::Result<()> {
     if nodes.is_empty() {
         return Ok(());
     }
@@ -137,11 +161,13 @@ async fn call(source: SocketAddr, nodes: &[IpAddr], port: u16) -> io::Result<()>
     let probe = NameProbe::new(&foreign, u64::from_be_bytes(clock::random()));
 
     let socket = UdpSocket::bind(source).await?;
-    for node in nodes {
-        let _ = socket.send_to(probe.datagram(), (*node, port)).await; // a lost host may have no route
+    for (_, ip) in nodes {
+        let _ = socket.send_to(probe.datagram(), (*ip, port)).await; // a lost host may have no route
     }
     Ok(())
 }
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Each takes a socket.
+const MAX_CHECKS: usize = 128;
 const LABEL: &str = "recovery";

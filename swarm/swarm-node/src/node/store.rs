@@ -1,6 +1,6 @@
 //! Directs reads of the store to the node's manager or, on a worker, to its copy and its session.
 
-use std::{fs, future::pending, sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use futures_util::future::Either;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{ActiveNode, RawNode, lock};
-use crate::{errors::unavailable, model::Term};
+use crate::{errors::unavailable, model::Term, state_file::shown_revision_file};
 
 /// The store as this node has it.
 pub(crate) struct StoreView<'a> {
@@ -32,7 +32,7 @@ pub(crate) struct StoreReader {
 }
 
 /// The highest revision that the program may have seen.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct Shown {
     node: NodeId,
     revision: u64,
@@ -42,7 +42,7 @@ impl RawNode {
     /// Waits until a restarted node can read the content that it had saved.
     pub(crate) async fn load_store(&self) {
         // The file is out of date as soon as we show more, so it must not be there after a crash.
-        let file = self.config().data_dir.join(SHOWN_FILE);
+        let file = shown_revision_file(&self.config().data_dir);
         let shown = files::with(&file, |file| {
             let shown = files::sync::load(file);
             files::sync::erase(file).ok()?;
@@ -54,28 +54,50 @@ impl RawNode {
         if let Some(manager) = self.active().and_then(|node| node.manager.clone()) {
             manager.replay_log().await;
         }
+        self.inner
+            .tasks
+            .spawn_loop("store revision", self.unowned().note_quiet_revisions());
     }
 
-    /// Lets a manager that has just stopped show its content at the next start, without waiting for a leader.
+    /// Lets a manager show its content at the next start, without waiting for a leader.
     pub(super) async fn save_shown_revision(&self) {
-        if self.manager().is_err() {
-            return;
-        }
-        let Ok(shown) = self.read_store("", |view| Shown {
-            node: view.reader.node,
-            revision: view.store.revision(),
-        }) else {
-            return;
-        };
-
-        // Losing the file is safe, so it needs no fsync.
-        let file = self.config().data_dir.join(SHOWN_FILE);
-        let saved = files::with(&file, move |file| {
-            fs::write(file, serde_json::to_vec(&shown)?)
-        });
-        if let Err(error) = saved.await {
+        if let Some(shown) = self.shown_by_manager()
+            && let Err(error) =
+                files::save(&shown_revision_file(&self.config().data_dir), &shown).await
+        {
             tracing::debug!(%error, "the next start will need a leader to read the store");
         }
+    }
+
+    /// Keeps that file for as long as nothing is written, so that it is there after a power cut too.
+    async fn note_quiet_revisions(self) {
+        let file = shown_revision_file(&self.config().data_dir);
+        loop {
+            let shown = self.shown_by_manager();
+            sleep(QUIET_TIME).await;
+            if shown.is_none() || self.shown_by_manager() != shown {
+                continue;
+            }
+
+            self.save_shown_revision().await;
+            let mut changed = self.store_changed();
+            while self.shown_by_manager() == shown {
+                changed.await;
+                changed = self.store_changed();
+            }
+            if let Err(error) = files::with(&file, files::sync::erase).await {
+                tracing::warn!(%error, "cannot delete the store's outdated revision");
+            }
+        }
+    }
+
+    fn shown_by_manager(&self) -> Option<Shown> {
+        self.active()?.manager.as_ref()?;
+        let shown = self.read_store("", |view| Shown {
+            node: view.reader.node,
+            revision: view.store.revision(),
+        });
+        shown.ok()
     }
 
     /// Reads the local content, for a caller that is interested in the keys with this prefix.
@@ -277,4 +299,5 @@ fn next_change<T>(mut receiver: watch::Receiver<T>) -> impl Future<Output = ()> 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
-const SHOWN_FILE: &str = "store-revision.json";
+/// Raft saves its commit index within this time.
+const QUIET_TIME: Duration = Duration::from_secs(1);

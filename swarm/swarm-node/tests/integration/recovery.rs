@@ -154,6 +154,21 @@ fn nodes_continue_with_new_addresses_of_their_hosts() {
     );
 }
 
+#[test(slow, namespaces)]
+fn nodes_that_all_have_new_addresses_need_one_join_each() {
+    let mut cluster = Cluster::with_workers(1);
+    for (node, addr) in [(0, "192.168.99.150"), (1, "192.168.99.151")] {
+        cluster.stop_daemon(node);
+        change_address(&mut cluster, node, addr);
+    }
+    (0..2).for_each(|node| cluster.restart_daemon(node));
+
+    assert_eq!(force(&cluster, 0), Ok(()));
+    cluster.join(1, false);
+    wait_for_address(&cluster, 1);
+    assert_eq!(cluster.read(0, |state| state.nodes().len()), 2);
+}
+
 /// One after the other, the hosts of three managers get other addresses. Each time, two of them are
 /// a majority.
 #[test(slow, namespaces)]

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::address::{node_owner, task_owner};
 use super::{check_version, failed_precondition, not_found};
 use crate::object::{HostNetworks, ManagerStatus, Meta, Node, NodeStatus, TaskState};
-use crate::spec::{NodeDescription, NodeRole, NodeSpec, NodeState};
+use crate::spec::{Availability, NodeDescription, NodeRole, NodeSpec, NodeState};
 use crate::{
     Change, NewNode, NodeId, NodeStatusUpdate, ObjectKind, Operation, ReplyValue, RequestError,
     RequestErrorKind, State, TaskId, Timestamp,
@@ -214,6 +214,18 @@ impl State {
         change.add_detail_if_changed("availability", node.spec.availability, spec.availability);
         change.add_detail_if_changed("role", node.spec.role, spec.role);
         changes.push(change);
+
+        // No reconciler looks after the tasks of a lost service. Only a drain that is ordered now stops them,
+        // because one in the backup was lifted before they started.
+        if spec.availability == Availability::Drain && node.spec.availability != Availability::Drain
+        {
+            let lost = self
+                .tasks_on(id)
+                .filter(|task| self.service(task.service_id).is_none());
+            for task in lost.map(|task| task.id).collect::<Vec<_>>() {
+                self.set_desired(changes, task, TaskState::Remove);
+            }
+        }
 
         // Only the desired role changes here. The observed role follows with the Raft membership.
         if let Some(node) = self.nodes.get_mut(&id) {

@@ -18,7 +18,7 @@ use super::names::check_dns_name;
 use super::{failed_precondition, not_found};
 use crate::constraint::meets_constraints;
 use crate::object::{KeyBytes, Meta, NetworkAttachment, Task, TaskState, TaskStatus};
-use crate::spec::{NetworkSpec, NetworkTarget, VXLAN_ID_LIST};
+use crate::spec::{Availability, NetworkSpec, NetworkTarget, VXLAN_ID_LIST};
 use crate::state::RemovedService;
 use crate::survivor::{SurvivingService, SurvivingWorkload};
 use crate::{
@@ -156,7 +156,8 @@ impl Salvage<'_> {
         let is_replaced = rivals.iter().any(|task| {
             task.status.state == TaskState::Running && !state.is_returning(task.node_id)
         });
-        let may_run_here = meets_constraints(node, service.spec.task_template.constraints());
+        let may_run_here = node.spec.availability != Availability::Drain
+            && meets_constraints(node, service.spec.task_template.constraints());
         if is_replaced || !may_run_here || !self.is_trusted() {
             return;
         }

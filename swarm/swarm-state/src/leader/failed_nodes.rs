@@ -68,6 +68,15 @@ impl Leader {
         node: NodeId,
         members: &AbsentMembers,
     ) -> bool {
+        if self
+            .awaited
+            .get(&node)
+            .is_some_and(|seen| now < *seen + RESTART_TIMEOUT)
+            && !self.sessions.contains_key(&node)
+        {
+            return false;
+        }
+
         let silence = self.silence(now, node);
         let period = heartbeat_period(state);
 

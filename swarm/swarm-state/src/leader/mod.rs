@@ -56,6 +56,8 @@ pub struct Leader {
     /// The last session of each node.
     sessions: BTreeMap<NodeId, Session>,
     last_session: u64,
+    /// When each node was last reported as [`Input::Awaited`].
+    awaited: BTreeMap<NodeId, Instant>,
     shared_parts: SharedParts,
     holders: BTreeMap<NodeId, Holder>,
     /// The highest release sequence that each node has acknowledged.
@@ -90,6 +92,8 @@ pub enum Input {
     Applied(ReplyValue),
     /// Answers [`Output::RemoveManager`], whether or not the removal succeeded.
     RemovalFinished,
+    /// The daemon of a node that has not returned since a recovery is running, and so are its tasks.
+    Awaited(NodeId),
     /// A message has arrived in a session.
     Message(SessionId),
     /// The node's daemon is about to restart, leaving its tasks running.
@@ -135,6 +139,7 @@ impl Leader {
             last_arrival: now,
             sessions: BTreeMap::new(),
             last_session: 0,
+            awaited: BTreeMap::new(),
             shared_parts: SharedParts::default(),
             holders: BTreeMap::new(),
             release_acks: BTreeMap::new(),
@@ -191,6 +196,9 @@ impl Leader {
                 self.skipped_steps.applied(&value);
             }
             Input::RemovalFinished => self.awaits_answer = false,
+            Input::Awaited(node) => {
+                self.awaited.insert(node, now);
+            }
             Input::Message(id) => {
                 if let Some(session) = self.session_mut(id) {
                     session.last_message = now;

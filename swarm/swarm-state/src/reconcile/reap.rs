@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::builder::PlanBuilder;
 use super::service_tasks::ServiceWithTasks;
 use crate::object::{Node, Service, Task, TaskSlot, TaskState};
-use crate::spec::Availability;
 use crate::spec::NodeState;
 use crate::{PlanStep, ServiceId, State, TaskId, Timestamp};
 
@@ -90,9 +89,7 @@ fn plan_earlier_runs(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTask
 /// Deletes the tasks of a removed service. Those of a [lost](State::lost_services) one keep running.
 pub(super) fn plan_without_service(plan: &mut PlanBuilder<'_>, service: ServiceId) {
     for task in plan.state.tasks_of(service) {
-        let node = task.node_id.and_then(|node| plan.state.node(node));
-        let may_stay = node.is_some_and(|node| node.spec.availability != Availability::Drain);
-        if task.desired_state < TaskState::Remove && (task.has_ended() || !may_stay) {
+        if task.desired_state < TaskState::Remove && task.has_ended() {
             plan.set_desired(task, TaskState::Remove);
         }
         remove(plan, task);

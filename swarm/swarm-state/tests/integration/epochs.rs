@@ -49,11 +49,20 @@ fn a_task_that_is_newer_than_the_backup_takes_the_slot_of_its_predecessor() {
     let survivor = surviving_task(&world, task.id);
 
     world.state = backup;
-    return_with(&mut world, survivor);
+    let mut replaced = world.clone();
+    return_with(&mut world, survivor.clone());
     let [kept] = world.running(service)[..] else {
         panic!("the service has one replica");
     };
     assert_eq!((kept.id, &kept.networks[1]), (task.id, &task.networks[1]));
+
+    // This time, another node runs a replacement first.
+    recover(&mut replaced);
+    replaced.add_node(2);
+    replaced.set_node(replaced.nodes[0], NodeState::Down);
+    replaced.run_for(Duration::from_secs(10));
+    assert!(salvage(&mut replaced, survivor));
+    assert!(!replaced.state.knows_workload(task.id));
 }
 
 #[test]
@@ -91,6 +100,7 @@ fn a_lost_service_runs_until_an_operator_decides() {
 
     world.state = backup;
     let mut too_late = world.clone();
+    world.set_availability(world.nodes[0], Availability::Drain);
     return_with(&mut world, survivor.clone());
     assert_eq!(world.state.lost_service("web"), Some(id));
     let assigned = assignment(&world.state, world.nodes[0]).unwrap();
@@ -100,6 +110,7 @@ fn a_lost_service_runs_until_an_operator_decides() {
     let [mut created, mut removed, mut drained] = [(); 3].map(|()| world.clone());
     created.create_service(web("web", 1, 8080, &["app"]));
     removed.ok(Operation::RemoveService { id });
+    drained.set_availability(world.nodes[0], Availability::Active);
     drained.set_availability(world.nodes[0], Availability::Drain);
     for mut decided in [created, removed, drained] {
         decided.settle();

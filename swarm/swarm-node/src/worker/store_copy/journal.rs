@@ -25,6 +25,7 @@ pub(super) struct Journal {
     /// How many bytes may be appended before the file is rewritten.
     room: usize,
     has_failed: bool,
+    /// When the file was last rewritten, plus a pause if that was slow.
     rewritten_at: Instant,
     /// The length of the file at that time.
     rewritten_len: usize,
@@ -127,6 +128,9 @@ impl Journal {
         self.rewritten_len =
             files::with(&self.path, move |path| rewrite(path, node, before, changes)).await?;
         self.room = self.rewritten_len.max(MIN_ROOM);
+
+        // Purges must leave most of a slow disk's time to the updates.
+        self.rewritten_at += (self.rewritten_at.elapsed() * 10).min(MAX_PURGE_PAUSE);
         Ok(())
     }
 }
@@ -191,6 +195,7 @@ const FILE_NAME: &str = "store.jsonl";
 const MIN_ROOM: usize = 64 << 10;
 /// The minimum time between two purges, so that a series of deletions does not rewrite the file for each.
 const PURGE_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_PURGE_PAUSE: Duration = Duration::from_secs(20);
 /// Limits the purges of a large file to 100 kB per second, if they are only for routine updates.
 const PURGE_DELAY_PER_BYTE: Duration = Duration::from_micros(10);
 

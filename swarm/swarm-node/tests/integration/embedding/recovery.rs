@@ -8,6 +8,7 @@ use swarm_node::{
     AttachOptions, Attachment, BackupSummary, Cause, Error, ErrorKind, NetworkOptions, Node,
     RecoveryOptions, Role, Ticket, store::KeyValue, unstable::read_log,
 };
+use swarm_state::State;
 use test_harness::wait_until;
 
 use super::{
@@ -158,6 +159,12 @@ fn hosts_networks_and_workloads_that_are_newer_than_the_backup_survive() {
     early.wait_until_it_sees("saved");
     assert!(early.get().revision > seen);
 
+    let peers = restored.node.cluster().peers().unwrap();
+    assert!(
+        peers.iter().any(|peer| peer.hostname == "host3"),
+        "the removal is undone"
+    );
+
     let late_id = id(&late.node);
     late.join(&restored.ticket()).unwrap();
     assert_eq!(id(&late.node), late_id);
@@ -180,9 +187,28 @@ fn one_join_bridges_a_new_authority_but_never_costs_a_workload_its_address() {
     });
     let survivor = worker.attach("app", None);
 
-    manager.stop();
     let restored = Host::new(&mut lab, 9);
+    assert_eq!(
+        kind(restored.restore(&backup, safely())),
+        ErrorKind::FailedPrecondition
+    );
+    manager.stop();
     restored.restore(&backup, safely()).unwrap();
+
+    // The lost manager is given up, but not the worker that waits for its ticket.
+    let running = || {
+        let count = |state: &State| {
+            state
+                .nodes()
+                .values()
+                .filter(|node| node.may_be_running())
+                .count()
+        };
+        restored.node.raw().read(count).unwrap()
+    };
+    wait_until("a node is down", TIMEOUT, || running() < 3);
+    assert_eq!(running(), 2);
+
     let rival = restored.attach("app", Some(survivor.addr()));
     let ticket = restored.ticket();
 
@@ -199,6 +225,38 @@ fn one_join_bridges_a_new_authority_but_never_costs_a_workload_its_address() {
     restored.put("restored");
     worker.wait_until_it_sees("restored");
     restored.attach("app", None).reach(&survivor);
+}
+
+#[test(slow, namespaces)]
+fn managers_without_a_leader_protect_their_newer_state_until_they_join() {
+    let mut lab = Lab::new().unwrap();
+    let mut first = Host::found(&mut lab);
+    let mut second = first.add(&mut lab, 2, Role::Manager);
+    let mut worker = first.add(&mut lab, 3, Role::Worker);
+    let backup = first.backup();
+    let first_id = id(&first.node);
+    worker.stop();
+
+    // The first host loses its disk.
+    first.stop();
+    fs::remove_dir_all(first.machine.data_dir()).unwrap();
+    first.restart();
+    second.wait_for(Cause::NoLeader);
+    assert_eq!(
+        kind(first.restore(&backup, safely())),
+        ErrorKind::FailedPrecondition
+    );
+
+    second.stop();
+    first.restore(&backup, safely()).unwrap();
+    assert_eq!(id(&first.node), first_id);
+    second.restart();
+    first.wait_for(Cause::RecoveryConflict);
+
+    second.join(&first.ticket()).unwrap();
+    first.put("settled");
+    worker.restart();
+    worker.wait_until_it_sees("settled");
 }
 
 #[test(namespaces)]

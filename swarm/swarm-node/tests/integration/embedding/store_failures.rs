@@ -183,7 +183,7 @@ fn a_worker_is_stale_while_an_update_crosses_a_slow_link() {
 }
 
 #[test(slow, namespaces)]
-fn a_manager_that_has_crashed_shows_nothing_until_it_has_a_leader() {
+fn a_manager_that_has_crashed_shows_its_last_content_or_nothing() {
     let mut lab = Lab::new().unwrap();
     let [first, mut second] = [1, 2].map(|number| Machine::new(&mut lab, number));
     let leader = first.manager();
@@ -199,7 +199,10 @@ fn a_manager_that_has_crashed_shows_nothing_until_it_has_a_leader() {
     drop(node);
 
     let node = second.start();
-    assert!(node.store().cached("").unwrap_err().is_retryable());
+    match node.store().cached("") {
+        Ok(snapshot) => assert_eq!(snapshot.entries.len(), 1),
+        Err(error) => assert!(error.is_retryable()),
+    }
     lab.reconnect("host2").unwrap();
     assert_eq!(
         second
@@ -207,6 +210,16 @@ fn a_manager_that_has_crashed_shows_nothing_until_it_has_a_leader() {
             .len(),
         1
     );
+
+    // This time the store has been quiet before the crash.
+    wait_until("the revision is noted", TIMEOUT, || {
+        second.data_dir().join("store-revision.json").exists()
+    });
+    second.run(node.remove_service("web")).unwrap(); // saves the commit index
+    lab.disconnect("host2").unwrap();
+    second.program.restart();
+    drop(node);
+    assert_eq!(second.start().store().cached("").unwrap().entries.len(), 1);
 }
 
 #[test(slow, namespaces)]
