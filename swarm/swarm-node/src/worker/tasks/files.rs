@@ -53,7 +53,7 @@ pub(super) fn task_files(
 
                     // The reason quotes the template, and ends up in logs and in `service ps`.
                     if source.is_secret {
-                        format!("{problem}; try it as a config to see why")
+                        format!("{problem}; the details would reveal the secret")
                     } else {
                         format!("{problem}: {error}")
                     }
