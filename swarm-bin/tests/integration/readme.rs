@@ -124,6 +124,9 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
 fn the_examples_run_as_printed() {
     let session = UserSession::start(User::current());
     let commands = code_blocks("sh", "## Use the crates").concat();
+
+    // This one is a package of its own, whose test runs it.
+    let commands = commands.strip_prefix("cargo run -p five-crates\n").unwrap();
     for line in commands.lines() {
         let words: Vec<&str> = line.split(' ').collect();
         let ["cargo", "run", "-p", package, "--example", name] = words[..] else {
@@ -133,7 +136,7 @@ fn the_examples_run_as_printed() {
         symlink(example(package, name), link).unwrap();
     }
 
-    let output = run_script(&session, &commands);
+    let output = run_script(&session, commands);
     assert!(
         output.contains("web-2 answers") && output.contains("greeter."),
         "{output}"

@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 use test_harness::wait_until;
 
-use crate::common::{Cluster, User, failed_requests, is_running, kill_process, terminate_process};
+use crate::common::{
+    Cluster, User, entries, failed_requests, is_running, kill_process, terminate_process,
+};
 use crate::diagnosis::get_text;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -314,7 +317,12 @@ fn an_encrypted_backup_is_checked_rehearsed_and_replaces_a_swarm_only_on_request
         .swarm_bin(&format!("restore {file} --check"));
     assert!(checked.expect_success().contains("services: 1"));
     let restore = |option| cluster.swarm_bin(2, &format!("restore {file} {option}"));
-    restore("--rehearse").expect_success();
+    restore("--rehearse --advertise-addr eth1:2400").expect_success();
+    let addr = cluster.docker(2, "node inspect self -f {{.ManagerStatus.Addr}}");
+    assert_eq!(
+        addr.expect_success().trim(),
+        format!("{}:2400", cluster.nodes[2].addr)
+    );
     cluster.docker(2, "service inspect web").expect_success();
     let own = cluster.docker(2, "node inspect self -f {{.Spec.Availability}}");
     assert_eq!(own.expect_success().trim(), "drain");
@@ -334,6 +342,95 @@ fn an_encrypted_backup_is_checked_rehearsed_and_replaces_a_swarm_only_on_request
 
     cluster.docker(2, "service rm later").expect_success();
     wait_until("its tasks have stopped", TIMEOUT, || tasks(1).is_empty());
+}
+
+#[test(slow, programs("docker", "nsenter", "ip"))]
+fn a_conflict_ends_with_a_join_on_the_other_side() {
+    let cluster = two_sides();
+    let token = cluster
+        .swarm_bin(0, "swarm join-token -q worker")
+        .expect_success();
+    let join = format!(
+        "swarm join --token {} {}:2377",
+        token.trim(),
+        cluster.nodes[0].addr
+    );
+    cluster.swarm_bin(2, &join).expect_success();
+
+    wait_until_it_has_all_nodes(&cluster, 0);
+    cluster
+        .swarm_bin(0, "network inspect newer")
+        .expect_success();
+}
+
+#[test(slow, programs("docker", "nsenter", "ip"))]
+fn a_conflict_ends_when_one_side_replaces_the_other() {
+    let cluster = two_sides();
+    cluster
+        .swarm_bin(2, "swarm init --force-new-cluster --replace")
+        .expect_success();
+
+    wait_until_it_has_all_nodes(&cluster, 2);
+    cluster.swarm_bin(2, "network inspect newer").expect_error();
+
+    let kept = entries(&Path::new(&cluster.data_dir(0)).join("replaced"))
+        .next()
+        .unwrap();
+    let log = cluster
+        .session()
+        .swarm_bin(&format!("raft-log --data-dir {}", kept.display()));
+    assert!(log.expect_success().contains("newer"));
+}
+
+/// A manager with its worker, and a third node that has restored their backup without reaching them.
+fn two_sides() -> Cluster {
+    let cluster = Cluster::start(User::current(), 3);
+    cluster
+        .swarm_bin(0, "swarm init --advertise-addr eth1")
+        .expect_success();
+    cluster.join(0, 1, "worker");
+    cluster.swarm_bin(0, "backup swarm.backup").expect_success();
+    cluster
+        .swarm_bin(0, "network create newer")
+        .expect_success();
+
+    let change_routes = |verb| {
+        for node in &cluster.nodes[..2] {
+            let route = ["ip", "route", verb, "blackhole", &cluster.nodes[2].addr];
+            cluster.run_in_network(node.pid, &route).expect_success();
+        }
+    };
+    change_routes("add");
+    cluster
+        .swarm_bin(2, "restore swarm.backup")
+        .expect_success();
+    change_routes("delete");
+
+    wait_until("both sides report the conflict", TIMEOUT, || {
+        reports_conflict(&cluster, 0) && reports_conflict(&cluster, 2)
+    });
+    cluster
+}
+
+fn wait_until_it_has_all_nodes(cluster: &Cluster, manager: usize) {
+    wait_until("all nodes are ready", TIMEOUT, || {
+        cluster
+            .swarm_bin(manager, "node ls")
+            .stdout
+            .matches("Ready")
+            .count()
+            == 3
+    });
+    wait_until("the conflict has ended", TIMEOUT * 2, || {
+        !reports_conflict(cluster, manager)
+    });
+}
+
+fn reports_conflict(cluster: &Cluster, node: usize) -> bool {
+    cluster
+        .swarm_bin(node, "doctor --json")
+        .stdout
+        .contains("recovery_conflict")
 }
 
 #[test(slow, programs("docker", "curl"))]

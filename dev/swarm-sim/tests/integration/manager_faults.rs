@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use swarm_sim::{Config, Failure, Mutation, Violation, World, half_fail_managers};
+use swarm_sim::{Config, DiskSpeed, Failure, Mutation, Violation, World, half_fail_managers};
 
 #[test(slow)]
 fn managers_keep_working_without_a_mutation() {
@@ -38,6 +38,30 @@ fn a_follower_that_needs_a_link_to_the_leader_is_found() {
         matches!(found, Some(Violation::NoCommit { .. })),
         "{found:?}"
     );
+}
+
+#[test]
+fn a_leader_with_a_hanging_disk_can_be_demoted_by_its_successor() -> Result<(), Failure> {
+    let mut world = World::new(Config {
+        managers: 3,
+        ..Config::new(1, 3)
+    });
+    let limit = Duration::from_secs(30);
+    world.start();
+    world.settle(limit)?;
+
+    let stuck = world.leader().unwrap();
+    world.set_disk_speed(stuck, DiskSpeed::Hanging);
+    world.write();
+    world.run_until(limit, |world| {
+        world.leader().is_some_and(|leader| leader != stuck)
+    })?;
+    world.run_for(Duration::from_secs(2))?;
+
+    world.demote(stuck);
+    world.run_until(limit, |world| world.voters().len() == 2)?;
+    assert!(!world.voters().contains(&stuck));
+    Ok(())
 }
 
 fn first_violation(mutation: Option<Mutation>) -> Option<Violation> {

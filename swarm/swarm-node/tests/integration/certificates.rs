@@ -322,7 +322,7 @@ fn restarted_managers_of_a_locked_swarm_need_the_unlock_key() {
 }
 
 /// Whether the keys on a manager's disk are encrypted with the unlock key.
-fn is_locked(cluster: &Cluster, node: usize) -> bool {
+pub fn is_locked(cluster: &Cluster, node: usize) -> bool {
     let read = |file| fs::read_to_string(cluster.nodes[node].dir.path().join(file)).unwrap();
     !read("certificates/swarm-node.key").contains("PRIVATE")
         && read("raft/data-key.json").contains(r#""locked":true"#)

@@ -1,6 +1,6 @@
 //! Swapped addresses, former managers, and copies of a node's data directory.
 
-use std::{process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
 use swarm_node::{
     Cause,
@@ -208,6 +208,9 @@ fn clones_of_a_worker_and_of_a_manager_are_refused_and_reported() {
     }
     assert_eq!(cluster.read(0, |state| tasks_of(state, service)), tasks);
     assert_eq!(cluster.running(0, service), 2);
+
+    cluster.join(2, false);
+    assert_eq!(cluster.read(0, |state| state.nodes().len()), 3);
 }
 
 #[test(slow, namespaces)]
@@ -269,6 +272,38 @@ fn an_original_that_returns_takes_its_identity_back_from_a_clone() {
         cluster.nodes[1].handle.local_status().state,
         LocalState::Active
     );
+
+    // The operator prefers the clone.
+    cluster.power_off(1);
+    fs::remove_file(cluster.nodes[2].dir.path().join("clone-of")).unwrap();
+    wait_until("the clone is the node", TIMEOUT, || {
+        has_address_of(&cluster, 2)
+    });
+}
+
+#[test(slow, namespaces, programs("nft"))]
+fn a_data_directory_moves_once_its_old_host_has_rebooted() {
+    let mut cluster = Cluster::new(3);
+    cluster.init();
+    cluster.join(1, false);
+    let service = cluster.create_service(published_service(2));
+    cluster.wait_for_tasks(0, service, 2);
+    let worker = id(&cluster, 1);
+
+    cluster.stop_daemon(1);
+    copy_identity(&mut cluster, 1, 2);
+    cluster.restart_daemon(2);
+    assert_eq!(
+        cluster.nodes[2].handle.local_status().state,
+        LocalState::Error
+    );
+
+    // A reboot leaves a host that answers at the same address, but has no rules.
+    cluster.output(1, "nft flush ruleset");
+    wait_until("the node has moved", TIMEOUT, || {
+        cluster.read(0, |state| state.node(worker).unwrap().status.addr)
+            == Some(cluster.nodes[2].addr)
+    });
 }
 
 /// Stops the daemon of `copy`, and gives it the membership of `original`. Tasks are left out,

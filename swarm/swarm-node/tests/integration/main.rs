@@ -16,6 +16,7 @@ extern crate test_harness;
 
 mod addresses;
 mod attachments;
+mod backups;
 mod certificates;
 mod client;
 mod cluster;

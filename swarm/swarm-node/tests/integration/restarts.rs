@@ -128,7 +128,7 @@ fn requests_wait_for_a_restarted_node_that_is_locked() {
     get(&near, (far_addr, 8080).into()).unwrap();
 }
 
-fn init_locked(cluster: &Cluster) {
+pub fn init_locked(cluster: &Cluster) {
     let mut request = InitRequest {
         advertise_addr: "eth1".into(),
         ..InitRequest::default()

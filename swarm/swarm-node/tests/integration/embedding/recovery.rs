@@ -6,7 +6,7 @@ use overlay_lab::Lab;
 use overlay_linux::netns::NetNs;
 use swarm_node::{
     AttachOptions, Attachment, BackupSummary, Cause, Error, ErrorKind, NetworkOptions, Node,
-    RecoveryOptions, Role, Ticket, store::KeyValue, unstable::read_log,
+    RecoveryOptions, Role, ServiceOptions, Ticket, store::KeyValue, unstable::read_log,
 };
 use swarm_state::State;
 use test_harness::wait_until;
@@ -257,6 +257,81 @@ fn managers_without_a_leader_protect_their_newer_state_until_they_join() {
     first.put("settled");
     worker.restart();
     worker.wait_until_it_sees("settled");
+}
+
+#[test(slow, namespaces)]
+fn only_the_survivor_with_the_newest_state_can_be_forced() {
+    let mut lab = Lab::new().unwrap();
+    let first = Host::found(&mut lab);
+    let [second, newest, mut behind] =
+        [2, 3, 4].map(|number| first.add(&mut lab, number, Role::Manager));
+    behind.stop();
+    newest.put("newer");
+    assert_eq!(newest.get().value, b"newer");
+
+    first.stop();
+    second.stop();
+    newest.wait_for(Cause::NoLeader);
+    behind.restart();
+    let error = behind.force().unwrap_err();
+    assert!(error.to_string().contains("newer state"), "{error}");
+
+    newest.force().unwrap();
+    behind.wait_until_it_sees("newer");
+}
+
+#[test(slow, namespaces)]
+fn a_restore_undoes_services_and_ticket_rotations_until_they_are_repeated() {
+    let mut lab = Lab::new().unwrap();
+    let mut manager = Host::found(&mut lab);
+    let leaked = manager.ticket();
+    let backup = manager.backup();
+    let change = |host: &Host| {
+        retry(|| host.machine.run(host.node.cluster().rotate_tickets()));
+        retry(|| {
+            host.machine.run(
+                host.node
+                    .ensure_service(ServiceOptions::new("later", "app")),
+            )
+        });
+    };
+    let services = |host: &Host| BackupSummary::check(&host.backup()).unwrap().services;
+    change(&manager);
+
+    manager.stop();
+    fs::remove_dir_all(manager.machine.data_dir()).unwrap();
+    manager.restart();
+    manager.restore(&backup, safely()).unwrap();
+    assert_eq!(services(&manager), 1);
+    let [early, late] = [2, 3].map(|number| Host::new(&mut lab, number));
+    early.join(&leaked).unwrap();
+
+    change(&manager);
+    assert_eq!(services(&manager), 2);
+    assert!(!late.join(&leaked).unwrap_err().is_retryable());
+}
+
+#[test(slow, namespaces)]
+fn a_node_returns_once_it_has_detached_the_workload_whose_address_is_taken() {
+    let mut lab = Lab::new().unwrap();
+    let manager = Host::found(&mut lab);
+    let worker = manager.add(&mut lab, 2, Role::Worker);
+    let backup = manager.backup();
+    let survivor = worker.attach("app", None);
+
+    manager.stop();
+    lab.disconnect("host2").unwrap();
+    let restored = Host::new(&mut lab, 9);
+    restored.restore(&backup, safely()).unwrap();
+    let rival = restored.attach("app", Some(survivor.addr()));
+    restored.put("restored");
+    lab.reconnect("host2").unwrap();
+    worker.wait_for(Cause::CannotReturn);
+
+    worker.machine.run(survivor.attachment.detach()).unwrap();
+    drop(survivor.sandbox);
+    worker.wait_until_it_sees("restored");
+    worker.attach("app", None).reach(&rival);
 }
 
 #[test(namespaces)]

@@ -219,23 +219,8 @@ fn programs_restart_without_a_leader_and_a_watch_follows_a_forced_cluster_and_a_
     assert_eq!([kind(network), kind(ports)], [ErrorKind::Unavailable; 2]);
 
     let mut watch = worker.store().watch("");
-    assert_eq!(
-        kind(
-            second.run(
-                worker
-                    .cluster()
-                    .force_new_cluster(RecoveryOptions::default())
-            )
-        ),
-        ErrorKind::NotManager
-    );
-    first
-        .run(
-            manager
-                .cluster()
-                .force_new_cluster(RecoveryOptions::default()),
-        )
-        .unwrap();
+    assert_eq!(kind(second.run(force(&worker))), ErrorKind::NotManager);
+    first.run(force(&manager)).unwrap();
     retry(|| first.run(manager.store().put("later", "")));
     retry(|| first.run(manager.store().put("job", "forced")));
     second.run(until_job_is(&mut watch, "forced"));
@@ -257,14 +242,7 @@ fn programs_restart_without_a_leader_and_a_watch_follows_a_forced_cluster_and_a_
     assert_eq!(second.run(guide::declare(&worker)).unwrap(), service);
 
     assert_eq!(
-        kind(
-            fourth.run(
-                fourth
-                    .start()
-                    .cluster()
-                    .force_new_cluster(RecoveryOptions::default())
-            )
-        ),
+        kind(fourth.run(force(&fourth.start()))),
         ErrorKind::NotInCluster
     );
     let manager = fourth
@@ -318,6 +296,12 @@ impl Log {
             assert!(!is_alarm, "{event:?}");
         }
     }
+}
+
+async fn force(node: &Node) -> Result<(), Error> {
+    node.cluster()
+        .force_new_cluster(RecoveryOptions::default())
+        .await
 }
 
 async fn until_job_is(watch: &mut Watch, value: &str) {
