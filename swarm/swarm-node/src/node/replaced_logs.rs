@@ -68,7 +68,7 @@ fn describe(dir: &Path) -> Finding {
     Finding::new(
         Cause::FormerManager,
         format!("this node is a former manager: a recovery has replaced its state, which is kept in {dir}"),
-        "Delete that directory once you are sure that nothing is missing, because it contains the cluster's secrets",
+        "That directory contains the cluster's secrets. Delete it, but only if nothing is missing",
     )
     .about(dir.to_string())
 }
