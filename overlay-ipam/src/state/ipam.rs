@@ -38,7 +38,7 @@ use crate::{
 pub struct Ipam {
     pub(crate) config: Config,
     pub(crate) clock: QuarantineClock,
-    /// How far recent timestamps were behind `clock`, in ascending order. Empty while the clocks agree.
+    /// How far recent timestamps were behind `clock`, the latest first. Empty while the clocks agree.
     pub(crate) lags_ms: Vec<u64>,
     /// Generation of the last lease.
     pub(crate) generation: u64,

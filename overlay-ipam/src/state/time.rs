@@ -23,10 +23,7 @@ impl Ipam {
     /// ```
     pub fn time_at(&self, at_ms: u64) -> u64 {
         let now_ms = self.clock.now_ms;
-        match self.clock_of(at_ms) {
-            Some((_, time_ms)) => now_ms.max(time_ms),
-            None => now_ms,
-        }
+        now_ms.max(corrected(at_ms, self.lag_of(at_ms)))
     }
 
     /// The clock that a command with this timestamp would see.
@@ -38,31 +35,40 @@ impl Ipam {
     }
 
     pub(crate) fn advance_clock(&mut self, at_ms: u64) {
-        if let Some((position, time_ms)) = self.clock_of(at_ms) {
-            self.clock.now_ms = self.clock.now_ms.max(time_ms);
-            self.lags_ms.truncate(position);
-        } else {
-            self.lags_ms.truncate(MAX_LAGS - 1);
-            self.lags_ms.push(
-                self.clock
-                    .now_ms
-                    .saturating_sub(at_ms.min(MAX_TIMESTAMP_MS)),
-            );
+        let lag_ms = self.lag_of(at_ms);
+        let time_ms = corrected(at_ms, lag_ms);
+        if time_ms > self.clock.now_ms {
+            // This clock is running, so those further behind are not needed to keep time.
+            self.clock.now_ms = time_ms;
+            self.lags_ms.retain(|known| *known < lag_ms);
+        }
+
+        if lag_ms > 0 {
+            self.lags_ms.retain(|known| *known != lag_ms);
+            self.lags_ms.insert(0, lag_ms);
+            self.lags_ms.truncate(MAX_LAGS);
         }
     }
 
-    /// Finds the smallest known lag that brings a timestamp up to date, and returns its position and the result.
-    /// A larger one would count the way back from a timestamp that was too low as time that has passed.
-    fn clock_of(&self, at_ms: u64) -> Option<(usize, u64)> {
-        std::iter::once(&0)
-            .chain(&self.lags_ms)
-            .map(|lag_ms| at_ms.min(MAX_TIMESTAMP_MS).saturating_add(*lag_ms))
-            .enumerate()
-            .find(|(_, time_ms)| time_ms.saturating_add(MAX_SKEW_MS) >= self.clock.now_ms)
+    /// How far behind the clock is that a timestamp comes from. That is the nearest known clock, unless the
+    /// timestamp is too low for it. Any other would count the distance between two clocks as time that has passed.
+    fn lag_of(&self, at_ms: u64) -> u64 {
+        let now_ms = self.clock.now_ms;
+        let behind_ms = now_ms.saturating_sub(corrected(at_ms, 0));
+
+        std::iter::once(0)
+            .chain(self.lags_ms.iter().copied())
+            .min_by_key(|lag_ms| lag_ms.abs_diff(behind_ms))
+            .filter(|lag_ms| behind_ms <= lag_ms.saturating_add(MAX_SKEW_MS))
+            .unwrap_or(behind_ms)
     }
 }
 
-/// How many clocks that are each far behind the previous one can be told apart.
+fn corrected(at_ms: u64, lag_ms: u64) -> u64 {
+    at_ms.min(MAX_TIMESTAMP_MS).saturating_add(lag_ms)
+}
+
+/// How many clocks can be told apart.
 const MAX_LAGS: usize = 8;
 /// Timestamps that are this close are taken to come from clocks that agree.
 const MAX_SKEW_MS: u64 = 10_000;

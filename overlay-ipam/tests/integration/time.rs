@@ -28,6 +28,32 @@ fn commands_that_are_out_of_order_do_not_speed_time_up() {
 }
 
 #[test]
+fn several_timestamps_from_the_past_do_not_add_up_to_a_pause() {
+    for lags in [[60_000, 20_000], [NOW, 11_000]] {
+        let seconds = quarantine_seconds(NOW, |now| vec![now - lags[0], now - lags[1], now]);
+        assert_eq!(seconds, 30, "{lags:?}");
+    }
+}
+
+#[test]
+fn a_wrong_timestamp_that_is_repeated_counts_only_once() {
+    for wrong in [NOW + 8 * HOUR, u64::MAX] {
+        assert_eq!(
+            quarantine_seconds(wrong, |now| vec![wrong, now]),
+            30,
+            "{wrong}"
+        );
+    }
+}
+
+#[test]
+fn a_command_from_the_past_happens_at_the_time_of_the_previous_one() {
+    let mut ipam = Ipam::default();
+    ipam.apply(NOW, &Command::Tick).unwrap();
+    assert_eq!(ipam.time_at(0), NOW);
+}
+
+#[test]
 fn a_timestamp_from_the_future_ends_the_running_quarantines() {
     assert_eq!(quarantine_seconds(NOW, |now| vec![now + HOUR]), 1);
 }
