@@ -1,5 +1,7 @@
 //! Disaster recovery after a permanent loss of quorum.
 
+use std::hash::{BuildHasher as _, RandomState};
+
 use bytes::Bytes;
 
 use crate::log::{
@@ -106,9 +108,10 @@ impl SoleMember {
     /// majority is gone for good.
     ///
     /// Every entry in the local log is kept, since any of them may have been committed. Entries
-    /// that only the other members had are lost. Those members are marked as removed, so one that
-    /// comes back and contacts this member will stop. However, if a majority of them comes back
-    /// without reaching it, they will carry on as a second cluster.
+    /// that only the other members had are lost, and their ids cannot be used again.
+    ///
+    /// The result is a cluster with a new [id](crate::Status::cluster). If the other members are not gone
+    /// after all, the two sides reject each other's messages and both keep their state.
     ///
     /// # Errors
     ///
@@ -171,7 +174,8 @@ impl SoleMember {
         let membership = Members {
             members,
             removed,
-            cluster: former.membership.cluster,
+            // Every `RandomState` is keyed differently.
+            cluster: RandomState::new().hash_one(self.id).max(1),
             ..Members::default()
         };
 

@@ -77,6 +77,8 @@ pub(crate) struct Forward {
     /// duplicates.
     pub(crate) oldest: u64,
     pub(crate) proposal: Proposal,
+    /// Whether the change was asked for by the member that it adds.
+    pub(crate) is_join: bool,
 }
 
 /// The class of a message, which determines how it is routed.
@@ -139,7 +141,12 @@ pub(crate) fn encode_forward(header: Header, forward: &Forward) -> Bytes {
         Proposal::Change(change) => Payload::Change(change),
     };
 
-    let mut out = header.encode(KIND_FORWARD);
+    let kind = if forward.is_join {
+        KIND_FORWARDED_JOIN
+    } else {
+        KIND_FORWARD
+    };
+    let mut out = header.encode(kind);
     out.put_u64(forward.term);
     put_origin(&mut out, forward.origin);
     out.put_u64(forward.oldest);
@@ -261,7 +268,7 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
 
     let content = match kind {
         KIND_REMOVED => Content::Removed,
-        KIND_FORWARD => Content::Forward(take_forward(&mut input)?),
+        KIND_FORWARD | KIND_FORWARDED_JOIN => Content::Forward(take_forward(kind, &mut input)?),
         KIND_REFUSAL => Content::Refusal {
             term: input.take_index()?,
             origin: input.take_origin()?,
@@ -283,7 +290,7 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
     })
 }
 
-fn take_forward(input: &mut Bytes) -> Result<Forward, DecodeError> {
+fn take_forward(kind: u8, input: &mut Bytes) -> Result<Forward, DecodeError> {
     let term = input.take_index()?;
     let origin = input.take_origin()?;
     let oldest = input.take_index()?;
@@ -300,6 +307,7 @@ fn take_forward(input: &mut Bytes) -> Result<Forward, DecodeError> {
         origin,
         oldest,
         proposal,
+        is_join: kind == KIND_FORWARDED_JOIN,
     })
 }
 
@@ -437,6 +445,7 @@ const KIND_APPEND: u8 = 1;
 const KIND_SNAPSHOT: u8 = 5;
 const KIND_READ: u8 = 13;
 const KIND_READ_RESPONSE: u8 = 14;
+const KIND_FORWARDED_JOIN: u8 = 250;
 const KIND_FORWARD: u8 = 251;
 const KIND_REFUSAL: u8 = 252;
 const KIND_JOIN: u8 = 253;

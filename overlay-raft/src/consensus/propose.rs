@@ -20,6 +20,7 @@ pub(crate) enum Proposer {
         from: MemberId,
         term: u64,
         origin: Origin,
+        is_join: bool,
     },
 }
 
@@ -101,7 +102,7 @@ impl Consensus {
 
             self.queued_changes.pop_front();
             let checked = self.check_leadership(proposer);
-            match checked.and_then(|()| self.check_change(&change)) {
+            match checked.and_then(|()| self.check_change(proposer, &change)) {
                 Ok(()) => self.append(vec![(proposer, Payload::Change(change))]),
                 Err(error) => self.refuse(proposer, error),
             }
@@ -115,14 +116,25 @@ impl Consensus {
         }
     }
 
-    fn check_change(&self, change: &MemberChange) -> Result<(), ProposeError> {
+    fn check_change(&self, proposer: Proposer, change: &MemberChange) -> Result<(), ProposeError> {
+        let is_join = matches!(proposer, Proposer::Forwarded { is_join: true, .. });
         match *change {
             MemberChange::Add { id, .. } if self.membership.removed.contains(&id) => {
                 Err(ProposeError::MemberRemoved { id })
             }
+            MemberChange::Add { id, .. } if is_join && self.is_taken(id) => {
+                Err(ProposeError::Refused)
+            }
             MemberChange::Add { .. } => Ok(()),
             MemberChange::Remove { id } => self.check_removal(id),
         }
+    }
+
+    /// Whether a newcomer with this id would cut a member off. A silent learner does not count, because its
+    /// join may have failed with a wrong address.
+    fn is_taken(&self, id: MemberId) -> bool {
+        self.membership.members.contains_key(&id)
+            && (!self.membership.learners.contains(&id) || self.is_reachable(id))
     }
 
     /// Rejects a removal that would leave the remaining voters without a quorum.
@@ -186,9 +198,9 @@ impl Consensus {
     pub(crate) fn refuse(&mut self, proposer: Proposer, error: ProposeError) {
         match proposer {
             Proposer::Local(id) => self.fail_proposal(id, error),
-            Proposer::Forwarded { from, term, origin } => {
-                self.refuse_forward(from, term, origin, error)
-            }
+            Proposer::Forwarded {
+                from, term, origin, ..
+            } => self.refuse_forward(from, term, origin, error),
         }
     }
 

@@ -71,7 +71,8 @@ impl<S: StateMachine> Raft<S> {
     }
 
     /// Joins a cluster through any of its members, after starting with
-    /// [`Start::Join`](super::Start::Join). `context` is this member's own.
+    /// [`Start::Join`](super::Start::Join). `context` is this member's own. A member that has already
+    /// received a cluster's state stays in that cluster, whatever `peer` is.
     ///
     /// The request is retried while `peer` is down or has no leader. Once a leader has made
     /// contact, this waits without a timeout until the member has caught up and become a voter.

@@ -193,7 +193,7 @@ async fn a_removed_member_stops_and_cannot_be_added_again() {
 
 #[test]
 #[tokio::main(flavor = "current_thread")]
-async fn one_of_three_members_continues_alone_and_the_others_stop() {
+async fn one_of_three_members_continues_alone_and_the_others_keep_their_state() {
     let cluster = Cluster::new(3).await;
     cluster.member(1).propose(b"a".to_vec()).await.unwrap();
     let index = cluster.member(3).read_barrier().await.unwrap();
@@ -233,14 +233,11 @@ async fn one_of_three_members_continues_alone_and_the_others_stop() {
     for n in [1, 2] {
         cluster.start(n, Start::Resume);
     }
-    for n in [1, 2] {
-        cluster
-            .member(n)
-            .status()
-            .wait_for(|status| status.role == Role::Removed)
-            .await
-            .unwrap();
-    }
+    let applied = cluster.member(1).propose(b"majority".to_vec()).await;
+    assert_eq!(applied.unwrap().reply, b"2:majority");
+    let cluster_of = |n| cluster.member(n).status().borrow().cluster;
+    assert_ne!(cluster_of(1), cluster_of(3));
+
     cluster.add_through(3, 4).await;
     assert_eq!(
         cluster

@@ -14,6 +14,8 @@ pub struct Pair {
     pub members: Vec<Consensus>,
     /// The first 400 sent messages.
     pub messages: Vec<Bytes>,
+    /// The member that never finishes a write.
+    pub hanging_disk: Option<usize>,
     proposal_count: u64,
 }
 
@@ -35,6 +37,7 @@ impl Pair {
             now,
             members,
             messages: Vec::new(),
+            hanging_disk: None,
             proposal_count: 0,
         };
         let change = MemberChange::Add {
@@ -79,7 +82,7 @@ impl Pair {
     pub fn handle_outputs(&mut self) {
         for _ in 0..200 {
             let mut is_idle = true;
-            for index in 0..2 {
+            for index in 0..self.members.len() {
                 while let Some(output) = self.members[index].poll_output() {
                     is_idle = false;
                     self.handle_output(index, output);
@@ -102,6 +105,7 @@ impl Pair {
                     Input::Message(transmit.message),
                 )
             }
+            Output::Action(Action::Persist(_)) if self.hanging_disk == Some(index) => return,
             Output::Action(Action::Persist(persist)) => {
                 (index, Input::Persisted { id: persist.id })
             }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use overlay_raft::tokio::{Raft, Start, StartError, TcpTransport, start, start_with_store};
 use overlay_raft::{
-    Bytes, Config, Consensus, Input, InputError, LogStore, MemoryLog, PersistentState,
+    Bytes, Config, Consensus, Input, InputError, LogStore, MemoryLog, Output, PersistentState,
     ProposeError, ResumeError, SoleMember, SoleMemberError,
 };
 use tempfile::tempdir;
@@ -179,6 +179,41 @@ async fn a_removed_member_does_not_wait_for_a_vote() {
     let (raft, _) = start_with_store(config(2), log, Start::Resume, Lines::default()).unwrap();
     let joined = raft.join(vec![], id(1), NOWHERE.into()).await;
     assert_eq!(joined, Err(ProposeError::MemberRemoved { id: id(2) }));
+}
+
+#[test]
+fn a_second_host_with_the_id_of_a_learner_replaces_it_only_if_that_is_silent() {
+    let mut pair = Pair::new(1);
+    pair.run(5);
+    let start = pair.now;
+    let newcomer = || Consensus::new(config(3), PersistentState::empty(id(3)), start, 1).unwrap();
+    let join_from = |pair: &mut Pair, addr: &'static str| {
+        let mut host = newcomer();
+        let join = Input::Join {
+            context: addr.into(),
+            peer: id(2),
+            peer_context: Bytes::new(),
+        };
+        host.handle_input(start, join).unwrap();
+        while let Some(output) = host.poll_output() {
+            if let Output::Transmit(request) = output {
+                pair.members[1]
+                    .handle_input(pair.now, Input::Message(request.message))
+                    .unwrap();
+            }
+        }
+        pair.run(3);
+        pair.members[0].status().members[&id(3)].clone()
+    };
+
+    pair.members.push(newcomer());
+    pair.hanging_disk = Some(2);
+    assert_eq!(join_from(&mut pair, "first"), b"first");
+    assert_eq!(join_from(&mut pair, "second"), b"first");
+
+    pair.members.pop();
+    pair.run(50);
+    assert_eq!(join_from(&mut pair, "second"), b"second");
 }
 
 /// Lets member 2 ask a peer that does not run.

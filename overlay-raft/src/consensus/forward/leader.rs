@@ -57,7 +57,12 @@ impl Inbox {
 
 impl Consensus {
     pub(crate) fn handle_forward(&mut self, from: MemberId, forward: Forward) {
-        let Forward { term, origin, .. } = forward;
+        let Forward {
+            term,
+            origin,
+            is_join,
+            ..
+        } = forward;
         if !self.is_leader() || term != self.engine.raft.term || !self.inbox.accept(&forward) {
             return;
         }
@@ -65,7 +70,12 @@ impl Consensus {
         #[cfg(feature = "tracing")]
         crate::trace::forward_accepted(self.config.id, from, origin.number);
 
-        let proposer = Proposer::Forwarded { from, term, origin };
+        let proposer = Proposer::Forwarded {
+            from,
+            term,
+            origin,
+            is_join,
+        };
         let command = match forward.proposal {
             Proposal::Change(change) => return self.queued_changes.push_back((proposer, change)),
             Proposal::Command(command) if from == self.config.id => Some(command),

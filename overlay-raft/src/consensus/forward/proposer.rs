@@ -24,7 +24,7 @@ pub(crate) struct Outbox {
 /// An outstanding proposal. All times are in ticks.
 #[derive(Debug)]
 struct Pending {
-    /// `None` if no caller waits for the result.
+    /// `None` for a join, whose result no caller waits for.
     id: Option<ProposalId>,
     proposal: Proposal,
     since: u64,
@@ -74,11 +74,7 @@ impl Consensus {
     /// Proposes adding a member that has asked to join. The request is repeated until it succeeds,
     /// so duplicates are ignored.
     pub(crate) fn handle_join(&mut self, id: MemberId, context: Vec<u8>) {
-        // A join may have failed because of a wrong address, so a learner can correct its context.
-        // A voter cannot, or a newcomer that was given the same id would cut it off.
-        let is_learner = self.membership.learners.contains(&id);
-        let known_context = self.membership.members.get(&id);
-        let is_known = known_context.is_some_and(|known| !is_learner || *known == context);
+        let is_known = self.membership.members.get(&id) == Some(&context);
         let proposal = Proposal::Change(MemberChange::Add { id, context });
 
         let pending = self.outbox.unsent.values().chain(self.outbox.sent.values());
@@ -230,6 +226,7 @@ impl Consensus {
             },
             oldest,
             proposal: pending.proposal.clone(),
+            is_join: pending.id.is_none(),
         };
         if leader == self.config.id {
             self.handle_forward(leader, forward);
