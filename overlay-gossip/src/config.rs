@@ -152,9 +152,10 @@ pub struct Config {
     /// How long a restarted owner's old records are kept, marked as stale, so that it has time to
     /// republish those that are still valid. Defaults to 10 s.
     pub old_generation_retention: Duration,
-    /// The maximum number of records to store. Defaults to 1 million.
+    /// The maximum number of records to store. Defaults to 1 million. Give all members the same limit,
+    /// because a record that one of them refuses is sent to it again in every sync.
     pub max_records: usize,
-    /// The maximum length of a record's value. Defaults to 64 KiB.
+    /// The maximum length of a record's value. Defaults to 64 KiB. It must be the same on all members, too.
     pub max_value_len: usize,
     /// A rule of the protocol to violate, to test the simulator's checks.
     #[cfg(feature = "sim-hooks")]

@@ -90,12 +90,14 @@ async fn follow_endpoints(gossip: Agent, vxlan: Driver) -> Result<()> {
     loop {
         let mut network = Network::default();
         for record in gossip.records(&NetworkId::new(NETWORK)?, ENDPOINTS).iter() {
-            let addr: Ipv4Addr = record.key.parse()?;
+            let (Ok(addr), Ok(host)) = (record.key.parse(), record.owner.as_str().parse()) else {
+                continue; // one bad record must not freeze the table
+            };
             let mac = MacAddr::from_ipv4(addr);
             if record.owner == *gossip.name() {
                 network.add_local(PortId::new(addr.into()), mac, [addr.into()]);
             } else {
-                network.add_remote(record.owner.as_str().parse()?, mac, [addr.into()]);
+                network.add_remote(host, mac, [addr.into()]);
             }
         }
 

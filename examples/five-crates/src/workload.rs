@@ -71,16 +71,24 @@ impl Workload {
         Ok(())
     }
 
-    /// Returns the source and the destination of the next datagram.
+    /// Returns the source and the destination of the next datagram, and skips all other frames.
     async fn receive(&mut self) -> Result<(SocketAddrV4, SocketAddrV4)> {
-        let frame = self.port.receive().await.ok_or("the node has stopped")?;
-        let ip = Ipv4Packet::parse(EthernetFrame::parse(&frame)?.payload)?;
-        let udp = UdpDatagram::parse(ip.payload)?;
-
-        let from = SocketAddrV4::new(ip.header.source, udp.header.source_port);
-        let to = SocketAddrV4::new(ip.header.destination, udp.header.destination_port);
-        Ok((from, to))
+        loop {
+            let frame = self.port.receive().await.ok_or("the node has stopped")?;
+            if let Some(addresses) = udp_addresses(&frame) {
+                return Ok(addresses);
+            }
+        }
     }
+}
+
+fn udp_addresses(frame: &[u8]) -> Option<(SocketAddrV4, SocketAddrV4)> {
+    let ip = Ipv4Packet::parse(EthernetFrame::parse(frame).ok()?.payload).ok()?;
+    let udp = UdpDatagram::parse(ip.payload).ok()?;
+
+    let from = SocketAddrV4::new(ip.header.source, udp.header.source_port);
+    let to = SocketAddrV4::new(ip.header.destination, udp.header.destination_port);
+    (ip.header.protocol == protocol::UDP).then_some((from, to))
 }
 
 const ATTEMPTS: usize = 50;
