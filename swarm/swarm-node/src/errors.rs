@@ -13,6 +13,10 @@ pub(super) fn no_swarm() -> RequestError {
     request_error(RequestErrorKind::NotInSwarm, |words| words.no_swarm())
 }
 
+pub(super) fn changing_role() -> RequestError {
+    unavailable("this node is changing its role; try again")
+}
+
 pub(super) fn not_in_swarm() -> RequestError {
     request_error(RequestErrorKind::NotInSwarm, |words| words.not_in_swarm())
 }

@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use swarm_diagnosis::wording::wording;
 use swarm_io::{addresses::NodeAddresses, files};
-use swarm_state::{InstalledVersion, RequestError, Version, VersionError, leader::Move};
+use swarm_state::{InstalledVersion, NodeId, RequestError, Version, VersionError, leader::Move};
 
 use crate::{
     config::NodeConfig,
@@ -188,7 +188,16 @@ pub(crate) fn verdict_file(data_dir: &Path) -> PathBuf {
     data_dir.join("clone-of")
 }
 
-/// On a manager, contains the last revision of the store that its program may have seen.
+/// The highest revision of the store that the program may have seen.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) struct Shown {
+    pub(crate) node: NodeId,
+    pub(crate) revision: u64,
+    /// Whether this was saved after the node had stopped, so that it cannot be out of date.
+    pub(crate) is_final: bool,
+}
+
+/// On a manager, contains a [`Shown`].
 pub(crate) fn shown_revision_file(data_dir: &Path) -> PathBuf {
     data_dir.join("store-revision.json")
 }

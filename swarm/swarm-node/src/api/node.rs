@@ -25,7 +25,7 @@ use crate::{
 /// |---|---|
 /// | a cluster | `NotInCluster`; `Unavailable` while the node is joining; `NodeFailed` |
 /// | a manager | the same, or `NotManager` on a worker |
-/// | a leader | the same as for a cluster, or `Unavailable` after about 10 s without one |
+/// | a leader | the same as for a cluster, or `Unavailable` after 10 to 20 s without one |
 ///
 /// A call that "runs to completion" continues in the background once it has been polled, unless the node
 /// stops first. After the node has stopped, every fallible method returns `Closed`.

@@ -26,7 +26,7 @@ use crate::{
         control::{ControlReply, ControlRequest},
         messages::Hello,
     },
-    security::{DataKey, DataKeyError},
+    security::{CertRole, DataKey, DataKeyError},
     state_file::{StateFile, raft_dir},
     worker,
 };
@@ -173,6 +173,10 @@ pub(crate) async fn resume(
     data_key: Option<DataKey>,
 ) -> Result<Option<Arc<Manager>>, RequestError> {
     let Some(raft_id) = state.raft_id else {
+        // A crash during a demotion leaves the log behind, and with it the swarm's secrets.
+        if credentials.identity.subject().role == CertRole::Worker {
+            files::discard(&raft_dir(&launch.config.data_dir)).await;
+        }
         return Ok(None);
     };
     let member = RaftMember {

@@ -40,7 +40,7 @@ use crate::rpc::{ListenerStats, logs::WeakLogClient};
 use crate::{
     clock,
     credentials::Credentials,
-    errors::outcome_unknown,
+    errors::{changing_role, outcome_unknown},
     kind::kind_of,
     rpc::{
         Listener, ListenerHandle,
@@ -199,6 +199,7 @@ impl ManagerCore {
     pub(crate) async fn read_barrier(&self) -> Result<(), RequestError> {
         match self.raft.read_barrier().await {
             Ok(_) => Ok(()),
+            Err(_) if self.state() == ManagerState::Excluded => Err(changing_role()),
             Err(ProposeError::NotLeader { .. } | ProposeError::Timeout) => Err(no_leader()),
             Err(error) => Err(self.request_error(&error)),
         }
@@ -231,6 +232,11 @@ impl ManagerCore {
         let error = propose_error(error);
         match self.failure() {
             Some(failure) => RequestError::new(error.kind, failure),
+            None if error.kind == RequestErrorKind::Unavailable
+                && self.state() == ManagerState::Excluded =>
+            {
+                changing_role()
+            }
             None => error,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use swarm_io::files;
 use swarm_state::{
     Assignment, RequestError,
     worker::{ManagerState, RoleChange},
@@ -14,7 +15,7 @@ use crate::{
     errors::{internal, unavailable},
     launch::Launch,
     security::CertRole,
-    state_file::StateFile,
+    state_file::{StateFile, raft_dir},
     worker::Worker,
 };
 
@@ -100,9 +101,10 @@ pub(crate) async fn prepare_new_role(
     let is_promotion = manager.is_none();
     let manager = if is_promotion {
         let joined = raft_group::join(launch, &credentials, peer, &mut state).await;
-        if joined.is_err() {
-            // If this fails too, the next start will notice that the saved Raft id is not in the group.
-            let _ = state.save(data_dir).await;
+
+        // If saving fails too, the next start will notice that the saved Raft id is not in the group.
+        if joined.is_err() && state.save(data_dir).await.is_ok() {
+            files::discard(&raft_dir(data_dir)).await;
         }
         Some(joined?)
     } else {

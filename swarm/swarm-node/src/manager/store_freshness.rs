@@ -8,7 +8,10 @@ use swarm_state::store::STALE_AFTER;
 use swarm_state::{Command, Operation};
 use tokio::sync::watch;
 
-use crate::{clock, state_file::shown_revision_file};
+use crate::{
+    clock,
+    state_file::{Shown, shown_revision_file},
+};
 
 /// What a manager knows about how recent its replica is. Having a leader says little, because a full disk or a
 /// slow link can hold the replica back, so only a completed read barrier counts.
@@ -57,7 +60,9 @@ impl Barrier {
 /// ends with writes that are not replayed, although they may have been committed and shown. This blocks.
 pub(super) fn check_shown_revision(data_dir: &Path, log: &mut RedbLog) {
     let file = shown_revision_file(data_dir);
-    if file.exists()
+    if let Ok(Some(Shown {
+        is_final: false, ..
+    })) = files::sync::load(&file)
         && let Ok(Some(stored)) = log.load()
         && stored
             .entries

@@ -267,14 +267,7 @@ impl RawNode {
         let answer = self.on_worker(move |worker| {
             let leader = worker.leader();
             let request = request.clone();
-            timeout(LEADER_TIMEOUT, async move {
-                loop {
-                    let session = leader.session().await;
-                    if let Some(answer) = session.ask(request.clone()).await {
-                        return answer;
-                    }
-                }
-            })
+            timeout(LEADER_TIMEOUT, async move { leader.read(request).await })
         });
 
         answer.await?.unwrap_or_else(|_| {

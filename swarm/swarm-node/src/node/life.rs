@@ -156,8 +156,8 @@ impl RawNode {
         if let Some(node) = self.active() {
             node.hand_over_leadership().await;
             node.stop().await;
-            self.save_shown_revision().await;
         }
+        self.save_final_revision().await;
         self.stop_standby().await;
     }
 }

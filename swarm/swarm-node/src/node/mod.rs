@@ -89,6 +89,7 @@ use crate::{
     errors,
     launch::Launch,
     security::DataKey,
+    state_file::Shown,
     worker::{Standby, attachments::CallOrder},
 };
 
@@ -118,7 +119,7 @@ struct Inner {
     attachment_calls: CallOrder,
     store_writes: store_writes::WriteQueue,
     /// `None` while it is unknown what the program has seen of the store.
-    store_shown: Mutex<Option<store::Shown>>,
+    store_shown: Mutex<Option<Shown>>,
     /// Changes to the replicated state. Kept here so that subscriptions survive a restart of the manager.
     changes: broadcast::Sender<Change>,
     health_changes: crate::worker::HealthChanges,

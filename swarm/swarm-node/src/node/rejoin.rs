@@ -83,10 +83,15 @@ impl RawNode {
             return Ok(false);
         }
 
-        let (ca_pem, location) = match (locate(&node, &managers, &token).await, invitation) {
+        let (ca_pem, location) = match (
+            locate(&node, &managers, &token, invitation).await,
+            invitation,
+        ) {
             (Ok(found), _) => found,
-            (Err(error), Invitation::Ticket { .. }) => return Err(error),
-            (Err(_), Invitation::Operator) => return Err(already_in_swarm()),
+            (Err(_), Invitation::Operator) if node.worker.leader().has_session() => {
+                return Err(already_in_swarm());
+            }
+            (Err(error), Invitation::Ticket { .. } | Invitation::Operator) => return Err(error),
             (Err(_), Invitation::Token) => {
                 node.worker.suggest_managers(managers);
                 return Ok(false);
@@ -104,7 +109,6 @@ impl RawNode {
                 self.check_same_options(&node, request, location.manager)
                     .await?
             }
-            Invitation::Ticket { epoch: issued, .. } if *issued != epoch => return Err(outdated()),
             // The token may be that of a CA which was replaced because its key was stolen.
             Invitation::Token if !stays && ca_pem != credentials.identity.ca_pem() => {
                 return Err(outdated());
@@ -196,6 +200,7 @@ async fn locate(
     node: &ActiveNode,
     managers: &[SocketAddr],
     token: &JoinToken,
+    invitation: &Invitation,
 ) -> Result<(String, Location), RequestError> {
     if managers.is_empty() {
         return Err(already_in_swarm());
@@ -210,6 +215,13 @@ async fn locate(
             let location = enrollment::locate(addr, &ca_pem).await.map_err(failed)?;
             if location.cluster != Some(node.cluster_id) {
                 return Err(already_in_swarm());
+            }
+
+            // A ticket also lists the managers that have split off from its issuer, perhaps this very node.
+            if let Invitation::Ticket { epoch, .. } = invitation
+                && *epoch != location.statement.epoch()
+            {
+                return Err(outdated());
             }
             Ok((ca_pem, location))
         })

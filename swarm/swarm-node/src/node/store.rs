@@ -3,7 +3,6 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use futures_util::future::Either;
-use serde::{Deserialize, Serialize};
 use swarm_io::{Task, files};
 use swarm_state::{
     NodeId, RequestError, RequestErrorKind,
@@ -14,8 +13,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{ActiveNode, RawNode, lock};
-use crate::{errors::unavailable, model::Term, state_file::shown_revision_file};
+use super::{ActiveNode, Membership, RawNode, lock};
+use crate::{
+    errors::{changing_role, unavailable},
+    model::Term,
+    state_file::{Shown, shown_revision_file},
+};
 
 /// The store as this node has it.
 pub(crate) struct StoreView<'a> {
@@ -27,15 +30,8 @@ pub(crate) struct StoreView<'a> {
 /// Determines which keys a [`StoreView`] has.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct StoreReader {
-    node: NodeId,
-    is_manager: bool,
-}
-
-/// The highest revision that the program may have seen.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-pub(super) struct Shown {
-    node: NodeId,
-    revision: u64,
+    pub(crate) node: NodeId,
+    pub(crate) is_manager: bool,
 }
 
 impl RawNode {
@@ -49,7 +45,10 @@ impl RawNode {
             shown.ok()?
         })
         .await;
-        *lock(&self.inner.store_shown) = shown;
+
+        // Only a manager that has started has checked a note against its log.
+        *lock(&self.inner.store_shown) =
+            shown.filter(|shown: &Shown| shown.is_final || self.active().is_some());
 
         if let Some(manager) = self.active().and_then(|node| node.manager.clone()) {
             manager.replay_log().await;
@@ -60,8 +59,24 @@ impl RawNode {
     }
 
     /// Lets a manager show its content at the next start, without waiting for a leader.
-    pub(super) async fn save_shown_revision(&self) {
-        if let Some(shown) = self.shown_by_manager()
+    pub(super) async fn save_final_revision(&self) {
+        let shown = if matches!(
+            self.membership(),
+            Membership::Failed(_) | Membership::Locked
+        ) {
+            *lock(&self.inner.store_shown)
+        } else {
+            self.shown_by_manager()
+        };
+        self.save_shown(shown.map(|shown| Shown {
+            is_final: true,
+            ..shown
+        }))
+        .await;
+    }
+
+    async fn save_shown(&self, shown: Option<Shown>) {
+        if let Some(shown) = shown
             && let Err(error) =
                 files::save(&shown_revision_file(&self.config().data_dir), &shown).await
         {
@@ -79,7 +94,7 @@ impl RawNode {
                 continue;
             }
 
-            self.save_shown_revision().await;
+            self.save_shown(shown).await;
             let mut changed = self.store_changed();
             while self.shown_by_manager() == shown {
                 changed.await;
@@ -96,6 +111,7 @@ impl RawNode {
         let shown = self.read_store("", |view| Shown {
             node: view.reader.node,
             revision: view.store.revision(),
+            is_final: false,
         });
         shown.ok()
     }
@@ -165,7 +181,11 @@ impl RawNode {
         };
 
         if !is_behind {
-            *shown = Some(Shown { node, revision });
+            *shown = Some(Shown {
+                node,
+                revision,
+                is_final: false,
+            });
         }
         !is_behind
     }
@@ -279,10 +299,6 @@ impl RawNode {
             sleep(RESTART_POLL_INTERVAL).await;
         }
     }
-}
-
-fn changing_role() -> RequestError {
-    unavailable("this node is changing its role; try again")
 }
 
 /// Never returns once the sender is gone, so that a stopped manager or worker causes no busy loop.

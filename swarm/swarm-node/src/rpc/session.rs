@@ -222,7 +222,7 @@ pub(crate) enum Request {
     Diagnose,
 }
 
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Response {
     Network(Network),

@@ -37,6 +37,15 @@ impl LeaderRequests {
         }
     }
 
+    /// Sends a request that changes nothing, and repeats it in each new session until it is answered.
+    pub(crate) async fn read(&self, request: Request) -> Result<Response, RequestError> {
+        loop {
+            if let Some(answer) = self.session().await.ask(request.clone()).await {
+                return answer;
+            }
+        }
+    }
+
     /// Waits until a session has begun or ended after this call.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let mut sessions = self.0.subscribe();
@@ -60,10 +69,29 @@ impl LeaderRequests {
         messages: mpsc::Sender<WorkerMessage>,
         mut responses: mpsc::Receiver<Result<Response, RequestError>>,
     ) {
-        let (sender, mut queue) = mpsc::channel(1);
+        let (sender, mut queue) = mpsc::channel(MAX_QUEUED);
         self.0.send_replace(Some(LeaderSession { queue: sender }));
 
-        while let Some(Queued { request, reply }) = queue.recv().await {
+        let mut waiting = Vec::new();
+        loop {
+            // Wait for a caller only if there is none yet.
+            if waiting.is_empty() || !queue.is_empty() {
+                let room = MAX_QUEUED - waiting.len();
+                queue.recv_many(&mut waiting, room).await;
+            }
+            if waiting.is_empty() {
+                return;
+            }
+
+            let Queued { request, reply } = waiting.remove(0);
+            if reply.is_closed() {
+                continue;
+            }
+
+            // Whoever has asked the same before the question goes out can share the answer.
+            let others: Vec<_> = waiting
+                .extract_if(.., |other| is_same_read(&request, &other.request))
+                .collect();
             if messages
                 .send(WorkerMessage::Request(request))
                 .await
@@ -75,6 +103,9 @@ impl LeaderRequests {
                 return;
             };
 
+            for other in others {
+                let _ = other.reply.send(response.clone());
+            }
             let _ = reply.send(response);
         }
     }
@@ -92,5 +123,69 @@ impl LeaderSession {
 
     pub(super) fn is_open(&self) -> bool {
         !self.queue.is_closed()
+    }
+}
+
+fn is_same_read(one: &Request, other: &Request) -> bool {
+    match (one, other) {
+        (Request::FindNetwork(one), Request::FindNetwork(other))
+        | (Request::FindService(one), Request::FindService(other)) => one == other,
+        (Request::Catalog, Request::Catalog) | (Request::SyncStore, Request::SyncStore) => true,
+        _ => false,
+    }
+}
+
+/// Also the most reads that share one request.
+const MAX_QUEUED: usize = 4096;
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{FutureExt as _, future::join_all};
+
+    use super::*;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn equal_reads_share_a_request_unless_it_has_gone_out() {
+        let leader = LeaderRequests::default();
+        let (messages, mut sent) = mpsc::channel(1);
+        let (answers, responses) = mpsc::channel(1);
+        let read = async |request| {
+            let Ok(Response::Revision(number)) = leader.read(request).await else {
+                panic!("the leader numbers its answers");
+            };
+            number
+        };
+
+        let callers = async {
+            let mut first = Box::pin(read(Request::SyncStore));
+            assert_eq!((&mut first).now_or_never(), None);
+            sent.recv().await.unwrap();
+
+            let requests = [
+                Request::SyncStore,
+                Request::Catalog,
+                Request::FindNetwork("a".into()),
+                Request::FindNetwork("b".into()),
+            ];
+            let later = join_all(requests.into_iter().cycle().take(8).map(&read));
+            let answering = async {
+                for number in 1.. {
+                    answers.send(Ok(Response::Revision(number))).await.unwrap();
+                    sent.recv().await;
+                }
+            };
+            tokio::select! {
+                biased;
+                later = later => assert_eq!(later, [2, 3, 4, 5, 2, 3, 4, 5]),
+                () = answering => unreachable!(),
+            }
+            assert_eq!(first.await, 1);
+        };
+        tokio::select! {
+            biased;
+            () = leader.clone().serve(messages, responses) => unreachable!(),
+            () = callers => {}
+        }
     }
 }

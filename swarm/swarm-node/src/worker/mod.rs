@@ -366,8 +366,6 @@ impl Worker {
         self.group.spawn_loop("clock check", clock_check);
 
         self.group
-            .spawn_loop("store reads", Arc::clone(&self.store).ask_for_readers());
-        self.group
             .spawn_loop("store file", Arc::clone(&self.store).purge_when_due());
     }
 

@@ -133,7 +133,7 @@ impl Cluster {
             tokens.worker
         };
         let request = JoinRequest {
-            remote_addrs: vec!["192.168.99.100:2377".into()],
+            remote_addrs: vec![format!("{}:2377", self.nodes[0].addr)],
             token,
             ..JoinRequest::default()
         };

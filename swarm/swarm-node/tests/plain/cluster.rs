@@ -235,11 +235,11 @@ fn made_up_ids_sort_like_their_numbers() {
     assert!(ids.is_sorted_by(|a, b| a < b));
 }
 
-async fn with_timeout<T>(test: impl Future<Output = T>) -> T {
+pub(crate) async fn with_timeout<T>(test: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(240), test).await.unwrap()
 }
 
-async fn cluster<const N: usize>(roles: [Role; N]) -> (TempDir, [Node; N]) {
+pub(crate) async fn cluster<const N: usize>(roles: [Role; N]) -> (TempDir, [Node; N]) {
     let dir = tempdir().unwrap();
     let mut nodes: Vec<Node> = Vec::new();
     for role in roles {
@@ -256,7 +256,7 @@ async fn cluster<const N: usize>(roles: [Role; N]) -> (TempDir, [Node; N]) {
     (dir, nodes.try_into().unwrap())
 }
 
-async fn start(dir: &TempDir, number: usize) -> Node {
+pub(crate) async fn start(dir: &TempDir, number: usize) -> Node {
     let name = format!("host{number}");
     let builder = Node::test_builder(dir.path().join(&name)).hostname(name);
     builder.start().await.unwrap()
@@ -274,7 +274,7 @@ async fn until(events: &mut Events, expected: Event) -> Vec<Event> {
     }
 }
 
-fn id(node: &Node) -> Id {
+pub(crate) fn id(node: &Node) -> Id {
     node.status().id.unwrap()
 }
 

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod guide;
+mod store;
 
 // Testing the example as a target of its own would keep Cargo from building its program, which other tests run.
 #[path = "../../examples/orchestrator/tests.rs"]

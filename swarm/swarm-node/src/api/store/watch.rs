@@ -16,6 +16,7 @@ use swarm_state::{RequestError, RequestErrorKind, store::Changes};
 use super::entry::{KeyValue, Revision};
 use crate::{
     Error,
+    errors::not_in_swarm,
     node::{RawNode, StoreReader, StoreView},
 };
 
@@ -98,8 +99,8 @@ impl Watch {
 
     /// Returns one key as of the last update.
     #[must_use]
-    pub fn get(&self, key: &str) -> Option<&KeyValue> {
-        self.entries.get(key)
+    pub fn get(&self, key: impl AsRef<str>) -> Option<&KeyValue> {
+        self.entries.get(key.as_ref())
     }
 
     pub(super) fn new(node: RawNode, prefix: &str) -> Self {
@@ -145,10 +146,16 @@ impl Watch {
     fn look(&mut self, has_caught_up: bool) -> Result<Option<Update>, Error> {
         let found = self
             .node
-            .read_store(&self.prefix, |view| self.compare(&view));
+            .read_store(&self.prefix, |view| self.compare(&view))
+            .flatten();
         let (mut position, changes) = match found {
             Ok(found) => found,
             Err(error) if is_passing(&error) => return Ok(self.become_stale()),
+            Err(error)
+                if error.kind == RequestErrorKind::PermissionDenied && !self.entries.is_empty() =>
+            {
+                return Ok(self.forget());
+            }
             Err(error) => {
                 self.become_stale();
                 return Err(Error::from_request(error));
@@ -163,8 +170,16 @@ impl Watch {
         Ok(has_news.then(|| position.update(changes)))
     }
 
-    fn compare(&self, view: &StoreView<'_>) -> (Position, Changes) {
-        // In another role or cluster, the node sees other keys even if none was written.
+    fn compare(&self, view: &StoreView<'_>) -> Result<(Position, Changes), RequestError> {
+        // The node has left and entered another cluster since the last poll.
+        if self
+            .position
+            .is_some_and(|known| known.reader.node != view.reader.node)
+        {
+            return Err(not_in_swarm());
+        }
+
+        // In another role, the node sees other keys even if none was written.
         let known = self
             .position
             .filter(|known| known.reader == view.reader)
@@ -178,7 +193,19 @@ impl Watch {
             revision: view.store.revision(),
             is_stale: view.is_stale,
         };
-        (position, changes)
+        Ok((position, changes))
+    }
+
+    /// Deletes all keys, because this node may no longer read them.
+    fn forget(&mut self) -> Option<Update> {
+        let position = self.position.as_mut()?;
+        position.is_stale = true;
+        position.reader.is_manager = false;
+
+        let deleted = std::mem::take(&mut self.entries)
+            .into_values()
+            .map(Change::Delete);
+        Some(position.update(deleted.collect()))
     }
 
     fn become_stale(&mut self) -> Option<Update> {

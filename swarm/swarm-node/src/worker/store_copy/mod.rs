@@ -41,9 +41,6 @@ pub(crate) struct StoreCopy {
     /// Held by the session that updates the content, whose task can briefly overlap with the next one.
     follower: Mutex<()>,
     leader: LeaderRequests,
-    /// Counts the linearizable reads that have begun.
-    reads: watch::Sender<u64>,
-    latest: watch::Sender<Latest>,
 }
 
 pub(crate) struct Content {
@@ -51,13 +48,6 @@ pub(crate) struct Content {
     store: Option<Store>,
     /// When the content was last known to be current. `None` until the first update of each session.
     confirmed_at: Option<Instant>,
-}
-
-/// The leader's last answer to the question for its revision.
-struct Latest {
-    /// How many reads had begun before the question. Only those may use the answer.
-    reads: u64,
-    revision: Result<u64, RequestError>,
 }
 
 /// Marks the content as stale when it is dropped.
@@ -88,11 +78,6 @@ impl StoreCopy {
             journal: (role == Role::Worker).then(|| Mutex::new(journal)),
             follower: Mutex::default(),
             leader,
-            reads: watch::Sender::new(0),
-            latest: watch::Sender::new(Latest {
-                reads: 0,
-                revision: Ok(0),
-            }),
         }
     }
 
@@ -108,18 +93,8 @@ impl StoreCopy {
 
     /// Catches up with all acknowledged writes, and returns the revision.
     pub(crate) async fn sync(&self) -> Result<u64, RequestError> {
-        let mut number = 0;
-        self.reads.send_modify(|reads| {
-            *reads += 1;
-            number = *reads;
-        });
-
-        let mut answers = self.latest.subscribe();
-        let answered = answers.wait_for(|latest| latest.reads >= number);
-        let latest = match timeout(LEADER_TIMEOUT, answered).await {
-            Ok(Ok(latest)) => latest.revision.clone()?,
-            Ok(Err(_)) | Err(_) => return Err(no_leader()),
-        };
+        let answer = timeout(LEADER_TIMEOUT, self.leader.read(Request::SyncStore)).await;
+        let latest = revision_in(answer.map_err(|_| no_leader())??)?;
 
         let mut content = self.subscribe();
         let arrived = content.wait_for(|content| content.revision() >= Some(latest));
@@ -128,23 +103,6 @@ impl StoreCopy {
             Err(_) => Err(unavailable(
                 "this node is still receiving the store; try again",
             )),
-        }
-    }
-
-    /// Asks the leader for its revision, once for all reads that are waiting.
-    pub(super) async fn ask_for_readers(self: Arc<Self>) {
-        let mut begun = self.reads.subscribe();
-        let mut answered = 0;
-        while begun.wait_for(|reads| *reads > answered).await.is_ok() {
-            let session = self.leader.session().await;
-            let reads = *begun.borrow();
-
-            // Unlike a write, this request can be repeated if an election interrupts it.
-            if let Some(response) = session.ask(Request::SyncStore).await {
-                let revision = response.and_then(revision_in);
-                self.latest.send_replace(Latest { reads, revision });
-                answered = reads;
-            }
         }
     }
 

@@ -314,7 +314,7 @@ impl<'a> Subject<'a> {
                 cluster.remove_peer(unknown),
             ),
             call("workloads", Leader, cluster.workloads()),
-            call("backup", ManagerAndLeader, cluster.backup()),
+            call("backup", Manager, cluster.backup()),
             call(
                 "expiring_ticket",
                 Manager,
