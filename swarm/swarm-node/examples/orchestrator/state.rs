@@ -68,7 +68,7 @@ impl State {
     }
 
     pub(crate) fn get(&self, prefix: &str, job: &str) -> Option<&str> {
-        str::from_utf8(&self.watch.get(&format!("{prefix}{job}"))?.value).ok()
+        str::from_utf8(&self.watch.get(format!("{prefix}{job}"))?.value).ok()
     }
 
     pub(crate) fn host_of(&self, job: &str) -> Option<Id> {

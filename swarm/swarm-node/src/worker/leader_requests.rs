@@ -2,6 +2,7 @@
 
 use swarm_state::RequestError;
 use tokio::sync::{mpsc, oneshot, watch};
+use tracing::Span;
 
 use crate::{
     kind::kind_of,
@@ -22,6 +23,8 @@ pub(crate) struct LeaderSession {
 struct Queued {
     request: Request,
     reply: oneshot::Sender<Result<Response, RequestError>>,
+    /// The caller's.
+    span: Span,
 }
 
 impl LeaderRequests {
@@ -83,7 +86,11 @@ impl LeaderRequests {
                 return;
             }
 
-            let Queued { request, reply } = waiting.remove(0);
+            let Queued {
+                request,
+                reply,
+                span,
+            } = waiting.remove(0);
             if reply.is_closed() {
                 continue;
             }
@@ -92,6 +99,8 @@ impl LeaderRequests {
             let others: Vec<_> = waiting
                 .extract_if(.., |other| is_same_read(&request, &other.request))
                 .collect();
+
+            span.in_scope(|| tracing::debug!(request = kind_of(&request), "asking the leader"));
             if messages
                 .send(WorkerMessage::Request(request))
                 .await
@@ -114,10 +123,16 @@ impl LeaderRequests {
 impl LeaderSession {
     /// Returns `None` if the session ends before the response. The request may still have taken effect.
     pub(crate) async fn ask(&self, request: Request) -> Option<Result<Response, RequestError>> {
-        tracing::debug!(request = kind_of(&request), "asking the leader");
-
         let (reply, response) = oneshot::channel();
-        self.queue.send(Queued { request, reply }).await.ok()?;
+        let span = Span::current();
+        self.queue
+            .send(Queued {
+                request,
+                reply,
+                span,
+            })
+            .await
+            .ok()?;
         response.await.ok()
     }
 

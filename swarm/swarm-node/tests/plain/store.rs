@@ -1,12 +1,12 @@
 //! What a node keeps and shows of the store when its role, its cluster or its process ends.
 
-use std::{fs, net::TcpListener, time::Duration};
+use std::{fs, time::Duration};
 
 use swarm_node::{
     ClusterOptions, ErrorKind, LeaveOptions, Role,
     store::{Change, MANAGERS_PREFIX},
 };
-use tokio::time::timeout;
+use tokio::{net::TcpListener, time::timeout};
 
 use crate::cluster::{cluster, id, start, with_timeout};
 
@@ -60,7 +60,7 @@ async fn a_manager_keeps_its_content_across_restarts_in_an_outage() {
         assert!(!matches!(uncommitted, Ok(Ok(_))));
         node.shutdown().await;
 
-        let rival = TcpListener::bind((addr, 12377)).unwrap();
+        let rival = TcpListener::bind((addr, 12377)).await.unwrap();
         start(&dir, 0).await.shutdown().await;
         drop(rival);
 
