@@ -84,6 +84,7 @@ impl Worker {
         self.leader.clone()
     }
 
+    #[cfg(feature = "tasks")]
     pub(crate) fn has_session(&self) -> bool {
         self.managers.contact.has_session()
     }
