@@ -83,7 +83,7 @@ pub enum Cause {
     FormerManager,
     /// The cluster was recovered although other managers are alive, and an operator has to choose.
     RecoveryConflict,
-    /// The recovered cluster does not know this node, or cannot take in one of its workloads.
+    /// The recovered cluster does not know this node, or cannot adopt one of its workloads.
     CannotReturn,
     /// A recovery has lost a service whose tasks are still running.
     LostService,

@@ -74,7 +74,7 @@ impl Node {
     /// - `Removed` if the node was [removed](crate::State::Removed) from a cluster.
     /// - `InOtherCluster` if the node belongs to a different cluster.
     /// - `FailedPrecondition` if the node was admitted but could not start. [Remove](crate::Cluster::remove_peer) it
-    ///   before you try again. Also if a recovered cluster cannot take in one of the node's workloads.
+    ///   before you try again. Also if a recovered cluster cannot adopt one of the node's workloads.
     /// - `AlreadyExists` if the node is already a member and its addresses differ from the builder's.
     pub async fn join(&self, ticket: &Ticket) -> Result<(), Error> {
         membership::join(&self.raw, self.addresses, ticket).await

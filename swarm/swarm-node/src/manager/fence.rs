@@ -125,7 +125,7 @@ async fn meet(manager: &ManagerCore, role: CertRole, greeting: &Greeting) {
         epochs.greet_later(founder);
     }
 
-    // A node of an epoch that has come out of ours will not return by itself. Any other one may be about to.
+    // A node whose epoch descends from ours never returns automatically, but any other may be about to.
     let has_left_us = founder.is_some()
         && statement
             .testimony

@@ -307,7 +307,7 @@ impl Salvage<'_> {
         self.state.touch_policies_naming(&service.name);
     }
 
-    /// Finds or creates the workload's networks, and maps their former ids to the present ones. These differ
+    /// Finds or creates the workload's networks, and maps their old ids to the current ones. These differ
     /// if a program has declared a network again since the recovery.
     fn networks(&mut self) -> Result<BTreeMap<NetworkId, NetworkId>, RequestError> {
         let mut ids = BTreeMap::new();
