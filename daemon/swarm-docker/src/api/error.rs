@@ -37,6 +37,14 @@ impl ApiError {
     pub(crate) fn unimplemented(message: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_IMPLEMENTED, message)
     }
+
+    /// Whether the engine or the leader has failed to answer, as opposed to refusing the request.
+    pub(crate) fn is_inconclusive(&self) -> bool {
+        matches!(
+            self.status,
+            StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE
+        )
+    }
 }
 
 impl From<RequestError> for ApiError {

@@ -74,6 +74,16 @@ impl Engine {
             .is_some_and(|version| version < ApiVersion(major, minor))
     }
 
+    /// The major and minor version of the engine itself, with zeros for what is not known.
+    pub(crate) fn release(&self) -> (u32, u32) {
+        let mut numbers = self
+            .status
+            .version
+            .split('.')
+            .map_while(|part| part.parse().ok());
+        (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+    }
+
     pub(crate) fn is_podman(&self) -> bool {
         self.status.name == "Podman"
     }

@@ -16,6 +16,7 @@ use tokio::io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::Engine;
+use crate::api::app::workers::EngineCall;
 use crate::api::error::ApiError;
 use crate::api::version::ApiVersion;
 use crate::api::{extract, handlers::unsupported};
@@ -51,6 +52,12 @@ impl Engine {
         // Podman sometimes responds with HTTP/1.0, which would rule out chunked encoding towards the client.
         *response.version_mut() = axum::http::Version::HTTP_11;
         Ok(response)
+    }
+
+    /// Like [`forward`](Self::forward), for a container's worker to run when the time has come.
+    pub(crate) fn forward_later(&self, request: Request) -> EngineCall {
+        let engine = self.clone();
+        Box::pin(async move { engine.forward(request).await })
     }
 
     /// Fetches the engine's part of a response that we merge with the swarm's: networks or events.

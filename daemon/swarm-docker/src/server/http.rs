@@ -1,13 +1,12 @@
 //! Serves one connection: TLS, HTTP, and protection against cross-site requests from browsers.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::{HeaderMap, Request, StatusCode, header};
+use axum::http::{HeaderMap, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -16,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use swarm_dashboard::web::names_loopback;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_rustls::TlsAcceptor;
 use tracing::Instrument as _;
 
@@ -68,29 +67,45 @@ impl HttpServer {
             socket = accept_tls(socket, tls).await?;
         }
 
+        // hyper drops the future of a request when its client hangs up, so the handlers run beside it.
+        let (sender, mut requests) = mpsc::channel::<(Request<_>, oneshot::Sender<_>)>(1);
+        let handlers = async {
+            while let Some((request, mut reply)) = requests.recv().await {
+                let is_cancellable = ends_with_its_client(&request);
+                tokio::select! {
+                    response = self.clone().answer(request, Arc::clone(&connection)) => drop(reply.send(response)),
+                    () = reply.closed(), if is_cancellable => {}
+                }
+            }
+        };
+        let service = service_fn(move |request| {
+            // There is always room, because hyper reads the next request only after the response.
+            let (reply, response) = oneshot::channel::<Response>();
+            let _ = sender.try_send((request, reply));
+            response
+        });
+
         let mut shutdown = self.shutdown.clone();
-        let service =
-            service_fn(move |request| self.clone().answer(request, Arc::clone(&connection)));
-        let http = http1::Builder::new()
-            .max_buf_size(MAX_BUFFER_LEN)
-            .serve_connection(TokioIo::new(socket), service)
-            .with_upgrades();
+        let http = async move {
+            let http = http1::Builder::new()
+                .max_buf_size(MAX_BUFFER_LEN)
+                .serve_connection(TokioIo::new(socket), service)
+                .with_upgrades();
+            let mut http = pin!(http);
 
-        let mut http = pin!(http);
+            // On shutdown, let the request in progress finish and then close the connection.
+            tokio::select! {
+                result = &mut http => return result,
+                _ = shutdown.changed() => http.as_mut().graceful_shutdown(),
+            }
+            http.await
+        };
 
-        // On shutdown, let the request in progress finish and then close the connection.
-        tokio::select! {
-            result = &mut http => return result.map_err(io::Error::other),
-            _ = shutdown.changed() => http.as_mut().graceful_shutdown(),
-        }
-        http.await.map_err(io::Error::other)
+        let (result, ()) = tokio::join!(http, handlers);
+        result.map_err(io::Error::other)
     }
 
-    async fn answer(
-        self,
-        request: Request<Incoming>,
-        connection: Arc<Connection>,
-    ) -> Result<Response, Infallible> {
+    async fn answer(self, request: Request<Incoming>, connection: Arc<Connection>) -> Response {
         connection.end_wait(Wait::Request);
         let mut request = request.map(|body| RequestBody {
             body: Body::new(body),
@@ -119,10 +134,19 @@ impl HttpServer {
 
         // No further request follows an upgrade, so skip the wrapper that would start the idle timeout.
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(response);
+            return response;
         }
-        Ok(response.map(|body| Body::new(ResponseBody { body, connection })))
+        response.map(|body| Body::new(ResponseBody { body, connection }))
     }
+}
+
+/// Whether a request only reads or waits, or is one that users expect to cancel with Ctrl-C.
+fn ends_with_its_client<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path();
+    let is_long = ["/wait", "/build", "/images/create", "/push"]
+        .iter()
+        .any(|action| path.ends_with(action));
+    request.method().is_safe() || (request.method() == Method::POST && is_long)
 }
 
 /// Serves a request in a span of its own. The query, the headers and both bodies stay out of the log, because even an
@@ -183,3 +207,58 @@ const MAX_BUFFER_LEN: usize = 64 << 10;
 const TLS_HANDSHAKE: u8 = 22;
 const NEEDS_TLS: &str = "HTTP/1.0 400 Bad Request\r\nContent-Type: application/json\r\n\r\n\
     {\"message\":\"Client sent an HTTP request to an HTTPS server. Use --tlsverify and a client certificate\"}\n";
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::UnixStream;
+    use tokio::sync::Notify;
+
+    use super::*;
+    use crate::server::connections::Connections;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn only_a_request_that_changes_something_outlives_its_client() {
+        for (line, is_completed) in [
+            ("POST /v1.41/networks/local/connect", true),
+            ("DELETE /containers/wait", true),
+            ("POST /containers/web/wait", false),
+            ("POST /build?q=1", false),
+            ("GET /containers/json", false),
+        ] {
+            let hung_up = Arc::new(Notify::new());
+            let (progress, mut reached) = watch::channel("nothing");
+            let gate = Arc::clone(&hung_up);
+            let router = Router::new().fallback(move || async move {
+                progress.send_replace("start");
+                gate.notified().await;
+                progress.send_replace("end");
+            });
+
+            let (_running, shutdown) = watch::channel(());
+            let server = HttpServer {
+                router,
+                access: Access::FilePermissions,
+                shutdown,
+            };
+            let (mut client, socket) = UnixStream::pair().unwrap();
+            let connection = Arc::new(Connections::default()).add().unwrap();
+
+            tokio::join!(server.serve(Box::new(socket), connection), async {
+                client
+                    .write_all(format!("{line} HTTP/1.1\r\n\r\n").as_bytes())
+                    .await
+                    .unwrap();
+                reached.changed().await.unwrap();
+
+                // The server closes its end once it has noticed.
+                client.shutdown().await.unwrap();
+                tokio::io::copy(&mut client, &mut tokio::io::sink())
+                    .await
+                    .unwrap();
+                hung_up.notify_one();
+            });
+            assert_eq!(*reached.borrow() == "end", is_completed, "{line}");
+        }
+    }
+}

@@ -3,6 +3,7 @@
 mod engine_networks;
 mod forwarding;
 mod hardware;
+mod interruptions;
 mod mounted_socket;
 mod open_connections;
 mod overlay_networks;
@@ -77,4 +78,11 @@ fn expect_error(node: &Machine, script: &str, text: &str) {
     let output = node.run(script);
     let is_expected = !output.succeeded && output.stderr.contains(text);
     assert!(is_expected, "{}{}", output.stdout, output.stderr);
+}
+
+fn expect_nothing_left(node: &Machine) {
+    node.expect_output(&format!("{} ps -aq", node.engine_command()), "");
+    node.expect_output("swarm-bin attachment ls --json", "[]");
+    node.expect_output("ls -A /var/lib/swarm-bin/attached", "");
+    node.expect_output("ls /dev/shm | grep swarm || true", "");
 }

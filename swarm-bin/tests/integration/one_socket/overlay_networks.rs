@@ -1,6 +1,6 @@
 //! `docker run --network`, `docker network connect` and Compose with attachable overlay networks.
 
-use super::{SERVER, add_manager, add_node, expect_error};
+use super::{SERVER, add_manager, add_node, expect_error, expect_nothing_left};
 use crate::machine::{Machine, Site};
 
 #[test(slow, root)]
@@ -29,17 +29,6 @@ fn nothing_is_left_of_containers_that_end_without_us_in_dockerd() {
 #[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
 fn nothing_is_left_of_containers_that_end_without_us_in_podman() {
     without_us(&add_manager(&Site::new(), "podman5"));
-}
-
-#[test(slow, root)]
-fn a_container_of_dockerd_with_a_restart_policy_runs_again_after_a_reboot() {
-    reboot("docker");
-}
-
-#[test(slow, root)]
-#[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
-fn a_container_of_podman_with_a_restart_policy_runs_again_after_a_reboot() {
-    reboot("podman5");
 }
 
 /// As in the demo.
@@ -72,30 +61,6 @@ fn a_daemon_that_cannot_see_the_processes_of_the_engine_connects_new_containers(
     node.eventually(request);
 
     node.sh("docker rm -f web plain");
-    expect_nothing_left(&node);
-}
-
-fn reboot(engine: &str) {
-    let mut node = add_manager(&Site::new(), engine);
-    for (name, policy) in [
-        ("always", "unless-stopped"),
-        ("stopped", "unless-stopped"),
-        ("once", "no"),
-    ] {
-        node.sh(&format!(
-            "docker run -d --name {name} --restart {policy} --network app -e NAME={name} busybox {SERVER}"
-        ));
-    }
-    node.sh("docker stop -t 0 stopped");
-
-    node.reboot();
-    node.start_engine();
-    node.start_daemon();
-
-    node.expect_output("docker ps --format '{{.Names}}'", "always");
-    node.eventually("docker exec always wget -qO- 127.0.0.1");
-    node.sh("docker run --rm --network app busybox wget -qO- always | grep 'always answers'");
-    node.sh("docker rm -f always stopped once");
     expect_nothing_left(&node);
 }
 
@@ -299,11 +264,4 @@ fn without_us(node: &Machine) {
     node.sh("docker kill kept ended; docker container prune -f");
     expect_nothing_left(node);
     node.sh("docker network rm app; swarm-bin ipam audit");
-}
-
-fn expect_nothing_left(node: &Machine) {
-    node.expect_output(&format!("{} ps -aq", node.engine_command()), "");
-    node.expect_output("swarm-bin attachment ls --json", "[]");
-    node.expect_output("ls -A /var/lib/swarm-bin/attached", "");
-    node.expect_output("ls /dev/shm | grep swarm || true", "");
 }

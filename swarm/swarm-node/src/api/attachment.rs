@@ -160,6 +160,14 @@ impl RawNode {
         .await
     }
 
+    /// Returns all attachments of an owner, including one from [`attach_gateway`](Self::attach_gateway).
+    #[must_use]
+    pub fn attachments_of(&self, owner: &str) -> Vec<AttachmentStatus> {
+        self.active().map_or_else(Vec::new, |node| {
+            attachments::statuses_of(&node.worker.attachments(), owner)
+        })
+    }
+
     /// Undoes [`attach_gateway`](Self::attach_gateway), if it was called for this owner.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 mod notes;
 pub(crate) mod records;
 pub(crate) mod sockets;
+pub(crate) mod workers;
 
 use std::sync::Arc;
 
@@ -13,8 +14,8 @@ use swarm_node::Node;
 use swarm_state::{NodeId, Operation, Reply, ReplyValue, RequestError, State, Timestamp};
 
 pub(crate) use self::notes::DetachNotes;
-pub(crate) use self::records::Records;
 use self::sockets::ContainerSockets;
+use self::workers::Workers;
 use crate::api::error::ApiError;
 use crate::api::events::EventLog;
 use crate::clock;
@@ -26,7 +27,7 @@ pub(crate) struct AppState {
     pub(crate) event_log: Arc<EventLog>,
     pub(crate) detach_notes: Arc<DetachNotes>,
     /// The engine's containers that have overlay networks.
-    pub(crate) containers: Arc<Records>,
+    pub(crate) containers: Arc<Workers>,
     pub(crate) sockets: Arc<ContainerSockets>,
     /// Spawns tasks that end with the server.
     pub(crate) tasks: Spawner,
@@ -45,7 +46,7 @@ impl AppState {
         let health_events = Arc::clone(&event_log).follow_health(node.raw().health_changes());
         tasks.spawn("health events", health_events);
 
-        let containers = Arc::new(Records::new(node.data_dir()));
+        let containers = Arc::new(Workers::new(node.data_dir()));
         Self {
             containers,
             sockets: Arc::new(sockets),

@@ -3,13 +3,15 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use futures_util::FutureExt as _;
 use swarm_api::{ConnectRequest, ContainerDetails, EndpointSettings};
 use swarm_node::Network;
 
-use super::lifecycle::{find_namespace, make_way_for_engine, reconcile, reconcile_or_log};
-use super::{default_route, engine_networks, pause, policy};
+use super::reconcile::{already_connected, not_connected};
+use super::{attachments, engine_networks, policy, status, worker};
 use crate::api::app::AppState;
-use crate::api::app::records::{Endpoint, EngineEndpoint, Locked, Record};
+use crate::api::app::records::{Endpoint, Record, Request as Change, engine_endpoint};
+use crate::api::app::workers::Job;
 use crate::api::error::{ApiError, truncated};
 use crate::api::handlers::networks::lookup::{find_own, is_predefined};
 use crate::engine::instances;
@@ -30,6 +32,7 @@ pub(crate) async fn change_network(
 ) -> Result<Response, ApiError> {
     let (_, body) = read_request::<ConnectRequest>(request).await?;
     let found = lookup::find(app, &body.container).await?;
+    status::until_observed(app).await;
 
     match found {
         Container::OfEngine(engine, details) if !is_task(&details) => {
@@ -43,7 +46,7 @@ pub(crate) async fn change_network(
                 )
                 .await?;
             } else {
-                disconnect(app, &engine, term, &details).await?;
+                disconnect(app, term, &details).await?;
             }
             Ok(StatusCode::OK.into_response())
         }
@@ -68,109 +71,74 @@ pub(crate) async fn change_engine_network(
     // `disconnect --force` also takes the name of a container that no longer exists.
     let details = match lookup::find(app, &body.container).await {
         Ok(Container::OfEngine(_, details)) => details,
-        Err(error) if action == "connect" => return Err(error),
+        Err(error) if action == "connect" || error.status != StatusCode::NOT_FOUND => {
+            return Err(error);
+        }
         _ => return engine.forward(request).await,
     };
+    status::until_observed(app).await;
     let Some(record) = app.containers.of(&details.id) else {
         return engine.forward(request).await;
     };
-    let Some(mut locked) = app.containers.lock(&record.key).await else {
-        return engine.forward(request).await;
+
+    let key = &record.key.clone();
+    let (change, call) = if action == "connect" {
+        policy::check(&details.config, [&truncated(term)])?;
+        let network = engine_networks::name(engine, term).await?;
+        let settings = body.endpoint_config.unwrap_or_default();
+
+        // If a pause container owns the namespace, it joins in the container's place.
+        if record.has_pause() {
+            engine_networks::check_possible(engine, &network).await?;
+            (
+                Change::Join(network, engine_endpoint(&settings).into()),
+                None,
+            )
+        } else {
+            let call = connect_owner(
+                app.clone(),
+                engine.clone(),
+                record,
+                network,
+                settings,
+                details,
+            );
+            (Change::ChangeEngineNetworks, Some(call.boxed()))
+        }
+    } else if record.has_pause() {
+        (
+            Change::Leave(engine_networks::name(engine, term).await?),
+            None,
+        )
+    } else {
+        (
+            Change::ChangeEngineNetworks,
+            Some(engine.forward_later(request)),
+        )
     };
 
-    if action == "connect" {
-        policy::check(&details.config, [&truncated(term)])?;
-    }
-
-    let namespace = find_namespace(app, &locked.record, &details).await.ok();
-    default_route::yield_during(namespace.as_deref(), async {
-        if action == "disconnect" && !record.has_pause() {
-            let response = engine.forward(request).await;
-            reconcile(app, engine, &mut locked).await?;
-            return response;
-        }
-
-        // If a pause container owns the namespace, it joins or leaves in the container's place.
-        let network = engine_networks::name(engine, term).await?;
-        let settings = &body.endpoint_config.unwrap_or_default();
-        if action == "disconnect" {
-            disconnect_pause(app, engine, &mut locked, &network).await?;
-        } else if record.has_pause() {
-            let endpoint = EngineEndpoint::parse(settings);
-            connect_pause(app, engine, &mut locked, network, endpoint, &details).await?;
-        } else {
-            connect_owner(app, engine, &mut locked, &network, settings, &details).await?;
-        }
-        Ok(StatusCode::OK.into_response())
-    })
-    .await
+    app.containers.request(key, change, call).await?;
+    Ok(StatusCode::OK.into_response())
 }
 
 /// Connects a container that owns its namespace to an engine network.
 async fn connect_owner(
-    app: &AppState,
-    engine: &Engine,
-    locked: &mut Locked<'_>,
-    network: &str,
-    settings: &EndpointSettings,
-    details: &ContainerDetails,
-) -> Result<(), ApiError> {
-    // Scripts often repeat `connect` and ignore the error, and that must not interrupt anything.
-    if is_running(details) && details.network_settings.networks.contains_key(network) {
-        return Err(already_connected(details, network));
-    }
-
-    make_way_for_engine(app, &mut locked.record, details).await?;
-    let interfaces = engine_networks::overlay_interfaces(app, &locked.record);
-    let id = &details.id;
-    let joined = engine_networks::join(engine, id, network, settings.clone(), interfaces).await;
-
-    let reconciled = reconcile(app, engine, locked).await;
-    joined.and(reconciled)
-}
-
-async fn disconnect_pause(
-    app: &AppState,
-    engine: &Engine,
-    locked: &mut Locked<'_>,
-    network: &str,
-) -> Result<(), ApiError> {
-    if locked.record.engine_endpoints.remove(network).is_none() {
-        return Err(not_connected(&locked.record.container, network));
-    }
-
-    let pause = pause::of(app, &locked.record).name();
-    engine_networks::disconnect_pause(engine, &pause, network).await?;
-    locked.save().await?;
-    reconcile(app, engine, locked).await
-}
-
-async fn connect_pause(
-    app: &AppState,
-    engine: &Engine,
-    locked: &mut Locked<'_>,
+    app: AppState,
+    engine: Engine,
+    record: Record,
     network: String,
-    endpoint: EngineEndpoint,
-    details: &ContainerDetails,
-) -> Result<(), ApiError> {
-    engine_networks::check_possible(&locked.record, &network)?;
-    if is_running(details) && locked.record.engine_endpoints.contains_key(&network) {
-        return Err(already_connected(details, &network));
+    settings: EndpointSettings,
+    details: ContainerDetails,
+) -> Result<Response, ApiError> {
+    // Scripts often repeat `connect` and ignore the error, and that must not interrupt anything.
+    if is_running(&details) && details.network_settings.networks.contains_key(&network) {
+        return Err(already_connected(details.name(), &network));
     }
 
-    locked
-        .record
-        .engine_endpoints
-        .insert(network.clone(), endpoint);
-    let joined = engine_networks::join_outdated(app, engine, locked, details.name()).await;
-
-    if joined.is_err() {
-        locked.record.engine_endpoints.remove(&network);
-        locked.save().await?;
-    }
-
-    let reconciled = reconcile(app, engine, locked).await;
-    joined.and(reconciled)
+    attachments::hand_back(&app, &record, &details).await?;
+    let interfaces = engine_networks::overlay_interfaces(&app, &record);
+    engine_networks::join(&engine, &details.id, &network, settings, interfaces).await?;
+    Ok(StatusCode::OK.into_response())
 }
 
 /// Looks up an overlay network by name or ID, even on a worker. Returns `None` if the engine should handle `term`.
@@ -211,47 +179,25 @@ async fn connect(
     let network = endpoint.network.name.clone();
 
     let id = &details.id;
-    let record = match app.containers.of(id) {
+    let record = match app.containers.of(id).filter(Record::has_pause) {
         Some(record) => record,
-        None => record_without_pause(details)?,
+        None => {
+            let record = record_without_pause(details)?;
+            policy::check(&details.config, details.network_settings.networks.keys())?;
+            record
+        }
     };
-    let joined = engine_networks::joined(&record, details);
-    policy::check(&details.config, joined.map(|(name, _)| name))?;
 
     // A container that was stopped when Docker left its own swarm still refers to that swarm's
     // network, and Docker would refuse to start it.
     if !is_running(details) && details.network_settings.networks.contains_key(&network) {
-        let request = ConnectRequest::force_disconnect(id);
-        engine
-            .change_network(&network, "disconnect", &request)
-            .await?;
+        engine_networks::leave(engine, id, &network).await?;
     }
 
     app.containers.check_loaded(&record.key)?;
-    let mut locked = app.containers.lock_or_add(record).await;
-    let before = locked.record.endpoints.clone();
-
-    // As in Docker, reconnecting a stopped container replaces its settings.
-    match locked
-        .record
-        .endpoints
-        .iter_mut()
-        .find(|endpoint| endpoint.network.name == network)
-    {
-        Some(_) if is_running(details) => return Err(already_connected(details, &network)),
-        Some(present) => *present = endpoint,
-        None => locked.record.endpoints.push(endpoint),
-    }
-    locked.save().await?;
-
-    // Roll back on failure, or the watcher would keep retrying a connection that we reported as failed.
-    let connected = reconcile(app, engine, &mut locked).await;
-    if connected.is_err() {
-        locked.record.endpoints = before;
-        locked.save().await?;
-        reconcile_or_log(app, engine, &mut locked).await;
-    }
-    connected
+    let (job, answer) = Job::new(Some(Change::Connect(endpoint.into())), None);
+    worker::start(app, record, job);
+    answer.await.map(drop)
 }
 
 /// Creates the record for a container that was created without overlay networks, if its network mode allows them.
@@ -275,41 +221,15 @@ fn record_without_pause(details: &ContainerDetails) -> Result<Record, ApiError> 
 
 async fn disconnect(
     app: &AppState,
-    engine: &Engine,
     term: &str,
     details: &ContainerDetails,
 ) -> Result<(), ApiError> {
-    let id = &details.id;
-    if let Some(record) = app.containers.of(id)
-        && let Some(mut locked) = app.containers.lock(&record.key).await
-    {
-        let endpoints = &mut locked.record.endpoints;
-        let by_name = endpoints
-            .iter()
-            .position(|endpoint| endpoint.network.name == term);
-        let by_id = endpoints
-            .iter()
-            .position(|endpoint| endpoint.network.id.as_str().starts_with(term));
-        if let Some(position) = by_name.or(by_id) {
-            endpoints.remove(position);
-            locked.save().await?;
-            return reconcile(app, engine, &mut locked).await;
-        }
-    }
+    let record = app.containers.of(&details.id);
+    let record = record.ok_or_else(|| not_connected(&details.id, term))?;
 
-    Err(not_connected(id, term))
-}
-
-fn already_connected(details: &ContainerDetails, network: &str) -> ApiError {
-    let name = details.name();
-    ApiError::forbidden(format!(
-        "endpoint with name {name} already exists in network {network}"
-    ))
-}
-
-fn not_connected(id: &str, network: &str) -> ApiError {
-    let network = truncated(network);
-    ApiError::bad_request(format!(
-        "container {id} is not connected to network {network}"
-    ))
+    let change = Change::Disconnect(term.to_owned());
+    app.containers
+        .request(&record.key, change, None)
+        .await
+        .map(drop)
 }

@@ -14,18 +14,18 @@ use axum::response::{IntoResponse as _, Response};
 use swarm_api::{
     ConnectRequest, ContainerConfig, Created, EndpointSettings, HostConfig, NetworkingConfig,
 };
-use swarm_node::runtime::{EtcDir, HeldNamespace, NameDefaults};
+use swarm_node::runtime::EtcDir;
 use swarm_state::spec::LabelPlace;
 
 use super::connect::overlay_network;
-use super::{engine_networks, files, lifecycle, pause, policy, ports};
+use super::{engine_networks, pause, policy, ports, worker};
 use crate::api::app::AppState;
 use crate::api::app::records::{
-    Endpoint, EngineEndpoint, Locked, Record, chosen_mac, parse_optional, unsupported,
+    self, Endpoint, Record, chosen_mac, engine_endpoint, parse_optional, unsupported,
 };
+use crate::api::app::workers::Job;
 use crate::api::error::ApiError;
 use crate::api::handlers::unsupported as without_engine;
-use crate::engine::kind::Labelled as _;
 use crate::engine::{Engine, json_request, labels, read_json, read_request};
 
 /// `docker create`, `docker run`.
@@ -78,16 +78,13 @@ async fn requested_networks(
         return Ok(None);
     }
 
-    let mut record = Record {
-        has_engine_namespace: HeldNamespace::can_use_engine_network(engine.socket()).await,
-        ..Record::default()
-    };
+    let mut record = Record::default();
     for (term, settings) in of_engine {
         let name = engine_networks::name(engine, term).await?;
-        engine_networks::check_possible(&record, &name)?;
+        engine_networks::check_possible(engine, &name).await?;
         record
             .engine_endpoints
-            .insert(name, EngineEndpoint::parse(settings));
+            .insert(name, engine_endpoint(settings));
     }
 
     // Validate the policy labels now, so that a mistake fails the create rather than the start.
@@ -106,7 +103,7 @@ async fn requested_networks(
     let has_engine_links = record
         .engine_endpoints
         .values()
-        .any(|endpoint| !endpoint.request.links.is_empty());
+        .any(|endpoint| !endpoint.links.is_empty());
     for (network, mut settings) in overlays {
         if !body.host_config.links.is_empty() && !has_engine_links {
             return Err(unsupported("--link", &network));
@@ -141,7 +138,7 @@ fn request_mac(record: &mut Record, mac: &str) -> Result<(), ApiError> {
 
     if let Some(mode) = &record.engine_mode {
         if let Some(endpoint) = record.engine_endpoints.get_mut(mode) {
-            mac.clone_into(&mut endpoint.request.mac_address);
+            mac.clone_into(&mut endpoint.mac_address);
         }
     } else if let Some(first) = record
         .endpoints
@@ -213,46 +210,9 @@ async fn create_attached(
     record.key = format!("{:012x}", rand::random::<u64>() >> 16);
     record.settings = Some(take_settings(&mut body)?);
 
-    // Run in a separate task, so that we still record the container's ID if the client disconnects.
-    let tasks = &app.tasks;
-    let app = app.clone();
-    let engine = engine.clone();
-    let task = tasks.spawn("container creation", async move {
-        let mut locked = app.containers.lock_or_add(record).await;
-        let created = create_with_pause(&app, &engine, &mut locked, parts, body).await;
-        if created.is_err() {
-            lifecycle::reconcile_or_log(&app, &engine, &mut locked).await;
-        }
-        created
-    });
-    task.await
-        .ok_or_else(|| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "the daemon is stopping"))?
-}
-
-async fn create_with_pause(
-    app: &AppState,
-    engine: &Engine,
-    locked: &mut Locked<'_>,
-    parts: Parts,
-    mut body: ContainerConfig,
-) -> Result<Created, ApiError> {
-    // Save the record before anything else exists, so that `reconcile` can clean up after a failure or a
-    // crash.
-    locked.save().await?;
-    let dir = locked.dir();
-    files::write_own(&dir, &locked.record, &[], &[], &NameDefaults::default()).await?;
-
-    // Docker gives a container its pause container's hostname, which should default to the container's own
-    // short ID. With Docker we therefore refer to the pause container by name and create it later, once the
-    // ID is known.
-    let pause = pause::of(app, &locked.record).name();
-    if engine.is_podman() {
-        pause::create(app, engine, &locked.record).await?;
-    }
-
     // The engine would give the container the `/etc` files of its pause container. Mount our own instead,
     // unless the user mounts something there.
-    let etc = EtcDir::new(&dir).path();
+    let etc = EtcDir::new(&app.containers.dir_of(&record)).path();
     for name in EtcDir::FILES {
         let target = format!("/etc/{name}");
         if !has_mount(&body, &target) {
@@ -261,65 +221,30 @@ async fn create_with_pause(
         }
     }
 
+    // Docker keeps the name of a container that does not exist yet, so the pause container can be replaced later.
+    let pause = pause::of(app, &record).name();
     body.host_config.network_mode = format!("container:{pause}");
     body.networking_config = NetworkingConfig::default();
 
     if engine.is_podman() && matches!(body.host_config.uts_mode.as_str(), "" | "private") {
-        body.hostname = locked.record.settings().hostname;
+        body.hostname = record.settings().hostname;
     }
 
-    let created: Created = read_json(engine.forward(json_request(parts, &body)).await?).await?;
-    created.id.clone_into(&mut locked.record.container);
-    if let Err(error) = complete(app, engine, locked).await {
-        engine.discard_container(&locked.record.container).await;
-        return Err(error);
-    }
-    Ok(created)
-}
-
-/// Performs the steps that need the container's ID.
-async fn complete(
-    app: &AppState,
-    engine: &Engine,
-    locked: &mut Locked<'_>,
-) -> Result<(), ApiError> {
-    let record = &mut locked.record;
-
-    // As in Docker, the hostname defaults to the container's short ID.
-    if let Some(settings) = record
-        .settings
-        .as_mut()
-        .filter(|settings| settings.hostname.is_empty())
-    {
-        settings.hostname = format!("{:.12}", record.container);
-    }
-    locked.save().await?;
-
-    files::name_after(&locked.dir(), &locked.record.container).await?;
-    if !engine.is_podman() {
-        pause::create(app, engine, &locked.record).await?;
+    let key = record.key.clone();
+    let call = engine.forward_later(json_request(parts, &body));
+    let (job, answer) = Job::new(Some(records::Request::Create), Some(call));
+    worker::start(app, record, job);
+    if let Some(response) = answer.await? {
+        return read_json(response).await;
     }
 
-    // The engine checks the settings of its networks only when they are connected.
-    join_engine_networks(app, engine, locked).await
-}
-
-async fn join_engine_networks(
-    app: &AppState,
-    engine: &Engine,
-    locked: &mut Locked<'_>,
-) -> Result<(), ApiError> {
-    if locked.record.engine_endpoints.is_empty() {
-        return Ok(());
-    }
-
-    let details = engine
-        .inspect(&locked.record.container)
-        .await?
-        .unwrap_or_default();
-    engine_networks::join_outdated(app, engine, locked, details.name()).await?;
-    engine_networks::refresh(app, engine, &mut locked.record).await?;
-    locked.save().await
+    // The engine's answer was lost, but the worker has found the container.
+    let record = app.containers.with_key(&key);
+    let record = record.ok_or_else(|| ApiError::not_found("the new container has been removed"))?;
+    Ok(Created {
+        id: record.container,
+        ..Created::default()
+    })
 }
 
 /// Removes the settings that conflict with the network mode `container:` from the request, and validates them.

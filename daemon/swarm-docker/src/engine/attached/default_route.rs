@@ -19,26 +19,17 @@ use overlay_linux::link::{Change, IpVersion, LinkError, Netlink, Op, Route, Rule
 use overlay_linux::netns::NetNs;
 use swarm_io::blocking;
 
-/// Runs `change`, during which the engine may set the default route of a network namespace. If it leaves
-/// none, ours comes back.
-pub(super) async fn yield_during<T>(
-    namespace: Option<&Path>,
-    change: impl Future<Output = T>,
-) -> T {
-    let Some(namespace) = namespace else {
-        return change.await;
-    };
-
-    let versions = edit(namespace, step_aside).await.unwrap_or_default();
-    let result = change.await;
-    edit(namespace, move |netlink| step_back(netlink, &versions)).await;
-    result
+/// Lets the engine set or remove the default route of a network namespace.
+pub(super) async fn step_aside(namespace: &Path) {
+    edit(namespace, copy_defaults).await;
 }
 
-async fn edit<T: Send + 'static>(
-    namespace: &Path,
-    work: impl FnOnce(&Netlink) -> Result<T, LinkError> + Send + 'static,
-) -> Option<T> {
+/// Ends [`step_aside`], whichever daemon has called it. If the engine has left no default route, ours comes back.
+pub(super) async fn step_back(namespace: &Path) {
+    edit(namespace, restore_defaults).await;
+}
+
+async fn edit(namespace: &Path, work: fn(&Netlink) -> Result<(), LinkError>) {
     let namespace = namespace.to_owned();
     let edited = blocking(move || {
         let netlink = Netlink::open_in(&NetNs::open(namespace)?)?;
@@ -49,13 +40,10 @@ async fn edit<T: Send + 'static>(
     if let Err(error) = &edited {
         tracing::warn!(%error, "cannot preserve the default route of a container");
     }
-    edited.ok()
 }
 
-/// Returns the IP versions that had a default route.
-fn step_aside(netlink: &Netlink) -> Result<Vec<IpVersion>, LinkError> {
+fn copy_defaults(netlink: &Netlink) -> Result<(), LinkError> {
     let interfaces = netlink.interfaces()?;
-    let mut versions = Vec::new();
 
     for route in netlink.routes()?.into_iter().filter(is_default) {
         let Some(interface) = interfaces
@@ -65,7 +53,6 @@ fn step_aside(netlink: &Netlink) -> Result<Vec<IpVersion>, LinkError> {
             continue;
         };
         let version = version_of(&route);
-        versions.push(version);
 
         let table = FIRST_TABLE | (interface.index & INDEX_MASK);
         netlink.set_unowned_route(&route.clone().in_table(table))?;
@@ -78,15 +65,15 @@ fn step_aside(netlink: &Netlink) -> Result<Vec<IpVersion>, LinkError> {
             add_rule(netlink, &rule)?;
         }
 
+        add_rule(netlink, &Rule::new(version, AFTER_MAIN, table))?;
         if is_ours(&route) {
-            add_rule(netlink, &Rule::new(version, AFTER_MAIN, table))?;
             apply(netlink, Change::DeleteRoute { route })?;
         }
     }
-    Ok(versions)
+    Ok(())
 }
 
-fn step_back(netlink: &Netlink, versions: &[IpVersion]) -> Result<(), LinkError> {
+fn restore_defaults(netlink: &Netlink) -> Result<(), LinkError> {
     let mut defaults = netlink.routes_of_all_tables()?;
     defaults.retain(is_default);
     let rules = netlink.rules_of_others()?;
@@ -95,11 +82,10 @@ fn step_back(netlink: &Netlink, versions: &[IpVersion]) -> Result<(), LinkError>
         .iter()
         .filter(|route| is_copy(route.table) && is_ours(route))
     {
-        // The rule may also be left over from a daemon that stopped halfway. Without either sign, the container
-        // has deleted its default route on purpose.
-        let version = version_of(copy);
-        let had_default = versions.contains(&version)
-            || rules.contains(&Rule::new(version, AFTER_MAIN, copy.table));
+        // Without such a rule, the container has deleted its default route on purpose.
+        let had_default = rules.iter().any(|rule| {
+            is_copy(rule.table) && *rule == Rule::new(version_of(copy), AFTER_MAIN, rule.table)
+        });
         let has_default = defaults
             .iter()
             .any(|route| route.table == Route::MAIN && route.dest == copy.dest);

@@ -4,19 +4,21 @@
 //! The engine adds interfaces only to the container that owns a namespace. So if there is a pause
 //! container, it joins these networks in the container's place, with the container's names as aliases.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use axum::http::StatusCode;
-use swarm_api::{ConnectRequest, ContainerDetails, EndpointSettings, sha256_hex};
-use swarm_node::runtime::remove_default_route;
+use swarm_api::{ConnectRequest, EndpointSettings, sha256_hex};
+use swarm_node::runtime::{HeldNamespace, remove_default_route};
 use swarm_state::api_objects;
 
-use super::pause;
+use super::observe::Snapshot;
 use crate::api::app::AppState;
-use crate::api::app::records::{EngineEndpoint, Locked, Record};
+use crate::api::app::records::Record;
 use crate::api::error::ApiError;
 use crate::engine::Engine;
+use crate::engine::kind::Labelled as _;
 
 /// Resolves `term` to the name under which the engine lists the network when a container is inspected.
 pub(super) async fn name(engine: &Engine, term: &str) -> Result<String, ApiError> {
@@ -39,60 +41,67 @@ pub(super) fn exclusive_mode(mode: &str) -> ApiError {
     ))
 }
 
-/// Fails if we created the pause container's namespace, because the engine won't add interfaces to it.
-pub(super) fn check_possible(record: &Record, network: &str) -> Result<(), ApiError> {
-    if record.has_engine_namespace {
+/// Fails if we have to create the pause container's namespace, because the engine won't add interfaces to it.
+pub(super) async fn check_possible(engine: &Engine, network: &str) -> Result<(), ApiError> {
+    if HeldNamespace::can_use_engine_network(engine.socket()).await {
         return Ok(());
     }
     let text = format!(
         "this container cannot be in overlay networks and in the network {network} of the container \
-         engine, because the daemon that created it could not see the \
+         engine, because this daemon cannot see the \
          engine's processes, as in the demo. Use only overlay networks for it"
     );
     Err(ApiError::new(StatusCode::CONFLICT, text))
 }
 
-/// The recorded networks that the pause container is not in, or only under a previous name.
-pub(super) fn outdated(record: &Record, container_name: &str) -> Vec<String> {
-    let outdated = record
-        .engine_endpoints
+/// The networks that the pause container is in, and whether it has the container's current name there.
+pub(super) fn of_pause(record: &Record, seen: &Snapshot) -> BTreeMap<String, bool> {
+    let name = seen.details.name().to_owned();
+    seen.networks
         .iter()
-        .filter(|(_, endpoint)| endpoint.joined_as != container_name);
-    outdated.map(|(network, _)| network.clone()).collect()
+        .filter(|_| record.has_pause())
+        .map(|(network, endpoint)| {
+            (
+                network.clone(),
+                !has_dns(network) || endpoint.aliases.contains(&name),
+            )
+        })
+        .collect()
 }
 
-/// Connects the pause container to the [`outdated`] networks.
-pub(super) async fn join_outdated(
+/// Whether the pause container is still in a network that it should have left.
+pub(super) fn is_leaving(record: &Record, seen: &Snapshot) -> bool {
+    of_pause(record, seen)
+        .keys()
+        .any(|network| network != "none" && !record.engine_endpoints.contains_key(network))
+}
+
+pub(super) async fn join_pause(
     app: &AppState,
-    engine: &Engine,
-    locked: &mut Locked<'_>,
-    container_name: &str,
+    record: &Record,
+    seen: &Snapshot,
+    network: &str,
 ) -> Result<(), ApiError> {
-    let pause = pause::of(app, &locked.record).name();
-    let short_id = format!("{:.12}", locked.record.container);
-    let interfaces = overlay_interfaces(app, &locked.record);
-
-    for network in outdated(&locked.record, container_name) {
-        let Some(endpoint) = locked.record.engine_endpoints.get_mut(&network) else {
-            continue;
-        };
-
-        let mut settings = endpoint.request.clone();
-        if has_dns(&network) {
-            settings.aliases.retain(|alias| alias != container_name);
-            settings
-                .aliases
-                .extend([container_name.to_owned(), short_id.clone()]);
-        }
-
-        // Aliases cannot be changed, so a renamed container has to leave and join again.
-        disconnect_pause(engine, &pause, &network).await?;
-        join(engine, &pause, &network, settings, interfaces).await?;
-
-        container_name.clone_into(&mut endpoint.joined_as);
-        locked.save().await?;
+    let requested = record.engine_endpoints.get(network);
+    let mut settings = requested
+        .expect("only recorded networks are joined")
+        .clone();
+    if has_dns(network) {
+        let name = seen.details.name();
+        settings.aliases.retain(|alias| alias != name);
+        settings.aliases.push(name.to_owned());
+        settings.aliases.push(format!("{:.12}", record.container));
     }
-    Ok(())
+
+    let interfaces = overlay_interfaces(app, record);
+    join(
+        &seen.engine,
+        seen.pause_details.name(),
+        network,
+        settings,
+        interfaces,
+    )
+    .await
 }
 
 /// How many `ethN` names we have taken in the container's namespace.
@@ -177,53 +186,19 @@ api_objects! {
     }
 }
 
-/// Disconnects the pause container from `network` if it is connected, and from `none`, which Docker won't
-/// combine with other networks.
-pub(super) async fn disconnect_pause(
-    engine: &Engine,
-    pause: &str,
-    network: &str,
-) -> Result<(), ApiError> {
-    let details = engine.inspect(pause).await?.unwrap_or_default();
-    for joined in details.network_settings.networks.keys() {
-        if joined == network || joined == "none" {
-            let request = ConnectRequest::force_disconnect(pause);
-            engine
-                .change_network(joined, "disconnect", &request)
-                .await?;
-        }
-    }
-    Ok(())
-}
-
-/// Copies the pause container's addresses into the record, so that they can be shown as the container's own.
-pub(super) async fn refresh(
-    app: &AppState,
-    engine: &Engine,
-    record: &mut Record,
-) -> Result<(), ApiError> {
-    if record.engine_endpoints.is_empty() {
-        return Ok(());
-    }
-
-    let pause = engine
-        .inspect(&pause::of(app, record).name())
-        .await?
-        .unwrap_or_default();
-    for (network, endpoint) in &mut record.engine_endpoints {
-        let state = pause.network_settings.networks.get(network);
-        endpoint.state = state.cloned().unwrap_or_default();
-    }
-    Ok(())
+pub(super) async fn leave(engine: &Engine, container: &str, network: &str) -> Result<(), ApiError> {
+    let request = ConnectRequest::force_disconnect(container);
+    engine.change_network(network, "disconnect", &request).await
 }
 
 /// Docker's `EndpointSettings`, without the names of the pause container and of its interface.
 pub(super) fn settings(
-    endpoint: &EngineEndpoint,
+    request: &EndpointSettings,
+    state: Option<&EndpointSettings>,
     record: &Record,
     container_name: &str,
 ) -> EndpointSettings {
-    let aliases = endpoint.request.aliases.clone();
+    let aliases = request.aliases.clone();
     let mut dns_names = vec![container_name.to_owned()];
     dns_names.extend(
         aliases
@@ -235,22 +210,22 @@ pub(super) fn settings(
 
     EndpointSettings {
         aliases,
-        driver_opts: endpoint.request.driver_opts.clone(),
+        driver_opts: request.driver_opts.clone(),
         dns_names,
-        ..endpoint.state.clone()
+        ..state.cloned().unwrap_or_default()
     }
 }
 
 /// The engine's DNS servers for the networks of a running container, as seen from its namespace.
-pub(super) fn dns_servers(
-    engine: &Engine,
-    record: &Record,
-    details: &ContainerDetails,
-) -> Vec<IpAddr> {
-    let mut networks = joined(record, details).filter(|(network, _)| has_dns(network));
+pub(super) fn dns_servers(seen: &Snapshot) -> Vec<IpAddr> {
+    // The engine also lists the networks of a pause container that has died, but without addresses.
+    let mut networks = seen.networks.iter().filter(|(network, endpoint)| {
+        has_dns(network)
+            && !(endpoint.ip_address.is_empty() && endpoint.global_ipv6_address.is_empty())
+    });
 
     // Podman's server listens at the gateway of each network.
-    if engine.is_podman() {
+    if seen.engine.is_podman() {
         let gateways = networks.filter_map(|(_, endpoint)| endpoint.gateway.parse().ok());
         return gateways.collect();
     }
@@ -294,15 +269,10 @@ pub(super) async fn has_external_bridge(
 
 /// Removes the default route that older Docker versions add for an internal network. It goes nowhere, and
 /// would prevent the container from using our gateway.
-pub(super) async fn remove_dead_ends(
-    engine: &Engine,
-    record: &Record,
-    details: &ContainerDetails,
-    namespace: &Path,
-) -> Result<(), ApiError> {
+pub(super) async fn remove_dead_ends(seen: &Snapshot, namespace: &Path) -> Result<(), ApiError> {
+    let engine = &seen.engine;
     let mut gateways: Vec<IpAddr> = Vec::new();
-    let networks: Vec<_> = joined(record, details).collect();
-    for (name, settings) in networks {
+    for (name, settings) in &seen.networks {
         if engine.is_podman() || !has_dns(name) {
             continue;
         }
@@ -315,24 +285,11 @@ pub(super) async fn remove_dead_ends(
 
     for gateway in gateways {
         if let Err(error) = remove_default_route(namespace, gateway).await {
-            let container = &record.container;
+            let container = &seen.details.id;
             tracing::warn!(container, %error, "cannot remove a default route into an internal network");
         }
     }
     Ok(())
-}
-
-/// The engine's networks that the container's namespace is in, with their `EndpointSettings`.
-pub(super) fn joined<'a>(
-    record: &'a Record,
-    details: &'a ContainerDetails,
-) -> impl Iterator<Item = (&'a String, &'a EndpointSettings)> {
-    let of_pause = record
-        .engine_endpoints
-        .iter()
-        .map(|(network, endpoint)| (network, &endpoint.state));
-    let own = (!record.has_pause()).then_some(&details.network_settings.networks);
-    of_pause.chain(own.into_iter().flatten())
 }
 
 /// Only user-defined networks resolve the names of their containers.

@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};
+use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -13,6 +14,7 @@ use swarm_io::files;
 use swarm_node::AttachmentStatus;
 use swarm_node::runtime::{EtcDir, NameDefaults};
 
+use super::observe::Snapshot;
 use crate::api::app::records::{Record, cannot_write};
 use crate::api::error::ApiError;
 
@@ -20,6 +22,7 @@ use crate::api::error::ApiError;
 pub(super) async fn write_own(
     dir: &Path,
     record: &Record,
+    seen: &Snapshot,
     attachments: &[AttachmentStatus],
     engine_dns: &[IpAddr],
     defaults: &NameDefaults,
@@ -34,31 +37,54 @@ pub(super) async fn write_own(
     }
 
     let hostname = format!("{}\n", record.settings().hostname);
-    let contents = [resolv_conf, hosts(record, attachments, defaults), hostname];
-    let written = files::with(dir, |dir| {
-        let dir = EtcDir::new(dir).path();
-        fs::create_dir_all(&dir)?;
+    let contents = [
+        resolv_conf,
+        hosts(record, seen, attachments, defaults),
+        hostname,
+    ];
 
+    create_missing(dir, record).await?;
+    let written = files::with(dir, |dir| {
         for (name, content) in EtcDir::FILES.into_iter().zip(contents) {
-            let path = dir.join(name);
-            fs::write(&path, content)?;
-            fs::set_permissions(path, Permissions::from_mode(0o644))?;
+            overwrite(&EtcDir::new(dir).path().join(name), &content)?;
         }
         Ok(())
     });
     written.await.map_err(cannot_write)
 }
 
-/// Puts the container's ID into the files' path, because applications look for their own ID in their mount sources.
-pub(super) async fn name_after(dir: &Path, container: &str) -> Result<(), ApiError> {
-    let container = container.to_owned();
-    let moved = files::with(dir, move |dir| EtcDir::new(dir).name_after(&container));
-    moved.await.map_err(cannot_write)
+/// Creates the files that the engine mounts, unless they exist.
+pub(super) async fn create_missing(dir: &Path, record: &Record) -> Result<(), ApiError> {
+    let container = record.container.clone();
+    let created = files::with(dir, move |dir| {
+        let etc = EtcDir::new(dir);
+
+        // Applications look for their own ID in their mount sources, so the path becomes a link once it is known.
+        if !etc.path().is_symlink() || !etc.path().exists() {
+            files::sync::remove(&dir.join("containers"))?;
+            files::sync::remove(&etc.path())?;
+            fs::create_dir_all(etc.path())?;
+            if !container.is_empty() {
+                etc.name_after(&container)?;
+            }
+        }
+
+        for path in EtcDir::FILES.map(|name| etc.path().join(name)) {
+            // Docker creates a directory where the source of a mount is missing.
+            if !path.is_file() {
+                files::sync::remove(&path)?;
+                fs::write(&path, "")?;
+                fs::set_permissions(path, Permissions::from_mode(0o644))?;
+            }
+        }
+        Ok(())
+    });
+    created.await.map_err(cannot_write)
 }
 
 /// Puts our DNS servers into the `resolv.conf` that the engine has made for a container.
 pub(super) async fn replace_dns_servers(
-    record: &mut Record,
+    dir: &Path,
     details: &ContainerDetails,
     attachments: &[AttachmentStatus],
 ) -> Result<(), ApiError> {
@@ -79,42 +105,53 @@ pub(super) async fn replace_dns_servers(
         }
     }
 
-    // Remember the engine's original, but not our own earlier rewrite of it.
-    if !present.starts_with(MARKER) {
-        record.replaced_resolv_conf = Some(present);
-    }
-    let written = files::with(path, |path| fs::write(path, content)).await;
-    written.map_err(cannot_write)
+    let copy = dir.join(ORIGINAL);
+    let written = files::with(path, move |path| {
+        // Keep the engine's original, but not our own earlier rewrite of it.
+        if !present.starts_with(MARKER) {
+            files::sync::save(&copy, &present)?;
+        }
+        overwrite(path, &content)
+    });
+    written.await.map_err(cannot_write)
 }
 
 /// The servers that the engine has written into the `resolv.conf` of a container.
-pub(super) async fn engine_dns_servers(record: &Record, details: &ContainerDetails) -> Vec<IpAddr> {
+pub(super) async fn engine_dns_servers(dir: &Path, details: &ContainerDetails) -> Vec<IpAddr> {
     let path = Path::new(&details.resolv_conf_path);
-    let present = files::with(path, |path| fs::read_to_string(path)).await;
-
-    // If we have rewritten the file, the engine's version is in the record.
-    let original = match present {
+    let original = match files::with(path, |path| fs::read_to_string(path)).await {
         Ok(content) if !content.starts_with(MARKER) => Some(content),
-        Ok(_) | Err(_) => record.replaced_resolv_conf.clone(),
+        Ok(_) | Err(_) => files::load(&dir.join(ORIGINAL)).await.unwrap_or_default(),
     };
 
     ResolvConf::parse(&original.unwrap_or_default()).servers
 }
 
 /// The reverse of [`replace_dns_servers`].
-pub(super) async fn restore_dns_servers(record: &mut Record, details: &ContainerDetails) {
-    let path = Path::new(&details.resolv_conf_path);
-    let Some(original) = record.replaced_resolv_conf.take() else {
-        return;
+pub(super) async fn restore_dns_servers(
+    dir: &Path,
+    details: &ContainerDetails,
+) -> Result<(), ApiError> {
+    let original = files::load::<String>(&dir.join(ORIGINAL)).await;
+    let Some(original) = original.map_err(|error| cannot_write(io::Error::other(error)))? else {
+        return Ok(());
     };
 
-    files::with(path, |path| {
+    let restored = files::with(Path::new(&details.resolv_conf_path), move |path| {
         // The engine may have written a new file in the meantime, which must not be replaced by the old one.
         if fs::read_to_string(path).is_ok_and(|present| present.starts_with(MARKER)) {
-            let _ = fs::write(path, original);
+            overwrite(path, &original)?;
         }
-    })
-    .await;
+        Ok(())
+    });
+    restored.await.map_err(cannot_write)
+}
+
+/// Truncates last, so that neither a resolver nor the next daemon ever finds the file empty.
+fn overwrite(path: &Path, content: &str) -> io::Result<()> {
+    let mut file = fs::File::options().write(true).open(path)?;
+    io::Write::write_all(&mut file, content.as_bytes())?;
+    file.set_len(content.len() as u64)
 }
 
 fn resolv_conf(
@@ -155,7 +192,12 @@ fn nameservers(attachments: &[AttachmentStatus]) -> String {
         .collect()
 }
 
-fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefaults) -> String {
+fn hosts(
+    record: &Record,
+    seen: &Snapshot,
+    attachments: &[AttachmentStatus],
+    defaults: &NameDefaults,
+) -> String {
     let settings = record.settings();
     let mut content = String::from(
         "127.0.0.1\tlocalhost\n\
@@ -201,11 +243,8 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
     {
         let _ = writeln!(content, "{}\t{hostname}", address.addr());
     }
-    for endpoint in record.engine_endpoints.values() {
-        for addr in [
-            &endpoint.state.ip_address,
-            &endpoint.state.global_ipv6_address,
-        ] {
+    for endpoint in seen.networks.values() {
+        for addr in [&endpoint.ip_address, &endpoint.global_ipv6_address] {
             if !addr.is_empty() {
                 let _ = writeln!(content, "{addr}\t{hostname}");
             }
@@ -216,3 +255,5 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
 
 /// The first line of a `resolv.conf` that we have rewritten, so that we never mistake it for the engine's original.
 const MARKER: &str = "# The DNS servers of the overlay networks";
+/// Holds the engine's version of a `resolv.conf` that we have rewritten.
+const ORIGINAL: &str = "resolv-conf.json";

@@ -1,16 +1,13 @@
 //! Wraps the requests that start, stop or remove a container in overlay networks.
 
-use axum::extract::Request;
-use axum::response::Response;
+use axum::extract::Request as HttpRequest;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse as _, Response};
 use swarm_api::ContainerDetails;
 
-use super::catch_up;
-use super::lifecycle::{
-    detach_all, prepare_own_namespace, prepare_start, reconcile, reconcile_or_log, start_pause,
-};
 use super::resolver_gate::ResolverGate;
 use crate::api::app::AppState;
-use crate::api::app::records::{Locked, Record};
+use crate::api::app::records::{Record, Request};
 use crate::api::error::ApiError;
 use crate::engine::Engine;
 use crate::engine::kind::is_running;
@@ -22,93 +19,40 @@ pub(crate) async fn forward(
     record: &Record,
     details: &ContainerDetails,
     action: &str,
-    request: Request,
+    http: HttpRequest,
 ) -> Result<Response, ApiError> {
-    // Podman joins the namespace as soon as a client attaches, which `docker run` does first.
-    if action == "attach" && engine.is_podman() && record.has_pause() {
-        catch_up(app).await;
-        if let Some(mut locked) = app.containers.lock(&record.key).await {
-            start_pause(app, engine, &mut locked, details).await?;
-            return engine.forward(request).await;
+    let request = match action {
+        _ if http.method() == Method::GET => return engine.forward(http).await,
+        "start" => Request::Start,
+        "restart" => Request::Restart,
+        "attach" if engine.is_podman() && record.has_pause() && !is_running(details) => {
+            Request::Console
         }
-    }
 
-    // An empty action is a request for the container itself, which is how it is removed.
-    let is_start = matches!(action, "start" | "restart");
-    let is_change = matches!(action, "" | "stop" | "kill" | "rename");
-    if !is_start && !is_change {
-        return engine.forward(request).await;
-    }
-
-    // Clean up before a start, because a container that has just exited may still hold the address or port.
-    let mut locked = None;
-    if is_start {
-        catch_up(app).await;
-        locked = app.containers.lock(&record.key).await;
-    }
-
-    if let Some(locked) = &mut locked
-        && locked.record.has_pause()
-        && let Err(error) = prepare_start(app, engine, locked, details).await
-    {
-        // Auto-remove after a failed start, as Docker does. `docker run --rm` waits for the removal.
-        if details.host_config.auto_remove && !is_running(details) {
-            engine.discard_container(&record.container).await;
+        // These bypass the worker, so that a slow `stop` does not block a `kill`. An empty action is a request
+        // for the container itself, which is how it is removed.
+        "stop" | "kill" | "rename" | "" => {
+            // A stop must not overtake a start that is under way, whether it is a client's or the policy's.
+            if action == "stop" {
+                app.containers
+                    .request(&record.key, Request::Stop, None)
+                    .await?;
+            }
+            let response = engine.forward(http).await;
+            app.containers.look(&record.key).await;
+            return response;
         }
-        if !is_running(details) {
-            let _ = detach_all(app, &locked.record).await; // reconciling tries again
-        }
-        reconcile_or_log(app, engine, locked).await;
-        return Err(error);
-    }
+        _ => return engine.forward(http).await,
+    };
 
-    if let Some(locked) = &mut locked
-        && !locked.record.has_pause()
-    {
-        return start_without_pause(app, engine, locked, details, request).await;
-    }
+    // Without a pause container, Docker creates the namespace and starts the process in one call, so we can only
+    // attach it afterwards. Hold back the container's first DNS lookup until then.
+    let gate = ResolverGate::close(engine, record, details).await;
+    let gate = gate.map(|gate| gate.except_present_run(details));
 
-    let response = engine.forward(request).await;
-
-    // A start holds the record's lock throughout. Other requests take it only now, so that a slow `stop` does not block
-    // a `kill` of the same container.
-    if !is_start {
-        locked = app.containers.lock(&record.key).await;
-    }
-    if let Some(locked) = &mut locked {
-        // A deliberate stop must not look like an interruption, or we would start the container again.
-        if action == "stop" && response.is_ok() {
-            locked.record.is_up = false;
-        }
-        reconcile_or_log(app, engine, locked).await;
-    }
-    response
-}
-
-/// Starts or restarts a container whose namespace the engine creates.
-async fn start_without_pause(
-    app: &AppState,
-    engine: &Engine,
-    locked: &mut Locked<'_>,
-    details: &ContainerDetails,
-    request: Request,
-) -> Result<Response, ApiError> {
-    if !is_running(details) {
-        prepare_own_namespace(app, engine, locked).await?;
-    }
-
-    // The engine creates the namespace and starts the process in one call, so we can only attach it afterwards. Hold
-    // back the container's first DNS lookup until then.
-    let mut gate = ResolverGate::close(engine, &locked.record, details).await;
-
-    // On a restart, the old process may still need DNS while it shuts down.
-    if is_running(details) {
-        gate = gate.map(|gate| gate.except_present_run(details));
-    }
-    ResolverGate::during(gate, async {
-        let response = engine.forward(request).await;
-        reconcile(app, engine, locked).await?;
-        response
-    })
-    .await
+    let started = app
+        .containers
+        .request(&record.key, request, Some(engine.forward_later(http)));
+    let response = ResolverGate::during(gate, started).await?;
+    Ok(response.unwrap_or_else(|| StatusCode::NO_CONTENT.into_response()))
 }

@@ -1,14 +1,14 @@
 //! Manages the pause container that holds a container's network namespace.
 
+use std::path::PathBuf;
+
 use axum::http::{Method, StatusCode};
-use swarm_api::ConnectRequest;
-use swarm_node::runtime::{HeldNamespace, InitialNetwork, RuntimeError};
+use swarm_node::runtime::{HeldNamespace, InitialNetwork};
 
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
 use crate::api::error::ApiError;
 use crate::engine::Engine;
-use crate::engine::kind::is_running;
 
 pub(super) fn of(app: &AppState, record: &Record) -> HeldNamespace {
     HeldNamespace::new(app.containers.dir(), &record.key)
@@ -20,22 +20,12 @@ pub(super) async fn create(
     record: &Record,
 ) -> Result<(), ApiError> {
     let hostname = &record.settings().hostname;
-    let network = record
-        .has_engine_namespace
+    let network = HeldNamespace::can_use_engine_network(engine.socket())
+        .await
         .then(|| initial_network(engine, record));
     let pause = of(app, record);
     let created = pause.create(engine.socket(), hostname, network).await;
-    let id = created.map_err(|error| failed(&error))?;
-
-    // Podman cannot connect a container that was created without a network, so it was created in the default
-    // one. Leave that again.
-    if record.has_engine_namespace && engine.is_podman() {
-        let request = ConnectRequest::disconnect(&id);
-        engine
-            .change_network("podman", "disconnect", &request)
-            .await?;
-    }
-    Ok(())
+    created.map(drop).map_err(|error| failed(&error))
 }
 
 /// Returns create-time network settings that allow the pause container to be connected to other networks later.
@@ -44,6 +34,8 @@ fn initial_network(engine: &Engine, record: &Record) -> InitialNetwork {
     let mut request = InitialNetwork::default();
     request.dns_servers = settings.host_config.dns;
     request.domain_name = settings.domain_name;
+
+    // Podman cannot connect a container that was created without a network. It leaves this one before it starts.
     if engine.is_podman() {
         request.mode = "bridge".to_owned();
         request.networks.push("podman".to_owned());
@@ -54,13 +46,11 @@ fn initial_network(engine: &Engine, record: &Record) -> InitialNetwork {
     match record
         .engine_endpoints
         .iter()
-        .find(|(_, endpoint)| !endpoint.request.mac_address.is_empty())
+        .find(|(_, endpoint)| !endpoint.mac_address.is_empty())
     {
         Some((network, endpoint)) if engine.is_older_than(1, 44) => {
             request.mode.clone_from(network);
-            request
-                .mac_address
-                .clone_from(&endpoint.request.mac_address);
+            request.mac_address.clone_from(&endpoint.mac_address);
         }
         _ => request.mode = "none".to_owned(),
     }
@@ -78,31 +68,22 @@ pub(super) async fn start(
 
 pub(super) async fn stop(app: &AppState, engine: &Engine, record: &Record) -> Result<(), ApiError> {
     let pause = of(app, record);
-    let name = pause.name();
-    if engine
-        .inspect(&name)
-        .await?
-        .is_some_and(|details| is_running(&details))
-    {
-        let path = format!("/containers/{name}/stop?t=0");
-        engine.call(Method::POST, &path).await?;
+    let path = format!("/containers/{}/stop?t=0", pause.name());
+    engine.call(Method::POST, &path).await?;
+    pause.release().await;
+    Ok(())
+}
+
+/// The path of the namespace, or `None` if no process holds it.
+pub(super) async fn namespace(pause: &HeldNamespace) -> Result<Option<PathBuf>, ApiError> {
+    match pause.path().await {
+        Ok(path) => Ok(Some(path)),
+        Err(_) if !pause.is_running().await => Ok(None),
+        Err(error) => Err(failed(&error)),
     }
-    pause.release().await;
-    Ok(())
 }
 
-pub(super) async fn remove(
-    app: &AppState,
-    engine: &Engine,
-    record: &Record,
-) -> Result<(), ApiError> {
-    let pause = of(app, record);
-    engine.remove_container(&pause.name()).await?;
-    pause.release().await;
-    Ok(())
-}
-
-fn failed(error: &RuntimeError) -> ApiError {
+fn failed(error: &impl std::error::Error) -> ApiError {
     let text = format!("cannot prepare the network namespace of the container: {error}");
     ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, text)
 }

@@ -18,11 +18,12 @@ use nix::sys::fanotify::{
 };
 use swarm_api::{ContainerDetails, SystemInfo};
 use swarm_io::blocking;
-use swarm_node::Attachment;
+use swarm_node::AttachmentStatus;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{sleep, timeout};
 
-use super::lifecycle;
+use super::attachments;
+use super::observe::namespace_of;
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
 use crate::engine::Engine;
@@ -67,7 +68,7 @@ impl ResolverGate {
 
     /// Exempts the container's current run, which may need DNS while it shuts down for a restart.
     pub(super) fn except_present_run(self, details: &ContainerDetails) -> Self {
-        let exempt = lifecycle::namespace_of(details).and_then(|path| fs::File::open(path).ok());
+        let exempt = namespace_of(details).and_then(|path| fs::File::open(path).ok());
         Self { exempt, ..self }
     }
 
@@ -86,9 +87,9 @@ impl ResolverGate {
     }
 
     /// Keeps the gate closed until the engine's restart policy has started the container again, and
-    /// the watcher has attached its new namespace.
+    /// the worker has attached its new namespace.
     pub(super) async fn until_attached_again(self, app: &AppState, record: &Record) {
-        let previous = lifecycle::attachments(app, record);
+        let previous = attachments::of(app, record);
 
         let attached = async {
             while app.containers.of(&record.container).is_some()
@@ -97,8 +98,8 @@ impl ResolverGate {
                 sleep(POLL_INTERVAL).await;
             }
 
-            // The watcher holds the lock until all networks and `resolv.conf` are ready.
-            app.containers.lock(&record.key).await;
+            // The other networks and `resolv.conf` are ready when the worker has finished its pass.
+            app.containers.look(&record.key).await;
         };
         let _ = timeout(MAX_DELAY, Self::during(Some(self), attached)).await;
     }
@@ -138,8 +139,8 @@ impl ResolverGate {
     }
 }
 
-fn has_new_attachment(app: &AppState, record: &Record, previous: &[Attachment]) -> bool {
-    let current = lifecycle::attachments(app, record);
+fn has_new_attachment(app: &AppState, record: &Record, previous: &[AttachmentStatus]) -> bool {
+    let current = attachments::of(app, record);
     current
         .iter()
         .any(|new| previous.iter().all(|old| old.id() != new.id()))

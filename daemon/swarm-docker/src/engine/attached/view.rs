@@ -3,17 +3,18 @@
 use std::path::Path;
 
 use swarm_api::{ContainerDetails, EndpointSettings, MountPoint, NetworkView};
-use swarm_node::{Attachment, MacAddr};
+use swarm_node::{AttachmentStatus, MacAddr};
 use swarm_state::object::NetworkAttachment;
 
-use super::{engine_networks, lifecycle, pause};
+use super::{attachments, engine_networks, pause};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record};
 use crate::engine::endpoints::{NetworkAddition, endpoint_settings};
 
 /// The overlay networks and ports of the container with this name.
 pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> NetworkAddition {
-    let attachments = lifecycle::attachments(app, record);
+    let attachments = attachments::of(app, record);
+    let status = app.containers.status(&record.key).unwrap_or_default();
 
     let mut addition = NetworkAddition::default();
     for endpoint in &record.endpoints {
@@ -26,11 +27,12 @@ pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> N
     }
 
     for (network, endpoint) in &record.engine_endpoints {
-        let settings = engine_networks::settings(endpoint, record, name);
+        let settings =
+            engine_networks::settings(endpoint, status.networks.get(network), record, name);
         addition.endpoints.insert(network.clone(), settings);
     }
 
-    addition.ports.clone_from(&record.ports);
+    addition.ports = attachments::ports(&attachments);
     if record.has_pause() {
         // The engine only knows that the container shares the namespace of its pause container. Report a network
         // as the mode instead, preferring the one that was requested.
@@ -63,12 +65,12 @@ pub(crate) fn replace_pause_containers(app: &AppState, network: &mut NetworkView
         let name = entry.name.as_str();
         if !name.starts_with("swarm-pause.") {
             containers.insert(id, entry);
-        } else if let Some(record) = records
+        } else if let Some((record, Some(status))) = records
             .iter()
-            .find(|record| pause::of(app, record).name() == name)
-            && let Some(endpoint) = record.engine_endpoints.get(&network.name)
+            .find(|(record, _)| pause::of(app, record).name() == name)
+            && record.engine_endpoints.contains_key(&network.name)
         {
-            entry.name.clone_from(&endpoint.joined_as);
+            entry.name.clone_from(&status.name);
             containers.insert(record.container.clone(), entry);
         }
     }
@@ -84,10 +86,11 @@ pub(crate) fn hide_own_files(app: &AppState, record: &Record, mounts: &mut Vec<M
 /// tools such as Portainer recreate containers from it.
 pub(crate) fn restore_request(app: &AppState, record: &Record, container: &mut ContainerDetails) {
     hide_own_files(app, record, &mut container.mounts);
-    let Some(settings) = record.settings.clone() else {
+    if !record.has_pause() {
         return;
-    };
+    }
 
+    let settings = record.settings();
     let requested = settings.host_config;
     let host = &mut container.host_config;
     host.binds = requested.binds;
@@ -108,7 +111,11 @@ pub(crate) fn restore_request(app: &AppState, record: &Record, container: &mut C
 }
 
 /// Builds the `EndpointSettings` for one network. `attachment` is `None` while the container is stopped.
-fn settings(name: &str, endpoint: &Endpoint, attachment: Option<&Attachment>) -> EndpointSettings {
+fn settings(
+    name: &str,
+    endpoint: &Endpoint,
+    attachment: Option<&AttachmentStatus>,
+) -> EndpointSettings {
     let interface = NetworkAttachment {
         network_id: attachment
             .map_or(endpoint.network.id, |attachment| attachment.network_id())

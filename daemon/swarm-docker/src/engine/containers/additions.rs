@@ -96,9 +96,10 @@ impl<'a> Additions<'a> {
         if ports.is_empty()
             && is_alive
             && let Some(record) = record
+            && let Some(status) = self.app.containers.status(&record.key)
         {
             ports.extend(
-                record
+                status
                     .exposed_ports
                     .iter()
                     .filter_map(|port| exposed_entry(port)),

@@ -44,6 +44,7 @@ pub(crate) async fn list(
         ];
         all = read_json(engine.forward(with_params(request, &changes)).await?).await?;
         all.retain(|container| !is_hidden(&app, container));
+        crate::engine::attached::until_observed(&app).await;
     }
 
     let additions = Additions::new(&app);

@@ -78,6 +78,7 @@ async fn forward(
     action: &str,
     request: Request,
 ) -> Result<Response, ApiError> {
+    attached::until_observed(app).await;
     let record = app.containers.of(&details.id);
     let is_joined = details.host_config.network_mode.starts_with("container:");
 

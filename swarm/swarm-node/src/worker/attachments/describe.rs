@@ -1,5 +1,7 @@
 //! Builds an attachment's status from its grant and the data plane's settings.
 
+use std::sync::Arc;
+
 use swarm_state::Assignment;
 
 use super::{
@@ -7,9 +9,20 @@ use super::{
     table::{Attachments, Entry},
 };
 
-/// The connected attachments.
+/// The connected attachments in networks.
 pub(crate) fn statuses(attachments: &Attachments) -> Vec<AttachmentStatus> {
-    let entries = attachments.in_networks();
+    describe(attachments, &attachments.in_networks())
+}
+
+/// The connected attachments of an owner, with or without a network.
+#[cfg(feature = "unstable")]
+pub(crate) fn statuses_of(attachments: &Attachments, owner: &str) -> Vec<AttachmentStatus> {
+    let mut entries = attachments.all();
+    entries.retain(|entry| entry.options.owner_or_name() == owner);
+    describe(attachments, &entries)
+}
+
+fn describe(attachments: &Attachments, entries: &[Arc<Entry>]) -> Vec<AttachmentStatus> {
     let statuses = entries.iter().filter_map(|entry| {
         let mut status = entry.status()?;
         status.is_held_back = status.is_ready && entry.state.borrow().is_held_back;

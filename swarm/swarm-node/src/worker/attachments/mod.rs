@@ -40,8 +40,6 @@ use std::sync::Arc;
 use swarm_io::TaskGroup;
 use swarm_state::Assignment;
 
-#[cfg(feature = "unstable")]
-pub(crate) use self::gateway_only::attach_gateway;
 #[cfg(feature = "tasks")]
 pub(crate) use self::readiness::drain_all;
 pub(crate) use self::{
@@ -53,6 +51,8 @@ pub(crate) use self::{
     records::Records,
     table::Attachments,
 };
+#[cfg(feature = "unstable")]
+pub(crate) use self::{describe::statuses_of, gateway_only::attach_gateway};
 pub use self::{
     options::{AttachOptions, Device},
     status::AttachmentStatus,

@@ -1,0 +1,228 @@
+//! Asks the engine about a container and its pause container, and sums up the answers for the [plan](super::plan).
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use axum::http::StatusCode;
+use swarm_api::{ContainerDetails, ContainerSummary, EndpointSettings};
+use swarm_node::runtime::HeldNamespace;
+use swarm_state::api_objects;
+
+use super::pause;
+use super::plan::{Container, Namespace, Pause, Phase};
+use crate::api::app::AppState;
+use crate::api::app::records::Record;
+use crate::api::error::ApiError;
+use crate::engine::Engine;
+use crate::engine::kind::{Labelled as _, is_hidden, is_running, process_dir};
+
+/// The engine's answers at one moment.
+pub(super) struct Snapshot {
+    pub(super) engine: Engine,
+    pub(super) container: Option<Container>,
+    pub(super) pause: Pause,
+    /// The `inspect` output of the container, which is empty if it does not exist.
+    pub(super) details: ContainerDetails,
+    pub(super) pause_details: ContainerDetails,
+    /// The engine's networks that the owner of the namespace is in.
+    pub(super) networks: BTreeMap<String, EndpointSettings>,
+    /// The paths of the namespaces that exist and that we can open.
+    pub(super) namespaces: BTreeMap<Namespace, PathBuf>,
+}
+
+impl Snapshot {
+    /// `may_exist` is false as long as the request to create the container has not been sent.
+    pub(super) async fn take(
+        app: &AppState,
+        record: &Record,
+        may_exist: bool,
+    ) -> Result<Self, ApiError> {
+        let Some(engine) = app.engine() else {
+            let text = "this node has no container engine; see `docker info`";
+            return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
+        };
+
+        let held = pause::of(app, record);
+        let mut namespaces = BTreeMap::new();
+        let mut pause_details = None;
+        if record.has_pause() {
+            pause_details = engine.inspect(&held.name()).await?;
+        }
+        let pause = match &pause_details {
+            None => Pause::Missing,
+            Some(details) if !is_running(details) => Pause::Stopped,
+            Some(_) => match pause::namespace(&held).await? {
+                Some(path) => {
+                    namespaces.insert(Namespace::OfPause, path);
+                    Pause::Running
+                }
+                None => Pause::Broken,
+            },
+        };
+        let pause_details = pause_details.unwrap_or_default();
+
+        // The container comes last, because it is the answer that must not be stale when we take its network away.
+        let details = if record.container.is_empty() && may_exist {
+            find_created(app, &engine, [&held.name(), &pause_details.id]).await?
+        } else {
+            engine.inspect(&record.container).await?
+        };
+        let details = details.unwrap_or_default();
+        namespaces.extend(namespace_of(&details).map(|path| (Namespace::Own, path)));
+
+        // Both engines list some network modes as if they were networks.
+        let owner = if record.has_pause() {
+            &pause_details
+        } else {
+            &details
+        };
+        let mut networks = owner.network_settings.networks.clone();
+        networks.retain(|name, _| match name.as_str() {
+            "bridge" | "none" => !engine.is_podman(),
+            name => name != "host",
+        });
+
+        let mut snapshot = Self {
+            engine,
+            container: None,
+            pause,
+            details,
+            pause_details,
+            networks,
+            namespaces,
+        };
+        if !snapshot.details.id.is_empty() {
+            snapshot.container = Some(Container {
+                id: snapshot.details.id.clone(),
+                name: snapshot.details.name().to_owned(),
+                run: snapshot.details.state.started_at.clone(),
+                phase: snapshot.phase(record, &held.name()).await?,
+                auto_remove: snapshot.details.host_config.auto_remove,
+            });
+        }
+        Ok(snapshot)
+    }
+
+    async fn phase(&self, record: &Record, pause_name: &str) -> Result<Phase, ApiError> {
+        let own = self
+            .namespaces
+            .get(&Namespace::Own)
+            .and_then(|path| inode(path));
+        let namespace = match self.namespaces.get(&Namespace::OfPause) {
+            Some(path) if own.is_none() || own == inode(path) => Namespace::OfPause,
+            Some(_) | None => Namespace::Own,
+        };
+
+        let state = &self.details.state;
+        if is_running(&self.details) {
+            // If we can see the engine's processes but not this one, the engine has yet to notice its exit.
+            let has_exited = state.restarting
+                || (self.namespaces.is_empty()
+                    && HeldNamespace::can_use_engine_network(self.engine.socket()).await);
+            return Ok(if has_exited {
+                Phase::Restarting
+            } else {
+                Phase::Running(namespace)
+            });
+        }
+        if self.engine.is_podman() && state.pid != 0 {
+            return Ok(Phase::Initialized(namespace));
+        }
+
+        let policy = self.details.host_config.restart_policy.name.as_str();
+        if !record.has_pause() || !state.has_run() || matches!(policy, "" | "no") {
+            return Ok(Phase::Stopped);
+        }
+
+        // Docker keeps the error of its last attempt until the next one, and has nothing but its text to offer.
+        if !self.engine.is_podman() {
+            let is_blocked =
+                state.error.contains(pause_name) || state.error.contains("cannot join network");
+            return Ok(if is_blocked {
+                Phase::Blocked
+            } else {
+                Phase::Stopped
+            });
+        }
+
+        let path = format!("/v4.0.0/libpod/containers/{}/json", self.details.id);
+        let own: LibpodContainer = self.engine.get(&path).await?;
+        Ok(podman_phase(&own.state, policy, self.engine.release()))
+    }
+}
+
+/// The path of the network namespace of a running container.
+pub(super) fn namespace_of(details: &ContainerDetails) -> Option<PathBuf> {
+    let path = process_dir(details)?.join("ns/net");
+    inode(&path).map(|_| path)
+}
+
+pub(super) fn inode(namespace: &Path) -> Option<u64> {
+    Some(fs::metadata(namespace).ok()?.ino())
+}
+
+/// Finds a new container by its network mode, which has the name or the ID of its pause container.
+async fn find_created(
+    app: &AppState,
+    engine: &Engine,
+    pause: [&str; 2],
+) -> Result<Option<ContainerDetails>, ApiError> {
+    let modes = pause.map(|term| format!("container:{term}"));
+    for listed in engine.get::<Vec<ContainerSummary>>(NEVER_STARTED).await? {
+        // Podman's list does not have the mode.
+        let mode = &listed.host_config.network_mode;
+        if (mode.is_empty() || modes.contains(mode))
+            && !is_hidden(app, &listed)
+            && app.containers.of(&listed.id).is_none()
+            && let Some(details) = engine.inspect(&listed.id).await?
+            && modes.contains(&details.host_config.network_mode)
+        {
+            return Ok(Some(details));
+        }
+    }
+    Ok(None)
+}
+
+/// The phase of a container that has run and has a restart policy, but was not running a moment ago.
+fn podman_phase(state: &LibpodState, policy: &str, release: (u32, u32)) -> Phase {
+    let is_wanted = match state.status.as_str() {
+        "initialized" | "running" => return Phase::Restarting,
+
+        // This is how `podman-restart.service` fails. Older releases keep the error after a successful start.
+        _ if release >= (5, 3) && state.error.contains("starting some containers") => true,
+        _ if state.stopped_by_user => false,
+
+        // The policy has not been applied yet, and never will be if the pause container has died.
+        "stopped" => policy != "on-failure" || state.exit_code != 0,
+
+        // A reboot leaves one of these. Older releases do not say whether the user has stopped the container.
+        "created" => policy != "on-failure",
+        "exited" => policy != "on-failure" && release >= (4, 9),
+        _ => false,
+    };
+    if is_wanted {
+        Phase::Blocked
+    } else {
+        Phase::Stopped
+    }
+}
+
+api_objects! {
+    /// A container in Podman's own API, which has more states than Docker's.
+    struct LibpodContainer {
+        state: LibpodState = "State",
+    }
+
+    struct LibpodState {
+        status: String = "Status",
+        exit_code: i32 = "ExitCode",
+        error: String = "Error",
+        stopped_by_user: bool = "StoppedByUser",
+    }
+}
+
+/// The filter is `{"status":["created"]}`.
+const NEVER_STARTED: &str =
+    "/containers/json?all=1&filters=%7B%22status%22%3A%5B%22created%22%5D%7D";

@@ -1,0 +1,457 @@
+//! Decides what to do next for a container, without I/O.
+//!
+//! Nothing here depends on how the container got into its state. A new daemon, a missed event and a failed
+//! request all lead to the same function as a client's request does.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::api::app::records::{Record, Request};
+use crate::api::error::ApiError;
+
+/// What exists of a container, according to the engine and the node.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Observed {
+    pub(super) container: Option<Container>,
+    pub(super) pause: Pause,
+    /// The engine's networks that the pause container is in, and whether it has the container's name there.
+    pub(super) joined: BTreeMap<String, bool>,
+    pub(super) attached: Attached,
+    pub(super) is_podman: bool,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Container {
+    pub(super) id: String,
+    pub(super) name: String,
+    /// Identifies the latest run. It is the engine's `StartedAt`, which is only compared for equality.
+    pub(super) run: String,
+    pub(super) phase: Phase,
+    pub(super) auto_remove: bool,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Phase {
+    Stopped,
+    /// The engine's restart policy wants it to run, but the engine cannot start it without its pause container.
+    Blocked,
+    /// Podman has put it into its namespace, but has not started the program.
+    Initialized(Namespace),
+    Running(Namespace),
+    /// Its process has exited, and the engine has not decided yet or is waiting to restart it.
+    Restarting,
+}
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Namespace {
+    OfPause,
+    /// The container never had a pause container, or has outlived it.
+    Own,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Pause {
+    Missing,
+    Stopped,
+    /// The engine lists it as running, but it does not offer its namespace.
+    Broken,
+    Running,
+}
+
+/// The state of a container's overlay interfaces, published ports and files in `/etc`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Attached {
+    No,
+    /// They are incomplete or out of date.
+    Partly,
+    To(Namespace),
+}
+
+#[derive(Debug, Eq, PartialEq)]
+pub(super) enum Step {
+    /// Save the ID that the engine has given to the container.
+    Identify(String),
+    /// Note that the user has stopped the container after this run, because the engine has not.
+    KeepStopped(String),
+    /// Make the pending request part of the record.
+    Commit,
+    /// Drop the pending request. What was done for it is then unwanted, so that later steps remove it.
+    Abandon,
+    /// Look again later.
+    Wait,
+    Perform(Action),
+}
+
+/// Any action may be interrupted, and all except `Forward` may be repeated.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Action {
+    CreatePause,
+    StartPause,
+    StopPause,
+    RemovePause,
+    /// Connect the pause container to one of the engine's networks.
+    Join(String),
+    Leave(String),
+    Attach(Namespace),
+    Detach,
+    /// Have Podman create the container's namespace.
+    Initialize,
+    /// Send the client's own request to the engine.
+    Forward,
+    /// Start a [blocked](Phase::Blocked) container.
+    Resume,
+    RemoveContainer,
+    RemoveRecord,
+}
+
+/// What a worker knows about its current pass. None of it outlives the pass.
+#[derive(Debug, Default)]
+pub(super) struct Pass {
+    /// Whether the pending request has arrived in this pass, so that it can be forwarded.
+    pub(super) has_client: bool,
+    /// Whether a client is waiting for what a stopped container holds.
+    pub(super) is_urgent: bool,
+    /// For how long the engine has been giving the same answers.
+    pub(super) unchanged_for: Duration,
+    pub(super) results: BTreeMap<Action, Result<(), ApiError>>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Outcome {
+    NotTried,
+    Done,
+    Refused,
+    /// There was no answer, so the action may have happened, or may still happen.
+    Unknown,
+}
+
+impl Pass {
+    pub(super) fn outcome(&self, action: &Action) -> Outcome {
+        match self.results.get(action) {
+            None => Outcome::NotTried,
+            Some(Ok(())) => Outcome::Done,
+            Some(Err(error)) if error.is_inconclusive() => Outcome::Unknown,
+            Some(Err(_)) => Outcome::Refused,
+        }
+    }
+
+    fn has_tried(&self, action: &Action) -> bool {
+        self.results.contains_key(action)
+    }
+
+    fn has_failed(&self, action: &Action) -> bool {
+        self.results.get(action).is_some_and(Result::is_err)
+    }
+}
+
+/// Returns `None` if the container is as its record says.
+pub(super) fn next_step(record: &Record, observed: &Observed, pass: &Pass) -> Option<Step> {
+    if let Some(container) = &observed.container
+        && record.container.is_empty()
+    {
+        return Some(Step::Identify(container.id.clone()));
+    }
+
+    let plan = Plan {
+        record: &record.with_request_applied(),
+        observed,
+        pass,
+    };
+    let Some(request) = &record.request else {
+        return plan.upkeep();
+    };
+
+    let step = plan.for_request(request);
+    if step == Step::Wait {
+        return plan.upkeep().or(Some(step));
+    }
+
+    let is_stuck = matches!(&step, Step::Perform(action) if pass.has_failed(action));
+    Some(if is_stuck {
+        plan.give_up(request)
+    } else {
+        step
+    })
+}
+
+struct Plan<'a> {
+    record: &'a Record,
+    observed: &'a Observed,
+    pass: &'a Pass,
+}
+
+impl Plan<'_> {
+    fn for_request(&self, request: &Request) -> Step {
+        let sent = self.pass.outcome(&Action::Forward);
+        let can_send = self.pass.has_client && sent == Outcome::NotTried;
+
+        let Some(container) = &self.observed.container else {
+            return match sent {
+                // A short program with `--rm`.
+                Outcome::Done if *request != Request::Create => Step::Commit,
+                _ if !self.record.container.is_empty() => Step::Abandon,
+
+                // Podman needs the pause container first. Docker copies its hostname, which defaults to the
+                // container's ID, so there it comes second.
+                _ if can_send && self.observed.is_podman => {
+                    Step::Perform(self.missing_pause().unwrap_or(Action::Forward))
+                }
+                _ if can_send => Step::Perform(Action::Forward),
+                Outcome::Refused => Step::Abandon,
+                Outcome::NotTried | Outcome::Done | Outcome::Unknown => self.expect(LATE_CREATE),
+            };
+        };
+
+        let is_up = matches!(container.phase, Phase::Running(_) | Phase::Restarting);
+        let has_started = container.run != self.record.requested_after;
+        let needed = match request {
+            // The engine checks the settings of its networks only when they are connected.
+            Request::Create | Request::Join(..) | Request::Leave(_) => self
+                .missing_pause()
+                .or_else(|| self.memberships().next())
+                .or_else(|| self.attach_running(container)),
+            Request::Connect(_) | Request::Disconnect(_) => self.attach_running(container),
+
+            // The engine ignores the stop of a container that is waiting for us.
+            Request::Stop if is_up => return self.expect(LATE_REQUEST),
+            Request::Stop if self.should_resume(container) => {
+                return Step::KeepStopped(container.run.clone());
+            }
+            Request::Stop => None,
+
+            _ if sent == Outcome::Refused => return Step::Abandon,
+            Request::ChangeEngineNetworks if sent != Outcome::Done && self.pass.has_client => {
+                Some(Action::Forward)
+            }
+            Request::ChangeEngineNetworks => self.attach_running(container),
+
+            Request::Start | Request::Console if can_send && is_up => Some(Action::Forward),
+            Request::Start | Request::Restart | Request::Console if can_send => {
+                self.prepare_start(container).or(Some(Action::Forward))
+            }
+
+            // The program has been started, and its caller would run it again after an error. So the request
+            // fails only if the container is still running and has been refused a network.
+            _ if sent == Outcome::Done || has_started || (is_up && *request == Request::Start) => {
+                self.attach_running(container)
+                    .filter(|attach| self.pass.outcome(attach) != Outcome::Unknown)
+            }
+
+            // A start is never sent again, because the user may have stopped the container since.
+            Request::Start | Request::Restart | Request::Console => {
+                return self.expect(LATE_REQUEST);
+            }
+        };
+        needed.map_or(Step::Commit, Step::Perform)
+    }
+
+    /// Keeps everything in place for a request that the engine may still be working on.
+    fn expect(&self, limit: Duration) -> Step {
+        if self.pass.unchanged_for < limit {
+            Step::Wait
+        } else {
+            Step::Abandon
+        }
+    }
+
+    /// As in Docker, no container remains of a failed `create`, or of a failed start with `--rm`.
+    fn give_up(&self, request: &Request) -> Step {
+        let is_unwanted = self.observed.container.as_ref().is_some_and(|container| {
+            let is_idle = matches!(container.phase, Phase::Stopped | Phase::Initialized(_));
+            *request == Request::Create
+                || (*request == Request::Start && container.auto_remove && is_idle)
+        });
+
+        if is_unwanted && self.pass.has_client && !self.pass.has_tried(&Action::RemoveContainer) {
+            return Step::Perform(Action::RemoveContainer);
+        }
+        Step::Abandon
+    }
+
+    /// Returns what has to happen next before the engine may start the program.
+    fn prepare_start(&self, container: &Container) -> Option<Action> {
+        if let Phase::Initialized(namespace) = container.phase {
+            return self.attach(namespace);
+        }
+        let is_stopped = matches!(container.phase, Phase::Stopped | Phase::Blocked);
+
+        // Docker cannot create a namespace ahead of the start, and needs the resolver gate instead.
+        if !self.record.has_pause() {
+            return (self.observed.is_podman && is_stopped).then_some(Action::Initialize);
+        }
+
+        // Each run gets a new namespace, unless the engine goes straight from one run to the next.
+        let is_usable = self.pass.outcome(&Action::StartPause) == Outcome::Done
+            || matches!(
+                container.phase,
+                Phase::Running(Namespace::OfPause) | Phase::Restarting
+            );
+
+        // A pause container that does not start may refer to something that is gone, such as the path of an
+        // earlier release. Podman does not let us replace it.
+        let is_worth_replacing = self.pass.has_failed(&Action::StartPause)
+            && !self.pass.has_tried(&Action::CreatePause)
+            && !self.observed.is_podman;
+
+        match self.observed.pause {
+            Pause::Running if is_usable => self
+                .memberships()
+                .chain(self.attach(Namespace::OfPause))
+                .next(),
+            Pause::Running | Pause::Broken => Some(Action::StopPause),
+            Pause::Missing => Some(Action::CreatePause),
+            Pause::Stopped if self.observed.attached != Attached::No => Some(Action::Detach),
+            Pause::Stopped if is_worth_replacing => Some(Action::RemovePause),
+            Pause::Stopped => self.memberships().next().or(Some(Action::StartPause)),
+        }
+    }
+
+    /// Returns what the container needs in its present state, apart from any request.
+    fn upkeep(&self) -> Option<Step> {
+        let is_requested = self.record.request.is_some();
+        let container = self.observed.container.as_ref();
+        let Some(container) = container.filter(|_| self.needs_us()) else {
+            if is_requested {
+                return None;
+            }
+
+            let pause = (self.observed.pause != Pause::Missing).then_some(Action::RemovePause);
+            return self
+                .first_of(self.detach().into_iter().chain(pause))
+                .or_else(|| self.first_of([Action::RemoveRecord]));
+        };
+
+        match container.phase {
+            Phase::Running(Namespace::OfPause) => {
+                self.first_of(self.memberships().chain(self.attach(Namespace::OfPause)))
+            }
+            Phase::Running(Namespace::Own) => {
+                let is_stray = self.observed.pause == Pause::Running && !is_requested;
+                let pause = is_stray.then_some(Action::StopPause);
+                self.first_of(pause.into_iter().chain(self.attach(Namespace::Own)))
+            }
+            Phase::Restarting => self
+                .first_of(self.attach_running(container))
+                .or(Some(Step::Wait)),
+            _ if is_requested => None,
+            _ if self.should_resume(container) => self.resume(container).or(Some(Step::Wait)),
+            Phase::Blocked | Phase::Stopped | Phase::Initialized(_) => {
+                // A `docker restart` at the engine's socket looks like this for a moment.
+                let release = self.release(container)?;
+                let is_final = self.pass.is_urgent || self.pass.unchanged_for >= RESTART_GRACE;
+                Some(if is_final { release } else { Step::Wait })
+            }
+        }
+    }
+
+    fn should_resume(&self, container: &Container) -> bool {
+        container.phase == Phase::Blocked
+            && self.record.stopped_after.as_ref() != Some(&container.run)
+    }
+
+    /// Starts a container on the engine's behalf. It stays blocked if that fails, so a later pass tries again.
+    fn resume(&self, container: &Container) -> Option<Step> {
+        // If the pause container is running, an earlier start may still arrive and join it.
+        let patience = if self.observed.pause == Pause::Running {
+            LATE_REQUEST
+        } else {
+            RESTART_GRACE
+        };
+        if self.pass.results.is_empty() && self.pass.unchanged_for < patience {
+            return None;
+        }
+
+        let action = self.prepare_start(container).unwrap_or(Action::Resume);
+        let has_no_network = self.pass.has_failed(&Action::Attach(Namespace::OfPause));
+        match self.pass.outcome(&Action::Resume) {
+            Outcome::NotTried if !has_no_network => self.first_of([action]),
+            Outcome::NotTried | Outcome::Refused => self.release(container),
+            Outcome::Done | Outcome::Unknown => None,
+        }
+    }
+
+    /// Gives up the addresses, the ports and the namespace of a container that does not run.
+    fn release(&self, container: &Container) -> Option<Step> {
+        let is_unused = matches!(self.observed.pause, Pause::Running | Pause::Broken)
+            && !matches!(container.phase, Phase::Initialized(_));
+        let pause = is_unused.then_some(Action::StopPause);
+        self.first_of(self.detach().into_iter().chain(pause))
+    }
+
+    /// Picks one of these actions. One that has failed is left for a later pass, and does not hold up the others.
+    fn first_of(&self, actions: impl IntoIterator<Item = Action>) -> Option<Step> {
+        let mut step = None;
+        for action in actions {
+            if !self.pass.has_failed(&action) {
+                return Some(Step::Perform(action));
+            }
+            step = Some(Step::Wait);
+        }
+        step
+    }
+
+    /// The changes that put the pause container into exactly the recorded networks of the engine.
+    fn memberships(&self) -> impl Iterator<Item = Action> {
+        let wanted = &self.record.engine_endpoints;
+        let mut actions = Vec::new();
+
+        for (network, has_name) in &self.observed.joined {
+            // Settings and aliases cannot be changed, so the container has to leave and join again.
+            let has_new_settings = self.pass.has_tried(&Action::CreatePause)
+                || matches!(&self.record.request, Some(Request::Join(name, _)) if name == network);
+            let has_joined = self.pass.has_tried(&Action::Join(network.clone()));
+            let is_outdated = !has_name || (has_new_settings && !has_joined);
+
+            // Docker does not combine `none` with other networks, but it is harmless on its own.
+            let is_harmless = network == "none" && wanted.is_empty();
+            if !is_harmless && (is_outdated || !wanted.contains_key(network)) {
+                actions.push(Action::Leave(network.clone()));
+            }
+        }
+
+        for network in wanted.keys() {
+            if !self.observed.joined.contains_key(network) {
+                actions.push(Action::Join(network.clone()));
+            }
+        }
+        actions.into_iter()
+    }
+
+    fn missing_pause(&self) -> Option<Action> {
+        (self.observed.pause == Pause::Missing).then_some(Action::CreatePause)
+    }
+
+    fn attach_running(&self, container: &Container) -> Option<Action> {
+        match container.phase {
+            _ if !self.needs_us() => self.detach(),
+            Phase::Running(namespace) => self.attach(namespace),
+            Phase::Restarting if self.observed.pause == Pause::Running => {
+                self.attach(Namespace::OfPause)
+            }
+            Phase::Restarting | Phase::Stopped | Phase::Blocked | Phase::Initialized(_) => None,
+        }
+    }
+
+    fn attach(&self, namespace: Namespace) -> Option<Action> {
+        // A client that opens the console could not show the error, so this is left to the start.
+        let is_early = self.pass.has_client && self.record.request == Some(Request::Console);
+        let is_needed = self.observed.attached != Attached::To(namespace) && !is_early;
+        is_needed.then_some(Action::Attach(namespace))
+    }
+
+    fn detach(&self) -> Option<Action> {
+        (self.observed.attached != Attached::No).then_some(Action::Detach)
+    }
+
+    /// A container without a pause container is left to the engine once it has left its last overlay network.
+    fn needs_us(&self) -> bool {
+        self.record.has_pause() || !self.record.endpoints.is_empty()
+    }
+}
+
+/// How long a stopped container keeps its namespace, in case the engine starts it again.
+const RESTART_GRACE: Duration = Duration::from_secs(1);
+/// How long a responsive engine may take to act on a request whose answer we did not get. A pending start holds
+/// addresses and ports, whereas a pending creation holds only a directory.
+const LATE_REQUEST: Duration = Duration::from_secs(15);
+const LATE_CREATE: Duration = Duration::from_secs(45);

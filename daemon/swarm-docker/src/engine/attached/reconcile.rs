@@ -1,0 +1,264 @@
+//! One pass over a container: observe, [decide](next_step), act, and repeat until nothing is left to do.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+
+use super::plan::{Action, Namespace, Observed, Outcome, Pass, Phase, Step, next_step};
+use crate::api::app::records::{Record, Request};
+use crate::api::error::{ApiError, truncated};
+
+/// The engine, the node and the disk. Tests replace them with a model.
+pub(super) trait Host {
+    /// Also returns for how long the engine has been giving the same answers.
+    async fn observe(&mut self, record: &Record) -> Result<(Observed, Duration), ApiError>;
+
+    /// Acts on what was observed last.
+    async fn perform(&mut self, record: &Record, action: &Action) -> Result<(), ApiError>;
+
+    async fn save(&mut self, record: &Record) -> Result<(), ApiError>;
+}
+
+/// How a pass has ended.
+#[derive(Debug)]
+pub(super) struct Report {
+    /// The result of the request, if there was one.
+    pub(super) answer: Result<(), ApiError>,
+    pub(super) next: Next,
+}
+
+#[derive(Debug, Eq, PartialEq)]
+pub(super) enum Next {
+    /// Sleep until something changes.
+    Sleep,
+    /// Look again soon, because of this error or because the engine is in the middle of something.
+    Retry(Option<ApiError>),
+    /// The record has been removed.
+    Exit,
+}
+
+/// Saves the request, if there is one, and brings the container in line with its record.
+pub(super) async fn reconcile(
+    host: &mut impl Host,
+    record: &mut Record,
+    request: Option<Request>,
+    is_urgent: bool,
+) -> Report {
+    let mut run = Run {
+        host,
+        record,
+        pass: Pass {
+            is_urgent,
+            ..Pass::default()
+        },
+        error: None,
+        answer: None,
+    };
+
+    if let Some(request) = request
+        && let Err(error) = run.accept(request).await
+    {
+        return Report {
+            answer: Err(error),
+            next: Next::Retry(None),
+        };
+    }
+
+    let next = run.take_steps().await.unwrap_or_else(|error| {
+        run.error.get_or_insert_with(|| error.clone());
+        Next::Retry(Some(error))
+    });
+
+    // A request without an answer is still pending, and a later pass decides about it.
+    let is_incomplete = run.record.request == Some(Request::Create)
+        && run.pass.results.values().any(Result::is_err);
+    let is_done = run.pass.outcome(&Action::Forward) == Outcome::Done && !is_incomplete;
+    let answer = match (run.answer, run.error.filter(|_| !is_done)) {
+        (Some(answer), _) => answer,
+        (None, None) => Ok(()),
+        (None, Some(mut error)) => {
+            error.message += ". The request may still take effect; see `docker inspect`";
+            Err(error)
+        }
+    };
+    Report { answer, next }
+}
+
+struct Run<'a, H> {
+    host: &'a mut H,
+    record: &'a mut Record,
+    pass: Pass,
+    /// Why the latest failed action has failed.
+    error: Option<ApiError>,
+    answer: Option<Result<(), ApiError>>,
+}
+
+impl<H: Host> Run<'_, H> {
+    async fn accept(&mut self, request: Request) -> Result<(), ApiError> {
+        // The handler of a stop sends it to the engine itself, as soon as it is saved.
+        if request == Request::Stop {
+            self.answer = Some(Ok(()));
+        } else {
+            self.pass.has_client = true;
+        }
+
+        let (observed, _) = self.host.observe(self.record).await?;
+        let record = with_request(self.record.clone(), &observed, request)?;
+        if record != *self.record {
+            self.host.save(&record).await?;
+            *self.record = record;
+        }
+        Ok(())
+    }
+
+    async fn take_steps(&mut self) -> Result<Next, ApiError> {
+        for _ in 0..MAX_STEPS + 2 * self.record.engine_endpoints.len() {
+            let (observed, unchanged_for) = self.host.observe(self.record).await?;
+            self.pass.unchanged_for = unchanged_for;
+            let Some(step) = next_step(self.record, &observed, &self.pass) else {
+                return Ok(Next::Sleep);
+            };
+
+            tracing::debug!(?step, "reconciling");
+            match step {
+                Step::Wait => return Ok(Next::Retry(self.error.clone())),
+                Step::Perform(action) => self.perform(action).await,
+                Step::Identify(id) => {
+                    self.record.container = id;
+                    self.host.save(self.record).await?;
+                }
+                Step::KeepStopped(run) => self.record.stopped_after = Some(run),
+                Step::Commit => {
+                    *self.record = self.record.with_request_applied();
+                    self.close_request(Ok(())).await?;
+                }
+                Step::Abandon => {
+                    let error = self.error.clone().unwrap_or_else(|| gone(self.record));
+                    self.close_request(Err(error)).await?;
+                }
+            }
+
+            if self.pass.outcome(&Action::RemoveRecord) == Outcome::Done {
+                return Ok(Next::Exit);
+            }
+        }
+
+        let text = "the container keeps changing; try again";
+        Err(ApiError::new(StatusCode::CONFLICT, text))
+    }
+
+    async fn perform(&mut self, action: Action) {
+        let result = self.host.perform(self.record, &action).await;
+        if let Err(error) = &result {
+            tracing::debug!(?action, error = error.message, "a step has failed");
+            self.error = Some(error.clone());
+        }
+
+        // A new pause container gets an attempt of its own.
+        if action == Action::CreatePause {
+            self.pass.results.remove(&Action::StartPause);
+        }
+        self.pass.results.insert(action, result);
+    }
+
+    async fn close_request(&mut self, answer: Result<(), ApiError>) -> Result<(), ApiError> {
+        self.answer.get_or_insert(answer);
+        self.record.request = None;
+        self.record.requested_after.clear();
+
+        // What has failed because of the request may succeed without it.
+        self.pass.results.clear();
+        self.host.save(self.record).await
+    }
+}
+
+/// Checks a request against the container's state, and returns the record that contains it.
+fn with_request(
+    mut record: Record,
+    observed: &Observed,
+    mut request: Request,
+) -> Result<Record, ApiError> {
+    let Some(container) = &observed.container else {
+        if request != Request::Create {
+            return Err(gone(&record));
+        }
+        record.request = Some(request);
+        return Ok(record);
+    };
+
+    // The client of an earlier request is no longer waiting, so this one replaces it.
+    let replaced = record.request.take();
+
+    // As in Docker, connecting a stopped container again replaces its settings.
+    let is_running = matches!(container.phase, Phase::Running(_) | Phase::Restarting);
+    match &mut request {
+        Request::Connect(new) if is_running && record.endpoint(&new.network.name).is_some() => {
+            return Err(already_connected(&container.name, &new.network.name));
+        }
+        Request::Join(..) if container.phase == Phase::Running(Namespace::Own) => {
+            let text = "the pause container of this container has been stopped, so the engine cannot \
+                connect it to its networks; run `docker restart` first";
+            return Err(ApiError::new(StatusCode::CONFLICT, text));
+        }
+        Request::Join(network, _)
+            if is_running && record.engine_endpoints.contains_key(network) =>
+        {
+            return Err(already_connected(&container.name, network));
+        }
+
+        // Leaving a network cannot be refused, so it stays in force even if the first attempt fails.
+        Request::Disconnect(term) => {
+            let by_id = record
+                .endpoints
+                .iter()
+                .position(|endpoint| endpoint.network.id.as_str().starts_with(term.as_str()));
+            let position = record.endpoint(term).or(by_id);
+            let position = position.ok_or_else(|| not_connected(&container.id, term))?;
+            *term = record.endpoints.remove(position).network.name;
+        }
+        Request::Leave(network) => {
+            let removed = record.engine_endpoints.remove(network);
+            removed.ok_or_else(|| not_connected(&container.id, network))?;
+        }
+
+        // If that start still arrives, it fails in a way that looks like the restart policy's.
+        Request::Stop
+            if !is_running && matches!(replaced, Some(Request::Start | Request::Restart)) =>
+        {
+            record.stopped_after = Some(container.run.clone());
+        }
+
+        Request::Create
+        | Request::Start
+        | Request::Stop
+        | Request::Restart
+        | Request::Console
+        | Request::Connect(_)
+        | Request::Join(..)
+        | Request::ChangeEngineNetworks => {}
+    }
+
+    record.request = Some(request);
+    record.requested_after.clone_from(&container.run);
+    Ok(record)
+}
+
+pub(super) fn already_connected(name: &str, network: &str) -> ApiError {
+    ApiError::forbidden(format!(
+        "endpoint with name {name} already exists in network {network}"
+    ))
+}
+
+pub(super) fn not_connected(id: &str, network: &str) -> ApiError {
+    let network = truncated(network);
+    ApiError::bad_request(format!(
+        "container {id} is not connected to network {network}"
+    ))
+}
+
+fn gone(record: &Record) -> ApiError {
+    ApiError::not_found(format!("No such container: {}", record.container))
+}
+
+/// Far more than any pass needs, unless someone else keeps undoing its steps.
+const MAX_STEPS: usize = 40;

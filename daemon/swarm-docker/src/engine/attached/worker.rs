@@ -1,0 +1,268 @@
+//! The task that owns one container's record and network. It runs a [pass](reconcile) whenever it is woken.
+
+use std::time::Duration;
+
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use swarm_node::HostPort;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+use tracing::Instrument as _;
+
+use super::observe::Snapshot;
+use super::plan::{Action, Container, Namespace, Observed, Pause};
+use super::reconcile::{Host, Next, reconcile};
+use super::{attachments, default_route, engine_networks, files, pause, status};
+use crate::api::app::AppState;
+use crate::api::app::records::{Record, Request};
+use crate::api::app::workers::{EngineCall, Job};
+use crate::api::error::ApiError;
+use crate::engine::kind::Labelled as _;
+use crate::engine::read_json;
+
+/// Gives a job to the worker of the record with this key. If there is none, it starts one with `record`.
+pub(super) fn start(app: &AppState, record: Record, job: Job) {
+    let Some(jobs) = app.containers.send_or_add(&record, job) else {
+        return;
+    };
+
+    let worker = Worker {
+        app: app.clone(),
+        snapshot: None,
+        unchanged: None,
+        ports: Vec::new(),
+        call: None,
+        response: None,
+    };
+    app.tasks.spawn("container worker", async move {
+        let span = tracing::debug_span!("container", key = record.key);
+        worker.run(record, jobs).instrument(span).await;
+    });
+}
+
+struct Worker {
+    app: AppState,
+    /// The engine's answers since the last action.
+    snapshot: Option<Snapshot>,
+    /// The latest state, and when it was first seen.
+    unchanged: Option<(Option<Container>, Pause, Instant)>,
+    /// The ports of this run, so that it gets the same ones after it has lost its attachments.
+    ports: Vec<HostPort>,
+    /// The client's request to the engine, until it is sent.
+    call: Option<EngineCall>,
+    response: Option<Response>,
+}
+
+impl Worker {
+    async fn run(mut self, mut record: Record, mut jobs: mpsc::Receiver<Job>) {
+        // Both are `None` while the container is settled.
+        let mut delay = None;
+        let mut logged = None;
+
+        loop {
+            let job = timeout(delay.unwrap_or(Duration::MAX), jobs.recv()).await;
+            if job.is_err() {
+                delay = delay.map(|delay| MAX_DELAY.min(delay * 2));
+            }
+
+            // Every job leads to a pass, so one that only asks for that can be left to the next.
+            let job = job.ok().flatten().unwrap_or_default();
+            let is_urgent = job.reply.as_ref().is_some_and(|reply| !reply.is_closed());
+            if job.request.is_none() && !is_urgent && !jobs.is_empty() {
+                continue;
+            }
+
+            self.snapshot = None;
+            self.call = job.call;
+            let report = reconcile(&mut self, &mut record, job.request, is_urgent).await;
+            self.call = None;
+            self.app.containers.publish(&record);
+
+            if let Next::Retry(error) = &report.next {
+                delay.get_or_insert(MIN_DELAY);
+                if let Some(error) = error
+                    && logged.replace(error.clone()).as_ref() != Some(error)
+                {
+                    tracing::warn!(
+                        container = record.container,
+                        error = error.message,
+                        "cannot update the networks of a container"
+                    );
+                }
+            } else {
+                delay = None;
+                logged = None;
+            }
+
+            // Requests would not recognize a container that turns up before the next pass.
+            if record.container.is_empty() {
+                self.app.containers.set_status(&record.key, None);
+            }
+
+            let has_ended =
+                report.next == Next::Exit && self.app.containers.remove_if_idle(&record.key);
+            let response = self.response.take();
+            if let Some(reply) = job.reply {
+                let _ = reply.send(report.answer.map(|()| response)); // it may have stopped waiting
+            }
+            if has_ended {
+                return;
+            }
+        }
+    }
+
+    async fn forward(&mut self, record: &Record, seen: &Snapshot) -> Result<(), ApiError> {
+        let app = &self.app;
+        if record.request == Some(Request::Create) {
+            files::create_missing(&app.containers.dir_of(record), record).await?;
+        } else if record.request == Some(Request::ChangeEngineNetworks) {
+            make_way(app, record, seen, Namespace::Own).await?;
+        } else if !record.has_pause() {
+            status::catch_up(app).await;
+        }
+
+        let call = self
+            .call
+            .take()
+            .expect("a request is forwarded at most once");
+        let response = call.await?;
+        if response.status() >= StatusCode::BAD_REQUEST {
+            return read_json(response).await;
+        }
+        self.response = Some(response);
+        Ok(())
+    }
+}
+
+impl Host for Worker {
+    async fn observe(&mut self, record: &Record) -> Result<(Observed, Duration), ApiError> {
+        // Time in which the engine does not answer proves nothing, so an error restarts the clock.
+        let unchanged = self.unchanged.take();
+        let may_exist = record.request.is_some() && self.call.is_none();
+        let seen = match self.snapshot.take() {
+            Some(seen) => seen,
+            None => Snapshot::take(&self.app, record, may_exist).await?,
+        };
+        let (.., since) = *self.unchanged.insert(
+            unchanged
+                .filter(|(container, pause, _)| {
+                    *container == seen.container && *pause == seen.pause
+                })
+                .unwrap_or_else(|| (seen.container.clone(), seen.pause, Instant::now())),
+        );
+
+        let present = attachments::of(&self.app, record);
+        let ports = attachments::ports(&present);
+        if !ports.is_empty() {
+            self.ports = ports;
+        }
+
+        let record = &record.with_request_applied();
+        let observed = Observed {
+            container: seen.container.clone(),
+            pause: seen.pause,
+            joined: engine_networks::of_pause(record, &seen),
+            attached: attachments::observe(&self.app, record, &seen, &present).await,
+            is_podman: seen.engine.is_podman(),
+        };
+        status::publish(&self.app, record, &seen, &present);
+        self.snapshot = Some(seen);
+        Ok((observed, since.elapsed()))
+    }
+
+    async fn perform(&mut self, record: &Record, action: &Action) -> Result<(), ApiError> {
+        let seen = &self
+            .snapshot
+            .take()
+            .expect("every action follows an observation");
+        let record = &record.with_request_applied();
+        let app = &self.app.clone();
+        let engine = &seen.engine;
+        let id = &record.container;
+
+        match action {
+            Action::CreatePause => pause::create(app, engine, record).await,
+            Action::StartPause => {
+                // A container that has just exited may still hold the address or the port.
+                status::catch_up(app).await;
+                files::create_missing(&app.containers.dir_of(record), record).await?;
+                pause::start(app, engine, record).await
+            }
+            Action::StopPause => pause::stop(app, engine, record).await,
+            Action::RemovePause => engine.remove_container(&seen.pause_details.id).await,
+            Action::Join(network) => {
+                make_way(app, record, seen, Namespace::OfPause).await?;
+                engine_networks::join_pause(app, record, seen, network).await
+            }
+            Action::Leave(network) => {
+                make_way(app, record, seen, Namespace::OfPause).await?;
+                engine_networks::leave(engine, seen.pause_details.name(), network).await
+            }
+            Action::Attach(namespace) => {
+                attachments::attach(app, record, seen, *namespace, &self.ports).await
+            }
+            Action::Detach => {
+                self.ports.clear();
+                if matches!(seen.pause, Pause::Stopped) {
+                    pause::of(app, record).release().await;
+                }
+                attachments::detach(app, record, &seen.details).await
+            }
+            Action::Initialize => {
+                status::catch_up(app).await;
+                let path = format!("/v4.0.0/libpod/containers/{id}/init");
+                engine.call(Method::POST, &path).await
+            }
+            Action::Forward => {
+                self.unchanged = None;
+                self.forward(record, seen).await
+            }
+            Action::Resume => {
+                // Docker's `start` rejects some containers without replacing their last error, so that they
+                // would look blocked forever. `restart` takes the same path as its restart policy.
+                self.unchanged = None;
+                let verb = if engine.is_podman() {
+                    "start"
+                } else {
+                    "restart"
+                };
+                engine
+                    .call(Method::POST, &format!("/containers/{id}/{verb}"))
+                    .await
+            }
+            Action::RemoveContainer => engine.remove_container(id).await,
+            Action::RemoveRecord => {
+                pause::of(app, record).release().await;
+                app.containers.delete(record).await
+            }
+        }
+    }
+
+    async fn save(&mut self, record: &Record) -> Result<(), ApiError> {
+        self.unchanged = None;
+
+        // As in Docker, a restart undoes the container's own changes to its files in `/etc`.
+        if record.request == Some(Request::Restart) && record.has_pause() {
+            attachments::invalidate(&self.app, record).await?;
+        }
+        self.app.containers.save(record).await
+    }
+}
+
+/// Prepares a namespace for the engine to change its networks. The next `Attach` restores what is left for us.
+async fn make_way(
+    app: &AppState,
+    record: &Record,
+    seen: &Snapshot,
+    namespace: Namespace,
+) -> Result<(), ApiError> {
+    if let Some(path) = seen.namespaces.get(&namespace) {
+        attachments::invalidate(app, record).await?;
+        default_route::step_aside(path).await;
+    }
+    Ok(())
+}
+
+/// The delay between passes doubles for as long as a container does not settle.
+const MIN_DELAY: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(8);
