@@ -42,7 +42,7 @@ impl ApiError {
     pub(crate) fn is_inconclusive(&self) -> bool {
         matches!(
             self.status,
-            StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE
+            StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
         )
     }
 }

@@ -59,6 +59,9 @@ fn restart_policies(node: &mut Machine) {
     run("once", "--restart no");
     node.sh("docker stop stopped");
 
+    // This fails in the same way as the restart policy does after a reboot.
+    assert!(!node.run(&format!("{engine} start stopped")).succeeded);
+
     // A start that has failed does not end the policy.
     for (change, running) in [("rmdir", "kept"), ("mkdir", "disk kept")] {
         node.reboot();

@@ -33,7 +33,7 @@ pub(crate) struct Record {
     pub(crate) request: Option<Request>,
     /// The container's latest run when that request arrived.
     pub(crate) requested_after: String,
-    /// The run after which the user has stopped the container while it was waiting to be started.
+    /// The run after which the user has stopped the container.
     pub(crate) stopped_after: Option<String>,
 }
 
@@ -50,11 +50,9 @@ pub(crate) enum Request {
     /// Enter an overlay network.
     Connect(Box<Endpoint>),
     Disconnect(String),
-    /// Have the pause container enter one of the engine's networks.
+    /// Enter one of the engine's networks, through the pause container if there is one.
     Join(String, Box<EndpointSettings>),
     Leave(String),
-    /// The same without a pause container, in which case the engine keeps the list of networks.
-    ChangeEngineNetworks,
 }
 
 /// A container's request for one network.
@@ -94,7 +92,11 @@ impl Record {
     /// Adds the network of the pending request, which is kept apart for as long as it may be refused.
     pub(crate) fn with_request_applied(&self) -> Self {
         let mut record = self.clone();
-        if let Some(Request::Join(network, settings)) = self.request.clone() {
+
+        // Without a pause container, the engine keeps this list.
+        if let Some(Request::Join(network, settings)) = self.request.clone()
+            && self.has_pause()
+        {
             record.engine_endpoints.insert(network, *settings);
         }
 

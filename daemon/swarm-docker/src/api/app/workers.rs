@@ -39,7 +39,7 @@ pub(crate) struct Status {
     pub(crate) networks: BTreeMap<String, EndpointSettings>,
     /// The engine leaves these out of its list of containers.
     pub(crate) exposed_ports: BTreeSet<String>,
-    /// Whether the worker would release anything if the container were not running.
+    /// Whether the worker would release an address or a port if the container were not running.
     pub(crate) can_release: bool,
     /// Texts that change with the container, its pause container and its attachments.
     pub(crate) outlines: [String; 3],

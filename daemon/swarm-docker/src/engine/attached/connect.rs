@@ -3,12 +3,11 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use futures_util::FutureExt as _;
 use swarm_api::{ConnectRequest, ContainerDetails, EndpointSettings};
 use swarm_node::Network;
 
-use super::reconcile::{already_connected, not_connected};
-use super::{attachments, engine_networks, policy, status, worker};
+use super::reconcile::not_connected;
+use super::{engine_networks, policy, status, worker};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record, Request as Change, engine_endpoint};
 use crate::api::app::workers::Job;
@@ -19,7 +18,7 @@ use crate::engine::lookup;
 use crate::engine::lookup::is_of_engine;
 use crate::engine::{Engine, json_request, read_request};
 use crate::engine::{
-    kind::{Labelled as _, is_running, is_task},
+    kind::{is_running, is_task},
     lookup::Container,
 };
 
@@ -81,64 +80,24 @@ pub(crate) async fn change_engine_network(
         return engine.forward(request).await;
     };
 
-    let key = &record.key.clone();
-    let (change, call) = if action == "connect" {
+    let change = if action == "connect" {
         policy::check(&details.config, [&truncated(term)])?;
         let network = engine_networks::name(engine, term).await?;
-        let settings = body.endpoint_config.unwrap_or_default();
-
-        // If a pause container owns the namespace, it joins in the container's place.
+        let mut settings = body.endpoint_config.unwrap_or_default();
         if record.has_pause() {
             engine_networks::check_possible(engine, &network).await?;
-            (
-                Change::Join(network, engine_endpoint(&settings).into()),
-                None,
-            )
-        } else {
-            let call = connect_owner(
-                app.clone(),
-                engine.clone(),
-                record,
-                network,
-                settings,
-                details,
-            );
-            (Change::ChangeEngineNetworks, Some(call.boxed()))
+            settings = engine_endpoint(&settings);
         }
+        Change::Join(network, settings.into())
     } else if record.has_pause() {
-        (
-            Change::Leave(engine_networks::name(engine, term).await?),
-            None,
-        )
+        Change::Leave(engine_networks::name(engine, term).await?)
     } else {
-        (
-            Change::ChangeEngineNetworks,
-            Some(engine.forward_later(request)),
-        )
+        Change::Leave(term.to_owned())
     };
 
-    app.containers.request(key, change, call).await?;
-    Ok(StatusCode::OK.into_response())
-}
-
-/// Connects a container that owns its namespace to an engine network.
-async fn connect_owner(
-    app: AppState,
-    engine: Engine,
-    record: Record,
-    network: String,
-    settings: EndpointSettings,
-    details: ContainerDetails,
-) -> Result<Response, ApiError> {
-    // Scripts often repeat `connect` and ignore the error, and that must not interrupt anything.
-    if is_running(&details) && details.network_settings.networks.contains_key(&network) {
-        return Err(already_connected(details.name(), &network));
-    }
-
-    attachments::hand_back(&app, &record, &details).await?;
-    let interfaces = engine_networks::overlay_interfaces(&app, &record);
-    engine_networks::join(&engine, &details.id, &network, settings, interfaces).await?;
-    Ok(StatusCode::OK.into_response())
+    let call = Some(engine.forward_later(request));
+    let response = app.containers.request(&record.key, change, call).await?;
+    Ok(response.unwrap_or_default())
 }
 
 /// Looks up an overlay network by name or ID, even on a worker. Returns `None` if the engine should handle `term`.

@@ -14,8 +14,7 @@ use swarm_node::runtime::{HeldNamespace, remove_default_route};
 use swarm_state::api_objects;
 
 use super::observe::Snapshot;
-use crate::api::app::AppState;
-use crate::api::app::records::Record;
+use crate::api::app::records::{Record, Request};
 use crate::api::error::ApiError;
 use crate::engine::Engine;
 use crate::engine::kind::Labelled as _;
@@ -54,76 +53,57 @@ pub(super) async fn check_possible(engine: &Engine, network: &str) -> Result<(),
     Err(ApiError::new(StatusCode::CONFLICT, text))
 }
 
-/// The networks that the pause container is in, and whether it has the container's current name there.
-pub(super) fn of_pause(record: &Record, seen: &Snapshot) -> BTreeMap<String, bool> {
+/// The networks that the namespace is in, and whether it has the container's current name there.
+pub(super) fn joined(record: &Record, seen: &Snapshot) -> BTreeMap<String, bool> {
     let name = seen.details.name().to_owned();
-    seen.networks
-        .iter()
-        .filter(|_| record.has_pause())
-        .map(|(network, endpoint)| {
-            (
-                network.clone(),
-                !has_dns(network) || endpoint.aliases.contains(&name),
-            )
-        })
-        .collect()
+    let mut joined = BTreeMap::new();
+    for (network, endpoint) in &seen.networks {
+        let needs_alias = record.has_pause() && has_dns(network);
+        joined.insert(
+            network.clone(),
+            !needs_alias || endpoint.aliases.contains(&name),
+        );
+    }
+    joined
 }
 
 /// Whether the pause container is still in a network that it should have left.
 pub(super) fn is_leaving(record: &Record, seen: &Snapshot) -> bool {
-    of_pause(record, seen)
-        .keys()
-        .any(|network| network != "none" && !record.engine_endpoints.contains_key(network))
+    record.has_pause()
+        && seen
+            .networks
+            .keys()
+            .any(|network| network != "none" && !record.engine_endpoints.contains_key(network))
 }
 
-pub(super) async fn join_pause(
-    app: &AppState,
+/// Connects the container that owns a namespace to `network`.
+///
+/// The engine names the interface without looking at the namespace, and fails if one of our
+/// overlay interfaces has that name. So we choose the name where the engine lets us.
+pub(super) async fn join(
     record: &Record,
     seen: &Snapshot,
     network: &str,
+    overlay_interfaces: usize,
 ) -> Result<(), ApiError> {
-    let requested = record.engine_endpoints.get(network);
-    let mut settings = requested
-        .expect("only recorded networks are joined")
-        .clone();
-    if has_dns(network) {
+    let mut settings = match (record.engine_endpoints.get(network), &record.request) {
+        (Some(recorded), _) => recorded.clone(),
+        (None, Some(Request::Join(_, requested))) => (**requested).clone(),
+        (None, _) => unreachable!("only requested networks are joined"),
+    };
+    if record.has_pause() && has_dns(network) {
         let name = seen.details.name();
         settings.aliases.retain(|alias| alias != name);
         settings.aliases.push(name.to_owned());
         settings.aliases.push(format!("{:.12}", record.container));
     }
 
-    let interfaces = overlay_interfaces(app, record);
-    join(
-        &seen.engine,
-        seen.pause_details.name(),
-        network,
-        settings,
-        interfaces,
-    )
-    .await
-}
-
-/// How many `ethN` names we have taken in the container's namespace.
-pub(super) fn overlay_interfaces(app: &AppState, record: &Record) -> usize {
-    let attachments = app.node.attachments();
-    attachments
-        .iter()
-        .filter(|attachment| attachment.owner == record.container)
-        .count()
-}
-
-/// Connects the container that owns a namespace to `network`.
-///
-/// The engine names the interface without looking at the namespace, and fails if one of our
-/// [`overlay_interfaces`] has that name. So we choose the name where the engine lets us.
-pub(super) async fn join(
-    engine: &Engine,
-    container: &str,
-    network: &str,
-    mut settings: EndpointSettings,
-    overlay_interfaces: usize,
-) -> Result<(), ApiError> {
+    let engine = &seen.engine;
+    let container = if record.has_pause() {
+        seen.pause_details.name()
+    } else {
+        &record.container
+    };
     let mut retries = 0;
     if overlay_interfaces > 0 {
         let interface = format!("net{:.8}", sha256_hex(&[network.as_bytes()]));

@@ -1,9 +1,12 @@
 //! Wraps the requests that start, stop or remove a container in overlay networks.
 
+use std::time::Duration;
+
 use axum::extract::Request as HttpRequest;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use swarm_api::ContainerDetails;
+use tokio::time::timeout;
 
 use super::resolver_gate::ResolverGate;
 use crate::api::app::AppState;
@@ -32,11 +35,8 @@ pub(crate) async fn forward(
         // These bypass the worker, so that a slow `stop` does not block a `kill`. An empty action is a request
         // for the container itself, which is how it is removed.
         "stop" | "kill" | "rename" | "" => {
-            // A stop must not overtake a start that is under way, whether it is a client's or the policy's.
             if action == "stop" {
-                app.containers
-                    .request(&record.key, Request::Stop, None)
-                    .await?;
+                announce_stop(app, record, details).await?;
             }
             let response = engine.forward(http).await;
             app.containers.look(&record.key).await;
@@ -56,3 +56,21 @@ pub(crate) async fn forward(
     let response = ResolverGate::during(gate, started).await?;
     Ok(response.unwrap_or_else(|| StatusCode::NO_CONTENT.into_response()))
 }
+
+/// Keeps a stop from overtaking a start that is under way, whether that is a client's or the restart policy's.
+async fn announce_stop(
+    app: &AppState,
+    record: &Record,
+    details: &ContainerDetails,
+) -> Result<(), ApiError> {
+    let announced = app.containers.request(&record.key, Request::Stop, None);
+    if !is_running(details) {
+        return announced.await.map(drop);
+    }
+
+    // The engine will remember this stop by itself, so no trouble of ours may prevent it.
+    let _ = timeout(MAX_STOP_DELAY, announced).await;
+    Ok(())
+}
+
+const MAX_STOP_DELAY: Duration = Duration::from_secs(3);

@@ -16,6 +16,7 @@ use crate::api::app::AppState;
 use crate::api::app::records::Record;
 use crate::api::error::ApiError;
 use crate::engine::Engine;
+use crate::engine::client::unless_not_found;
 use crate::engine::kind::{Labelled as _, is_hidden, is_running, process_dir};
 
 /// The engine's answers at one moment.
@@ -72,17 +73,12 @@ impl Snapshot {
         let details = details.unwrap_or_default();
         namespaces.extend(namespace_of(&details).map(|path| (Namespace::Own, path)));
 
-        // Both engines list some network modes as if they were networks.
         let owner = if record.has_pause() {
             &pause_details
         } else {
             &details
         };
-        let mut networks = owner.network_settings.networks.clone();
-        networks.retain(|name, _| match name.as_str() {
-            "bridge" | "none" => !engine.is_podman(),
-            name => name != "host",
-        });
+        let networks = networks_of(&engine, owner).await?;
 
         let mut snapshot = Self {
             engine,
@@ -100,6 +96,7 @@ impl Snapshot {
                 run: snapshot.details.state.started_at.clone(),
                 phase: snapshot.phase(record, &held.name()).await?,
                 auto_remove: snapshot.details.host_config.auto_remove,
+                stays_stopped: record.has_pause() && stays_stopped(&snapshot.details),
             });
         }
         Ok(snapshot)
@@ -161,6 +158,48 @@ pub(super) fn namespace_of(details: &ContainerDetails) -> Option<PathBuf> {
 
 pub(super) fn inode(namespace: &Path) -> Option<u64> {
     Some(fs::metadata(namespace).ok()?.ino())
+}
+
+/// dockerd closes its socket before it stops containers to shut down, so we never see those stops. An error means
+/// that a start has failed, which the policy repeats when the engine restarts.
+fn stays_stopped(details: &ContainerDetails) -> bool {
+    let policy = details.host_config.restart_policy.name.as_str();
+    details.state.status == "exited"
+        && details.state.error.is_empty()
+        && matches!(policy, "unless-stopped" | "on-failure")
+}
+
+/// The engine's networks that a container is really in.
+async fn networks_of(
+    engine: &Engine,
+    owner: &ContainerDetails,
+) -> Result<BTreeMap<String, EndpointSettings>, ApiError> {
+    let mut networks = BTreeMap::new();
+    for (name, endpoint) in &owner.network_settings.networks {
+        let is_member = match name.as_str() {
+            // Both engines list some network modes as if they were networks.
+            "host" => false,
+            "bridge" | "none" if engine.is_podman() => false,
+
+            // Docker keeps the entry of a connection that has failed, with an address but without a gateway.
+            _ if !engine.is_podman()
+                && endpoint.gateway.is_empty()
+                && !endpoint.ip_address.is_empty() =>
+            {
+                let network = unless_not_found(engine.network(name).await)?.unwrap_or_default();
+                !is_running(owner)
+                    || network
+                        .containers
+                        .unwrap_or_default()
+                        .contains_key(&owner.id)
+            }
+            _ => true,
+        };
+        if is_member {
+            networks.insert(name.clone(), endpoint.clone());
+        }
+    }
+    Ok(networks)
 }
 
 /// Finds a new container by its network mode, which has the name or the ID of its pause container.

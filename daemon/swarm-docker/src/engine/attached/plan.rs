@@ -14,7 +14,7 @@ use crate::api::error::ApiError;
 pub(super) struct Observed {
     pub(super) container: Option<Container>,
     pub(super) pause: Pause,
-    /// The engine's networks that the pause container is in, and whether it has the container's name there.
+    /// The engine's networks that the namespace is in, and whether it has the container's name there.
     pub(super) joined: BTreeMap<String, bool>,
     pub(super) attached: Attached,
     pub(super) is_podman: bool,
@@ -28,6 +28,8 @@ pub(super) struct Container {
     pub(super) run: String,
     pub(super) phase: Phase,
     pub(super) auto_remove: bool,
+    /// Whether it has stopped in a way that its restart policy will never undo, unlike with `always`.
+    pub(super) stays_stopped: bool,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -71,7 +73,8 @@ pub(super) enum Attached {
 pub(super) enum Step {
     /// Save the ID that the engine has given to the container.
     Identify(String),
-    /// Note that the user has stopped the container after this run, because the engine has not.
+    /// Note that the user has stopped the container after this run, so that no failed start can make it look
+    /// [blocked](Phase::Blocked).
     KeepStopped(String),
     /// Make the pending request part of the record.
     Commit,
@@ -89,7 +92,7 @@ pub(super) enum Action {
     StartPause,
     StopPause,
     RemovePause,
-    /// Connect the pause container to one of the engine's networks.
+    /// Connect the owner of the namespace to one of the engine's networks.
     Join(String),
     Leave(String),
     Attach(Namespace),
@@ -205,6 +208,19 @@ impl Plan<'_> {
         let is_up = matches!(container.phase, Phase::Running(_) | Phase::Restarting);
         let has_started = container.run != self.record.requested_after;
         let needed = match request {
+            // Old versions of Docker list a half-made connection until another attempt completes it.
+            Request::Join(network, _) if self.is_unsure_of(network) => return Step::Wait,
+
+            Request::Join(network, _) if !self.record.has_pause() => self
+                .join_directly(network)
+                .or_else(|| self.attach_running(container)),
+            Request::Leave(_) if !self.record.has_pause() => {
+                let is_unsent = self.pass.has_client && sent != Outcome::Done;
+                is_unsent
+                    .then_some(Action::Forward)
+                    .or_else(|| self.attach_running(container))
+            }
+
             // The engine checks the settings of its networks only when they are connected.
             Request::Create | Request::Join(..) | Request::Leave(_) => self
                 .missing_pause()
@@ -219,23 +235,21 @@ impl Plan<'_> {
             }
             Request::Stop => None,
 
-            _ if sent == Outcome::Refused => return Step::Abandon,
-            Request::ChangeEngineNetworks if sent != Outcome::Done && self.pass.has_client => {
-                Some(Action::Forward)
-            }
-            Request::ChangeEngineNetworks => self.attach_running(container),
-
             Request::Start | Request::Console if can_send && is_up => Some(Action::Forward),
             Request::Start | Request::Restart | Request::Console if can_send => {
                 self.prepare_start(container).or(Some(Action::Forward))
             }
 
             // The program has been started, and its caller would run it again after an error. So the request
-            // fails only if the container is still running and has been refused a network.
-            _ if sent == Outcome::Done || has_started || (is_up && *request == Request::Start) => {
+            // fails only if the container is still running, and lacks a network.
+            _ if sent == Outcome::Done
+                || has_started
+                || (is_up && *request == Request::Start && sent != Outcome::Refused) =>
+            {
                 self.attach_running(container)
-                    .filter(|attach| self.pass.outcome(attach) != Outcome::Unknown)
             }
+
+            _ if sent == Outcome::Refused => return Step::Abandon,
 
             // A start is never sent again, because the user may have stopped the container since.
             Request::Start | Request::Restart | Request::Console => {
@@ -336,17 +350,25 @@ impl Plan<'_> {
             _ if is_requested => None,
             _ if self.should_resume(container) => self.resume(container).or(Some(Step::Wait)),
             Phase::Blocked | Phase::Stopped | Phase::Initialized(_) => {
+                let step = if container.stays_stopped && !self.is_kept_stopped(container) {
+                    Step::KeepStopped(container.run.clone())
+                } else {
+                    self.release(container)?
+                };
+
                 // A `docker restart` at the engine's socket looks like this for a moment.
-                let release = self.release(container)?;
                 let is_final = self.pass.is_urgent || self.pass.unchanged_for >= RESTART_GRACE;
-                Some(if is_final { release } else { Step::Wait })
+                Some(if is_final { step } else { Step::Wait })
             }
         }
     }
 
     fn should_resume(&self, container: &Container) -> bool {
-        container.phase == Phase::Blocked
-            && self.record.stopped_after.as_ref() != Some(&container.run)
+        container.phase == Phase::Blocked && !self.is_kept_stopped(container)
+    }
+
+    fn is_kept_stopped(&self, container: &Container) -> bool {
+        self.record.stopped_after.as_ref() == Some(&container.run)
     }
 
     /// Starts a container on the engine's behalf. It stays blocked if that fails, so a later pass tries again.
@@ -415,6 +437,24 @@ impl Plan<'_> {
             }
         }
         actions.into_iter()
+    }
+
+    fn is_unsure_of(&self, network: &str) -> bool {
+        self.pass.outcome(&Action::Join(network.to_owned())) == Outcome::Unknown
+            && !self.observed.joined.contains_key(network)
+    }
+
+    /// A client's request goes to the engine in any case, because it may have new settings.
+    fn join_directly(&self, network: &str) -> Option<Action> {
+        let join = Action::Join(network.to_owned());
+        let is_needed = match self.pass.outcome(&join) {
+            Outcome::NotTried => {
+                self.pass.has_client || !self.observed.joined.contains_key(network)
+            }
+            Outcome::Refused => true,
+            Outcome::Done | Outcome::Unknown => false,
+        };
+        is_needed.then_some(join)
     }
 
     fn missing_pause(&self) -> Option<Action> {

@@ -69,10 +69,11 @@ pub(super) async fn reconcile(
         Next::Retry(Some(error))
     });
 
-    // A request without an answer is still pending, and a later pass decides about it.
-    let is_incomplete = run.record.request == Some(Request::Create)
-        && run.pass.results.values().any(Result::is_err);
-    let is_done = run.pass.outcome(&Action::Forward) == Outcome::Done && !is_incomplete;
+    // A request without an answer is still pending, and a later pass decides about it. But a program that has been
+    // started in a prepared namespace needs nothing more.
+    let is_done = run.pass.outcome(&Action::Forward) == Outcome::Done
+        && run.record.has_pause()
+        && run.record.request != Some(Request::Create);
     let answer = match (run.answer, run.error.filter(|_| !is_done)) {
         (Some(answer), _) => answer,
         (None, None) => Ok(()),
@@ -104,10 +105,8 @@ impl<H: Host> Run<'_, H> {
 
         let (observed, _) = self.host.observe(self.record).await?;
         let record = with_request(self.record.clone(), &observed, request)?;
-        if record != *self.record {
-            self.host.save(&record).await?;
-            *self.record = record;
-        }
+        self.host.save(&record).await?;
+        *self.record = record;
         Ok(())
     }
 
@@ -127,7 +126,10 @@ impl<H: Host> Run<'_, H> {
                     self.record.container = id;
                     self.host.save(self.record).await?;
                 }
-                Step::KeepStopped(run) => self.record.stopped_after = Some(run),
+                Step::KeepStopped(run) => {
+                    self.record.stopped_after = Some(run);
+                    self.host.save(self.record).await?;
+                }
                 Step::Commit => {
                     *self.record = self.record.with_request_applied();
                     self.close_request(Ok(())).await?;
@@ -195,14 +197,14 @@ fn with_request(
         Request::Connect(new) if is_running && record.endpoint(&new.network.name).is_some() => {
             return Err(already_connected(&container.name, &new.network.name));
         }
-        Request::Join(..) if container.phase == Phase::Running(Namespace::Own) => {
+        Request::Join(..)
+            if record.has_pause() && container.phase == Phase::Running(Namespace::Own) =>
+        {
             let text = "the pause container of this container has been stopped, so the engine cannot \
                 connect it to its networks; run `docker restart` first";
             return Err(ApiError::new(StatusCode::CONFLICT, text));
         }
-        Request::Join(network, _)
-            if is_running && record.engine_endpoints.contains_key(network) =>
-        {
+        Request::Join(network, _) if is_running && is_in(&record, observed, network) => {
             return Err(already_connected(&container.name, network));
         }
 
@@ -216,7 +218,7 @@ fn with_request(
             let position = position.ok_or_else(|| not_connected(&container.id, term))?;
             *term = record.endpoints.remove(position).network.name;
         }
-        Request::Leave(network) => {
+        Request::Leave(network) if record.has_pause() => {
             let removed = record.engine_endpoints.remove(network);
             removed.ok_or_else(|| not_connected(&container.id, network))?;
         }
@@ -235,7 +237,7 @@ fn with_request(
         | Request::Console
         | Request::Connect(_)
         | Request::Join(..)
-        | Request::ChangeEngineNetworks => {}
+        | Request::Leave(_) => {}
     }
 
     record.request = Some(request);
@@ -243,7 +245,14 @@ fn with_request(
     Ok(record)
 }
 
-pub(super) fn already_connected(name: &str, network: &str) -> ApiError {
+fn is_in(record: &Record, observed: &Observed, engine_network: &str) -> bool {
+    if record.has_pause() {
+        return record.engine_endpoints.contains_key(engine_network);
+    }
+    observed.joined.contains_key(engine_network)
+}
+
+fn already_connected(name: &str, network: &str) -> ApiError {
     ApiError::forbidden(format!(
         "endpoint with name {name} already exists in network {network}"
     ))

@@ -23,12 +23,12 @@ pub(super) fn publish(
     present: &[AttachmentStatus],
 ) {
     let phase = seen.container.as_ref().map(|container| container.phase);
+    let is_in_bridge = seen.pause == Pause::Running && !record.engine_endpoints.is_empty();
     let status = Status {
         name: seen.details.name().to_owned(),
         networks: seen.networks.clone(),
         exposed_ports: ports::exposed(&record.settings(), &seen.details),
-        can_release: phase != Some(Phase::Blocked)
-            && (seen.pause == Pause::Running || !present.is_empty()),
+        can_release: phase != Some(Phase::Blocked) && (is_in_bridge || !present.is_empty()),
         outlines: [
             outline_of_details(&seen.details),
             outline_of_details(&seen.pause_details),
@@ -72,8 +72,11 @@ pub(crate) async fn catch_up(app: &AppState) {
 
     all.retain(|(record, status)| {
         let can_release = status.as_ref().is_none_or(|status| status.can_release);
-        let listed = listed.get(&record.container);
-        listed.is_none_or(|listed| can_release && !ALIVE.contains(&listed.state.as_str()))
+        match listed.get(&record.container) {
+            Some(listed) => can_release && !ALIVE.contains(&listed.state.as_str()),
+            // Podman does not remove a network that even a stopped pause container refers to.
+            None => can_release || !record.engine_endpoints.is_empty(),
+        }
     });
     wait_for_passes(app, &all).await;
 }

@@ -6,7 +6,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use swarm_node::HostPort;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use super::observe::Snapshot;
@@ -18,7 +18,7 @@ use crate::api::app::records::{Record, Request};
 use crate::api::app::workers::{EngineCall, Job};
 use crate::api::error::ApiError;
 use crate::engine::kind::Labelled as _;
-use crate::engine::read_json;
+use crate::engine::{Engine, read_json};
 
 /// Gives a job to the worker of the record with this key. If there is none, it starts one with `record`.
 pub(super) fn start(app: &AppState, record: Record, job: Job) {
@@ -111,12 +111,28 @@ impl Worker {
         }
     }
 
+    /// A pending request gets another look after an error, because its client is owed a definite answer.
+    async fn look(&mut self, record: &Record) -> Result<Snapshot, ApiError> {
+        let may_exist = record.request.is_some() && self.call.is_none();
+        let start = Instant::now();
+        loop {
+            let seen = Snapshot::take(&self.app, record, may_exist).await;
+
+            // Time in which the engine does not answer proves nothing, so an error restarts the clock.
+            self.unchanged.take_if(|_| seen.is_err());
+            if seen.is_ok() || record.request.is_none() || start.elapsed() >= MAX_DELAY {
+                return seen;
+            }
+            sleep(MIN_DELAY).await;
+        }
+    }
+
     async fn forward(&mut self, record: &Record, seen: &Snapshot) -> Result<(), ApiError> {
         let app = &self.app;
         if record.request == Some(Request::Create) {
             files::create_missing(&app.containers.dir_of(record), record).await?;
-        } else if record.request == Some(Request::ChangeEngineNetworks) {
-            make_way(app, record, seen, Namespace::Own).await?;
+        } else if matches!(record.request, Some(Request::Leave(_))) {
+            make_way(app, record, seen).await?;
         } else if !record.has_pause() {
             status::catch_up(app).await;
         }
@@ -136,13 +152,11 @@ impl Worker {
 
 impl Host for Worker {
     async fn observe(&mut self, record: &Record) -> Result<(Observed, Duration), ApiError> {
-        // Time in which the engine does not answer proves nothing, so an error restarts the clock.
-        let unchanged = self.unchanged.take();
-        let may_exist = record.request.is_some() && self.call.is_none();
         let seen = match self.snapshot.take() {
             Some(seen) => seen,
-            None => Snapshot::take(&self.app, record, may_exist).await?,
+            None => self.look(record).await?,
         };
+        let unchanged = self.unchanged.take();
         let (.., since) = *self.unchanged.insert(
             unchanged
                 .filter(|(container, pause, _)| {
@@ -161,7 +175,7 @@ impl Host for Worker {
         let observed = Observed {
             container: seen.container.clone(),
             pause: seen.pause,
-            joined: engine_networks::of_pause(record, &seen),
+            joined: engine_networks::joined(record, &seen),
             attached: attachments::observe(&self.app, record, &seen, &present).await,
             is_podman: seen.engine.is_podman(),
         };
@@ -191,11 +205,15 @@ impl Host for Worker {
             Action::StopPause => pause::stop(app, engine, record).await,
             Action::RemovePause => engine.remove_container(&seen.pause_details.id).await,
             Action::Join(network) => {
-                make_way(app, record, seen, Namespace::OfPause).await?;
-                engine_networks::join_pause(app, record, seen, network).await
+                make_way(app, record, seen).await?;
+                if !record.has_pause() {
+                    attachments::hand_back(app, record, &seen.details).await?;
+                }
+                engine_networks::join(record, seen, network, attachments::of(app, record).len())
+                    .await
             }
             Action::Leave(network) => {
-                make_way(app, record, seen, Namespace::OfPause).await?;
+                make_way(app, record, seen).await?;
                 engine_networks::leave(engine, seen.pause_details.name(), network).await
             }
             Action::Attach(namespace) => {
@@ -218,17 +236,8 @@ impl Host for Worker {
                 self.forward(record, seen).await
             }
             Action::Resume => {
-                // Docker's `start` rejects some containers without replacing their last error, so that they
-                // would look blocked forever. `restart` takes the same path as its restart policy.
                 self.unchanged = None;
-                let verb = if engine.is_podman() {
-                    "start"
-                } else {
-                    "restart"
-                };
-                engine
-                    .call(Method::POST, &format!("/containers/{id}/{verb}"))
-                    .await
+                resume(engine, id).await
             }
             Action::RemoveContainer => engine.remove_container(id).await,
             Action::RemoveRecord => {
@@ -249,13 +258,29 @@ impl Host for Worker {
     }
 }
 
+async fn resume(engine: &Engine, id: &str) -> Result<(), ApiError> {
+    match engine
+        .call(Method::POST, &format!("/containers/{id}/start"))
+        .await
+    {
+        // Docker's `start` rejects some containers without replacing their last error, so that they would look
+        // blocked forever. `restart` takes the same path as the restart policy, which records the reason.
+        Err(error) if error.status == StatusCode::BAD_REQUEST => {
+            engine
+                .call(Method::POST, &format!("/containers/{id}/restart"))
+                .await
+        }
+        result => result,
+    }
+}
+
 /// Prepares a namespace for the engine to change its networks. The next `Attach` restores what is left for us.
-async fn make_way(
-    app: &AppState,
-    record: &Record,
-    seen: &Snapshot,
-    namespace: Namespace,
-) -> Result<(), ApiError> {
+async fn make_way(app: &AppState, record: &Record, seen: &Snapshot) -> Result<(), ApiError> {
+    let namespace = if record.has_pause() {
+        Namespace::OfPause
+    } else {
+        Namespace::Own
+    };
     if let Some(path) = seen.namespaces.get(&namespace) {
         attachments::invalidate(app, record).await?;
         default_route::step_aside(path).await;

@@ -189,7 +189,6 @@ fn operate(world: &mut World, operation: &str) -> Option<Result<(), ApiError>> {
         "disconnect" => Request::Disconnect(object.to_owned()),
         "join" => Request::Join(object.to_owned(), Box::default()),
         "leave" => Request::Leave(object.to_owned()),
-        "change-bridges" => Request::ChangeEngineNetworks,
         "stop" => {
             if object == "while-blocked" {
                 world.change(Change::RestartEngine);
@@ -204,6 +203,7 @@ fn operate(world: &mut World, operation: &str) -> Option<Result<(), ApiError>> {
             world.model.lacks_disk = object == "without-disk";
             world.change(match verb {
                 "reboot" => Change::RestartEngine,
+                "failed-start" => Change::FailedStart,
                 "rm" => Change::Remove,
                 "rename" => Change::Rename,
                 "rejoin" => Change::Rejoin,
@@ -241,8 +241,9 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
     let model = &world.model;
     let record = world.record.clone().unwrap_or_default();
     let (verb, network) = operation.split_once(' ').unwrap_or((operation, ""));
-    let is_member =
-        record.endpoint(network).is_some() || record.engine_endpoints.contains_key(network);
+    let is_member = record.endpoint(network).is_some()
+        || record.engine_endpoints.contains_key(network)
+        || (!record.has_pause() && model.joined.contains_key(network));
     match verb {
         _ if model.container.is_none() && !is_alone => {}
         "connect" | "join" if is_done || is_refused => {
@@ -302,7 +303,9 @@ fn check_state(world: &World) -> Result<(), &'static str> {
         world.stopped_at.is_none_or(|runs| runs == model.runs),
         "a stop was undone",
     )?;
-    let is_wanted = program.is_wanted && record.stopped_after.is_none() && !world.has_given_up;
+    let is_wanted = program.is_wanted
+        && record.stopped_after != Some(model.runs.to_string())
+        && !world.has_given_up;
     ensure(
         program.is_running || !is_wanted,
         "its restart policy is not applied",
@@ -324,7 +327,7 @@ fn check_state(world: &World) -> Result<(), &'static str> {
             "a pause container runs alone",
         )?;
 
-        let joined = pause
+        let joined = model
             .joined
             .iter()
             .filter(|(network, _)| *network != "none");
@@ -370,7 +373,7 @@ fn overlay(name: &str) -> Endpoint {
 }
 
 /// The last operation of each is disturbed. Without `create`, the container has no pause container.
-const STORIES: [&str; 31] = [
+const STORIES: [&str; 33] = [
     "create",
     "create bridge",
     "create full",
@@ -383,6 +386,7 @@ const STORIES: [&str; 31] = [
     "create, start, stop while-blocked",
     "create, start, stop, start",
     "create, start, stop, reboot",
+    "create, start, stop, failed-start",
     "create, start, rm",
     "create bridge, start, rename",
     "create, start, connect second",
@@ -400,7 +404,8 @@ const STORIES: [&str; 31] = [
     "start, connect net",
     "connect net, start",
     "start, connect net, restart",
-    "start, connect net, change-bridges",
+    "start, connect net, join bridge",
+    "start, connect net, join bridge, leave bridge",
     "start, connect net, disconnect net",
 ];
 

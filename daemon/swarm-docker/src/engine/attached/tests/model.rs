@@ -18,6 +18,8 @@ pub(super) struct Model {
     pub(super) is_podman: bool,
     pub(super) container: Option<Program>,
     pub(super) pause: Option<Holder>,
+    /// The engine's networks that the owner of the namespace is in, with the alias in each.
+    pub(super) joined: BTreeMap<String, String>,
     pub(super) network: Option<Network>,
     /// While this is set, the engine refuses to start the program.
     pub(super) lacks_disk: bool,
@@ -43,8 +45,6 @@ pub(super) struct Program {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Holder {
     pub(super) namespace: Option<u32>,
-    /// The engine's networks, with the alias in each.
-    pub(super) joined: BTreeMap<String, String>,
 }
 
 /// What the node has set up.
@@ -64,6 +64,8 @@ pub(super) enum Change {
     Stop,
     /// `docker stop $(docker ps -q)`.
     StopAll,
+    /// A `docker start` that fails, because the pause container is not running.
+    FailedStart,
     Remove,
     Rename,
     KillPause,
@@ -94,6 +96,10 @@ impl Model {
                 None => Phase::Stopped,
             },
             auto_remove: false,
+            stays_stopped: program.has_pause
+                && self.runs > 0
+                && !program.is_wanted
+                && !program.is_blocked,
         });
 
         let attached = match &self.network {
@@ -107,7 +113,7 @@ impl Model {
                 .map_or(Attached::Partly, Attached::To),
         };
 
-        let joined = self.pause.iter().flat_map(|pause| &pause.joined);
+        let joined = self.joined.iter();
         Observed {
             container,
             pause: match &self.pause {
@@ -125,10 +131,7 @@ impl Model {
 
     /// The network that a container with this record needs.
     pub(super) fn complete(&self, record: &Record, namespace: u32) -> Network {
-        let joined = self
-            .pause
-            .iter()
-            .flat_map(|pause| pause.joined.keys().cloned());
+        let joined = self.joined.keys().cloned();
         Network {
             namespace,
             overlays: record
@@ -146,7 +149,7 @@ impl Model {
             action,
             Action::Attach(_) | Action::Detach | Action::Join(_) | Action::Leave(_)
         ) || (*action == Action::Forward
-            && record.request == Some(Request::ChangeEngineNetworks));
+            && matches!(record.request, Some(Request::Leave(_))));
         if is_disruptive && let Some(network) = &mut self.network {
             network.set_up_for = None;
         }
@@ -165,19 +168,20 @@ impl Model {
             Action::CreatePause => {
                 require(self.pause.is_none())?;
                 let initial = if self.is_podman { "podman" } else { "none" };
-                self.pause
-                    .insert(Holder::default())
-                    .joined
-                    .insert(initial.to_owned(), name);
+                self.pause = Some(Holder::default());
+                self.joined.insert(initial.to_owned(), name);
             }
             Action::StartPause => drop(self.holder()?.namespace.get_or_insert(fresh)),
             Action::StopPause => self.holder()?.namespace = None,
             Action::RemovePause => {
+                let had_pause = self.pause.is_some();
                 require(!self.is_podman || self.container.is_none())?;
                 self.pause = None;
+                self.joined.retain(|_, _| !had_pause);
             }
             Action::Join(network) => {
-                let joined = &mut self.holder()?.joined;
+                require(self.pause.is_some() || !record.has_pause())?;
+                let joined = &mut self.joined;
                 require(
                     !(is_full && network == FULL)
                         && !joined.contains_key(network)
@@ -185,7 +189,7 @@ impl Model {
                 )?;
                 joined.insert(network.clone(), name);
             }
-            Action::Leave(network) => require(self.holder()?.joined.remove(network).is_some())?,
+            Action::Leave(network) => require(self.joined.remove(network).is_some())?,
             Action::Attach(kind) => {
                 let mut network = self.complete(record, self.number_of(*kind).ok_or_else(refused)?);
                 let is_refused = is_full && network.overlays.remove(FULL);
@@ -214,12 +218,11 @@ impl Model {
                 let namespace = self.number_of(Namespace::OfPause).ok_or_else(refused)?;
                 self.program()?.namespace.get_or_insert(namespace);
             }
-            Request::ChangeEngineNetworks => {}
+            Request::Leave(network) => require(self.joined.remove(network).is_some())?,
             request @ (Request::Stop
             | Request::Connect(_)
             | Request::Disconnect(_)
-            | Request::Join(..)
-            | Request::Leave(_)) => panic!("{request:?} has nothing to forward"),
+            | Request::Join(..)) => panic!("{request:?} has nothing to forward"),
         }
         Ok(())
     }
@@ -275,6 +278,7 @@ impl Model {
                 program.is_wanted = false;
                 program.namespace = None;
             }
+            (Change::FailedStart, _) => drop(self.start(false).unwrap_err()),
             (Change::Rename, Some(program)) => program.name.push('2'),
             (Change::Remove, _) => self.container = None,
             (Change::RemovePause, _) => drop(self.perform(nothing, &Action::RemovePause)),
