@@ -267,6 +267,7 @@ pub(crate) async fn delete_membership(data_dir: &Path) {
         files::sync::discard(&path(data_dir));
         files::sync::discard(&data_dir.join("assignment.json"));
         files::sync::discard(&data_dir.join("endpoints.json"));
+        files::sync::discard(&data_dir.join("last-gateway.json"));
         files::sync::discard(&declarations_file(data_dir));
         files::sync::discard(&verdict_file(data_dir));
         files::sync::discard(&raft_dir(data_dir));

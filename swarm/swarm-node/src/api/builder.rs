@@ -132,6 +132,7 @@ impl Builder {
     /// Starts the node on the current tokio runtime, which must have I/O and time enabled. If the data
     /// directory belongs to a cluster member, the node resumes that membership and its attachments. A failure
     /// to resume is not an error: the node starts in [`State::Failed`](crate::State::Failed).
+    /// After a reboot, the call waits up to 15 s for the host's network to be set up again.
     ///
     /// - **Repeating:** fails while the first node is running. If that node has been dropped, the call waits
     ///   for it to stop.

@@ -39,7 +39,8 @@ pub struct Node {
 
 /// Lifecycle.
 impl Node {
-    /// Creates a cluster with this node as its first manager.
+    /// Creates a cluster with this node as its first manager. When this returns, the node is up and the host
+    /// has its gateway bridge. Anything that the kernel has rejected is retried, and becomes a [finding](Self::findings).
     ///
     /// - **Repeating:** succeeds if the node is already in a cluster, even after a restart.
     /// - **Cancelling:** runs to completion, ahead of any later `join` or `leave`.
@@ -57,7 +58,8 @@ impl Node {
         membership::init(&self.raw, self.addresses, options).await
     }
 
-    /// Joins a cluster, in the role for which the ticket was issued.
+    /// Joins a cluster, in the role for which the ticket was issued. When this returns, the node is up and the
+    /// host has its gateway bridge.
     ///
     /// With a new ticket from the other side of a [recovery](crate::Cluster), a member moves over with its id and
     /// its workloads, and the call returns once it has a leader there. A manager sets its log aside first.
@@ -90,7 +92,7 @@ impl Node {
     ///
     /// # Errors
     /// On a manager without [`force`](LeaveOptions::force): `FailedPrecondition`, or `NodeFailed` if it
-    /// cannot run.
+    /// cannot run. `Host` if the node has left, but could not remove all of its network.
     pub async fn leave(&self, options: LeaveOptions) -> Result<(), Error> {
         membership::leave(&self.raw, options).await
     }

@@ -35,6 +35,8 @@ const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that a task needs beyond its grace period, to be drained and to have its exit reported.
 const STOP_MARGIN: Duration = Duration::from_secs(15);
+/// How long this node's routes may take to reach the cluster state. After that, the previous ones count.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Manager {
@@ -94,7 +96,7 @@ impl Manager {
         managers
     }
 
-    /// Waits for any role change or stopping task that `operation` depends on, and rejects a
+    /// Waits for any role change, route or stopping task that `operation` depends on, and rejects a
     /// demotion that would break the quorum.
     async fn wait_for_temporary_states(
         &self,
@@ -105,6 +107,19 @@ impl Manager {
             !self.read(|state| state.awaits_role_change(operation))
         })
         .await;
+
+        // Routes are polled, but the caller may have just created or removed a bridge on this host.
+        if matches!(
+            operation,
+            Operation::CreateNetwork { .. } | Operation::GrowNetwork { .. }
+        ) && let Some(routes) = worker.report_routes().await
+        {
+            wait_until(REPORT_TIMEOUT, || {
+                let known = self.read(|state| state.host_networks(self.node).cloned());
+                known.unwrap_or_default() == routes
+            })
+            .await;
+        }
 
         // A stack's networks are removed right after its services, whose tasks still need them.
         if let Operation::RemoveNetwork { id } = operation

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use overlay_dataplane::DataPlaneFailure;
 use swarm_io::{Alarm, TaskGroup, addresses::NodeAddresses};
 use swarm_state::{Assignment, ClusterId, NodeId, RequestError};
 use tokio::{sync::watch, time::timeout};
@@ -124,14 +125,15 @@ impl ActiveNode {
         })
     }
 
-    /// Waits until the first assignment has arrived, gossip is running, and the local manager, if any, lists
-    /// this node as ready.
+    /// Waits until the first assignment has arrived, gossip is running, the host's network is set up, and the
+    /// local manager, if any, lists this node as ready.
     async fn ready(&self) -> Result<(), RequestError> {
-        // Gossip starts after the first assignment.
-        if timeout(READY_TIMEOUT, self.worker.wait_for_gossip())
-            .await
-            .is_err()
-        {
+        // Both start after the first assignment.
+        let started = async {
+            self.worker.wait_for_gossip().await;
+            self.worker.data_plane().sync().await;
+        };
+        if timeout(READY_TIMEOUT, started).await.is_err() {
             return Err(host_problem(NOT_READY));
         }
 
@@ -215,8 +217,8 @@ impl ActiveNode {
         self.worker.data_plane().stop().await;
     }
 
-    /// Leaves the Raft group, and removes tasks and networking state.
-    pub(super) async fn remove(&self) {
+    /// Leaves the Raft group, and removes tasks and networking state. Returns what could not be removed.
+    pub(super) async fn remove(&self) -> Vec<DataPlaneFailure> {
         self.has_stopped.send_replace(true);
         self.upkeep.stop().await;
 
@@ -230,10 +232,11 @@ impl ActiveNode {
         {
             tracing::warn!("no leader has confirmed that this manager left the Raft group");
         }
-        self.worker.remove().await;
+        let failures = self.worker.remove().await;
         if let Some(manager) = &self.manager {
             manager.stop().await;
         }
+        failures
     }
 }
 
@@ -254,11 +257,11 @@ async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<M
     );
 }
 
-/// Timeout for receiving the first assignment and starting gossip. It is generous because data plane changes
+/// Timeout for receiving the first assignment and applying it. It is generous because data plane changes
 /// can take 10 s on a busy host.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for leaving the Raft group. Without a quorum, the node leaves the swarm anyway.
 const LEAVE_RAFT_TIMEOUT: Duration = Duration::from_secs(5);
 
-const NOT_READY: &str = "the managers sent no assignment or the gossip agent did not start in \
-    time; see the daemon's log for the reason (is the gossip port in use?)";
+const NOT_READY: &str = "the managers sent no assignment, or the gossip agent or the data plane \
+    did not start in time; see the daemon's log for the reason (is the gossip port in use?)";

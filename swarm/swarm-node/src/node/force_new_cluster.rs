@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::{
     Membership, RawNode,
+    active::READY_TIMEOUT,
     advertise::{self, AddressOptions},
     living_managers::LivingManagers,
 };
@@ -112,6 +113,7 @@ impl RawNode {
         let node = self.lead_alone(request.replace).await?;
         let (manager, worker) = self.manager_and_worker()?;
         apply_options(&manager, &worker, request).await?;
+        self.wait_for_data_plane(READY_TIMEOUT).await?;
         Ok(node)
     }
 

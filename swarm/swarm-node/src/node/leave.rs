@@ -1,5 +1,6 @@
 //! `docker swarm leave`: removes everything that belongs to the swarm from this host.
 
+use overlay_dataplane::{DataPlaneFailure, FailedObject};
 use swarm_io::files;
 use swarm_state::{RequestError, spec::NodeRole};
 
@@ -16,6 +17,7 @@ impl RawNode {
     ///
     /// # Errors
     /// Fails with Docker's message if the node is not in a swarm, or is a manager and `force` is not set.
+    /// Also fails, after leaving, if some of the networking state could not be removed.
     pub async fn leave(&self, force: bool) -> Result<(), RequestError> {
         // A manager that has just been demoted may leave without `force`, once the demotion has taken effect.
         let role = (!force).then_some(NodeRole::Worker);
@@ -28,10 +30,10 @@ impl RawNode {
         let has_raft_log = files::with(&raft_dir(data_dir), |dir| dir.exists()).await;
 
         let membership = self.membership();
-        match &membership {
+        let failures = match &membership {
             Membership::Inactive => return Err(not_in_swarm()),
             Membership::Closed(_) => return Err(membership.why_not_active()),
-            Membership::Pending(_) | Membership::Rejected(_) | Membership::Removed => {}
+            Membership::Pending(_) | Membership::Rejected(_) | Membership::Removed => Vec::new(),
             Membership::Locked if !force => return Err(leave_locked()),
             Membership::Failed(reason) if has_raft_log && !force => {
                 return Err(cannot_start(reason));
@@ -41,9 +43,9 @@ impl RawNode {
                 if !force && let Some(manager) = &node.manager {
                     return Err(force_required(manager.voters()));
                 }
-                node.remove().await;
+                node.remove().await
             }
-        }
+        };
 
         delete_membership(data_dir).await;
         if may_have_membership(data_dir).await {
@@ -63,12 +65,21 @@ impl RawNode {
             return Err(not_in_swarm());
         }
         tracing::info!("the node has left the swarm");
+
+        if let Some(failure) = failures
+            .iter()
+            .find(|failure| failure.object != FailedObject::OtherProgram)
+        {
+            return Err(host_problem(format!(
+                "the node has left, but parts of its network may remain until the host reboots: {failure}"
+            )));
+        }
         Ok(())
     }
 
     /// Stops the tasks and removes the networking state of a membership that has no worker.
-    pub(super) async fn remove_leftovers(&self) {
+    pub(super) async fn remove_leftovers(&self) -> Vec<DataPlaneFailure> {
         self.stop_standby().await;
-        worker::remove_leftovers(&self.inner.config).await;
+        worker::remove_leftovers(&self.inner.config).await
     }
 }

@@ -4,9 +4,14 @@
 //! handle and a panic all just signal the supervisor to stop the node. If the tokio runtime shuts down first,
 //! it drops the supervisor, which releases everything as well.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use swarm_io::{Alarm, TaskGroup, files};
+use overlay_dataplane::host;
+use overlay_linux::link::LinkName;
+use swarm_io::{Alarm, TaskGroup, blocking, files};
 use tokio::sync::{broadcast, watch};
 use tracing::Instrument;
 
@@ -94,12 +99,20 @@ impl RawNode {
         node.inner
             .tasks
             .spawn_loop("store writes", node.unowned().send_writes());
+
+        // A restarted daemon finds the host's network in place, whereas a reboot has removed it.
+        let has_network = node.config().is_test_node || blocking(has_gateway_bridge).await;
         let resumed = node.transition(async |node| {
             node.resume_or_retry().await;
             Ok(())
         });
         // This fails only after a panic, which the node's status then reports.
         let _ = resumed.await;
+
+        // Start anyway, because an operator needs a running node to find out what is wrong.
+        if !has_network && let Err(error) = node.wait_for_data_plane(BOOT_TIMEOUT).await {
+            tracing::warn!(%error, "not waiting any longer for the data plane");
+        }
         Ok(node)
     }
 
@@ -206,10 +219,16 @@ impl Drop for Owner {
     }
 }
 
+fn has_gateway_bridge() -> bool {
+    LinkName::new(host::GATEWAY_BRIDGE)
+        .is_ok_and(|name| matches!(host::link_index(&name), Ok(Some(_))))
+}
+
+/// How long a start waits for the data plane, which first gives gossip about 3 s to find a peer.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(15);
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use swarm_state::RequestErrorKind;
     use tokio::time::timeout;
 

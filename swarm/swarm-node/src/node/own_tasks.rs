@@ -13,9 +13,13 @@ use tokio::time::{sleep, timeout};
 
 use super::RawNode;
 use crate::{
+    errors::host_error,
     rpc::{LogOptions, session::Request},
     runtime::{LogReader, process_container_id},
-    worker::tasks::{engine_networks::definition, launch_spec::container_labels},
+    worker::tasks::{
+        engine_networks::{definition, ids},
+        launch_spec::container_labels,
+    },
 };
 
 /// A task that this node has started.
@@ -45,6 +49,19 @@ impl RawNode {
 
         let created = runtime.create_network(&definition(network)).await;
         created.map_err(|error| failed(error.to_string()))
+    }
+
+    /// Removes this node's instances of the networks that the swarm no longer has.
+    ///
+    /// # Errors
+    /// This node is not a manager, the engine does not answer, or a container is still in one of them.
+    pub async fn remove_stale_engine_networks(&self) -> Result<(), RequestError> {
+        let Some(runtime) = &self.inner.config.runtime else {
+            return Ok(());
+        };
+
+        let kept = self.read(|state| ids(state.engine_networks()))?;
+        runtime.retain_networks(&kept).await.map_err(host_error)
     }
 
     /// Returns this node's running tasks. On a manager, finished tasks from the task history are included.

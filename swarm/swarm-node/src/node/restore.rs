@@ -4,7 +4,9 @@ use swarm_io::{blocking, files};
 use swarm_state::{NodeId, RequestError, State, object::Epoch, succession::Takeover};
 
 use super::{
-    Membership, RawNode, advertise,
+    Membership, RawNode,
+    active::READY_TIMEOUT,
+    advertise,
     force_new_cluster::with_addresses,
     living_managers::{LivingManagers, check_closed},
 };
@@ -132,6 +134,7 @@ impl RawNode {
             delete_membership(&config.data_dir).await;
             self.set_membership(Membership::Inactive);
         }
+        self.wait_for_data_plane(READY_TIMEOUT).await?;
         restored
     }
 

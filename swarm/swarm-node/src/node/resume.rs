@@ -1,10 +1,10 @@
-//! Resumes the membership that is stored in the data directory. The callers hold the transition lock.
+//! Resumes the membership that is stored in the data directory. That needs the transition lock.
 
 use std::time::Duration;
 
 use swarm_diagnosis::wording::wording;
-use swarm_state::{InstalledVersion, Version};
-use tokio::time::sleep;
+use swarm_state::{InstalledVersion, RequestError, RequestErrorKind, Version};
+use tokio::time::{sleep, timeout};
 
 use super::{Membership, RawNode, active::ActiveNode, advertise, lock};
 use crate::{
@@ -68,6 +68,28 @@ impl RawNode {
             }
         }
         true
+    }
+
+    /// Waits until a resumed node has set up the host's network. Until the gateway bridge exists, a container
+    /// engine considers its subnet free. What the kernel rejects is retried, and reported as a finding.
+    pub(super) async fn wait_for_data_plane(&self, limit: Duration) -> Result<(), RequestError> {
+        let synced = async {
+            while let Some(node) = self.active() {
+                node.worker.data_plane().sync().await;
+                if !node.has_stopped() {
+                    break;
+                }
+
+                // Another transition is replacing the worker, and an empty one waits for that.
+                self.transition(async |_| Ok(())).await?;
+            }
+            Ok(())
+        };
+
+        timeout(limit, synced).await.map_err(|_| {
+            let text = "the node is running, but has not set up the host's network yet; see its log for the reason";
+            RequestError::new(RequestErrorKind::OutcomeUnknown, text)
+        })?
     }
 
     /// Whether the previous attempt to start failed for the same reason.

@@ -3,7 +3,7 @@
 use swarm_io::files;
 use swarm_state::{RequestError, RequestErrorKind};
 
-use super::{Membership, RawNode, lock};
+use super::{Membership, RawNode, active::READY_TIMEOUT, lock};
 use crate::{
     errors::{cannot_start, invalid_argument, not_in_swarm},
     manager::unlock::unlock,
@@ -17,7 +17,8 @@ impl RawNode {
     /// Fails with Docker's message if the node is not locked or the key is wrong.
     pub async fn unlock(&self, key: String) -> Result<(), RequestError> {
         self.transition(async move |node| node.unlock_now(&key).await)
-            .await
+            .await?;
+        self.wait_for_data_plane(READY_TIMEOUT).await
     }
 
     async fn unlock_now(&self, key: &str) -> Result<(), RequestError> {

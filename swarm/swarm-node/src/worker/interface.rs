@@ -13,9 +13,9 @@ use swarm_diagnosis::{
 };
 #[cfg(feature = "tasks")]
 use swarm_state::AssignedTask;
-#[cfg(feature = "manager")]
-use swarm_state::worker::AbsentMembers;
 use swarm_state::{Assignment, TaskId};
+#[cfg(feature = "manager")]
+use swarm_state::{object::HostNetworks, worker::AbsentMembers};
 use tokio::sync::watch;
 
 use super::{
@@ -167,6 +167,13 @@ impl Worker {
                 workload.is_ready = self.network.is_ready(TaskId::new(workload.id.0));
             }
         }
+    }
+
+    /// Reads the host's routes now, and has the session report them if they have changed.
+    #[cfg(feature = "manager")]
+    pub(crate) async fn report_routes(&self) -> Option<HostNetworks> {
+        super::host_routes::update(&self.network, &self.reports.host_routes).await;
+        self.reports.host_routes.borrow().clone()
     }
 
     /// Reports a host network that overlaps the gateway bridge.

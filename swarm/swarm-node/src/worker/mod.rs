@@ -36,6 +36,7 @@ mod workload_network;
 use std::{fmt, net::SocketAddr, path::Path, sync::Arc};
 
 use futures_util::FutureExt;
+use overlay_dataplane::DataPlaneFailure;
 use swarm_diagnosis::{
     Diagnostics, LocalNode,
     checks::{certificate_check, port_probes},
@@ -167,18 +168,21 @@ pub(crate) async fn start(
 
 /// Stops the tasks and removes the networking state of a membership that could not be continued. No
 /// worker or standby network may be running.
-pub(crate) async fn remove_leftovers(config: &NodeConfig) {
+pub(crate) async fn remove_leftovers(config: &NodeConfig) -> Vec<DataPlaneFailure> {
     tasks::remove_leftovers(config).await;
-    remove_state(config).await;
+    remove_state(config).await
 }
 
-async fn remove_state(config: &NodeConfig) {
+/// Returns what could not be removed from the kernel.
+async fn remove_state(config: &NodeConfig) -> Vec<DataPlaneFailure> {
     let data_dir = &config.data_dir;
 
     // Whatever a test node would find in the kernel belongs to a real node on the same host.
+    let mut failures = Vec::new();
     if !config.is_test_node {
         let state_dir = data_dir.to_owned();
-        for failure in blocking(move || overlay_dataplane::remove_all(&state_dir)).await {
+        failures = blocking(move || overlay_dataplane::remove_all(&state_dir)).await;
+        for failure in &failures {
             tracing::warn!(%failure, "cannot remove the swarm's networking state");
         }
     }
@@ -186,6 +190,7 @@ async fn remove_state(config: &NodeConfig) {
     saved::delete(data_dir).await;
     store_copy::delete(data_dir).await;
     saved_endpoints::delete(data_dir).await;
+    failures
 }
 
 impl Worker {
@@ -209,7 +214,7 @@ impl Worker {
     }
 
     /// Stops the worker and its tasks, and removes their state from the kernel and the data directory.
-    pub(crate) async fn remove(&self) {
+    pub(crate) async fn remove(&self) -> Vec<DataPlaneFailure> {
         // Stop everything that writes to the kernel or starts tasks first, so that nothing is recreated
         // afterwards.
         self.group.stop().await;
@@ -223,7 +228,7 @@ impl Worker {
             tasks.remove_all().await;
         }
 
-        remove_state(&self.network.config.node).await;
+        remove_state(&self.network.config.node).await
     }
 
     /// Runs a call as a background task, which is aborted if this future is dropped. `None` if the

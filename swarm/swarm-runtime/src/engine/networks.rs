@@ -44,7 +44,7 @@ pub(super) async fn create(
         }
 
         // A new configuration has to wait until no container uses the old one.
-        match remove(client, present).await {
+        match remove(shared, client, present).await {
             Err(_) if is_same => return Ok(()),
             removed => removed.map_err(engine_error("replace an earlier network"))?,
         }
@@ -76,7 +76,7 @@ pub(super) async fn retain(
 
     let mut result = Ok(());
     for network in &stale {
-        result = result.and(remove(client, network).await);
+        result = result.and(remove(shared, client, network).await);
     }
     result
 }
@@ -111,8 +111,20 @@ async fn list(client: &Client) -> Result<Vec<NetworkView>, EngineError> {
     client.get("/networks").parse().await
 }
 
-async fn remove(client: &Client, network: &NetworkView) -> Result<(), EngineError> {
-    let request = client.delete(&format!("/networks/{}", network.id));
+async fn remove(
+    shared: &Shared,
+    client: &Client,
+    network: &NetworkView,
+) -> Result<(), EngineError> {
+    // Given an id, Podman removes the network even if containers are running in it.
+    let is_podman = shared.engine().is_some_and(|engine| engine.is_podman());
+    let term = if is_podman {
+        &network.name
+    } else {
+        &network.id
+    };
+
+    let request = client.delete(&format!("/networks/{term}"));
     request.send().await.map(drop)
 }
 

@@ -177,10 +177,27 @@ impl State {
     /// The longest shutdown delay plus grace period among the stopping tasks that removing this network would disconnect.
     /// Returns `None` if there are none on running nodes, or if the removal would be rejected anyway.
     pub fn grace_period_in(&self, network: NetworkId) -> Option<Duration> {
-        self.check_unused(self.networks.get(&network)?).ok()?;
+        let key = Key::Network(network);
+        let tasks: Vec<_> = if let Some(overlay) = self.networks.get(&network) {
+            self.check_unused(overlay).ok()?;
+            self.tasks.find(&key).collect()
+        } else if self.services.find(&key).next().is_none() {
+            // The swarm gives tasks no address in the engine's networks, so the index does not have them.
+            self.tasks
+                .values()
+                .filter(|task| {
+                    task.spec
+                        .networks
+                        .iter()
+                        .any(|wanted| wanted.target == network.as_str())
+                })
+                .collect()
+        } else {
+            return None;
+        };
 
         let mut longest = None;
-        for task in self.tasks.find(&Key::Network(network)) {
+        for task in tasks {
             let node = task.node_id.and_then(|node| self.node(node));
             if !task.has_ended()
                 && node.is_some_and(|node| node.may_be_running())

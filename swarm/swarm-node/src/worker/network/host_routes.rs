@@ -1,12 +1,18 @@
 //! Reports the networks that the host already has routes to, so that the managers don't allocate overlapping
 //! subnets.
 
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::IpAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, host};
 use overlay_linux::notifications::Notifications;
-use swarm_io::blocking;
+use swarm_io::{blocking, files};
 use swarm_state::{Assignment, object::HostNetworks};
 use tokio::{sync::watch, time::sleep};
 
@@ -89,7 +95,30 @@ pub(crate) fn select_gateway(config: &WorkerConfig) -> Ipv4Net {
     avoided.extend(config.addresses.all().into_iter().map(IpNet::from));
     avoided.extend(dns_servers(config).into_iter().map(IpNet::from));
 
+    // The subnets that we have skipped before may belong to a container engine that has not started yet.
+    if let Some(last) = last_gateway(&config.node.data_dir) {
+        let skipped = host::gateway_candidates().filter(|candidate| *candidate < last);
+        avoided.extend(skipped.map(|candidate| IpNet::V4(candidate.trunc())));
+    }
+
     host::gateway_network(config.node.configured_gateway(), &avoided)
+}
+
+/// Saves the gateway bridge's address for [`select_gateway`] after a reboot. Blocks.
+pub(super) fn remember_gateway(data_dir: &Path, gateway: Ipv4Net) {
+    if last_gateway(data_dir) != Some(gateway)
+        && let Err(error) = files::sync::save(&last_gateway_file(data_dir), &gateway)
+    {
+        tracing::warn!(%error, "the gateway bridge may get another subnet after a reboot");
+    }
+}
+
+fn last_gateway(data_dir: &Path) -> Option<Ipv4Net> {
+    files::sync::load(&last_gateway_file(data_dir)).ok()?
+}
+
+fn last_gateway_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("last-gateway.json")
 }
 
 /// The addresses of the nodes and the subnets of the networks in an assignment.

@@ -125,8 +125,11 @@ impl NodeNetwork {
             GroPort::Dedicated(config.node.gossip_port)
         });
 
+        let data_plane = Arc::new(DataPlane::start(settings)?);
+        host_routes::remember_gateway(&config.node.data_dir, data_plane.gateway_network());
+
         Ok(Self {
-            data_plane: Arc::new(DataPlane::start(settings)?),
+            data_plane,
             confirmations: Confirmations::default(),
             workload_change: Arc::default(),
             traffic: TrafficMeter::default(),

@@ -18,6 +18,13 @@ pub(crate) fn definition(network: &EngineNetwork) -> NetworkDefinition {
     definition
 }
 
+pub(crate) fn ids(networks: &[Arc<EngineNetwork>]) -> Vec<String> {
+    networks
+        .iter()
+        .map(|network| network.id.to_string())
+        .collect()
+}
+
 pub(super) fn of_task(assignment: Option<&Assignment>, task: &Task) -> Vec<NetworkDefinition> {
     let targets = &task.spec.networks;
     assignment
@@ -42,11 +49,7 @@ pub(super) async fn remove_stale(tasks: Arc<Tasks>) {
         let Some(assignment) = assignments.borrow_and_update().clone() else {
             continue;
         };
-        let ids: Vec<String> = assignment
-            .engine_networks
-            .iter()
-            .map(|network| network.id.to_string())
-            .collect();
+        let ids = ids(&assignment.engine_networks);
         if retained.as_ref() == Some(&ids) {
             continue;
         }

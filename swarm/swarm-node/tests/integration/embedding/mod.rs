@@ -6,6 +6,7 @@ mod guide;
 mod host_errors;
 mod life;
 mod logs;
+mod next_line;
 mod objects;
 mod proxy;
 mod recovery;
