@@ -88,6 +88,40 @@ impl Engine {
         self.status.name == "Podman"
     }
 
+    /// Fails quickly if the engine is known to be failing. It gets one ping first, because the node takes a
+    /// moment to notice that it is back.
+    pub(crate) async fn check(&self) -> Result<(), ApiError> {
+        let Some(failure) = &self.status.failure else {
+            return Ok(());
+        };
+
+        // Whatever answers at this socket has not proved to be an engine, and may even be this daemon.
+        if self.api_version().is_none() {
+            let text = format!("cannot use the container engine at {failure}");
+            return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
+        }
+
+        let ping = self
+            .client
+            .get("/_ping")
+            .timeout(CHECK_TIMEOUT)
+            .send()
+            .await;
+        ping.map(drop).map_err(|error| self.api_error(error))
+    }
+
+    /// Limits the time for a part of a request that also concerns the swarm.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        request: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        self.check().await?;
+        timeout(limit, request)
+            .await
+            .map_err(|_| self.unavailable(SILENT))?
+    }
+
     /// The details of a container; `None` if it does not exist.
     pub(crate) async fn inspect(
         &self,
@@ -295,7 +329,7 @@ pub(crate) fn decoded(segment: &str) -> String {
         .into_owned()
 }
 
-fn unless_not_found<T>(answer: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+pub(super) fn unless_not_found<T>(answer: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
     match answer {
         Err(error) if error.status == StatusCode::NOT_FOUND => Ok(None),
         answer => answer.map(Some),
@@ -308,6 +342,7 @@ fn bad_answer(what: &str) -> ApiError {
 }
 
 const SILENT: &str = "it does not answer";
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for reading a JSON body once the headers have arrived.

@@ -127,7 +127,8 @@ impl Source {
         let request = Request::from_parts(self.parts.clone(), Body::empty());
         let request = with_params(request, &[("since", &since)]);
 
-        let engine = self.app.working_engine()?;
+        let engine = self.app.engine()?;
+        engine.check().await.ok()?;
         engine.fetch_part(request).await.ok()
     }
 

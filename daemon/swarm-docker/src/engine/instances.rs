@@ -2,13 +2,16 @@
 //! network, and clients see the two as one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use axum::http::StatusCode;
+use axum::response::Response;
 use swarm_api::{ContainerDetails, NetworkView};
 use swarm_node::runtime::network_holder_name;
 use swarm_state::object::EngineNetwork;
-use tokio::time::timeout;
 
 use super::Engine;
+use super::client::unless_not_found;
 use super::kind::task_of;
 use super::lookup::QUERY_TIMEOUT;
 use crate::api::app::AppState;
@@ -44,6 +47,49 @@ pub(super) async fn provide(app: &AppState, term: &str) -> Result<bool, ApiError
     Ok(true)
 }
 
+/// Runs a request that may remove such networks from the swarm, and then frees their names and subnets on
+/// this host. The node would do that too, but not in time for the client's next request.
+pub(super) async fn remove_after(
+    app: &AppState,
+    engine: &Engine,
+    request: impl Future<Output = Response>,
+) -> Result<Response, ApiError> {
+    let before = engine_networks(app);
+    let response = request.await;
+
+    for network in before {
+        if response.status().is_success() && find(app, network.id.as_str()).is_none() {
+            let name = &network.spec.name;
+            let removed = engine
+                .within(REMOVE_TIMEOUT, remove(app, engine, name))
+                .await;
+            removed.map_err(|error| {
+                let text = format!(
+                    "network {name} was removed from the swarm, but this node is still trying to \
+                     remove it from its engine: {}",
+                    error.message
+                );
+                ApiError::new(error.status, text)
+            })?;
+        }
+    }
+    Ok(response)
+}
+
+async fn remove(app: &AppState, engine: &Engine, name: &str) -> Result<(), ApiError> {
+    // The error may be about the instance of another network.
+    if let Err(error) = app.node.raw().remove_stale_engine_networks().await
+        && inspect(engine, name).await?.is_some()
+    {
+        return Err(ApiError::new(StatusCode::CONFLICT, error.message));
+    }
+    Ok(())
+}
+
+async fn inspect(engine: &Engine, name: &str) -> Result<Option<NetworkView>, ApiError> {
+    Ok(unless_not_found(engine.network(name).await)?.filter(is_instance))
+}
+
 /// Whether a network of the engine is the instance of one in the swarm.
 pub(super) fn is_instance(network: &NetworkView) -> bool {
     network
@@ -53,10 +99,16 @@ pub(super) fn is_instance(network: &NetworkView) -> bool {
 }
 
 /// Adds this node's settings and containers to the swarm's view of a network.
-pub(super) async fn add_to_network(app: &AppState, engine: &Engine, network: &mut NetworkView) {
-    let instance = match timeout(QUERY_TIMEOUT, engine.network(&network.name)).await {
-        Ok(Ok(instance)) if is_instance(&instance) => instance,
-        Ok(_) | Err(_) => return,
+pub(super) async fn add_to_network(
+    app: &AppState,
+    engine: &Engine,
+    network: &mut NetworkView,
+) -> Result<(), ApiError> {
+    let Some(instance) = engine
+        .within(QUERY_TIMEOUT, inspect(engine, &network.name))
+        .await?
+    else {
+        return Ok(());
     };
     network.ipam = instance.ipam;
     network.options = instance.options;
@@ -75,6 +127,7 @@ pub(super) async fn add_to_network(app: &AppState, engine: &Engine, network: &mu
             .get_or_insert_default()
             .insert(id, endpoint);
     }
+    Ok(())
 }
 
 /// Adds a task's addresses in such networks to the details of its container.
@@ -92,3 +145,5 @@ pub(super) async fn add_to_container(
     container.network_settings.networks.extend(networks);
     Ok(())
 }
+
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);

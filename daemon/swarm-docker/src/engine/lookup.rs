@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use swarm_api::{ContainerDetails, NetworkView};
 use swarm_node::unstable::OwnTask;
-use tokio::time::timeout;
 
 use super::Engine;
+use super::client::unless_not_found;
 use super::kind::is_hidden;
 use crate::api::app::AppState;
 use crate::api::error::{ApiError, truncated};
@@ -46,28 +47,59 @@ pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiErr
         Some(_) => Err(ApiError::bad_request(format!(
             "multiple IDs found with provided prefix: {term}"
         ))),
-        None => Err(ApiError::not_found(format!("No such container: {term}"))),
+        None => {
+            check_engine_is_found(app)?;
+            Err(ApiError::not_found(format!("No such container: {term}")))
+        }
     }
 }
 
 /// Whether `term` refers to an engine network. Swarm networks take precedence.
-pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> bool {
-    let own = find_own(app, term);
-    if own.as_ref().is_some_and(|network| {
-        !is_predefined(&network.name) && (network.name == term || network.id == term)
-    }) {
-        return false;
+///
+/// # Errors
+/// Only the engine could tell, and it does not answer.
+pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> Result<bool, ApiError> {
+    // Both sides have these, so we can answer in place of a silent engine.
+    if is_predefined(term) {
+        return Ok(engine_has(app, term, QUERY_TIMEOUT).await.unwrap_or(false));
     }
-    let Some(engine) = app.working_engine() else {
-        return false;
+    if is_certainly_own(app, term) {
+        return Ok(false);
+    }
+
+    let found = engine_has(app, term, Duration::MAX).await;
+
+    // Another manager may have just created the network, which then needs no engine.
+    if found.is_err() && app.node.raw().read_barrier().await.is_ok() && is_certainly_own(app, term)
+    {
+        return Ok(false);
+    }
+    found
+}
+
+/// A short ID prefix, such as `db`, could also be the name of an engine network.
+fn is_certainly_own(app: &AppState, term: &str) -> bool {
+    find_own(app, term).is_some_and(|network| network.name == term || term.len() >= SHORT_ID_LEN)
+}
+
+async fn engine_has(app: &AppState, term: &str, limit: Duration) -> Result<bool, ApiError> {
+    let Some(engine) = app.engine() else {
+        check_engine_is_found(app)?;
+        return Ok(false);
     };
 
-    // Give up on a slow engine only if the swarm has a match, or we would report its network as missing.
-    let found = match own {
-        Some(_) => timeout(QUERY_TIMEOUT, engine.network(term)).await,
-        None => Ok(engine.network(term).await),
-    };
-    matches!(found, Ok(Ok(network)) if is_local(&network))
+    let found = unless_not_found(engine.within(limit, engine.network(term)).await)?;
+    Ok(found.is_some_and(|network| is_local(&network)))
+}
+
+/// A daemon that starts while its engine is down seems to have none, but its records of containers say otherwise.
+fn check_engine_is_found(app: &AppState) -> Result<(), ApiError> {
+    if app.engine().is_none() && !app.containers.all().is_empty() {
+        let text =
+            "the container engine has not answered since this daemon started; start or restart it";
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
+    }
+    Ok(())
 }
 
 /// Whether an engine network is local to this host. The engine may be in a swarm of its own, whose networks would

@@ -6,7 +6,7 @@
 //! | containers | the engine, with corrections: [`containers`], [`attached`], [`api_socket`] |
 //! | networks, events | both: [`networks`], [`events`] |
 //!
-//! A request about the swarm never fails because of the engine.
+//! A request about the swarm never fails because of the engine, unless it has to change something there.
 
 pub(crate) mod api_socket;
 pub(crate) mod attached;

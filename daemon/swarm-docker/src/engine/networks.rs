@@ -8,14 +8,13 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{HeaderName, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use ipnet::IpNet;
 use serde::de::DeserializeOwned;
 use swarm_api::{NetworkView, NetworksPruned};
 use swarm_state::spec::{LabelPlace, NetworkSpec};
-use tokio::time::timeout;
 
 use super::{Engine, decoded, instances, json_request, read_json, read_request};
 use crate::api::app::AppState;
@@ -40,15 +39,18 @@ pub(crate) async fn combine(
     let path = request.uri().path().to_owned();
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     match (request.method().clone(), segments.as_slice()) {
-        (Method::GET, ["networks"]) => list(&app, request, next).await,
+        (Method::GET, ["networks"]) => list(&app, &engine, request, next).await,
         (Method::POST, ["networks", "create"]) => create(&app, &engine, request, next).await,
         (Method::POST, ["networks", "prune"]) if params.text("scope") == "swarm" => {
             attached::catch_up(&app).await;
-            Ok(next.run(request).await)
+            instances::remove_after(&app, &engine, next.run(request)).await
         }
-        (Method::POST, ["networks", "prune"]) => prune(&app, request, next).await,
+        (Method::POST, ["networks", "prune"]) => {
+            let pruned = async { prune(&app, &engine, request, next).await.into_response() };
+            instances::remove_after(&app, &engine, pruned).await
+        }
         (Method::GET | Method::DELETE, ["networks", term])
-            if params.text("scope") != "swarm" && is_of_engine(&app, &decoded(term)).await =>
+            if params.text("scope") != "swarm" && is_of_engine(&app, &decoded(term)).await? =>
         {
             // If a container has just exited, its pause container may still be in the network.
             attached::catch_up(&app).await;
@@ -56,15 +58,18 @@ pub(crate) async fn combine(
         }
         (Method::GET, ["networks", term]) if instances::find(&app, &decoded(term)).is_some() => {
             let mut network = read_json(next.run(request).await).await?;
-            instances::add_to_network(&app, &engine, &mut network).await;
+            let added = instances::add_to_network(&app, &engine, &mut network).await;
             attached::replace_pause_containers(&app, &mut network);
-            Ok(Json(network).into_response())
+            Ok((added.is_err().then_some(INCOMPLETE), Json(network)).into_response())
         }
 
         // A container that has just exited may still be attached, which would make the removal fail.
-        (Method::DELETE, ["networks", _]) => {
+        (Method::DELETE, ["networks", term]) => {
             attached::catch_up(&app).await;
-            Ok(next.run(request).await)
+            if find_own(&app, &decoded(term)).is_some_and(|network| network.driver == "overlay") {
+                return Ok(next.run(request).await);
+            }
+            instances::remove_after(&app, &engine, next.run(request)).await
         }
         (Method::POST, ["networks", term, action @ ("connect" | "disconnect")]) => {
             let term = &decoded(term);
@@ -72,7 +77,9 @@ pub(crate) async fn combine(
             // Always send these to the engine. The lookup would not find them in Podman, where they are network modes
             // rather than networks.
             let is_mode = matches!(term.as_str(), "host" | "none");
-            if !is_mode && !instances::provide(&app, term).await? && !is_of_engine(&app, term).await
+            if !is_mode
+                && !instances::provide(&app, term).await?
+                && !is_of_engine(&app, term).await?
             {
                 return attached::change_network(&app, term, action, request).await;
             }
@@ -106,11 +113,15 @@ async fn forward_without_pause_containers(
 
 /// Lists both sets of networks. If the engine is down we still return ours, because `stack deploy` depends on
 /// this call.
-async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
-    let (own, of_engine) = ask_both::<Vec<NetworkView>>(app, request, next, QUERY_TIMEOUT).await?;
-    let warning = of_engine
-        .is_err()
-        .then_some([(header::WARNING, INCOMPLETE_LIST)]);
+async fn list(
+    app: &AppState,
+    engine: &Engine,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (own, of_engine) =
+        ask_both::<Vec<NetworkView>>(engine, request, next, QUERY_TIMEOUT).await?;
+    let warning = of_engine.is_err().then_some(INCOMPLETE);
 
     // Hide the networks of the engine's own swarm, and its `docker_gwbridge` if we list one with the same name.
     let has_gateway = app.node.raw().gateway_network().is_some();
@@ -186,9 +197,14 @@ fn check_subnets(app: &AppState, body: &NetworkSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-async fn prune(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
+async fn prune(
+    app: &AppState,
+    engine: &Engine,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
     attached::catch_up(app).await;
-    let (own, of_engine) = ask_both::<NetworksPruned>(app, request, next, PRUNE_TIMEOUT).await?;
+    let (own, of_engine) = ask_both::<NetworksPruned>(engine, request, next, PRUNE_TIMEOUT).await?;
     let of_engine = of_engine.map_err(|mut error| {
         let deleted: Vec<&str> = own.networks_deleted.iter().map(String::as_str).collect();
         error.message = format!("the engine's networks were not pruned: {}", error.message);
@@ -211,28 +227,21 @@ async fn prune(app: &AppState, request: Request, next: Next) -> Result<Response,
 
 /// Runs the request on our handlers and then on the engine. Only our own failure is fatal.
 async fn ask_both<T: DeserializeOwned + Default>(
-    app: &AppState,
+    engine: &Engine,
     request: Request,
     next: Next,
     engine_timeout: Duration,
 ) -> Result<(T, Result<T, ApiError>), ApiError> {
     let (parts, body) = request.into_parts();
     let own = read_json(next.run(Request::from_parts(parts.clone(), body)).await).await?;
-    let Some(engine) = app.working_engine() else {
-        return Ok((own, Err(no_answer())));
-    };
 
     let request = Request::from_parts(parts, Body::empty());
-    let of_engine = timeout(engine_timeout, async {
-        read_json(engine.fetch_part(request).await?).await
-    });
-    Ok((own, of_engine.await.unwrap_or_else(|_| Err(no_answer()))))
+    let of_engine = async { read_json(engine.fetch_part(request).await?).await };
+    Ok((own, engine.within(engine_timeout, of_engine).await))
 }
 
-fn no_answer() -> ApiError {
-    let text = "the container engine does not answer; see `docker info`";
-    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
-}
-
-const INCOMPLETE_LIST: &str = r#"199 - "the networks of the container engine are missing""#;
+const INCOMPLETE: [(HeaderName, &str); 1] = [(
+    header::WARNING,
+    r#"199 - "the networks of the container engine are missing""#,
+)];
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -60,12 +60,26 @@ fn an_engine_that_hangs_or_is_down_does_not_affect_the_swarm() {
     node.stop("engine", "TERM");
     expect_error(&node, "docker run busybox true", error);
     expect_error(&node, "docker load -i /var/lib/busybox.tar", error);
+    expect_error(&node, "docker network rm lan", error);
+    expect_error(&node, "docker network inspect lan", error);
+
+    // A short prefix could be the name of a bridge, unlike the ID that `network ls` prints.
+    let id = node.sh("docker network create -d overlay spare");
+    expect_error(&node, &format!("docker network rm {}", &id[..4]), error);
+    node.sh(&format!("docker network rm {}", &id[..12]));
     node.sh("docker network create -d overlay other; docker network rm other");
     node.eventually("grep 'network remove' /var/log/events.log");
 
     node.start_engine();
+    node.sh("docker network ls | grep -w lan; docker network rm lan");
     node.sh("docker volume create data");
     node.eventually("grep 'volume create' /var/log/events.log");
+
+    node.sh("docker create --name box --network app busybox true");
+    node.stop("engine", "TERM");
+    node.stop("daemon", "TERM");
+    node.start_daemon();
+    expect_error(&node, "docker rm box", "container engine");
 }
 
 fn streams(node: &Machine) {

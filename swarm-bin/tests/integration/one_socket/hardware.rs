@@ -65,7 +65,7 @@ fn a_service_has_an_address_in_the_lan_and_a_gpu() {
     expect_error(&node, "docker network rm lan", "in use by service");
 
     node.sh("docker service rm dns; docker network rm lan");
-    node.eventually(&format!("! {} network inspect lan", node.engine_command()));
+    node.sh(&format!("! {} network inspect lan", node.engine_command()));
 }
 
 #[test(slow, root)]
@@ -108,8 +108,22 @@ fn bridge_networks(engine: &str) {
         "only containers",
     );
 
+    node.sh(
+        "docker network create -d bridge --scope swarm --attachable side
+         docker run -d --name guest --network side busybox sleep 600",
+    );
+    expect_error(
+        &node,
+        "docker network rm side",
+        "was removed from the swarm, but",
+    );
+    node.sh("docker rm -f guest");
+
+    node.sh("docker service rm web; docker network rm front; docker network create front");
+    node.sh("docker network rm front");
+
     node.sh("docker swarm leave --force");
-    node.eventually("! docker network ls | grep -e front -e back");
+    node.sh("! docker network ls | grep -e front -e back");
 }
 
 fn create(node: &Machine, name: &str, options: &str) {

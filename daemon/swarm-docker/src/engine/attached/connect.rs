@@ -111,7 +111,7 @@ pub(super) async fn overlay_network(
     if is_mode
         || !is_in_swarm
         || instances::provide(app, term).await?
-        || is_of_engine(app, term).await
+        || is_of_engine(app, term).await?
     {
         return Ok(None);
     }

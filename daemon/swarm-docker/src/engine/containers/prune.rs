@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use swarm_api::{ContainerSummary, ContainersPruned};
 
 use crate::api::app::AppState;
@@ -33,12 +33,15 @@ pub(crate) async fn prune(
             // Don't force the removal, so that a container that has been started in the meantime survives.
             let id = &container.id;
             let path = format!("/containers/{id}");
-            if engine.call(Method::DELETE, &path).await.is_ok() {
-                pruned.containers_deleted.push(id.clone());
-                pruned.space_reclaimed = pruned
-                    .space_reclaimed
-                    .saturating_add(container.size_rw.max(0));
+            match engine.call(Method::DELETE, &path).await {
+                Ok(()) => pruned.containers_deleted.push(id.clone()),
+                // The engine has not refused, so we do not know whether the container is still there.
+                Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => return Err(error),
+                Err(_) => continue,
             }
+            pruned.space_reclaimed = pruned
+                .space_reclaimed
+                .saturating_add(container.size_rw.max(0));
         }
     }
 

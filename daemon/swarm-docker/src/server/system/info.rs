@@ -86,9 +86,8 @@ async fn until_swarm_mode_is_known(app: &AppState, theirs: &SystemInfo) {
 
 /// Fetches the engine's own `/info`, with a timeout.
 async fn engine_info(app: &AppState) -> Result<SystemInfo, String> {
-    let engine = app
-        .working_engine()
-        .ok_or("the container engine does not work")?;
+    let engine = app.engine().ok_or("there is no container engine")?;
+    engine.check().await.map_err(|error| error.message)?;
     match timeout(ENGINE_TIMEOUT, ask_engine(app, &engine)).await {
         Ok(answer) => answer.map_err(|error| error.message),
         Err(_) => Err(format!(
