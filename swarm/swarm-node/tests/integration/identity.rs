@@ -85,7 +85,11 @@ fn former_managers_are_fenced_by_a_worker() {
     cluster.stop_daemon(3);
     (1..4).for_each(|node| cluster.restart_daemon(node));
     wait_until("the former managers say so", TIMEOUT, || {
-        (1..3).all(|node| has_finding(&cluster, node, Cause::FormerManager))
+        // The finding appears when the log is set aside, which is before the manager stops.
+        (1..3).all(|node| {
+            has_finding(&cluster, node, Cause::FormerManager)
+                && !cluster.nodes[node].handle.local_status().is_manager
+        })
     });
     let spec = published_service(1);
     let refused = cluster.try_create_service(1, spec).unwrap_err();
