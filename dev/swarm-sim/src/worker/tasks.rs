@@ -50,7 +50,11 @@ impl WorkerDisk {
     /// The tasks of a daemon that starts with this disk.
     pub(super) fn local_tasks(&self) -> LocalTasks {
         LocalTasks::new(EarlierTasks {
-            adopted: self.processes.keys().copied().collect(),
+            adopted: self
+                .processes
+                .keys()
+                .map(|id| (*id, String::new()))
+                .collect(),
             ended: self.exit_codes.keys().copied().collect(),
         })
     }

@@ -47,6 +47,7 @@ fn rollout(state: &State, id: ServiceId) -> Rollout {
     Rollout {
         others_serve,
         replaces_others: others_serve && is_replacing,
+        may_overlap: config.order() == UpdateOrder::StartFirst,
         tolerates_closed_ports: !service.has_unfinished_update() || !can_recover,
         monitor: config.monitor().duration(),
     }

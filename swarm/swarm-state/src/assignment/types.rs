@@ -273,6 +273,9 @@ pub struct Rollout {
     pub others_serve: bool,
     /// Whether one of those tasks may be stopped as soon as this one is running.
     pub replaces_others: bool,
+    /// Whether the task may run beside an earlier one of its slot, because the order is `start-first`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub may_overlap: bool,
     /// Set if failing an update over a closed port would protect nothing, because there is no update,
     /// or it has no old task left and does not roll back.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -85,6 +85,11 @@ impl Task {
         self.status.state == TaskState::Failed && self.status.is_node_at_fault
     }
 
+    /// Whether the task's process is gone, but its container engine has not said how it exited.
+    pub(crate) fn is_exit_overdue(&self) -> bool {
+        self.status.is_node_at_fault && !self.has_ended()
+    }
+
     /// The task's slot within a service of this mode.
     pub(crate) fn task_slot(&self, mode: &ServiceMode) -> TaskSlot {
         match self.node_id {
@@ -208,7 +213,8 @@ pub struct TaskStatus {
     pub message: String,
     /// Why the task failed or is delayed. Empty otherwise.
     pub err: String,
-    /// Whether the cause of a failure lies with the task's host or container engine.
+    /// Whether the cause of a failure lies with the task's host or container engine. Before the task has
+    /// ended, it means that the process is gone and the engine has not said how it exited.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_node_at_fault: bool,
     /// The task's container.

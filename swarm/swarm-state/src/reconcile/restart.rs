@@ -28,7 +28,9 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
             }
 
             let must_move = must_move(plan.state, service, task);
-            if !must_move && !is_due_for_restart(task, plan.now) {
+            let is_due = is_due_for_restart(task, plan.now)
+                || restarts_without_exit(service, tasks, task, plan.now);
+            if !must_move && !is_due {
                 continue;
             }
             plan.set_desired(task, TaskState::Shutdown);
@@ -105,6 +107,14 @@ fn has_substitute(state: &State, service: &Service, tasks: &[&Task], task: &Task
 /// its preparation, for example because of an unknown image, would be replaced without any delay.
 fn is_due_for_restart(task: &Task, now: Timestamp) -> bool {
     task.has_ended() && now >= task.not_before
+}
+
+/// Whether a dead task is replaced although its engine is silent, because no exit code would prevent that.
+fn restarts_without_exit(service: &Service, tasks: &[&Task], task: &Task, now: Timestamp) -> bool {
+    task.is_exit_overdue()
+        && !service.spec.mode.is_job()
+        && task.spec.restart_policy().condition() == RestartCondition::Any
+        && should_restart(service, tasks, task, now)
 }
 
 /// Whether the restart policy of `previous`, the slot's last task, allows another attempt. Only

@@ -41,6 +41,7 @@ pub(super) fn is_stopping(state: &State, task: &Task) -> bool {
     let node = task.node_id.and_then(|node| state.node(node));
     !task.should_run()
         && !task.has_ended()
+        && !task.is_exit_overdue()
         && node.is_some_and(|node| node.status.state != NodeState::Down)
 }
 

@@ -9,7 +9,8 @@ use crate::{Assignment, TaskId};
 /// Tracks a node's tasks for the lifetime of its daemon.
 #[derive(Debug)]
 pub struct LocalTasks {
-    supervised: BTreeSet<TaskId>,
+    /// The tasks that have a supervisor, with their [names](Task::name).
+    supervised: BTreeMap<TaskId, String>,
     /// The previous daemon's tasks that have not been dealt with yet.
     earlier: EarlierTasks,
     /// The finished tasks whose logs are kept, oldest first.
@@ -19,8 +20,8 @@ pub struct LocalTasks {
 /// The tasks that a starting daemon inherits from the previous one.
 #[derive(Debug, Default)]
 pub struct EarlierTasks {
-    /// The tasks that are still running.
-    pub adopted: BTreeSet<TaskId>,
+    /// The tasks that may still be running, with their [names](Task::name).
+    pub adopted: BTreeMap<TaskId, String>,
     /// The finished tasks that the runtime has not deleted yet, oldest first.
     pub ended: Vec<TaskId>,
 }
@@ -39,7 +40,7 @@ impl LocalTasks {
     /// Starts with the inherited tasks, none of which has a supervisor yet.
     pub const fn new(earlier: EarlierTasks) -> Self {
         Self {
-            supervised: BTreeSet::new(),
+            supervised: BTreeMap::new(),
             earlier,
             ended: VecDeque::new(),
         }
@@ -68,7 +69,7 @@ impl LocalTasks {
             .map(|assigned| &assigned.task)
             .filter(|task| source == AssignmentSource::Leader || self.has_started(task))
             .map(|task| task.id)
-            .filter(|id| !self.supervised.contains(id) && !statuses.contains_key(id))
+            .filter(|id| !self.supervised.contains_key(id) && !statuses.contains_key(id))
             .collect();
 
         // Queue the tasks that finished under the previous daemon for deletion. Any that are still assigned first need
@@ -80,12 +81,41 @@ impl LocalTasks {
         // An adopted task that is no longer assigned needs a supervisor too, in order to stop it. Only the leader's
         // assignment can decide that, because the task may be newer than a saved one.
         if source == AssignmentSource::Leader {
-            new.append(&mut self.earlier.adopted);
+            new.extend(self.earlier.adopted.keys());
         }
-        self.earlier.adopted.retain(|id| !new.contains(id));
 
-        self.supervised.extend(&new);
+        for &id in &new {
+            let adopted = self.earlier.adopted.remove(&id);
+            let assigned = assignment
+                .task(id)
+                .map(|assigned| assigned.task.name.clone());
+            self.supervised
+                .insert(id, assigned.or(adopted).unwrap_or_default());
+        }
         new
+    }
+
+    /// The tasks that must not start yet, because an earlier task of their slot may still run on this node.
+    ///
+    /// The managers cannot ensure this: they wait only for a minute, and not for a task that they have deleted.
+    pub fn held_back(&self, assignment: &Assignment) -> BTreeSet<TaskId> {
+        let mut stopping = BTreeSet::new();
+        for (id, name) in &self.supervised {
+            let task = assignment.task(*id).map(|assigned| &assigned.task);
+            if task.is_none_or(|task| !task.should_run() && !task.is_exit_overdue()) {
+                stopping.insert(name);
+            }
+        }
+
+        assignment
+            .tasks
+            .iter()
+            .filter(|assigned| !assigned.rollout.may_overlap)
+            .map(|assigned| &assigned.task)
+            .filter(|task| task.should_run() && task.status.state < TaskState::Running)
+            .filter(|task| stopping.contains(&task.name))
+            .map(|task| task.id)
+            .collect()
     }
 
     /// Records that a task's supervisor has finished.
@@ -104,7 +134,7 @@ impl LocalTasks {
 
     fn has_started(&self, task: &Task) -> bool {
         task.status.state >= TaskState::Starting
-            || self.earlier.adopted.contains(&task.id)
+            || self.earlier.adopted.contains_key(&task.id)
             || self.earlier.ended.contains(&task.id)
     }
 }

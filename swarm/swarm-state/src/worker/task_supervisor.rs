@@ -61,6 +61,8 @@ struct PortWait {
 pub enum TaskHistory {
     /// The task never ran on this node, or its record was lost in a power failure.
     Unknown,
+    /// A previous daemon began to start the task, but its program has certainly not run.
+    NeverRan,
     /// A previous daemon left the task running.
     Adopted(ContainerStatus),
     /// Like `Adopted`, but the task has a health check and has not been reported as running yet.
@@ -79,6 +81,9 @@ pub enum TaskInput {
     /// Answers [`TaskAction::Start`] for a task with a health check. Until it is healthy, the task
     /// receives no connections and updates wait for it.
     StartedUnchecked(ContainerStatus),
+    /// Answers [`TaskAction::Prepare`] or [`TaskAction::Start`] if the attempt came to nothing, for this
+    /// reason, through no fault of the task. Its program has not run.
+    Interrupted(String),
     /// The health check has succeeded.
     Healthy,
     /// The health check has failed too often, for this reason.
@@ -89,6 +94,8 @@ pub enum TaskInput {
     Reached(Condition),
     /// Answers [`TaskAction::Stop`].
     Stopped(TaskExit),
+    /// The process is gone, and [`Exited`](Self::Exited) will follow once the runtime knows how.
+    ProcessEnded,
     /// The process has exited.
     Exited(TaskExit),
 }
@@ -145,6 +152,8 @@ enum Stage {
     /// Waiting for all nodes to stop sending new connections, before the stop signal is sent.
     Draining,
     Stopping,
+    /// The process has ended by itself, and its exit status is not known yet.
+    AwaitingExit,
     Ended,
 }
 
@@ -212,7 +221,7 @@ impl TaskSupervisor {
                     ..error_status(TaskState::Failed, "started", error)
                 });
             }
-            (TaskHistory::Unknown, Some(_)) => {
+            (TaskHistory::Unknown | TaskHistory::NeverRan, Some(_)) => {
                 supervisor.report(status(TaskState::Preparing, "preparing"));
                 supervisor.begin(Stage::Preparing, TaskAction::Prepare);
             }
@@ -264,6 +273,18 @@ impl TaskSupervisor {
             (Stage::Starting, TaskInput::StartedUnchecked(container)) => {
                 self.await_health(now, container);
             }
+            (Stage::Preparing | Stage::Starting, TaskInput::Interrupted(reason)) => {
+                // This is not reported as an error, which would fail the service's update.
+                let state = self.last_report.as_ref().map(|status| status.state);
+                let message = format!("trying again: {reason}");
+                self.report(status(state.unwrap_or_default(), &message));
+
+                self.stage = Stage::Preparing;
+                self.follow_desired_state(now);
+                if self.stage == Stage::Preparing {
+                    self.begin(Stage::Preparing, TaskAction::Prepare);
+                }
+            }
 
             // Events from the running program.
             (Stage::AwaitingHealth, TaskInput::Healthy) => self.await_ports(now),
@@ -292,6 +313,12 @@ impl TaskSupervisor {
             // The end of the program.
             (Stage::Stopping, TaskInput::Stopped(exit)) => {
                 self.finish_with_exit_code(self.stop_status(exit), exit.code);
+            }
+            (Stage::Draining, TaskInput::ProcessEnded) => self.stop(),
+            (stage, TaskInput::ProcessEnded) if stage.has_program() => {
+                self.stage = Stage::AwaitingExit;
+                self.endpoints.withdraw();
+                self.follow_endpoints();
             }
             (_, TaskInput::Exited(exit)) => self.handle_exit(exit),
             _ => {}
@@ -530,7 +557,7 @@ impl TaskSupervisor {
         // stop, so this is not a failure.
         if self.stage == Stage::Draining {
             self.stop();
-        } else if self.stage.has_program() {
+        } else if self.stage.has_program() || self.stage == Stage::AwaitingExit {
             self.finish_with_exit_code(exit_status(exit), exit.code);
         }
     }
@@ -570,8 +597,10 @@ impl TaskSupervisor {
     }
 
     fn finish(&mut self, status: TaskStatus) {
+        if self.stage != Stage::AwaitingExit {
+            self.endpoints.withdraw();
+        }
         self.stage = Stage::Ended;
-        self.endpoints.withdraw();
         self.follow_endpoints();
 
         self.outputs.push_back(TaskOutput::Finish(status));

@@ -1,11 +1,15 @@
 //! Tasks that need a container engine: their nodes, and pulls during updates.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use swarm_state::object::{Task, TaskState, UpdateState};
 use swarm_state::spec::ContainerEngine;
-use swarm_state::{Operation, RequestErrorKind, ServiceId, TaskId, reconcile};
+use swarm_state::worker::{AssignmentSource, EarlierTasks, LocalTasks};
+use swarm_state::{
+    Operation, RequestErrorKind, ServiceId, TaskId, TaskStatusUpdate, assignment, reconcile,
+};
 
 use crate::support::{World, image, image_of, images, update_state};
 
@@ -57,6 +61,68 @@ fn an_update_pulls_before_it_stops_the_old_task_and_starts_after_it() {
         world.run_for(Duration::from_secs(10));
         assert_eq!(images(&world, service), ["nginx:2"]);
         assert_eq!(update_state(&world, service), Some(UpdateState::Completed));
+    }
+}
+
+#[test]
+fn a_node_holds_back_a_successor_when_the_managers_have_stopped_waiting() {
+    let (mut world, service) = updating(&json!({"Replicated": {"Replicas": 1}}));
+    let old = oldest(&world, service).clone();
+    let new = newest(&world, service).id;
+    world.report(new, TaskState::Ready);
+    plan_all(&mut world);
+    world.now = world.now.plus(Duration::from_secs(600));
+    plan_all(&mut world);
+    assert_eq!(newest(&world, service).desired_state, TaskState::Running);
+
+    for is_deleted in [false, true] {
+        let mut assignment = assignment(&world.state, old.node_id.unwrap()).unwrap();
+        assignment
+            .tasks
+            .retain(|assigned| !is_deleted || assigned.task.id == new);
+        let mut local = LocalTasks::new(EarlierTasks {
+            adopted: [(old.id, old.name.clone())].into(),
+            ended: Vec::new(),
+        });
+        local.set_assignment(&assignment, AssignmentSource::Leader, &mut BTreeMap::new());
+        assert_eq!(local.held_back(&assignment), [new].into());
+
+        let mut start_first = assignment.clone();
+        for assigned in &mut start_first.tasks {
+            assigned.rollout.may_overlap = true;
+        }
+        assert_eq!(local.held_back(&start_first), BTreeSet::new());
+
+        local.handle_finished(old.id);
+        assert_eq!(local.held_back(&assignment), BTreeSet::new());
+    }
+}
+
+#[test]
+fn a_dead_task_is_replaced_without_its_exit_code_only_if_that_cannot_matter() {
+    for (mode, condition, is_replaced) in [
+        (json!({"Replicated": {"Replicas": 1}}), "any", true),
+        (json!({"Replicated": {"Replicas": 1}}), "on-failure", false),
+        (json!({"ReplicatedJob": {}}), "any", false),
+    ] {
+        let mut world = World::new(1);
+        let policy = json!({"Condition": condition, "Delay": 0});
+        let service = crate::support::create(&mut world, "hello", &policy, &mode);
+        world.settle();
+
+        let Task { id, mut status, .. } = world.running(service)[0].clone();
+        status.is_node_at_fault = true;
+        world.ok(Operation::UpdateTaskStatuses {
+            node: world.nodes[0],
+            updates: vec![TaskStatusUpdate { task: id, status }],
+        });
+        plan_all(&mut world);
+
+        let has_successor = world
+            .state
+            .tasks_of(service)
+            .any(|task| task.id != id && task.desired_state == TaskState::Running);
+        assert_eq!(has_successor, is_replaced, "{mode} {condition}");
     }
 }
 

@@ -296,6 +296,36 @@ fn a_shutdown_delay_holds_back_the_stop_signal_but_not_the_drain() {
     }
 }
 
+#[test]
+fn traffic_leaves_a_dead_process_before_its_exit_is_known() {
+    let mut run = Run::new(TaskHistory::Adopted(ContainerStatus::default()), true);
+    run.outputs();
+
+    run.input(TaskInput::ProcessEnded);
+    assert_eq!(run.outputs(), ["Gone in front ingress"]);
+    assert_eq!(run.supervisor.poll_timeout(), None);
+
+    run.input(TaskInput::Exited(TaskExit::new(0)));
+    assert_eq!(run.outputs(), ["Finish Complete"]);
+}
+
+#[test]
+fn an_interrupted_start_begins_again_for_as_long_as_the_task_is_wanted() {
+    let mut assigned = assigned_task();
+    assigned.task.status.state = TaskState::Starting;
+    let mut run = Run::of(assigned, TaskHistory::NeverRan, true);
+    run.input(TaskInput::Prepared(Ok(())));
+    assert_eq!(run.outputs().last().unwrap(), "Start");
+
+    run.input(TaskInput::Interrupted("no answer".to_owned()));
+    assert_eq!(run.outputs(), ["Starting", "Prepare"]);
+
+    run.input(TaskInput::Prepared(Ok(())));
+    run.supervisor.set_assigned(run.now, None);
+    run.input(TaskInput::Interrupted("no answer".to_owned()));
+    assert_eq!(run.outputs().last().unwrap(), "Finish Shutdown");
+}
+
 const STOP: &str = r#"Stop { signal: "", grace: 10s }"#;
 
 /// A task in the network `front` that publishes its port 80.
