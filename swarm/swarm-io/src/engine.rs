@@ -269,7 +269,13 @@ impl Request<'_> {
             return Ok(body);
         }
 
-        let message = error_message(&body.read_all().await?);
+        // Both engines explain their errors in JSON. Anything else comes from a proxy, which may have passed the
+        // request on.
+        let body = body.read_all().await?;
+        let message = error_message(&body);
+        if status.is_server_error() && !body.starts_with(b"{") {
+            return Err(protocol_error(format!("{status}: {message}")));
+        }
         Err(EngineError::Refused { status, message })
     }
 }
@@ -372,9 +378,9 @@ impl EngineError {
         matches!(self, Self::Refused { status, .. } if *status == StatusCode::NOT_FOUND)
     }
 
-    /// Whether the engine may have executed the request, or still might.
-    pub const fn is_outcome_unknown(&self) -> bool {
-        matches!(self, Self::Timeout(_) | Self::Protocol(_))
+    /// Whether the engine has not answered, or has met a conflict such as a name that is still in use.
+    pub fn is_transient(&self) -> bool {
+        !matches!(self, Self::Refused { status, .. } if *status != StatusCode::CONFLICT)
     }
 
     /// Whether dockerd refused to do what another request is already doing. Podman queues such requests.

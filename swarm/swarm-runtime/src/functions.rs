@@ -109,15 +109,11 @@ impl FunctionRuntime {
             pid: std::process::id(),
             container_id: container_id(&launch.task),
         };
-        let adopted = AdoptedTask {
-            launch: launch.clone(),
-            running: running.clone(),
-            netns: Arc::new(netns),
-            launch_error: None,
-        };
+        let netns = Arc::new(netns);
+        let adopted = AdoptedTask::new(launch.clone(), running.clone(), Arc::clone(&netns));
 
-        let task =
-            FunctionTask::spawn(function, adopted).map_err(system_error("start a thread"))?;
+        let task = FunctionTask::spawn(function, adopted, netns)
+            .map_err(system_error("start a thread"))?;
         self.tasks().insert(launch.task.clone(), task);
         Ok(running)
     }
@@ -137,11 +133,10 @@ impl FunctionRuntime {
 
 impl FunctionTask {
     /// Runs the function on a new thread in the task's network namespace.
-    fn spawn(function: Function, adopted: AdoptedTask) -> io::Result<Self> {
+    fn spawn(function: Function, adopted: AdoptedTask, netns: Arc<NetNs>) -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel();
         let (ended, exit) = watch::channel(None);
         let launch = adopted.launch.clone();
-        let netns = Arc::clone(&adopted.netns);
 
         let thread = thread::Builder::new().name(launch.name.clone());
         let span = tracing::Span::current();

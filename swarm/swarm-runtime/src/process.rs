@@ -236,7 +236,7 @@ fn find_running(dir: &TaskDir) -> io::Result<Option<(AdoptedTask, Processes)>> {
 
     let task = dir.task();
     let running = running_task(&task, processes);
-    let adopted = AdoptedTask::from_saved(&task, dir.launch(), running, netns)?;
+    let adopted = AdoptedTask::from_saved(&task, dir.launch(), Some(running), Some(netns))?;
     Ok(Some((adopted, processes)))
 }
 
@@ -357,7 +357,9 @@ impl TaskRuntime for ProcessRuntime {
         grace: Duration,
     ) -> BoxFuture<'a, TaskExit> {
         async move {
-            self.signal(task, parse_signal(signal)).await;
+            if self.dir(task).access(TaskDir::claim_stop_signal).await {
+                self.signal(task, parse_signal(signal)).await;
+            }
             if let Ok(exit) = timeout(grace, self.exit(task)).await {
                 return exit;
             }
@@ -473,13 +475,18 @@ pub(crate) fn system_error(what: &'static str) -> impl FnOnce(io::Error) -> Runt
 
 /// Parses `SIGTERM`, `TERM` or a number. Anything else is SIGTERM.
 pub(crate) fn parse_signal(name: &str) -> Signal {
+    find_signal(name).unwrap_or(Signal::SIGTERM)
+}
+
+/// Returns `None` for an unknown name or a real-time signal.
+pub(crate) fn find_signal(name: &str) -> Option<Signal> {
     let upper = name.trim().to_ascii_uppercase();
     if let Ok(number) = upper.parse::<i32>() {
-        return Signal::try_from(number).unwrap_or(Signal::SIGTERM);
+        return Signal::try_from(number).ok();
     }
 
     let short = upper.strip_prefix("SIG").unwrap_or(&upper);
-    format!("SIG{short}").parse().unwrap_or(Signal::SIGTERM)
+    format!("SIG{short}").parse().ok()
 }
 
 /// Derives a stable, Docker-style container id (64 hexadecimal digits) for a task that runs without

@@ -177,6 +177,13 @@ impl TaskDir {
         self.save("exit.json", &exit)
     }
 
+    /// Records that the stop signal is about to be sent. Returns `false` if this or an earlier daemon has
+    /// already done so, because many programs abandon their clean shutdown at a second signal.
+    pub(crate) fn claim_stop_signal(&self) -> bool {
+        let created = fs::File::create_new(self.0.join("signalled"));
+        !created.is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
+    }
+
     pub(crate) fn log(&self) -> PathBuf {
         self.0.join("log")
     }

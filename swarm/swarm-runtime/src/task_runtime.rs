@@ -98,16 +98,16 @@ impl RunningTask {
     }
 }
 
-/// A running task that a previous daemon started.
+/// A task that a previous daemon started, and that is not known to have exited.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct AdoptedTask {
     /// How it was started.
     pub launch: LaunchSpec,
-    /// The task's process.
-    pub running: RunningTask,
-    /// The task's network namespace.
-    pub netns: Arc<NetNs>,
+    /// The task's process, or `None` if the node has to ask [`TaskRuntime::wait_for_start`].
+    pub running: Option<RunningTask>,
+    /// The task's network namespace, unless it is gone.
+    pub netns: Option<Arc<NetNs>>,
     /// Why the stored [`LaunchSpec`] could not be loaded, if it could not. `launch` then contains
     /// only `task` and `host_network`, which is enough to keep the task running and connected.
     pub launch_error: Option<String>,
@@ -119,8 +119,8 @@ impl AdoptedTask {
     pub fn new(launch: LaunchSpec, running: RunningTask, netns: impl Into<Arc<NetNs>>) -> Self {
         Self {
             launch,
-            running,
-            netns: netns.into(),
+            running: Some(running),
+            netns: Some(netns.into()),
             launch_error: None,
         }
     }
@@ -129,15 +129,16 @@ impl AdoptedTask {
     pub(crate) fn from_saved(
         task: &str,
         launch: io::Result<LaunchSpec>,
-        running: RunningTask,
-        netns: NetNs,
+        running: Option<RunningTask>,
+        netns: Option<NetNs>,
     ) -> io::Result<Self> {
         let (mut launch, launch_error) = match launch {
             Ok(launch) => (launch, None),
             Err(error) => {
                 tracing::warn!(task, %error, "cannot load the record of a task; it keeps running");
                 let launch = LaunchSpec {
-                    host_network: netns.inode() == NetNs::current()?.inode(),
+                    host_network: netns.as_ref().map(NetNs::inode)
+                        == Some(NetNs::current()?.inode()),
                     ..LaunchSpec::default()
                 };
                 (launch, Some(error.to_string()))
@@ -148,7 +149,7 @@ impl AdoptedTask {
         Ok(Self {
             launch,
             running,
-            netns: Arc::new(netns),
+            netns: netns.map(Arc::new),
             launch_error,
         })
     }
@@ -172,6 +173,8 @@ pub enum RuntimeError {
         reason: String,
         /// Set if the engine's socket cannot be reached.
         source: Option<io::Error>,
+        /// See [`RuntimeError::is_transient`].
+        is_transient: bool,
     },
     /// The program of a `host://` image does not exist or cannot be executed.
     #[error("cannot run {program}: {reason}")]
@@ -188,6 +191,19 @@ pub enum RuntimeError {
 }
 
 impl RuntimeError {
+    /// Whether the error says nothing about the task, because the engine's answer was lost, for example. The
+    /// task's program has not run, so the node prepares and starts the same task again.
+    #[must_use]
+    pub const fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Engine {
+                is_transient: true,
+                ..
+            }
+        )
+    }
+
     fn only_overlays() -> Self {
         let reason =
             "this node has no container engine, so it supports only overlay networks".to_owned();
@@ -271,7 +287,8 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         ready(Ok(())).boxed()
     }
 
-    /// Starts the task in the network namespace `netns`, and returns once it is running.
+    /// Starts the task in the network namespace `netns`, and returns once it is running. An error
+    /// must guarantee that it is not running.
     fn start<'a>(
         &'a self,
         launch: &'a LaunchSpec,
@@ -281,8 +298,21 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     /// Waits for the task to exit. This must work for adopted tasks too.
     fn wait<'a>(&'a self, task: &'a str) -> BoxFuture<'a, TaskExit>;
 
+    /// Waits until it is known whether a task that was adopted without [`AdoptedTask::running`] runs. If it
+    /// does not and has no [`past_exit`](Self::past_exit) either, it has never run, and the node starts it again.
+    fn wait_for_start<'a>(&'a self, _task: &'a str) -> BoxFuture<'a, Option<RunningTask>> {
+        ready(None).boxed()
+    }
+
+    /// Waits until the task's process is gone, so that traffic can leave it. Only a runtime that may learn the
+    /// exit status later than that needs to implement this.
+    fn wait_for_process<'a>(&'a self, _task: &'a str) -> BoxFuture<'a, ()> {
+        pending().boxed()
+    }
+
     /// Sends `signal`, kills the task if it is still running after `grace`, and returns once it has
     /// exited. An empty `signal` means the image's stop signal, or SIGTERM if there is none.
+    /// A task is signalled only once, even if a new daemon repeats the call.
     fn stop<'a>(
         &'a self,
         task: &'a str,
@@ -327,7 +357,12 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     /// Deletes a finished task and its log.
     fn remove<'a>(&'a self, task: &'a str) -> BoxFuture<'a, ()>;
 
-    /// Finds the tasks that a previous daemon left running.
+    /// Waits, for a limited time, for whatever [`remove`](Self::remove) has left to the background.
+    fn wait_for_removals(&self) -> BoxFuture<'_, ()> {
+        ready(()).boxed()
+    }
+
+    /// Finds the tasks that a previous daemon may have left running.
     ///
     /// The node disconnects every task that is not in the result and reports it as failed, so a
     /// task must never be left out merely because one of its files cannot be read.
@@ -401,6 +436,7 @@ pub(crate) fn engine_error<E: Into<Box<dyn std::error::Error>>>(
     move |error| {
         let error = error.into();
         let reason = error.to_string();
+        let is_transient = error.downcast_ref().is_some_and(EngineError::is_transient);
         let source = match error.downcast().map(|error| *error) {
             Ok(EngineError::Connect(source)) => Some(source),
             Ok(_) | Err(_) => None,
@@ -409,6 +445,7 @@ pub(crate) fn engine_error<E: Into<Box<dyn std::error::Error>>>(
             what,
             reason,
             source,
+            is_transient,
         }
     }
 }

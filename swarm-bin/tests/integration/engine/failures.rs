@@ -8,6 +8,7 @@ use crate::machine::Site;
 
 with_each_engine!(
     containers_survive_the_daemon,
+    a_task_is_signalled_once_and_a_fenced_container_cannot_start,
     a_crash_during_starts_and_leaving_leave_nothing,
     an_engine_may_start_late_hang_and_restart,
     a_daemon_in_other_namespaces_shares_the_engine,
@@ -53,6 +54,36 @@ fn containers_survive_the_daemon(layer: &str) {
     // As the first process, httpd ignores SIGTERM.
     host.sh("docker service rm web job");
     host.expect_nothing_left();
+}
+
+fn a_task_is_signalled_once_and_a_fenced_container_cannot_start(layer: &str) {
+    let host = Host::with_swarm(layer);
+    let script = "trap \"echo TERM\" TERM; echo up; while :; do sleep 0.2; done";
+    host.create(
+        "db",
+        &format!("--stop-grace-period 5s busybox sh -c '{script}'"),
+    );
+    let db = host.container("db");
+    host.eventually(&format!("engine logs {db} | grep up"));
+
+    host.sh("docker node update --availability drain $(docker node ls -q)");
+    host.eventually(&format!("engine logs {db} | grep TERM"));
+    host.stop("daemon", "KILL");
+    host.start_daemon();
+    host.expect_task("db", "137");
+    assert_eq!(host.sh(&format!("engine logs {db}")), "up\nTERM");
+
+    // The model of the engine in swarm-runtime assumes this.
+    host.sh("docker node update --availability active $(docker node ls -q)");
+    host.create("idle", IDLE);
+    let idle = host.container("idle");
+    host.stop("daemon", "KILL");
+    host.sh(&format!(
+        "engine stop -t 0 {idle}; engine start {idle}; engine stop -t 0 {idle}"
+    ));
+    host.sh(&format!(
+        "find /var/lib/swarm-bin/containers -name etc -type l -delete; ! engine start {idle}"
+    ));
 }
 
 /// Sweeps overlap, and each goes on to reuse or remove the container's networks.
@@ -128,10 +159,12 @@ fn an_engine_may_start_late_hang_and_restart(layer: &str) {
     // Docker stops its containers, and Podman does not.
     host.stop("engine", "TERM");
     if layer == "docker" {
-        host.expect_task("kept", "^(Failed|Complete)");
+        host.expect_task("kept", "^Running.*has not said how");
     }
     host.start_engine();
-    if layer != "docker" {
+    if layer == "docker" {
+        host.expect_task("kept", "^(Failed|Complete)");
+    } else {
         assert_eq!(host.container("kept"), kept);
     }
     assert_eq!(host.output("later", "busybox echo again"), "again");

@@ -61,8 +61,8 @@ impl ReportSenders {
         tasks
     }
 
-    /// Waits for in-progress task starts. The next daemon could not tell whether such a task had run, and
-    /// would mark it as failed.
+    /// Waits for in-progress task starts. The next daemon would mark a task as failed if the runtime has no
+    /// record of it yet.
     pub(super) async fn wait_for_starts(&self) {
         let mut tasks = self.tasks.subscribe();
         let have_started = tasks.wait_for(|tasks| !tasks.values().any(is_about_to_start));

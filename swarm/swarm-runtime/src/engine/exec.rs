@@ -12,7 +12,7 @@ use swarm_io::{
     blocking,
     engine::{BodyReader, Client, EngineError},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     shared::lock,
@@ -53,12 +53,32 @@ pub(super) async fn exec(
     let mut stream = start.json(&ExecStart::default()).stream().await?;
 
     let mut output = Vec::new();
-    let has_closed = match timeout(limit, read_output(&mut stream, &mut output)).await {
-        Ok(result) => result.map(|()| true)?,
-        Err(_) => false,
+    let began = Instant::now();
+    if let Ok(result) = timeout(limit, read_output(&mut stream, &mut output)).await {
+        result?;
+    }
+
+    // The end of the output is not the end of the command: the connection may have broken, and the engine
+    // may record the exit code later.
+    let state = loop {
+        let is_overdue = began.elapsed() >= limit;
+        let state: ExecState = client.get(&format!("/exec/{id}/json")).parse().await?;
+        if !state.running || is_overdue {
+            break state;
+        }
+        sleep(POLL_INTERVAL).await;
     };
 
-    let state = final_state(client, &id, has_closed).await?;
+    // If the engine has not got around to starting the command or to noting its exit, the task is not to blame.
+    let is_known = if state.running {
+        state.pid != 0 && (task.process().is_none() || Process::find(state.pid).is_some())
+    } else {
+        state.exit_code.is_some()
+    };
+    if !is_known {
+        return Err(EngineError::Timeout(limit));
+    }
+
     if state.running && !kill_command(task, state.pid).await {
         *lock(&task.stuck_exec) = Some(id);
     }
@@ -79,24 +99,6 @@ async fn read_output(stream: &mut BodyReader, output: &mut Vec<u8>) -> Result<()
         output.extend(bytes.iter().take(free));
     }
     Ok(())
-}
-
-/// Inspects an exec, retrying briefly because the engine may record the exit code only after
-/// closing the output.
-async fn final_state(
-    client: &Client,
-    id: &str,
-    has_closed: bool,
-) -> Result<ExecState, EngineError> {
-    let mut retries = if has_closed { MAX_RETRIES } else { 0 };
-    loop {
-        let state: ExecState = client.get(&format!("/exec/{id}/json")).parse().await?;
-        if !state.running || retries == 0 {
-            return Ok(state);
-        }
-        retries -= 1;
-        sleep(RETRY_INTERVAL).await;
-    }
 }
 
 /// Kills a command and its descendants. Returns `false` if we cannot confirm that `pid` is inside
@@ -150,5 +152,4 @@ struct ExecState {
     pid: u32,
 }
 
-const MAX_RETRIES: u32 = 40;
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -15,7 +15,11 @@ use swarm_io::{
 use swarm_state::spec::RegistryAuth;
 use tokio::time::{Instant, timeout_at};
 
-use super::{pull::Pulls, reference::Reference, shared::lock};
+use super::{
+    pull::{PullError, Pulls},
+    reference::Reference,
+    shared::lock,
+};
 use crate::task_runtime::{RuntimeError, engine_error};
 
 #[derive(Debug)]
@@ -75,13 +79,14 @@ impl Images {
         // registry to ask. Only a tag from a registry can be out of date.
         let local = match local {
             Some(local) if reference.digest.is_some() || reference.is_id() => return Ok(local),
-            Some(local) if !self.is_from_registry(request, &local).await => return Ok(local),
+            Some(local) if !self.is_from_registry(request, &local).await? => return Ok(local),
             local => local,
         };
 
         // If the pull fails, a possibly outdated local copy is better than no task.
         let is_optional = local.is_some() || request.has_stand_in;
-        if let Err(reason) = self.pull(request, is_optional).await {
+        if let Err(error) = self.pull(request, is_optional).await {
+            let reason = definite_failure(error)?;
             let image = image.to_owned();
             return local.ok_or(RuntimeError::Pull { image, reason });
         }
@@ -147,17 +152,21 @@ impl Images {
     }
 
     /// Returns `false` for an image that was built or loaded locally and never pushed.
-    async fn is_from_registry(&self, request: &ImageRequest<'_>, local: &Image) -> bool {
+    async fn is_from_registry(
+        &self,
+        request: &ImageRequest<'_>,
+        local: &Image,
+    ) -> Result<bool, RuntimeError> {
         // Docker's classic store only knows a digest from a pull or a push. Podman has one for every
         // image, and so does the containerd store, where it is also the ID.
         let digests = digests(local);
         if !request.is_podman && !digests.contains(local.id.as_str()) {
-            return !digests.is_empty();
+            return Ok(!digests.is_empty());
         }
 
         let reference = Reference::parse(request.image);
         if self.last_pulled_id(reference).await.as_ref() == Some(&local.id) {
-            return true;
+            return Ok(true);
         }
 
         // Someone else may have pulled or pushed it. Pulling its digest tells whether the registry has
@@ -170,20 +179,23 @@ impl Images {
             }
 
             let pull = self.pulls.join(request.client, &pinned, request.auth);
-            if let Ok(Ok(())) = timeout_at(deadline, pull.finish(None, &|_| {})).await {
-                return true;
+            if let Ok(result) = timeout_at(deadline, pull.finish(None, &|_| {})).await {
+                let Err(error) = result else {
+                    return Ok(true);
+                };
+                definite_failure(error)?;
             }
             lock(&self.failed).insert(pinned, Instant::now() + LOCAL_COPY_PAUSE);
         }
-        false
+        Ok(false)
     }
 
     /// Pulls an image. If the task can run without the pull, this gives up quickly on an
     /// unreachable registry.
-    async fn pull(&self, request: &ImageRequest<'_>, is_optional: bool) -> Result<(), String> {
+    async fn pull(&self, request: &ImageRequest<'_>, is_optional: bool) -> Result<(), PullError> {
         let image = request.image;
         if self.has_failed_recently(image) && is_optional {
-            return Err("a recent pull has failed".to_owned());
+            return Err(PullError::Failed("a recent pull has failed".to_owned()));
         }
 
         let pull = self.pulls.join(request.client, image, request.auth);
@@ -191,7 +203,7 @@ impl Images {
         let result = pull.finish(patience, request.progress).await;
 
         lock(&self.failed).remove(image);
-        if let Err(reason) = &result {
+        if let Err(PullError::Failed(reason)) = &result {
             tracing::warn!(image, reason, "cannot pull an image");
             let pause = if request.has_stand_in {
                 STAND_IN_PAUSE
@@ -225,6 +237,19 @@ impl Images {
             lines.extend(entry);
         })
         .await;
+    }
+}
+
+/// Returns why a pull has failed, or a transient error if nobody has said that it did.
+fn definite_failure(error: PullError) -> Result<String, RuntimeError> {
+    match error {
+        PullError::Failed(reason) => Ok(reason),
+        PullError::Unanswered(reason) => Err(RuntimeError::Engine {
+            what: "pull the image",
+            reason,
+            source: None,
+            is_transient: true,
+        }),
     }
 }
 

@@ -8,7 +8,7 @@
 //! | in the background | does |
 //! |---|---|
 //! | one [`monitor`] | finds the engine, pings it, and reads its events |
-//! | a [`supervisor`] per task | records its container's exit |
+//! | a [`supervisor`] per task | inspects its container, and does what [`lifecycle`] decides |
 //! | one [`sweep`] | removes the containers that no task needs |
 //!
 //! The files in `<data dir>/containers/<task>` decide which containers should exist. They are
@@ -23,6 +23,7 @@ mod discovery;
 mod exec;
 mod held_namespace;
 mod images;
+mod lifecycle;
 mod memory_dir;
 mod monitor;
 mod name_probe;

@@ -150,7 +150,7 @@ async fn read_events(shared: &Shared, client: &Client) -> Result<(), EngineError
     // Catch up on whatever happened while we were not subscribed.
     shared.request_sweep();
     for task in shared.tasks() {
-        task.inspect_soon();
+        task.wake();
     }
 
     let mut events = events?;
@@ -186,11 +186,11 @@ fn handle_event(shared: &Shared, event: &Event) {
         .rsplit('.')
         .next()
         .and_then(|id| shared.task(id))
-        .filter(|task| task.exit().is_none());
+        .filter(|task| !task.is_over());
 
     match (event.action.as_str(), task) {
         // Docker and Podman have different names for the same events.
-        ("die" | "died" | "destroy" | "remove", Some(task)) => task.inspect_soon(),
+        ("die" | "died" | "destroy" | "remove", Some(task)) => task.wake(),
         // One of our containers has appeared without a live task: either a request that we gave up
         // on went through, or a user restarted a finished task's container.
         ("create" | "start", None) if attributes.get(NODE_LABEL) == Some(&shared.node()) => {

@@ -6,23 +6,21 @@
 //! engine. The result is cached until the engine restarts or reloads its configuration.
 
 use std::{
-    fs, io,
+    fs,
+    hash::{BuildHasher, RandomState},
+    io,
     net::IpAddr,
     sync::{Arc, atomic::Ordering},
 };
 
 use overlay_linux::resolv_conf::ResolvConf;
-use swarm_api::ContainerConfig;
-use swarm_io::{
-    blocking,
-    engine::{EngineError, LONG_TIMEOUT},
-};
+use swarm_io::{blocking, engine::LONG_TIMEOUT};
 
 use super::{
     discovery::Engine,
     memory_dir::MemoryDir,
     pause,
-    shared::{CachedNames, Shared},
+    shared::{CachedNames, Shared, lock},
 };
 use crate::{
     name_defaults::NameDefaults,
@@ -63,68 +61,54 @@ pub(super) async fn name_defaults(
 /// Cleans up after a probe, even if its caller was cancelled.
 struct Cleanup<'a> {
     shared: &'a Shared,
-    memory: MemoryDir,
+    key: &'a str,
 }
 
 impl Drop for Cleanup<'_> {
     fn drop(&mut self) {
-        self.memory.remove();
+        self.shared.memory_dir(self.key).remove();
+        lock(&self.shared.starting).remove(self.key);
         self.shared.request_sweep();
     }
 }
 
 async fn probe(shared: &Arc<Shared>, engine: &Engine) -> Result<NameDefaults, RuntimeError> {
-    let key = shared.probe_key();
-    let cleanup = Cleanup {
-        shared,
-        memory: shared.memory_dir(&key),
-    };
-    cleanup.memory.remove();
-    cleanup.memory.create(&[]).map_err(system_error(PROBE))?;
-
-    let body = pause::probe_request(shared, engine, &key)
-        .await
-        .map_err(system_error(PROBE))?;
-
-    // Podman adds this name automatically, but Docker has to be asked. A dockerd without a default
+    // Podman adds the gateway's name automatically, but Docker has to be asked. A dockerd without a default
     // bridge rejects `host-gateway`, so we retry without it.
-    let mut with_gateway = body.clone();
     if !engine.is_podman() {
-        let entry = format!("{GATEWAY_NAME}:host-gateway");
-        with_gateway.host_config.extra_hosts.push(entry);
+        match run(shared, engine, vec![format!("{GATEWAY_NAME}:host-gateway")]).await {
+            Err(error) if !error.is_transient() => {}
+            result => return result,
+        }
     }
-    let result = match run(shared, engine, &key, &with_gateway).await {
-        Err(EngineError::Refused { .. }) => run(shared, engine, &key, &body).await,
-        result => result,
-    };
-    result.map_err(engine_error(PROBE))?;
-
-    read_copies(&cleanup.memory).map_err(system_error(PROBE))
+    run(shared, engine, Vec::new()).await
 }
 
-/// Runs the container until it exits.
+/// Runs a container until it exits.
 async fn run(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     engine: &Engine,
-    key: &str,
-    body: &ContainerConfig,
-) -> Result<(), EngineError> {
-    let client = &engine.client;
+    extra_hosts: Vec<String>,
+) -> Result<NameDefaults, RuntimeError> {
+    // With a random name in place of a task ID, a probe never has to wait for the removal of an earlier one.
+    let key = &format!("probe{:x}", RandomState::new().hash_one(()));
+    lock(&shared.starting).insert(key.clone());
+    let _cleanup = Cleanup { shared, key };
+    let memory = shared.memory_dir(key);
+    memory.create(&[]).map_err(system_error(PROBE))?;
 
-    // An interrupted probe may have left a container with this name.
-    let previous = client.delete(&format!("/containers/{}", pause::name(key)));
-    let _ = previous.remove_container().await;
+    let body = pause::probe_request(shared, engine, key).await;
+    let mut body = body.map_err(system_error(PROBE))?;
+    body.host_config.extra_hosts = extra_hosts;
 
-    let id = pause::create(shared, client, key, body).await?;
+    let created = pause::create(shared, &engine.client, key, &body).await;
+    let id = created.map_err(engine_error(PROBE))?;
     for action in ["start", "wait"] {
-        let request = client.post(&format!("/containers/{id}/{action}"));
-        request.timeout(LONG_TIMEOUT).send().await?;
+        let request = engine.client.post(&format!("/containers/{id}/{action}"));
+        let answer = request.timeout(LONG_TIMEOUT).send().await;
+        answer.map_err(engine_error(PROBE))?;
     }
-
-    // If this fails, the next sweep removes it.
-    let finished = client.delete(&format!("/containers/{id}"));
-    let _ = finished.remove_container().await;
-    Ok(())
+    read_copies(&memory).map_err(system_error(PROBE))
 }
 
 fn read_copies(memory: &MemoryDir) -> io::Result<NameDefaults> {

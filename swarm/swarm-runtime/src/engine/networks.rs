@@ -7,10 +7,7 @@ use swarm_api::NetworkView;
 use swarm_io::engine::{Client, EngineError};
 use swarm_state::spec::{ConfigFrom, NetworkSpec};
 
-use super::{
-    shared::{NODE_LABEL, Shared},
-    sweep,
-};
+use super::shared::{NODE_LABEL, Shared};
 use crate::{
     launch::NetworkDefinition,
     task_runtime::{RuntimeError, engine_error},
@@ -45,7 +42,7 @@ pub(super) async fn create(
 
         // A new configuration has to wait until no container uses the old one.
         match remove(shared, client, present).await {
-            Err(_) if is_same => return Ok(()),
+            Err(EngineError::Refused { .. }) if is_same => return Ok(()),
             removed => removed.map_err(engine_error("replace an earlier network"))?,
         }
     }
@@ -61,7 +58,7 @@ pub(super) async fn create(
     created.map(drop).map_err(engine_error(CREATE))
 }
 
-/// Removes the containers of removed tasks, and then the instances of all networks except `ids`.
+/// Removes the instances of all networks except `ids`.
 pub(super) async fn retain(
     shared: &Shared,
     client: &Client,
@@ -70,9 +67,6 @@ pub(super) async fn retain(
     let _one_at_a_time = shared.networks.lock().await;
     let mut stale = list(client).await?;
     stale.retain(|listed| instance_of(listed, shared).is_some_and(|id| !ids.contains(id)));
-
-    // Tasks that have just ended may still be connected. If one remains, the engine will say so.
-    let _ = sweep::sweep(shared, client).await;
 
     let mut result = Ok(());
     for network in &stale {

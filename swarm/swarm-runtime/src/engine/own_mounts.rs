@@ -46,6 +46,26 @@ impl EtcDir {
         fs::rename(self.path(), self.parent.join(&target))?;
         symlink(target, self.path())
     }
+
+    /// Keeps the container from starting, by removing the symlink that its mounts go through.
+    pub(super) fn fence(&self) -> io::Result<()> {
+        if self.is_fenced() {
+            return Ok(());
+        }
+        fs::remove_file(self.path())
+    }
+
+    pub(super) fn unfence(&self, container: &str) -> io::Result<()> {
+        if !self.is_fenced() {
+            return Ok(());
+        }
+        symlink(Path::new("containers").join(container), self.path())
+    }
+
+    /// Also true before [`name_after`](Self::name_after), since no start is requested until then.
+    pub(super) fn is_fenced(&self) -> bool {
+        !self.path().is_symlink()
+    }
 }
 
 /// Maps a mount `source` reported by the engine back to the source that the service specified.

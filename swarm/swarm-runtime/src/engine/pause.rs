@@ -20,25 +20,23 @@ use swarm_io::{
     engine::{Client, EngineError, LONG_TIMEOUT},
 };
 use swarm_state::spec::{BindOptions, Mount};
-use tokio::{io::AsyncReadExt, net::UnixListener};
+use tokio::{
+    io::AsyncReadExt,
+    net::{UnixListener, UnixStream},
+};
 
 use super::{
     discovery::Engine,
     memory_dir::MemoryDir,
     pause_process::{self as process, ApiRelay, FileOwner, Instructions},
     shared::{ROLE_LABEL, Shared},
+    task::Process,
 };
 use crate::{
     launch::LaunchSpec,
     process::system_error,
     task_runtime::{RuntimeError, engine_error},
 };
-
-/// A pause container that is in the task's network namespace.
-pub(super) struct Pause {
-    /// Whether the engine's processes exist in the daemon's PID namespace.
-    pub(super) is_visible: bool,
-}
 
 /// Creates and starts a task's pause container. If `api_socket` is given, the container proxies to
 /// it from a socket in the task's [`MemoryDir`].
@@ -48,7 +46,7 @@ pub(super) async fn start(
     launch: &LaunchSpec,
     netns: &NetNs,
     api_socket: Option<&Path>,
-) -> Result<Pause, RuntimeError> {
+) -> Result<(), RuntimeError> {
     let body = create_request(shared, engine, launch, api_socket)
         .await
         .map_err(system_error("files for the pause container"))?;
@@ -56,17 +54,16 @@ pub(super) async fn start(
     let id = created.map_err(engine_error("create the pause container"))?;
 
     let memory = shared.memory_dir(&launch.task);
-    let is_visible = run(&engine.client, &memory, &id, netns).await?;
-    Ok(Pause { is_visible })
+    run(&engine.client, &memory, &id, netns).await
 }
 
-/// Starts an existing pause container. Returns whether its process is visible in our PID namespace.
+/// Starts an existing pause container.
 pub(super) async fn run(
     client: &Client,
     memory: &MemoryDir,
     id: &str,
     netns: &NetNs,
-) -> Result<bool, RuntimeError> {
+) -> Result<(), RuntimeError> {
     // Listen before starting the container, whose process connects as soon as it runs.
     let path = memory.path().join(process::HANDOVER_SOCKET);
     let listener =
@@ -79,7 +76,7 @@ pub(super) async fn run(
     tokio::select! {
         biased;
         result = hand_over(&listener, netns) => result.map_err(system_error("pause container")),
-        reason = failure(client, id) => Err(engine_error("start the pause container")(reason)),
+        error = failure(client, id) => Err(error),
     }
 }
 
@@ -118,6 +115,18 @@ pub(super) async fn netns(memory: &MemoryDir) -> io::Result<Option<NetNs>> {
     .await
 }
 
+/// Finds the process of a task, if the engine's PIDs are valid in our PID namespace.
+pub(super) async fn find_process(memory: &MemoryDir, pid: u32) -> Option<Process> {
+    let netns = netns(memory).await.ok()??;
+
+    // The PID of a peer that we cannot see reads as 0.
+    let socket = UnixStream::connect(memory.path().join(process::NETNS_SOCKET)).await;
+    if socket.ok()?.peer_cred().ok()?.pid()? == 0 {
+        return None;
+    }
+    Process::find_in(&netns, pid)
+}
+
 /// Connects to the pause container. `None` means that it has stopped, whereas an error is inconclusive.
 fn connect(memory: &MemoryDir) -> io::Result<Option<BlockingStream>> {
     if !memory.is_trusted() {
@@ -131,11 +140,9 @@ fn connect(memory: &MemoryDir) -> io::Result<Option<BlockingStream>> {
     }
 }
 
-/// Sends the namespace and waits for the pause process to report. Returns whether that process is
-/// visible in our PID namespace; if not, its peer PID reads as 0.
-async fn hand_over(listener: &UnixListener, netns: &NetNs) -> io::Result<bool> {
+/// Sends the namespace and waits for the pause process to report.
+async fn hand_over(listener: &UnixListener, netns: &NetNs) -> io::Result<()> {
     let (mut stream, _) = listener.accept().await?;
-    let pid = stream.peer_cred()?.pid();
     process::send_netns(&stream, netns)?;
 
     let mut report = String::new();
@@ -143,17 +150,21 @@ async fn hand_over(listener: &UnixListener, netns: &NetNs) -> io::Result<bool> {
     if report != process::READY {
         return Err(io::Error::other(format!("not ready: {report}")));
     }
-    Ok(pid.is_some_and(|pid| pid != 0))
+    Ok(())
 }
 
 /// Resolves with the reason if the pause container exits or takes too long.
-async fn failure(client: &Client, id: &str) -> String {
+async fn failure(client: &Client, id: &str) -> RuntimeError {
     // The handover usually finishes during this delay, which saves the request.
     tokio::time::sleep(USUAL_HANDOVER_TIME).await;
 
+    let what = "start the pause container";
     match client.post(&format!("/containers/{id}/wait")).send().await {
-        Ok(answer) => format!("it exited: {}", String::from_utf8_lossy(&answer).trim()),
-        Err(error) => error.to_string(),
+        Ok(answer) => engine_error(what)(format!(
+            "it exited: {}",
+            String::from_utf8_lossy(&answer).trim()
+        )),
+        Err(error) => engine_error(what)(error),
     }
 }
 

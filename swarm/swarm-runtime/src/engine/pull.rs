@@ -32,7 +32,25 @@ pub(super) struct Pull {
 struct PullState {
     /// `None` until the registry responds.
     progress: Option<String>,
-    result: Option<Result<(), String>>,
+    result: Option<Result<(), PullError>>,
+}
+
+/// Why a pull has not succeeded, in words for the user.
+#[derive(Clone, Debug)]
+pub(super) enum PullError {
+    Failed(String),
+    /// The engine has not answered, which says nothing about the image.
+    Unanswered(String),
+}
+
+impl From<EngineError> for PullError {
+    fn from(error: EngineError) -> Self {
+        if error.is_transient() {
+            Self::Unanswered(error.to_string())
+        } else {
+            Self::Failed(error.to_string())
+        }
+    }
 }
 
 impl Pulls {
@@ -71,12 +89,11 @@ impl Pulls {
 
 impl Pull {
     /// Waits for the pull to finish, giving up if the registry has not responded within `patience`.
-    /// Errors are user-facing messages.
     pub(super) async fn finish(
         &self,
         patience: Option<Duration>,
         progress: &(dyn Fn(String) + Sync),
-    ) -> Result<(), String> {
+    ) -> Result<(), PullError> {
         // No task is spawned for a pull: every waiter polls the shared future, so the pull stops
         // when the last one gives up. The result arrives through `state`.
         let work = self.work.clone().then(|()| std::future::pending());
@@ -90,14 +107,16 @@ impl Pull {
         &self,
         patience: Option<Duration>,
         progress: &(dyn Fn(String) + Sync),
-    ) -> Result<(), String> {
+    ) -> Result<(), PullError> {
         let mut states = self.state.clone();
         if let Some(patience) = patience {
             let answer =
                 states.wait_for(|state| state.progress.is_some() || state.result.is_some());
             if timeout(patience, answer).await.is_err() {
                 let seconds = patience.as_secs();
-                return Err(format!("the registry has not answered within {seconds} s"));
+                return Err(PullError::Failed(format!(
+                    "the registry has not answered within {seconds} s"
+                )));
             }
         }
 
@@ -110,7 +129,10 @@ impl Pull {
             let name = Reference::parse(&self.image).repository;
             let amount = state.progress.unwrap_or_default();
             progress(format!("pulling {name}{amount}"));
-            states.changed().await.map_err(|_| "it was cancelled")?;
+            states
+                .changed()
+                .await
+                .map_err(|_| PullError::Failed("it was cancelled".to_owned()))?;
         }
     }
 }
@@ -129,21 +151,23 @@ impl Puller {
 
     /// Tries the service's credentials, then the node's. The service's token may have expired, and
     /// since the engines have no status code for that, any failure triggers the fallback.
-    async fn try_credentials(&self, of_service: Option<RegistryAuth>) -> Result<(), String> {
+    async fn try_credentials(&self, of_service: Option<RegistryAuth>) -> Result<(), PullError> {
         let mut first_error = None;
         if of_service.is_some() {
             match self.pull(of_service.as_ref()).await {
-                Ok(()) => return Ok(()),
-                Err(error) => first_error = Some(error),
+                Err(PullError::Failed(reason)) => first_error = Some(reason),
+                result => return result,
             }
         }
 
         let of_node = credentials::find(Reference::parse(&self.image).registry()).await;
-        let result = self.pull(of_node.as_ref()).await;
-        result.map_err(|error| first_error.unwrap_or(error))
+        match self.pull(of_node.as_ref()).await {
+            Err(PullError::Failed(reason)) => Err(PullError::Failed(first_error.unwrap_or(reason))),
+            result => result,
+        }
     }
 
-    async fn pull(&self, auth: Option<&RegistryAuth>) -> Result<(), String> {
+    async fn pull(&self, auth: Option<&RegistryAuth>) -> Result<(), PullError> {
         let reference = Reference::parse(&self.image);
         let mut request = self.client.post("/images/create").timeout(MAX_SILENCE);
         request = request.query("fromImage", reference.repository);
@@ -152,20 +176,20 @@ impl Puller {
             request = request.header("X-Registry-Auth", auth);
         }
 
-        let mut messages = request.stream().await.map_err(|error| error.to_string())?;
+        let mut messages = request.stream().await?;
         let mut layers = Layers::default();
         loop {
             let next = timeout(MAX_SILENCE, messages.message::<Message>())
                 .await
                 .unwrap_or(Err(EngineError::Timeout(MAX_SILENCE)));
-            let Some(message) = next.map_err(|error| error.to_string())? else {
+            let Some(message) = next? else {
                 return Ok(());
             };
 
             // The engine has already sent a successful status, so a later failure arrives in the
             // stream.
             if let Some(error) = message.error_detail {
-                return Err(error.message);
+                return Err(PullError::Failed(error.message));
             }
 
             layers.update(message);

@@ -144,12 +144,7 @@ impl EngineRuntime {
     /// Waits up to 5 s for the engine to delete the containers of removed tasks. Call this before
     /// exiting, or they will remain until the next daemon starts.
     pub async fn flush(&self) {
-        if let Some(engine) = self.shared.engine()
-            && engine.works()
-            && self.recovery.initialized()
-        {
-            let _ = timeout(FLUSH_TIMEOUT, sweep::sweep(&self.shared, &engine.client)).await;
-        }
+        let _ = timeout(FLUSH_TIMEOUT, self.wait_for_removals()).await;
     }
 
     /// The container state after recovery. If recovery fails, the state is empty and
@@ -194,7 +189,7 @@ impl EngineRuntime {
         }
 
         // Ask before the pull, during which another task may create the same volumes.
-        let mut new_volumes = mounts::missing_volumes(&engine, requested).await;
+        let mut new_volumes = mounts::missing_volumes(&engine, requested).await?;
 
         let images = options::images(launch);
         let mut prepared = PreparedTask::default();
@@ -245,8 +240,9 @@ impl TaskRuntime for EngineRuntime {
             Place::Process => self.processes.prepare(launch, progress),
             Place::Engine => self.prepare_images(launch, progress, false).boxed(),
             Place::EngineOrStandIn => async move {
-                if let Ok(prepared) = self.prepare_images(launch, progress, true).await {
-                    return Ok(prepared);
+                match self.prepare_images(launch, progress, true).await {
+                    Err(error) if !error.is_transient() => {}
+                    result => return result,
                 }
 
                 let mut prepared = self.processes.prepare(launch, progress).await?;
@@ -323,6 +319,42 @@ impl TaskRuntime for EngineRuntime {
         .boxed()
     }
 
+    fn wait_for_start<'a>(&'a self, task: &'a str) -> BoxFuture<'a, Option<RunningTask>> {
+        async move {
+            let task = self.container(task).await?;
+            let mut running = None;
+            task.until(|state| {
+                running = state.running_task();
+                running.is_some() || state.is_over
+            })
+            .await;
+            running
+        }
+        .boxed()
+    }
+
+    fn wait_for_process<'a>(&'a self, task: &'a str) -> BoxFuture<'a, ()> {
+        async move {
+            match self.container(task).await {
+                Some(task) => task.until(|state| state.facts.has_process_ended).await,
+                None => self.processes.wait_for_process(task).await,
+            }
+        }
+        .boxed()
+    }
+
+    fn wait_for_removals(&self) -> BoxFuture<'_, ()> {
+        async move {
+            if self.shared.engine().is_some_and(|engine| engine.works())
+                && self.recovery.initialized()
+                && let Err(error) = sweep::wait_for(&self.shared, |_| true).await
+            {
+                tracing::warn!(%error, "containers of removed tasks remain for now");
+            }
+        }
+        .boxed()
+    }
+
     fn stop<'a>(
         &'a self,
         task: &'a str,
@@ -331,7 +363,7 @@ impl TaskRuntime for EngineRuntime {
     ) -> BoxFuture<'a, TaskExit> {
         async move {
             match self.container(task).await {
-                Some(task) => supervisor::stop(&self.shared, &task, signal, grace).await,
+                Some(task) => supervisor::stop(&task, signal, grace).await,
                 None => self.processes.stop(task, signal, grace).await,
             }
         }
@@ -406,9 +438,8 @@ impl TaskRuntime for EngineRuntime {
 
     fn ended(&self) -> BoxFuture<'_, Vec<String>> {
         async move {
-            // A container that is being killed will never be adopted.
             let mut containers = self.containers().await.tasks();
-            containers.retain(|task| task.exit().is_some() || task.state.borrow().kill.is_some());
+            containers.retain(|task| task.is_over());
             let containers = blocking(move || {
                 containers.sort_by_cached_key(|task| task.dir.ended_at());
                 containers

@@ -22,7 +22,6 @@ use super::{
 pub(super) use crate::process::lock;
 use crate::{
     name_defaults::NameDefaults,
-    process::container_id,
     task_dir::TaskDir,
     task_runtime::{RuntimeError, engine_error},
 };
@@ -39,6 +38,8 @@ pub(super) struct Shared {
     pub(super) config: EngineConfig,
     pub(super) engine: watch::Sender<Option<Engine>>,
     pub(super) sweep_requests: Notify,
+    /// Notified when the sweeper has cleaned up after a task.
+    pub(super) swept: Notify,
     /// Limits the number of concurrent starts.
     pub(super) start_permits: Semaphore,
     /// Held while the pause image is being created.
@@ -49,7 +50,7 @@ pub(super) struct Shared {
     pub(super) settings_generation: AtomicU64,
     /// Held while [networks](super::networks) are being created, joined or removed.
     pub(super) networks: tokio::sync::Mutex<()>,
-    /// Tasks that have not started yet, but whose [namespace](super::task_namespace) a sweep must spare.
+    /// What a sweep must spare although it has no [`Task`]: probes, and new [namespaces](super::task_namespace).
     pub(super) starting: Mutex<BTreeSet<String>>,
     /// Every task that has been started and not yet removed.
     tasks: Mutex<BTreeMap<String, Arc<Task>>>,
@@ -70,6 +71,7 @@ impl Shared {
             config,
             engine: watch::Sender::new(None),
             sweep_requests: Notify::new(),
+            swept: Notify::new(),
             start_permits: Semaphore::new(MAX_CONCURRENT_STARTS),
             pause_image: tokio::sync::Mutex::default(),
             names: tokio::sync::Mutex::default(),
@@ -155,12 +157,6 @@ impl Shared {
 
     pub(super) fn memory_dir(&self, task: &str) -> MemoryDir {
         MemoryDir::new(&self.node(), task)
-    }
-
-    /// Stands in for a task id in the probe container's name. It is unique among nodes that share
-    /// an engine.
-    pub(super) fn probe_key(&self) -> String {
-        format!("probe{:.12}", container_id(&self.node()))
     }
 
     /// The labels that identify a container as belonging to this node.

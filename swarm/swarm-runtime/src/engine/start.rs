@@ -3,7 +3,6 @@
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use overlay_linux::netns::NetNs;
-use swarm_api::ContainerDetails;
 use swarm_io::{
     Spawner, blocking,
     engine::LONG_TIMEOUT,
@@ -18,11 +17,11 @@ use super::{
     discovery::Engine,
     options::check_spec,
     own_mounts::EtcDir,
-    pause::{self, Pause},
+    pause,
     settings::save_labels,
     shared::{Shared, save_socket},
-    supervisor,
-    task::{CONTAINER_FILE, Container, LOST, Process, State, Task},
+    supervisor, sweep,
+    task::{State, Task},
 };
 use crate::{
     launch::LaunchSpec,
@@ -37,15 +36,18 @@ pub(super) async fn start(
     launch: &LaunchSpec,
     netns: &NetNs,
 ) -> Result<RunningTask, RuntimeError> {
-    // A container from an interrupted start cannot be reused, because it is in a namespace that
-    // belonged to the previous worker.
+    let engine = shared.require_engine().await?;
+
+    // The new files would lift the fence of a discarded container, so that has to be gone first.
     if let Some(earlier) = shared.task(&launch.task) {
-        earlier.abandon();
-        earlier.wait().await;
-        return Err(engine_error(START)("an earlier attempt was interrupted"));
+        if !earlier.is_over() || earlier.exit().is_some() {
+            earlier.abandon();
+            earlier.wait().await;
+            return Err(engine_error(START)("the task has been started before"));
+        }
+        sweep::wait_for_task(shared, &launch.task).await?;
     }
 
-    let engine = shared.require_engine().await?;
     check_spec(&launch.spec)?;
     let netns = netns
         .try_clone()
@@ -53,34 +55,46 @@ pub(super) async fn start(
 
     let dir = shared.task_dir(&launch.task);
     let memory = shared.memory_dir(&launch.task);
-    let task = Arc::new(Task::new(dir, memory, launch, State::default()));
+    let mut state = State::default();
+    state.facts.is_fenced = true;
+    let task = Arc::new(Task::new(dir, memory, launch, state));
     shared.insert(&task);
 
-    // Run in a separate task, so that cancelling the caller never leaves a request with an unknown
-    // outcome.
+    // Run in a separate task, so that the container has a supervisor even if the caller gives up.
     let (sender, result) = oneshot::channel();
     let starter = Starter {
         shared: Arc::clone(shared),
-        task,
+        task: Arc::clone(&task),
         engine,
         launch: launch.clone(),
         container: launch.spec.container_spec.clone().unwrap_or_default(),
         netns: Arc::new(netns),
-        may_run: false,
     };
     spawner.spawn("container starter", starter.run(sender).in_current_span());
 
     let stopped = engine_error(START)("the daemon is shutting down");
-    result.await.unwrap_or(Err(stopped))
+    let requested = result.await.map_err(|_| stopped)?;
+
+    // What the supervisor finds counts for more than the answer to the request.
+    task.until(|state| state.container.is_some() || state.is_over)
+        .await;
+    match (task.container(), task.exit(), requested) {
+        (Some(container), _, _) => Ok(container.running_task()),
+        (None, None, Err(error)) => Err(error),
+        (None, _, _) => Err(engine_error(START)("the engine has lost it")),
+    }
 }
 
 fn create_files(task: &Task, launch: &LaunchSpec) -> Result<(), RuntimeError> {
     let created = task
         .dir
-        .create(launch)
+        .remove()
+        .and_then(|()| task.dir.create(launch))
         .and_then(|()| move_etc_files(task.dir.path()));
     created.map_err(system_error("task directory"))?;
 
+    // Docker creates missing mount sources, so a late start of a discarded container may have left a directory.
+    task.memory.remove();
     let created = task.memory.create(&launch.files);
     created.map_err(system_error("directory for secrets"))
 }
@@ -131,98 +145,43 @@ struct Starter {
     launch: LaunchSpec,
     container: ContainerSpec,
     netns: Arc<NetNs>,
-    /// Whether the engine may have started the container.
-    may_run: bool,
 }
 
 impl Starter {
-    /// Starts the task and supervises it until it exits.
-    async fn run(mut self, caller: oneshot::Sender<Result<RunningTask, RuntimeError>>) {
-        let result = self.start().await;
-        let Self {
-            shared,
-            task,
-            may_run,
-            ..
-        } = { self };
+    /// Creates the containers, requests the start exactly once, and leaves the rest to the supervisor.
+    async fn run(self, caller: oneshot::Sender<Result<(), RuntimeError>>) {
+        let shared = Arc::clone(&self.shared);
+        let task = Arc::clone(&self.task);
 
-        let error = match result {
-            Ok(running) => {
-                if caller.send(Ok(running)).is_err() {
-                    task.abandon();
-                }
-                return supervisor::run(shared, task).await;
+        // Giving up is safe at any point, just as a crash is.
+        let result = tokio::select! {
+            biased;
+            () = task.until(|state| state.facts.must_stop || state.facts.kill.is_some()) => {
+                Err(engine_error(START)("the task was stopped"))
             }
-            Err(error) => error,
+            result = self.start() => result,
         };
+        let _ = caller.send(result);
 
-        // If the container may have started, make sure that it is dead before reporting the failure.
-        if may_run {
-            task.abandon();
-            supervisor::run(Arc::clone(&shared), Arc::clone(&task)).await;
+        if task.facts().is_fenced {
+            supervisor::finish(&shared, &task, None).await;
         } else {
-            supervisor::finish(&shared, &task, LOST).await;
+            supervisor::run(shared, task).await;
         }
-        shared.remove(&task.id).await;
-        let _ = caller.send(Err(error));
     }
 
-    async fn start(&mut self) -> Result<RunningTask, RuntimeError> {
-        let shared = Arc::clone(&self.shared);
+    async fn start(self) -> Result<(), RuntimeError> {
         self.save_files().await?;
 
-        let _permit = shared.start_permits.acquire().await;
+        let _permit = self.shared.start_permits.acquire().await;
+        let id = self.create().await?;
 
-        // Until the container starts, giving up is safe: a sweep removes what was created.
-        let mut states = self.task.state.subscribe();
-        let (pause, id) = tokio::select! {
-            biased;
-            _ = states.wait_for(|state| state.kill.is_some()) => {
-                return Err(engine_error(START)("the task was stopped"));
-            }
-            created = self.create() => created?,
-        };
-
-        // If the request times out or the connection breaks, the engine may still start the
-        // container, so only a definite failure lets `run` skip killing it.
-        let client = &self.engine.client;
-        let request = client.post(&format!("/containers/{id}/start"));
-        if let Err(error) = request.timeout(LONG_TIMEOUT).send().await {
-            self.may_run = error.is_outcome_unknown();
-            return Err(engine_error(START)(error));
-        }
-        self.may_run = true;
-
-        let inspection = client.get(&format!("/containers/{id}/json")).parse().await;
-        let ContainerDetails { state, config, .. } = inspection.map_err(engine_error(START))?;
-
-        let process = if pause.is_visible {
-            Process::find_in(&self.netns, state.pid)
-        } else {
-            None
-        };
-        let container = Container {
-            id,
-            pid: state.pid,
-            process,
-            stop_signal: config.stop_signal,
-            has_tty: self.container.tty,
-        };
-
-        // Save the record before reporting success, because a restarted daemon kills any container
-        // that has none.
-        let stored = container.clone();
-        let saved = self
-            .task
-            .dir
-            .access(move |dir| dir.save(CONTAINER_FILE, &stored));
-        saved.await.map_err(system_error("task directory"))?;
-
-        let running = container.running_task();
         self.task
             .state
-            .send_modify(|state| state.container = Some(container));
-        Ok(running)
+            .send_modify(|state| state.facts.is_fenced = false);
+        let request = self.engine.client.post(&format!("/containers/{id}/start"));
+        let answer = request.timeout(LONG_TIMEOUT).send().await;
+        answer.map(drop).map_err(engine_error(START))
     }
 
     /// Writes the task's files, and records which engine runs it. This has to happen before any
@@ -242,8 +201,8 @@ impl Starter {
         Ok(())
     }
 
-    /// Returns the running pause container, and the id of the task's container.
-    async fn create(&self) -> Result<(Pause, String), RuntimeError> {
+    /// Starts the pause container, and returns the id of the task's container.
+    async fn create(&self) -> Result<String, RuntimeError> {
         let Self {
             shared,
             engine,
@@ -277,9 +236,8 @@ impl Starter {
         // pause container by name. Podman needs the opposite order, but derives the default
         // hostname itself.
         let mut launch = launch.clone();
-        let mut pause = None;
         if engine.is_podman() {
-            pause = Some(pause::start(shared, engine, &launch, &self.netns, api_socket).await?);
+            pause::start(shared, engine, &launch, &self.netns, api_socket).await?;
         }
         body.host_config.network_mode = format!("container:{}", pause::name(&launch.task));
         let id = pause::create_container(&engine.client, &self.task.name, &body)
@@ -297,11 +255,10 @@ impl Starter {
             .access(move |dir| finish_etc_files(dir.path(), &container, &provisional, &hostname));
         finished.await.map_err(system_error("task directory"))?;
 
-        let pause = match pause {
-            Some(pause) => pause,
-            None => pause::start(shared, engine, &launch, &self.netns, api_socket).await?,
-        };
-        Ok((pause, id))
+        if !engine.is_podman() {
+            pause::start(shared, engine, &launch, &self.netns, api_socket).await?;
+        }
+        Ok(id)
     }
 
     /// The bind mount sources that mean Docker's socket, where tasks expect to find the swarm's API.

@@ -1,194 +1,229 @@
-//! Detects when a container exits, and stops it on request.
-//!
-//! A task is considered finished only when the engine reports it or its process is gone. An
-//! unresponsive engine proves nothing, because containers can outlive it.
+//! Performs the steps that [`lifecycle`](super::lifecycle) decides on, for new and recovered tasks alike.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
-use nix::sys::signal::Signal;
-use swarm_api::{ContainerDetails, ContainerState};
+use swarm_api::ContainerDetails;
 use swarm_io::engine::{Client, EngineError};
 use tokio::time::{sleep, timeout};
 
 use super::{
     discovery::Engine,
+    lifecycle::{Observed, Step, next_step},
+    own_mounts::EtcDir,
     pause,
     shared::Shared,
-    task::{LOST, Task},
+    sweep,
+    task::{CONTAINER_FILE, Container, Process, Task},
 };
-use crate::{ExitCause, process::parse_signal, task_runtime::TaskExit};
+use crate::{ExitCause, process::find_signal, task_dir::TaskDir, task_runtime::TaskExit};
 
-/// Waits for a task's container to exit and records the result.
+/// Supervises a container that may have been asked to start, until it has exited or is discarded.
 pub(super) async fn run(shared: Arc<Shared>, task: Arc<Task>) {
     let exit = tokio::select! {
-        exit = ask_engine(&shared, &task) => exit,
-        exit = watch_process(&shared, &task) => exit,
+        exit = reconcile(&shared, &task) => exit,
+        never = watch_process(&task) => match never {},
     };
     finish(&shared, &task, exit).await;
 }
 
-pub(super) async fn finish(shared: &Shared, task: &Task, exit: TaskExit) {
+/// Records the task's exit or, without one, that its containers are discarded.
+pub(super) async fn finish(shared: &Shared, task: &Task, exit: Option<TaskExit>) {
+    let exit = task.exit().or(exit);
     let memory = task.memory.clone();
     let cleaned_up = task.dir.access(move |dir| {
-        // This fails harmlessly if the task has already been removed.
-        let _ = dir.save_exit(exit);
+        // These fail harmlessly if the task has already been removed.
+        let _ = match exit {
+            Some(exit) => dir.save_exit(exit),
+            None => EtcDir::new(dir.path()).fence(),
+        };
         memory.remove();
     });
     cleaned_up.await;
 
-    task.state.send_modify(|state| state.exit = Some(exit));
+    task.state.send_modify(|state| {
+        state.exit = exit;
+        state.is_over = true;
+    });
     shared.request_sweep();
 }
 
 /// Sends `signal` (or the container's stop signal, if empty), then kills the container after `grace`.
-pub(super) async fn stop(shared: &Shared, task: &Task, signal: &str, grace: Duration) -> TaskExit {
-    let graceful = async {
-        let Some(container) = task.container() else {
-            return task.abandon();
-        };
+pub(super) async fn stop(task: &Task, signal: &str, grace: Duration) -> TaskExit {
+    task.state.send_modify(|state| {
+        state.facts.must_stop = true;
+        signal.clone_into(&mut state.signal);
+    });
+    task.wake();
 
-        let signal = [signal, &container.stop_signal]
-            .into_iter()
-            .find(|name| !name.is_empty())
-            .unwrap_or("SIGTERM");
-        send_signal(shared, task, signal).await;
-        sleep(grace).await;
-    };
-    tokio::select! {
-        biased;
-        exit = task.wait() => return exit,
-        () = graceful => {}
+    // The grace period begins with the signal.
+    task.until(|state| state.facts.is_signalled || state.facts.has_process_ended || state.is_over)
+        .await;
+    if let Ok(exit) = timeout(grace, task.wait()).await {
+        return exit;
     }
 
-    // `kill` has the supervisor ask the engine. Signal the process directly as well, because the
-    // engine may not be responding.
     task.kill(ExitCause::StopTimeout);
-    if let Some(process) = task.process() {
-        process.signal(Signal::SIGKILL);
-    }
     task.wait().await
 }
 
-/// Signals through the engine if possible, so that the signal shows up in its events.
-async fn send_signal(shared: &Shared, task: &Task, signal: &str) {
-    if let Some(engine) = shared.engine().filter(Engine::works) {
-        let result = request_signal(&engine.client, task, signal).await;
-        if result.is_ok() {
-            return;
+async fn reconcile(shared: &Shared, task: &Task) -> Option<TaskExit> {
+    let mut observed = None;
+    let mut details = ContainerDetails::default();
+    loop {
+        let facts = task.facts();
+        let step = next_step(facts, observed);
+        tracing::debug!(task = task.id, ?observed, ?step, "reconciling");
+        if step != Step::Adopt {
+            observed = None;
+        }
+
+        match step {
+            Step::Inspect => tokio::select! {
+                answer = inspect(shared, task) => match answer {
+                    Ok(Some(found)) => {
+                        let has_pause = pause::runs(&task.memory).await;
+                        observed = Some(Observed::new(&found.state, has_pause));
+                        details = found;
+                    }
+                    Ok(None) => observed = Some(Observed::Missing),
+                    Err(error) => {
+                        tracing::debug!(task = task.id, %error, "cannot inspect a container");
+                        wait(task, SHORT_INTERVAL).await;
+                    }
+                },
+                // A silent engine must not hold up the stop signal.
+                () = task.until(|state| state.facts.must_stop), if !facts.must_stop => {}
+            },
+            Step::Adopt => adopt(task, &details).await,
+            Step::Fence => fence(task).await,
+            Step::Discard => return None,
+            Step::Signal => {
+                send_stop_signal(shared, task).await;
+                wait(task, LONG_INTERVAL).await;
+            }
+            Step::Kill(cause) => {
+                task.state
+                    .send_modify(|state| state.facts.kill = Some(cause));
+                let client = shared.working_engine().await.client;
+                let _ = request_signal(&client, task, "SIGKILL").await; // the next inspection tells
+                wait(task, SHORT_INTERVAL).await;
+            }
+            Step::Poll if facts.has_process_ended => wait(task, SHORT_INTERVAL).await,
+            Step::Poll => wait(task, LONG_INTERVAL).await,
+            Step::Wait => task.wakeups.notified().await,
+            Step::Finish(exit) => return Some(exit),
         }
     }
+}
 
-    if let Some(process) = task.process() {
-        process.signal(parse_signal(signal));
+async fn wait(task: &Task, limit: Duration) {
+    let _ = timeout(limit, task.wakeups.notified()).await;
+}
+
+async fn inspect(shared: &Shared, task: &Task) -> Result<Option<ContainerDetails>, EngineError> {
+    let client = shared.working_engine().await.client;
+    let mut path = task.path("/json");
+
+    // If none of the task's records can be read, not even the name of its container is known.
+    if task.container().is_none() && task.name.starts_with('.') {
+        let Some(id) = sweep::find_container(shared, &client, &task.id).await? else {
+            return Ok(None);
+        };
+        path = format!("/containers/{id}/json");
+    }
+    client.get(&path).find().await
+}
+
+async fn adopt(task: &Task, details: &ContainerDetails) {
+    let container = Container {
+        id: details.id.clone(),
+        pid: details.state.pid,
+        process: pause::find_process(&task.memory, details.state.pid).await,
+        stop_signal: details.config.stop_signal.clone(),
+        has_tty: details.config.tty,
+    };
+
+    let stored = container.clone();
+    let saved = task.dir.access(move |dir| {
+        // The start may have got through just before the fence.
+        EtcDir::new(dir.path()).unfence(&stored.id)?;
+        dir.save(CONTAINER_FILE, &stored)
+    });
+    if let Err(error) = saved.await {
+        tracing::warn!(task = task.id, %error, "cannot save the record of a container");
+    }
+
+    task.state
+        .send_modify(|state| state.set_container(container));
+}
+
+async fn fence(task: &Task) {
+    let fenced = task.dir.access(|dir| EtcDir::new(dir.path()).fence());
+    if let Err(error) = fenced.await {
+        tracing::warn!(task = task.id, %error, "cannot keep a container from starting");
+        return wait(task, LONG_INTERVAL).await;
+    }
+    task.state.send_modify(|state| state.facts.is_fenced = true);
+}
+
+/// Signals the process directly if possible. When a request to the engine goes unanswered, nobody can tell
+/// whether the signal was delivered, so the task would get either two signals or none.
+async fn send_stop_signal(shared: &Shared, task: &Task) {
+    let name = task.stop_signal();
+    let process = task.process().filter(Process::may_signal);
+    let direct = process.zip(find_signal(&name));
+
+    // SIGCONT is safe to lose or repeat. It lets a suspended program handle its stop signal, and causes the
+    // `kill` event that tools expect before `die`.
+    if direct.is_some()
+        && let Some(engine) = shared.engine().filter(Engine::works)
+    {
+        let request = request_signal(&engine.client, task, "SIGCONT");
+        let _ = timeout(SHORT_INTERVAL, request).await;
+    }
+
+    let is_first = task.dir.access(TaskDir::claim_stop_signal).await;
+    task.state
+        .send_modify(|state| state.facts.is_signalled = true);
+    if !is_first {
+        return;
+    }
+    if let Some((process, signal)) = direct {
+        return process.signal(signal);
+    }
+
+    // Only a request that was certainly not sent may be repeated.
+    loop {
+        let client = shared.working_engine().await.client;
+        let Err(EngineError::Connect(_)) = request_signal(&client, task, &name).await else {
+            return;
+        };
+        sleep(SHORT_INTERVAL).await;
     }
 }
 
 async fn request_signal(client: &Client, task: &Task, signal: &str) -> Result<(), EngineError> {
     let request = client.post(&task.path("/kill")).query("signal", signal);
-    request.timeout(SIGNAL_TIMEOUT).send().await.map(drop)
+    request.timeout(LONG_INTERVAL).send().await.map(drop)
 }
 
-async fn ask_engine(shared: &Shared, task: &Task) -> TaskExit {
-    loop {
-        let client = shared.working_engine().await.client;
-        let inspection = match client.get(&task.path("/json")).find().await {
-            Ok(Some(ContainerDetails { state, .. })) => state,
-            Ok(None) => return LOST,
-            Err(error) => {
-                tracing::debug!(task = task.id, %error, "cannot inspect a container");
-                sleep(RETRY_INTERVAL).await;
-                continue;
-            }
-        };
-        if let Some(exit) = exit_of(task, &inspection).await {
-            return exit;
+/// Notices the end of the process without the engine's help.
+async fn watch_process(task: &Task) -> Infallible {
+    task.until(|state| state.container.is_some()).await;
+    if let Some(process) = task.process() {
+        if !process.has_ended() {
+            process.wait_for_end().await;
+        }
+        while !process.has_ended() {
+            sleep(SHORT_INTERVAL).await;
         }
 
-        // A new PID means that someone ran `docker restart`. As in Docker's swarm mode, that ends
-        // the task.
-        let first_pid = task.container().map(|container| container.pid);
-        if inspection.pid != 0 && first_pid != Some(inspection.pid) {
-            task.state
-                .send_modify(|state| state.kill = state.kill.or(Some(ExitCause::Engine)));
-        }
-
-        let must_die = task.state.borrow().kill.is_some();
-        if must_die {
-            let _ = request_signal(&client, task, "SIGKILL").await; // repeated until it exits
-        }
-
-        // Events can be lost. `watch_process` covers that if the process is visible; otherwise we poll.
-        let request = task.inspect_requests.notified();
-        if must_die {
-            let _ = timeout(RETRY_INTERVAL, request).await;
-        } else if task.process().is_none() {
-            let _ = timeout(INSPECT_INTERVAL, request).await;
-        } else {
-            request.await;
-        }
+        task.state
+            .send_modify(|state| state.facts.has_process_ended = true);
+        task.wake();
     }
+    pending().await
 }
 
-/// Interprets a container's state, returning `None` while it is running.
-async fn exit_of(task: &Task, state: &ContainerState) -> Option<TaskExit> {
-    match state.status.as_str() {
-        "exited" | "stopped" | "dead" | "removing" => {}
-        // The container never started, or Podman reset it after a reboot.
-        "created" | "configured" | "initialized" => return Some(LOST),
-        _ => return None,
-    }
-
-    let code = state.exit_code;
-    let kill = task.state.borrow().kill;
-    let cause = if code == 0 {
-        ExitCause::Program
-    } else if state.oom_killed {
-        ExitCause::OutOfMemory
-    } else if code == KILLED_CODE
-        && let Some(cause) = kill
-    {
-        cause
-    } else if pause::runs(&task.memory).await {
-        ExitCause::Program
-    } else {
-        // The pause container is gone too, so blame the engine rather than the application.
-        ExitCause::Engine
-    };
-    Some(TaskExit::new(code).with_cause(cause))
-}
-
-/// A fallback that resolves when the process is gone but the engine has not reported how it exited.
-async fn watch_process(shared: &Shared, task: &Task) -> TaskExit {
-    let Some(process) = task.process() else {
-        return pending().await;
-    };
-    if !process.has_ended() {
-        process.wait_for_end().await;
-    }
-    while !process.has_ended() {
-        sleep(POLL_INTERVAL).await;
-    }
-
-    // Give the engine time to report the real exit code, for as long as it is responding.
-    for _ in 0..MAX_POLLS_AFTER_END {
-        task.inspect_soon();
-        sleep(POLL_INTERVAL).await;
-        if !shared.engine().is_some_and(|engine| engine.works()) {
-            break;
-        }
-    }
-
-    match task.state.borrow().kill {
-        Some(cause) => TaskExit::new(KILLED_CODE).with_cause(cause),
-        None => LOST,
-    }
-}
-
-/// The exit code after `SIGKILL`: 128 plus the signal's number.
-const KILLED_CODE: i32 = 137;
-
-const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const INSPECT_INTERVAL: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_POLLS_AFTER_END: usize = 30;
+const SHORT_INTERVAL: Duration = Duration::from_secs(1);
+const LONG_INTERVAL: Duration = Duration::from_secs(5);

@@ -2,14 +2,22 @@
 //!
 //! This is the only place where task containers are removed, so it makes no difference whether the
 //! task went away just now, before a crash, or while the engine was down.
+//! Each task is cleaned up independently, so a removal that hangs holds up no other.
 
-use std::{path::Path, sync::Arc, thread, time::Duration};
+use std::{collections::BTreeMap, path::Path, pin::pin, sync::Arc, thread, time::Duration};
 
-use futures_util::{StreamExt, stream};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{join_all, maybe_done},
+    stream::FuturesUnordered,
+};
 use serde_json::json;
 use swarm_api::ContainerSummary;
 use swarm_io::engine::{Client, EngineError};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
 
 use super::{
     config::EngineConfig,
@@ -18,30 +26,77 @@ use super::{
     pause::network_holder_name,
     shared::{NODE_LABEL, ROLE_LABEL, Shared, TASK_LABEL, lock, saved_socket},
 };
+use crate::task_runtime::{RuntimeError, engine_error};
+
+/// What is due for one container, in the order in which those of a task are dealt with. Podman refuses to
+/// remove a pause container before its task's container.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Chore {
+    RemoveHolder,
+    RemoveProgram,
+    RemovePause,
+    Kill,
+}
 
 /// Sweeps whenever it is requested, and again after a failure. Never returns.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut delay = FIRST_RETRY_DELAY;
-    loop {
-        let engine = shared.working_engine().await;
-        match sweep(&shared, &engine.client).await {
-            Ok(()) => {
-                delay = FIRST_RETRY_DELAY;
-                shared.sweep_requests.notified().await;
+    let permits = Semaphore::new(MAX_CONCURRENT_REQUESTS);
+    let mut cleanups = FuturesUnordered::new();
+    let mut listing = Box::pin(next_list(&shared));
 
-                // Tasks often exit together, and listing containers is expensive, so batch the
-                // requests.
-                sleep(BATCH_DELAY).await;
-            }
-            Err(error) => {
-                if delay == LAST_RETRY_DELAY {
-                    tracing::warn!(%error, "cannot remove the containers of ended tasks");
+    // The tasks that are being cleaned up, and whether a later sweep has had to skip them.
+    let mut in_progress = BTreeMap::new();
+    shared.request_sweep();
+    loop {
+        tokio::select! {
+            (client, containers) = &mut listing => {
+                listing.set(next_list(&shared));
+                for (task, chores) in plan(&shared, containers) {
+                    let is_busy = in_progress.contains_key(&task);
+                    in_progress.insert(task.clone(), is_busy);
+                    if !is_busy {
+                        let cleanup = clean_up(client.clone(), &permits, chores);
+                        cleanups.push(cleanup.map(|is_done| (task, is_done)));
+                    }
                 }
-                let _ = timeout(delay, shared.sweep_requests.notified()).await;
-                delay = LAST_RETRY_DELAY.min(delay * 2);
+            }
+            Some((task, is_done)) = cleanups.next() => {
+                if in_progress.remove(&task) == Some(true) || !is_done {
+                    shared.request_sweep();
+                }
+                shared.swept.notify_waiters();
             }
         }
     }
+}
+
+/// Waits until the containers of an earlier attempt to start this task are gone.
+pub(super) async fn wait_for_task(shared: &Shared, task: &str) -> Result<(), RuntimeError> {
+    wait_for(shared, |container| task_of(container) == Some(task)).await
+}
+
+/// Waits until the sweeper has nothing left to do for the containers that concern the caller.
+pub(super) async fn wait_for(
+    shared: &Shared,
+    is_relevant: impl Fn(&ContainerSummary) -> bool,
+) -> Result<(), RuntimeError> {
+    let finished = timeout(WAIT_TIMEOUT, async {
+        loop {
+            let swept = shared.swept.notified();
+            let client = shared.working_engine().await.client;
+            if let Ok(mut containers) = list(shared, &client).await {
+                containers.retain(&is_relevant);
+                if plan(shared, containers).is_empty() {
+                    return;
+                }
+                shared.request_sweep();
+            }
+            let _ = timeout(RETRY_DELAY, swept).await;
+        }
+    });
+    finished
+        .await
+        .map_err(|_| engine_error("remove a container")(EngineError::Timeout(WAIT_TIMEOUT)))
 }
 
 /// Removes the containers and secrets of a node that will not use its engine again. It blocks.
@@ -61,38 +116,22 @@ pub(crate) fn remove_containers(data_dir: &Path) {
         let runtime = builder.enable_all().build().ok()?;
         let engine = runtime.block_on(EngineChoice::Socket(socket).connect(PING_TIMEOUT));
         let client = engine.filter(Engine::works)?.client;
-        runtime
-            .block_on(sweep(&shared, &client))
+        let containers = runtime
+            .block_on(list(&shared, &client))
             .inspect_err(|error| tracing::warn!(%error, "cannot remove the node's containers"))
             .ok()?;
 
+        let permits = Semaphore::new(MAX_CONCURRENT_REQUESTS);
+        let tasks = plan(&shared, containers).into_values();
+        let cleanups = tasks.map(|chores| clean_up(client.clone(), &permits, chores));
+        if runtime.block_on(join_all(cleanups)).contains(&false) {
+            return None;
+        }
         swarm_io::files::sync::remove(&shared.root()).ok()
     });
     if let Ok(sweeper) = sweeper {
         let _ = sweeper.join();
     }
-}
-
-/// Removes the containers of unknown tasks, and kills any still running for finished tasks.
-pub(super) async fn sweep(shared: &Shared, client: &Client) -> Result<(), EngineError> {
-    let containers = list(shared, client).await?;
-
-    // Podman refuses to remove a pause container before its task's container.
-    let (pauses, programs): (Vec<_>, Vec<_>) = containers
-        .into_iter()
-        .partition(|container| container.labels.contains_key(ROLE_LABEL));
-
-    // Carry on after a failure, so that one stuck container does not keep all the others.
-    let mut result = Ok(());
-    for group in [programs, pauses] {
-        let mut results = stream::iter(group)
-            .map(|container| clean_up(shared, client, container))
-            .buffer_unordered(MAX_CONCURRENT_REQUESTS);
-        while let Some(next) = results.next().await {
-            result = result.and(next);
-        }
-    }
-    result
 }
 
 /// Asks the engine for the id of a task's main container, without relying on the task's files.
@@ -107,6 +146,21 @@ pub(super) async fn find_container(
     Ok(found.map(|container| container.id))
 }
 
+async fn next_list(shared: &Shared) -> (Client, Vec<ContainerSummary>) {
+    // Tasks often exit together, and listing containers is expensive, so batch the requests.
+    shared.sweep_requests.notified().await;
+    sleep(BATCH_DELAY).await;
+
+    loop {
+        let client = shared.working_engine().await.client;
+        match list(shared, &client).await {
+            Ok(containers) => return (client, containers),
+            Err(error) => tracing::debug!(%error, "cannot list the containers"),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
 async fn list(shared: &Shared, client: &Client) -> Result<Vec<ContainerSummary>, EngineError> {
     let label = format!("{NODE_LABEL}={}", shared.node());
     client
@@ -117,48 +171,87 @@ async fn list(shared: &Shared, client: &Client) -> Result<Vec<ContainerSummary>,
         .await
 }
 
-async fn clean_up(
+/// Returns the chores of each task, with the IDs of their containers.
+fn plan(
     shared: &Shared,
-    client: &Client,
-    container: ContainerSummary,
-) -> Result<(), EngineError> {
-    let Some(task) = task_of(&container) else {
-        return Ok(());
-    };
+    containers: Vec<ContainerSummary>,
+) -> BTreeMap<String, Vec<(Chore, String)>> {
+    let mut chores: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for container in &containers {
+        let Some(id) = task_of(container).filter(|id| !lock(&shared.starting).contains(*id)) else {
+            continue;
+        };
 
-    // A probe in progress has no task, and requests another sweep when it is done.
-    if task == shared.probe_key() && shared.names.try_lock().is_err() {
-        return Ok(());
+        // The containers of a task that has exited are kept for their logs.
+        let is_kept = match shared.task(id) {
+            Some(task) if !task.is_over() => continue,
+            Some(task) => task.exit().is_some(),
+            None => false,
+        };
+        if let Some(chore) = chore(container, id, is_kept) {
+            chores
+                .entry(id.to_owned())
+                .or_default()
+                .push((chore, container.id.clone()));
+        }
     }
+    chores
+}
 
-    if lock(&shared.starting).contains(task) {
-        return Ok(());
-    }
-
+fn chore(container: &ContainerSummary, task: &str, is_kept: bool) -> Option<Chore> {
     // Podman would not remove a network that even a stopped container refers to.
-    let holder = format!("/{}", network_holder_name(task));
-    let holds_networks = container.names.contains(&holder);
-
-    let path = format!("/containers/{}", container.id);
-    match shared.task(task) {
-        // Omit `v` so that volumes are kept, including anonymous ones.
-        None => client.delete(&path).remove_container().await,
-        Some(task) if task.exit().is_some() && holds_networks => {
-            client.delete(&path).remove_container().await
-        }
-        Some(task) if task.exit().is_some() && container.state == "running" => {
-            match client.post(&format!("{path}/kill")).send().await {
-                Err(error) if !error.is_not_found() => Err(error),
-                Ok(_) | Err(_) => Ok(()),
-            }
-        }
-        Some(_) => Ok(()),
+    if container
+        .names
+        .contains(&format!("/{}", network_holder_name(task)))
+    {
+        Some(Chore::RemoveHolder)
+    } else if is_kept {
+        (container.state == "running").then_some(Chore::Kill)
+    } else if container.labels.contains_key(ROLE_LABEL) {
+        Some(Chore::RemovePause)
+    } else {
+        Some(Chore::RemoveProgram)
     }
+}
+
+/// Does the chores of one task. After a failure it returns `false`, once it is time for another sweep.
+async fn clean_up(client: Client, permits: &Semaphore, mut chores: Vec<(Chore, String)>) -> bool {
+    let mut is_done = true;
+    chores.sort();
+    for (chore, id) in chores {
+        // Omit `v` so that volumes are kept, including anonymous ones.
+        let request = if chore == Chore::Kill {
+            client.post(&format!("/containers/{id}/kill"))
+        } else {
+            client
+                .delete(&format!("/containers/{id}"))
+                .query("force", 1)
+        };
+
+        // A request that hangs gives up its permit.
+        let permit = permits.acquire().await;
+        let mut answer = pin!(maybe_done(request.send()));
+        let _ = timeout(USUAL_REMOVAL_TIME, &mut answer).await;
+        drop(permit);
+
+        answer.as_mut().await;
+        if let Some(Err(error)) = answer.take_output()
+            && !error.is_not_found()
+        {
+            tracing::info!(container = id, ?chore, %error, "cannot clean up after a task");
+            is_done = false;
+        }
+    }
+
+    if !is_done {
+        sleep(RETRY_DELAY).await;
+    }
+    is_done
 }
 
 /// The task that this container belongs to. The name has to match too, because a user's
 /// container can inherit our labels through `docker commit`.
-fn task_of(container: &ContainerSummary) -> Option<&str> {
+pub(super) fn task_of(container: &ContainerSummary) -> Option<&str> {
     let task = container.labels.get(TASK_LABEL)?;
     let suffix = format!(".{task}");
     let has_name = container.names.iter().any(|name| name.ends_with(&suffix));
@@ -166,6 +259,7 @@ fn task_of(container: &ContainerSummary) -> Option<&str> {
 }
 
 const BATCH_DELAY: Duration = Duration::from_millis(100);
-const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
-const LAST_RETRY_DELAY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+const USUAL_REMOVAL_TIME: Duration = Duration::from_secs(2);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_CONCURRENT_REQUESTS: usize = 8;

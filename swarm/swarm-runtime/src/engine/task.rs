@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 
 use nix::{
+    errno::Errno,
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
@@ -10,7 +11,10 @@ use overlay_linux::netns::NetNs;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use super::memory_dir::MemoryDir;
+use super::{
+    lifecycle::{Facts, LOST},
+    memory_dir::MemoryDir,
+};
 use crate::{
     ExitCause,
     launch::LaunchSpec,
@@ -18,9 +22,6 @@ use crate::{
     task_dir::TaskDir,
     task_runtime::{RunningTask, TaskExit},
 };
-
-/// The result recorded when a container's exit code is unknown. Docker uses the same code.
-pub(super) const LOST: TaskExit = TaskExit::new(255).with_cause(ExitCause::Engine);
 
 /// A task from its start until it is removed.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ pub(super) struct Task {
     pub(super) dir: TaskDir,
     pub(super) memory: MemoryDir,
     pub(super) state: watch::Sender<State>,
-    pub(super) inspect_requests: Notify,
+    pub(super) wakeups: Notify,
     /// The exec id of a health check that timed out and could not be killed.
     pub(super) stuck_exec: Mutex<Option<String>>,
 }
@@ -43,8 +44,11 @@ pub(super) struct State {
     /// `None` until the container has started.
     pub(super) container: Option<Container>,
     pub(super) exit: Option<TaskExit>,
-    /// Set once the container has to be killed. The first reason is kept.
-    pub(super) kill: Option<ExitCause>,
+    /// Set with `exit`, or without it if the containers were discarded before the program ran.
+    pub(super) is_over: bool,
+    /// The stop signal that the node has asked for, if any.
+    pub(super) signal: String,
+    pub(super) facts: Facts,
 }
 
 /// A container that has started. It is stored in the task's directory.
@@ -79,7 +83,7 @@ impl Task {
             dir,
             memory,
             state: watch::Sender::new(state),
-            inspect_requests: Notify::new(),
+            wakeups: Notify::new(),
             stuck_exec: Mutex::default(),
         }
     }
@@ -102,27 +106,66 @@ impl Task {
         format!("/containers/{}{suffix}", id.as_ref().unwrap_or(&self.name))
     }
 
+    pub(super) fn facts(&self) -> Facts {
+        self.state.borrow().facts
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.state.borrow().is_over
+    }
+
+    pub(super) fn stop_signal(&self) -> String {
+        let state = self.state.borrow();
+        match &state.container {
+            _ if !state.signal.is_empty() => state.signal.clone(),
+            Some(container) if !container.stop_signal.is_empty() => container.stop_signal.clone(),
+            Some(_) | None => "SIGTERM".to_owned(),
+        }
+    }
+
+    pub(super) async fn until(&self, condition: impl FnMut(&State) -> bool) {
+        let _ = self.state.subscribe().wait_for(condition).await; // we hold the sender
+    }
+
     pub(super) async fn wait(&self) -> TaskExit {
-        let mut states = self.state.subscribe();
-        let ended = states.wait_for(|state| state.exit.is_some()).await;
-        ended.ok().and_then(|state| state.exit).unwrap_or(LOST)
+        self.until(|state| state.is_over).await;
+        self.exit().unwrap_or(LOST)
     }
 
-    /// Makes the supervisor ask the engine about the container.
-    pub(super) fn inspect_soon(&self) {
-        self.inspect_requests.notify_one();
+    /// Makes the supervisor take another look.
+    pub(super) fn wake(&self) {
+        self.wakeups.notify_one();
     }
 
-    /// Tells the supervisor to kill the container, retrying until it has exited.
+    /// Has the supervisor kill the container. Also signals the process, because the engine may not be responding.
     pub(super) fn kill(&self, cause: ExitCause) {
         self.state
-            .send_modify(|state| state.kill = state.kill.or(Some(cause)));
-        self.inspect_soon();
+            .send_modify(|state| state.facts.kill = state.facts.kill.or(Some(cause)));
+        if let Some(process) = self.process() {
+            process.signal(Signal::SIGKILL);
+        }
+        self.wake();
     }
 
     /// Kills a container that the node does not want or cannot use.
     pub(super) fn abandon(&self) {
         self.kill(ExitCause::Engine);
+    }
+}
+
+impl State {
+    pub(super) fn set_container(&mut self, container: Container) {
+        self.facts.pid = Some(container.pid);
+        self.facts.is_watched = container.process.is_some();
+        self.container = Some(container);
+    }
+
+    /// The container, if it is known to have started and is fit to receive traffic.
+    pub(super) fn running_task(&self) -> Option<RunningTask> {
+        let container = self.container.as_ref()?;
+        let has_ended =
+            container.pid == 0 || container.process.as_ref().is_some_and(Process::has_ended);
+        (!has_ended && !self.is_over && self.facts.kill.is_none()).then(|| container.running_task())
     }
 }
 
@@ -167,6 +210,11 @@ impl Process {
     pub(super) fn runs(&self) -> bool {
         Self::find(self.pid)
             .is_some_and(|now| now.started == self.started && now.boot_id == self.boot_id)
+    }
+
+    /// Returns `false` if this daemon lacks the permission.
+    pub(super) fn may_signal(&self) -> bool {
+        kill(Pid::from_raw(self.pid.cast_signed()), None) != Err(Errno::EPERM)
     }
 
     pub(super) fn signal(&self, signal: Signal) {

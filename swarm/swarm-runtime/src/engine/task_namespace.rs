@@ -39,8 +39,16 @@ pub(super) async fn create(
     }
 
     // The predecessor's holder may still have the only address. If it cannot be removed, the engine will say so.
+    // Only the containers of an earlier attempt at this task must be gone.
+    let removed = sweep::wait_for(shared, |container| {
+        container.labels.get(SLOT_LABEL) == Some(&launch.name)
+            || sweep::task_of(container) == Some(&launch.task)
+    });
+    if removed.await.is_err() {
+        sweep::wait_for_task(shared, &launch.task).await?;
+    }
+
     let _one_at_a_time = shared.networks.lock().await;
-    let _ = sweep::sweep(shared, &engine.client).await;
     for network in &launch.engine_networks {
         networks::create(shared, &engine.client, network).await?;
     }
@@ -107,6 +115,8 @@ async fn create_holder(
 
     let name = &first.spec.name;
     body.labels.append(&mut shared.labels(&launch.task));
+    body.labels
+        .insert(SLOT_LABEL.to_owned(), launch.name.clone());
     body.host_config.network_mode.clone_from(name);
     body.networking_config.endpoints_config =
         [(name.clone(), endpoint_config(launch, first))].into();
@@ -202,6 +212,9 @@ async fn describe(
 fn addresses(texts: &[&str]) -> Vec<IpAddr> {
     texts.iter().filter_map(|text| text.parse().ok()).collect()
 }
+
+/// The holder's label with the name that a task shares with its successors, such as `web.1`.
+const SLOT_LABEL: &str = "com.docker.swarm.overlay.slot";
 
 const CONNECT: &str = "connect the task to the engine's networks";
 const HOLDER: &str = "pause container for the engine's networks";

@@ -1,6 +1,6 @@
 //! Drives one task's [`TaskSupervisor`], connecting it to the runtime, the data plane and gossip.
 
-use std::{collections::BTreeSet, convert::Infallible, future::pending, sync::Arc};
+use std::{collections::BTreeSet, convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use swarm_diagnosis::checks::listening::PortWatcher;
 use swarm_state::{
@@ -9,14 +9,14 @@ use swarm_state::{
     spec::PortConfig,
     worker::{TaskAction, TaskHistory, TaskInput, TaskOutput, TaskSupervisor},
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
 use super::{
     Tasks,
-    errors::report_errors,
+    errors::{report_errors, report_overdue_exit},
     health::{HealthChange, HealthMonitor, HealthStatus},
     name_resolution::{follow_host_servers, queries_host_servers},
-    start::{self, Prepared},
+    start::{self, Prepared, StartError},
 };
 use crate::{
     clock,
@@ -30,22 +30,13 @@ pub(super) async fn drive(
     tasks: Arc<Tasks>,
     id: TaskId,
     mut assigned: watch::Receiver<Option<AssignedTask>>,
-    adopted: Option<AdoptedTask>,
+    mut adopted: Option<AdoptedTask>,
 ) -> TaskId {
     let mut gossip = tasks.cluster.gossip.subscribe();
 
-    // A task may have exited while no daemon was running. Its exit is then reported, unless it was our own
-    // shutdown of the host that stopped it.
-    let mut past_exit = match adopted {
-        Some(_) => None,
-        None => tasks.runtime.past_exit(id.as_str()).await,
-    };
-    if past_exit.is_some() && tasks.was_interrupted(id).await {
-        past_exit = None;
-    }
-
+    let history = find_history(&tasks, id, &mut adopted).await;
     let task = assigned.borrow_and_update().clone();
-    let mut driver = Driver::new(tasks, id, task, adopted, past_exit);
+    let mut driver = Driver::new(tasks, id, task, adopted, history);
 
     loop {
         while let Some(output) = driver.supervisor.poll_output() {
@@ -77,6 +68,8 @@ pub(super) async fn drive(
             }
             event = complete(&mut driver.action) => event,
             exit = complete(&mut driver.exit) => Event::Input(TaskInput::Exited(exit)),
+            () = complete(&mut driver.process_end) => Event::ProcessEnded,
+            never = complete(&mut driver.overdue_exit) => match never {},
             event = complete(&mut driver.health) => event,
             () = until(driver.supervisor.poll_timeout()) => Event::Timeout,
             Ok(()) = assigned.changed() => {
@@ -89,6 +82,42 @@ pub(super) async fn drive(
             }
         };
         driver.handle(event);
+    }
+}
+
+/// Finds out what became of the task under a previous daemon, however long the runtime takes to know.
+async fn find_history(
+    tasks: &Arc<Tasks>,
+    id: TaskId,
+    adopted: &mut Option<AdoptedTask>,
+) -> TaskHistory {
+    if let Some(adopted) = adopted {
+        if adopted.running.is_none() {
+            adopted.running = tokio::select! {
+                running = tasks.runtime.wait_for_start(id.as_str()) => running,
+                never = report_overdue_exit(Arc::clone(tasks), id) => match never {},
+            };
+        }
+        if let Some(running) = &adopted.running {
+            return TaskHistory::Adopted(container_status(running));
+        }
+    }
+
+    match tasks.runtime.past_exit(id.as_str()).await {
+        // An exit does not count if our own shutdown of the host caused it.
+        Some(exit) if !tasks.was_interrupted(id).await => TaskHistory::Exited(exit),
+        None if adopted.is_some() => {
+            tasks.network.detach(id).await;
+
+            // A saved assignment is never a reason to start a task.
+            let _ = tasks
+                .is_current
+                .subscribe()
+                .wait_for(|is_current| *is_current)
+                .await;
+            TaskHistory::NeverRan
+        }
+        Some(_) | None => TaskHistory::Unknown,
     }
 }
 
@@ -108,6 +137,8 @@ struct Driver {
     host_ports: Vec<PortConfig>,
     action: Option<Pending<Event>>,
     exit: Option<Pending<TaskExit>>,
+    process_end: Option<Pending<()>>,
+    overdue_exit: Option<Pending<Infallible>>,
     /// The next change of the task's health.
     health: Option<Pending<Event>>,
     ports: Option<PortWatcher>,
@@ -123,6 +154,7 @@ enum Event {
     Started(Box<LaunchSpec>, RunningTask),
     Healthy(Box<HealthMonitor>),
     Assigned(Option<Box<AssignedTask>>),
+    ProcessEnded,
     NodeNetwork,
     Timeout,
 }
@@ -133,7 +165,7 @@ impl Driver {
         id: TaskId,
         assigned: Option<AssignedTask>,
         adopted: Option<AdoptedTask>,
-        past_exit: Option<TaskExit>,
+        mut history: TaskHistory,
     ) -> Self {
         // A task with a health check is reported as running only once it is healthy, so its last known state
         // tells whether an adopted task has passed its check.
@@ -146,13 +178,15 @@ impl Driver {
             .map(|assigned| assigned.task.status.new_volumes.clone())
             .unwrap_or_default();
 
-        let history = match &adopted {
-            Some(adopted) if adopted.launch.health_check.is_some() && !was_healthy => {
-                TaskHistory::AdoptedUnchecked(container_status(&adopted.running))
-            }
-            Some(adopted) => TaskHistory::Adopted(container_status(&adopted.running)),
-            None => past_exit.map_or(TaskHistory::Unknown, TaskHistory::Exited),
-        };
+        let has_check = adopted
+            .as_ref()
+            .is_some_and(|task| task.launch.health_check.is_some());
+        if has_check
+            && !was_healthy
+            && let TaskHistory::Adopted(container) = history
+        {
+            history = TaskHistory::AdoptedUnchecked(container);
+        }
         let endpoint = EndpointIo::new(&tasks.cluster, &tasks.network, id, Patience::Limited);
         let node = endpoint.node_network();
 
@@ -167,6 +201,8 @@ impl Driver {
             host_ports: Vec::new(),
             action: None,
             exit: None,
+            process_end: None,
+            overdue_exit: None,
             health: None,
             ports: None,
             errors: None,
@@ -175,11 +211,13 @@ impl Driver {
             tasks,
         };
 
-        if let Some(adopted) = adopted {
+        if let Some(adopted) = adopted
+            && let Some(running) = &adopted.running
+        {
             driver.note = adopted
                 .launch_error
                 .map(|error| format!("adopted without its health check: {error}"));
-            driver.watch_program(&adopted.launch, &adopted.running, was_healthy);
+            driver.watch_program(&adopted.launch, running, was_healthy);
         }
         driver
     }
@@ -210,6 +248,12 @@ impl Driver {
                 self.watch_health(monitor);
                 TaskInput::Healthy
             }
+            Event::ProcessEnded => {
+                self.health = None;
+                let report = report_overdue_exit(Arc::clone(&self.tasks), self.id);
+                self.overdue_exit = Some(Box::pin(report));
+                TaskInput::ProcessEnded
+            }
             Event::Assigned(assigned) => {
                 return self
                     .supervisor
@@ -231,7 +275,10 @@ impl Driver {
                 let assigned = assigned.expect("only assigned tasks are prepared");
                 match start::prepare(&tasks, &assigned).await {
                     Ok(prepared) => Event::Prepared(Box::new(prepared)),
-                    Err(reason) => Event::Input(TaskInput::Prepared(Err(reason))),
+                    Err(StartError::Interrupted(reason)) => back_off(&tasks, id, reason).await,
+                    Err(StartError::Failed(reason)) => {
+                        Event::Input(TaskInput::Prepared(Err(reason)))
+                    }
                 }
             }),
             TaskAction::Start => {
@@ -240,7 +287,10 @@ impl Driver {
                     let assigned = assigned.expect("only assigned tasks are started");
                     match start::start(&tasks, &assigned, &mut launch).await {
                         Ok(running) => Event::Started(launch, running),
-                        Err(reason) => Event::Input(TaskInput::Started(Err(reason))),
+                        Err(StartError::Interrupted(reason)) => back_off(&tasks, id, reason).await,
+                        Err(StartError::Failed(reason)) => {
+                            Event::Input(TaskInput::Started(Err(reason)))
+                        }
                     }
                 })
             }
@@ -304,6 +354,10 @@ impl Driver {
         let id = self.id;
         let runtime = Arc::clone(&self.tasks.runtime);
         self.exit = Some(Box::pin(async move { runtime.wait(id.as_str()).await }));
+        let runtime = Arc::clone(&self.tasks.runtime);
+        self.process_end = Some(Box::pin(async move {
+            runtime.wait_for_process(id.as_str()).await
+        }));
         self.host_ports.clone_from(&launch.host_ports);
         self.ports = self.port_watcher();
 
@@ -345,6 +399,13 @@ impl Driver {
     }
 }
 
+/// Disconnects what an interrupted attempt has left, and pauses before the next one.
+async fn back_off(tasks: &Tasks, id: TaskId, reason: String) -> Event {
+    tasks.network.detach(id).await;
+    sleep(ATTEMPT_INTERVAL).await;
+    Event::Input(TaskInput::Interrupted(reason))
+}
+
 async fn changed_ports(watcher: &mut Option<PortWatcher>, is_awaited: bool) -> BTreeSet<TaskPort> {
     match watcher {
         Some(watcher) => watcher.changed(is_awaited).await,
@@ -359,3 +420,5 @@ fn container_status(running: &RunningTask) -> ContainerStatus {
         exit_code: 0,
     }
 }
+
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);

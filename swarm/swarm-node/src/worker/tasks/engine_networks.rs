@@ -70,7 +70,11 @@ pub(super) async fn remove_stale(tasks: Arc<Tasks>) {
 
 /// Removes all instances, when the node leaves the swarm.
 pub(super) async fn remove_all(runtime: &dyn TaskRuntime) {
-    let error = match timeout(REMOVE_TIMEOUT, runtime.retain_networks(&[])).await {
+    let removed = async {
+        runtime.wait_for_removals().await;
+        runtime.retain_networks(&[]).await
+    };
+    let error = match timeout(REMOVE_TIMEOUT, removed).await {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("the engine has not finished within {REMOVE_TIMEOUT:?}"),

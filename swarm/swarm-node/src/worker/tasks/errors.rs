@@ -3,7 +3,10 @@
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
-use swarm_state::{TaskId, object::TaskStatus};
+use swarm_state::{
+    TaskId,
+    object::{TaskState, TaskStatus},
+};
 use tokio::time::sleep;
 
 use super::Tasks;
@@ -41,6 +44,25 @@ pub(super) async fn report_errors(
     }
 }
 
+/// Tells the managers if the process is gone and its exit status is slow to follow. The task has not ended,
+/// but they can replace it if the status would make no difference.
+pub(super) async fn report_overdue_exit(tasks: Arc<Tasks>, id: TaskId) -> Infallible {
+    tasks.runtime.wait_for_process(id.as_str()).await;
+    sleep(USUAL_EXIT_DELAY).await;
+
+    if let Some(assignment) = tasks.cluster.assignment()
+        && let Some(assigned) = assignment.task(id)
+    {
+        let reported = tasks.reports.tasks.borrow().get(&id).cloned();
+        let mut status = reported.unwrap_or_else(|| assigned.task.status.clone());
+        status.state = status.state.max(TaskState::Starting);
+        status.err = "the process has ended, but the container engine has not said how".to_owned();
+        status.is_node_at_fault = true;
+        tasks.reports.set_task_status(id, status);
+    }
+    pending().await
+}
+
 /// Returns the task's current error, or an empty string.
 fn error(tasks: &Tasks, id: TaskId) -> String {
     // A failure of the whole host affects at least the task's published ports or its traffic to
@@ -60,5 +82,7 @@ fn error(tasks: &Tasks, id: TaskId) -> String {
         .unwrap_or_default()
 }
 
+/// How long a busy engine may take to record an exit.
+const USUAL_EXIT_DELAY: Duration = Duration::from_secs(10);
 /// Debounces errors, so that brief failures don't reach the Raft log.
 const MIN_FAILURE_DURATION: Duration = Duration::from_secs(1);

@@ -67,6 +67,8 @@ pub(super) struct Tasks {
     network: Arc<NodeNetwork>,
     reports: Arc<ReportSenders>,
     health: HealthTable,
+    /// Set once the drivers have an assignment from the leader, rather than the saved one.
+    is_current: watch::Sender<bool>,
     /// Set when the host shuts down.
     shutdown: watch::Sender<Option<Shutdown>>,
     unreachable: watch::Receiver<BTreeMap<TaskId, Unreachable>>,
@@ -113,11 +115,12 @@ impl Adopted {
     /// otherwise remove their interfaces.
     pub(super) async fn connect(&self, network: &Arc<NodeNetwork>) -> Result<(), ConnectError> {
         for (&task, found) in &self.tasks {
-            let workload = LocalWorkload::task(Arc::clone(&found.netns), &found.launch);
+            let Some(netns) = &found.netns else { continue };
+            let workload = LocalWorkload::task(Arc::clone(netns), &found.launch);
             if !found.launch.host_network {
                 network.adopt(task, workload).await?;
             }
-            tracing::info!(%task, pid = found.running.pid, "adopted a running task");
+            tracing::info!(%task, "adopted a running task");
         }
         Ok(())
     }
@@ -141,6 +144,7 @@ impl Adopted {
             network: Arc::clone(&worker.network),
             reports: Arc::clone(&worker.reports),
             health: HealthTable::new(health_changes),
+            is_current: watch::Sender::new(false),
             shutdown: watch::Sender::new(None),
             unreachable: diagnostics.unreachable_tasks.subscribe(),
         });
@@ -180,17 +184,12 @@ impl Tasks {
         let mut tasks = BTreeSet::from_iter(self.network.workloads());
         tasks.extend(self.reports.tasks.borrow().keys());
         join_all(tasks.into_iter().map(|task| async move {
-            self.runtime.stop(task.as_str(), "", STOP_GRACE).await;
-            self.runtime.remove(task.as_str()).await;
+            stop_and_remove(&*self.runtime, task.as_str()).await;
             self.network.detach(task).await;
         }))
         .await;
 
-        for task in self.runtime.ended().await {
-            self.runtime.remove(&task).await;
-        }
-        engine_networks::remove_all(&*self.runtime).await;
-        remove_task_dir(&self.network.config.node).await;
+        remove_leftovers(&self.network.config.node).await;
     }
 
     fn healthy_status(&self, id: TaskId) -> Option<TaskStatus> {
@@ -224,9 +223,7 @@ pub(super) async fn remove_leftovers(config: &NodeConfig) {
         tracing::warn!(%error, "some tasks may keep running");
     });
     for found in running.unwrap_or_default() {
-        let task = &found.launch.task;
-        runtime.stop(task, "SIGTERM", STOP_GRACE).await;
-        runtime.remove(task).await;
+        stop_and_remove(&**runtime, &found.launch.task).await;
     }
 
     for task in runtime.ended().await {
@@ -234,6 +231,15 @@ pub(super) async fn remove_leftovers(config: &NodeConfig) {
     }
     engine_networks::remove_all(&**runtime).await;
     remove_task_dir(config).await;
+}
+
+/// Returns once the task cannot be running. Nobody needs its exit status, so this does not wait for that.
+async fn stop_and_remove(runtime: &dyn TaskRuntime, task: &str) {
+    tokio::select! {
+        _ = runtime.stop(task, "", STOP_GRACE) => {}
+        () = runtime.wait_for_process(task) => {}
+    }
+    runtime.remove(task).await;
 }
 
 /// Deletes the task records. Only a node with a runtime may do this, because any task still running could

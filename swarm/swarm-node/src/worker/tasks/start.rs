@@ -34,11 +34,37 @@ pub(super) struct Prepared {
     pub(super) new_volumes: Vec<String>,
 }
 
-/// Validates the task, builds its files and pulls its image. An error is the reason for rejecting the task.
-pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Prepared, String> {
+/// Why a task was not prepared or started.
+pub(super) enum StartError {
+    Failed(String),
+    /// See [`RuntimeError::is_transient`].
+    Interrupted(String),
+}
+
+impl From<String> for StartError {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
+    }
+}
+
+impl From<RuntimeError> for StartError {
+    fn from(error: RuntimeError) -> Self {
+        if error.is_transient() {
+            Self::Interrupted(error.to_string())
+        } else {
+            Self::Failed(error.to_string())
+        }
+    }
+}
+
+/// Validates the task, builds its files and pulls its image.
+pub(super) async fn prepare(
+    tasks: &Tasks,
+    assigned: &AssignedTask,
+) -> Result<Prepared, StartError> {
     let spec = &assigned.task.spec;
     let Some(container) = &spec.container_spec else {
-        return Err("the task has no container specification".to_owned());
+        return Err("the task has no container specification".to_owned().into());
     };
 
     let config = tasks.network.config.node.clone();
@@ -50,14 +76,11 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
         engine_networks::of_task(tasks.cluster.assignment().as_deref(), &assigned.task);
 
     // Reject what the runtime cannot do before spending time on pulling the image.
-    tasks
-        .runtime
-        .check(&launch)
-        .map_err(|error| error.to_string())?;
+    tasks.runtime.check(&launch)?;
     if tasks.runtime.engine().is_none()
         && let Some(error) = RuntimeError::for_engine_options(&launch)
     {
-        return Err(error.to_string());
+        return Err(error.into());
     }
 
     launch.files = task_files(
@@ -69,17 +92,15 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
 
     let (progress, texts) = watch::channel(String::new());
     let on_progress = move |text| drop(progress.send_replace(text));
-    let result = tokio::select! {
-        result = tasks.runtime.prepare(&launch, &on_progress) => result,
+    let prepared = tokio::select! {
+        result = tasks.runtime.prepare(&launch, &on_progress) => result?,
         never = report_progress(tasks, assigned.task.id, texts) => match never {},
     };
-    let prepared = result.map_err(|error| error.to_string())?;
 
     // The engine's DNS settings apply only to containers, not to host processes.
     let mut defaults = NameDefaults::default();
     if prepared.is_container {
-        let found = tasks.network.config.node.name_defaults().await;
-        defaults = found.map_err(|error| error.to_string())?;
+        defaults = tasks.network.config.node.name_defaults().await?;
     }
     let mut launch = blocking(move || name_resolution::with_defaults(launch, defaults)).await;
 
@@ -119,7 +140,7 @@ pub(super) async fn start(
     tasks: &Tasks,
     assigned: &AssignedTask,
     launch: &mut LaunchSpec,
-) -> Result<RunningTask, String> {
+) -> Result<RunningTask, StartError> {
     let started = connect_and_start(tasks, assigned, launch).await;
     if started.is_err() && !launch.engine_networks.is_empty() {
         tasks.runtime.remove(&launch.task).await;
@@ -127,10 +148,9 @@ pub(super) async fn start(
     started
 }
 
-async fn create_namespace(tasks: &Tasks, launch: &mut LaunchSpec) -> Result<NetNs, String> {
+async fn create_namespace(tasks: &Tasks, launch: &mut LaunchSpec) -> Result<NetNs, StartError> {
     if !launch.engine_networks.is_empty() {
-        let created = tasks.runtime.create_namespace(launch).await;
-        let namespace = created.map_err(|error| error.to_string())?;
+        let namespace = tasks.runtime.create_namespace(launch).await?;
         add_own_addresses(launch, &namespace.addresses);
         launch.namespace_dns_servers = namespace.dns_servers;
         return Ok(namespace.netns);
@@ -141,14 +161,14 @@ async fn create_namespace(tasks: &Tasks, launch: &mut LaunchSpec) -> Result<NetN
     } else {
         blocking(NetNs::create).await
     };
-    netns.map_err(|error| format!("network namespace: {error}"))
+    netns.map_err(|error| format!("network namespace: {error}").into())
 }
 
 async fn connect_and_start(
     tasks: &Tasks,
     assigned: &AssignedTask,
     launch: &mut LaunchSpec,
-) -> Result<RunningTask, String> {
+) -> Result<RunningTask, StartError> {
     let netns = Arc::new(create_namespace(tasks, launch).await?);
 
     // Connect the namespace before the program starts, so that its first packet already has a network.
@@ -164,8 +184,7 @@ async fn connect_and_start(
     // Both of these need the task's gateway address, which is known only once it is connected.
     add_own_name(launch, &tasks.cluster, &tasks.network, assigned);
     name_resolution::resolve_host_gateway(launch, &tasks.network);
-    let running = tasks.runtime.start(launch, &netns).await;
-    running.map_err(|error| error.to_string())
+    Ok(tasks.runtime.start(launch, &netns).await?)
 }
 
 /// Progress is rate-limited because each report becomes a Raft entry.

@@ -30,10 +30,14 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
     let mut shutdown = tasks.shutdown.subscribe();
     let ended = tasks.runtime.ended().await;
     let mut local = LocalTasks::new(EarlierTasks {
-        adopted: adopted.keys().copied().collect(),
+        adopted: adopted
+            .iter()
+            .map(|(id, task)| (*id, task.launch.name.clone()))
+            .collect(),
         ended: ended.iter().filter_map(|id| id.parse().ok()).collect(),
     });
     let mut senders: BTreeMap<TaskId, watch::Sender<Option<AssignedTask>>> = BTreeMap::new();
+    let mut held_back = BTreeSet::new();
     let mut drivers = FuturesUnordered::new();
 
     // Handle the current assignment, which may be the saved one, without waiting for a change.
@@ -53,18 +57,21 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                     _ => AssignmentSource::Leader,
                 };
 
-                for (id, sender) in &senders {
-                    send_if_changed(sender, desired(&tasks, &assignment, *id).as_deref());
-                }
-
                 let mut new = BTreeSet::new();
                 tasks.reports.tasks.send_if_modified(|statuses| {
                     let before = statuses.len();
                     new = local.set_assignment(&assignment, source, statuses);
                     statuses.len() != before
                 });
+
+                held_back = local.held_back(&assignment);
+                for (id, sender) in &senders {
+                    send_if_changed(sender, desired(&tasks, &assignment, &held_back, *id).as_deref());
+                }
+                tasks.is_current.send_replace(source == AssignmentSource::Leader);
+
                 for id in new {
-                    let task = desired(&tasks, &assignment, id).map(Cow::into_owned);
+                    let task = desired(&tasks, &assignment, &held_back, id).map(Cow::into_owned);
                     let (sender, assigned) = watch::channel(task);
                     senders.insert(id, sender);
                     let driver = drive(Arc::clone(&tasks), id, assigned, adopted.remove(&id));
@@ -78,6 +85,9 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                     senders.remove(&id);
                     local.handle_finished(id);
                 }
+                if !held_back.is_empty() {
+                    assignments.mark_changed();
+                }
             }
         }
 
@@ -87,13 +97,18 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
     }
 }
 
-/// The task as it was assigned, except that it must stop once the host is shutting down.
+/// The task as it was assigned, except that it waits for its predecessor, and stops once the host is shutting down.
 fn desired<'a>(
     tasks: &Tasks,
     assignment: &'a Assignment,
+    held_back: &BTreeSet<TaskId>,
     id: TaskId,
 ) -> Option<Cow<'a, AssignedTask>> {
     let mut assigned = Cow::Borrowed(assignment.task(id)?);
+    if held_back.contains(&id) {
+        assigned.to_mut().task.desired_state = TaskState::Ready;
+    }
+
     let shutdown = *tasks.shutdown.borrow();
     if assigned.task.should_run()
         && shutdown.is_some_and(|shutdown| shutdown.must_stop(&assigned.task))

@@ -232,18 +232,21 @@ impl HostMounts {
 }
 
 /// The names of the volumes that the engine lacks.
-pub(in crate::engine) async fn missing_volumes(engine: &Engine, mounts: &[Mount]) -> Vec<String> {
+pub(in crate::engine) async fn missing_volumes(
+    engine: &Engine,
+    mounts: &[Mount],
+) -> Result<Vec<String>, RuntimeError> {
     let mut names = Vec::new();
     for mount in mounts {
         if matches!(mount.kind(), Some(MountKind::Volume)) && !mount.source.is_empty() {
-            // An error is reported when the task starts, which repeats this request.
             let path = format!("/volumes/{}", mount.source);
-            if let Ok(None) = engine.client.get(&path).find::<Volume>().await {
+            let found = engine.client.get(&path).find::<Volume>().await;
+            if found.map_err(engine_error("inspect a volume"))?.is_none() {
                 names.push(mount.source.clone());
             }
         }
     }
-    names
+    Ok(names)
 }
 
 /// The paths of the anonymous volumes that the image adds, where the service mounts nothing else.
