@@ -277,8 +277,11 @@ fn an_original_that_returns_takes_its_identity_back_from_a_clone() {
         LocalState::Active
     );
 
-    // The operator prefers the clone.
+    // The operator prefers the clone. Until the original is down, its last messages still count against that.
     cluster.power_off(1);
+    wait_until("the original is down", TIMEOUT, || {
+        node_state(&cluster, worker) == NodeState::Down
+    });
     fs::remove_file(cluster.nodes[2].dir.path().join("clone-of")).unwrap();
     wait_until("the clone is the node", TIMEOUT, || {
         has_address_of(&cluster, 2)
