@@ -13,10 +13,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::{
-    net::UnixStream,
-    time::{sleep, timeout},
-};
+use tokio::{net::UnixStream, time::timeout};
 
 /// An engine's socket and the API version to use with it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -221,22 +218,6 @@ impl Request<'_> {
         }
     }
 
-    /// Sends the `DELETE` request of a container with `force`, and succeeds once the container is gone,
-    /// whoever has removed it. Waits up to 30 s for a removal that is already in progress.
-    pub async fn remove_container(self) -> Result<(), EngineError> {
-        let request = self.query("force", 1);
-        let mut retries = REMOVAL_RETRIES;
-        loop {
-            match request.clone().send().await {
-                Err(error) if error.is_not_found() => return Ok(()),
-                // The container still holds its name and its addresses, and the other removal may yet fail.
-                Err(error) if error.is_in_progress() && retries > 0 => retries -= 1,
-                result => return result.map(drop),
-            }
-            sleep(REMOVAL_RETRY_DELAY).await;
-        }
-    }
-
     /// Sends the request and streams the body. The timeout covers only the response headers.
     pub async fn stream(self) -> Result<BodyReader, EngineError> {
         let limit = self.timeout;
@@ -382,11 +363,6 @@ impl EngineError {
     pub fn is_transient(&self) -> bool {
         !matches!(self, Self::Refused { status, .. } if *status != StatusCode::CONFLICT)
     }
-
-    /// Whether dockerd refused to do what another request is already doing. Podman queues such requests.
-    fn is_in_progress(&self) -> bool {
-        matches!(self, Self::Refused { message, .. } if message.contains("already in progress"))
-    }
 }
 
 /// The message in the body of an error response, or the beginning of that body if it has none.
@@ -425,9 +401,6 @@ const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for creating or starting a container, which may involve populating a volume.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(300);
-
-const REMOVAL_RETRIES: u32 = 300;
-const REMOVAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 const FRAME_HEADER_LEN: usize = 8;
 const MAX_MESSAGE_LEN: usize = 1 << 20;

@@ -146,10 +146,8 @@ impl Engine {
 
     /// Kills and removes a container with its anonymous volumes, if it exists.
     pub(crate) async fn remove_container(&self, container: &str) -> Result<(), ApiError> {
-        let path = format!("/containers/{}?v=1", encoded(container));
-        let request = self.client.request(Method::DELETE, &path);
-        self.while_responsive(request.timeout(Duration::MAX).remove_container())
-            .await
+        let path = format!("/containers/{}?v=1&force=1", encoded(container));
+        unless_not_found(self.call(Method::DELETE, &path).await).map(drop)
     }
 
     /// Removes a container after another failure, which is the one that the client is told about.

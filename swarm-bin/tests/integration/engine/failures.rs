@@ -1,10 +1,6 @@
 //! Daemons and engines that stop, hang and start again.
 
-use serde_json::Value;
-use swarm_io::engine::Client;
-
 use super::{Host, IDLE};
-use crate::machine::Site;
 
 with_each_engine!(
     containers_survive_the_daemon,
@@ -12,7 +8,6 @@ with_each_engine!(
     a_crash_during_starts_and_leaving_leave_nothing,
     an_engine_may_start_late_hang_and_restart,
     a_daemon_in_other_namespaces_shares_the_engine,
-    concurrent_removals_all_wait_until_the_container_is_gone,
 );
 
 fn containers_survive_the_daemon(layer: &str) {
@@ -84,34 +79,6 @@ fn a_task_is_signalled_once_and_a_fenced_container_cannot_start(layer: &str) {
     host.sh(&format!(
         "find /var/lib/swarm-bin/containers -name etc -type l -delete; ! engine start {idle}"
     ));
-}
-
-/// Sweeps overlap, and each goes on to reuse or remove the container's networks.
-fn concurrent_removals_all_wait_until_the_container_is_gone(layer: &str) {
-    let site = Site::new();
-    let host = site.add_machine("host", &[layer]);
-    host.start_engine();
-    let engine = host.engine_command();
-    host.sh(&format!(
-        "{engine} run -d --name idle --network none {IDLE}"
-    ));
-
-    let client = Client {
-        socket: host.path(host.engine_socket()),
-        version: None,
-    };
-    let remove = async || {
-        client
-            .delete("/containers/idle")
-            .remove_container()
-            .await
-            .unwrap();
-        let found = client.get("/containers/idle/json").find::<Value>().await;
-        assert_eq!(found.unwrap(), None);
-    };
-
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async { tokio::join!(remove(), remove(), remove()) });
 }
 
 fn a_crash_during_starts_and_leaving_leave_nothing(layer: &str) {

@@ -7,7 +7,10 @@ use swarm_api::NetworkView;
 use swarm_io::engine::{Client, EngineError};
 use swarm_state::spec::{ConfigFrom, NetworkSpec};
 
-use super::shared::{NODE_LABEL, Shared};
+use super::{
+    shared::{NODE_LABEL, Shared},
+    sweep,
+};
 use crate::{
     launch::NetworkDefinition,
     task_runtime::{RuntimeError, engine_error},
@@ -64,12 +67,29 @@ pub(super) async fn retain(
     client: &Client,
     ids: &[String],
 ) -> Result<(), EngineError> {
-    let _one_at_a_time = shared.networks.lock().await;
     let mut stale = list(client).await?;
     stale.retain(|listed| instance_of(listed, shared).is_some_and(|id| !ids.contains(id)));
 
     let mut result = Ok(());
     for network in &stale {
+        // Tasks that have just ended may still be connected. If one remains, the engine will say so.
+        let _ = sweep::wait_for(shared, |container| {
+            container
+                .network_settings
+                .networks
+                .contains_key(&network.name)
+        })
+        .await;
+
+        // A new network with the same name may have replaced it in the meantime.
+        let _one_at_a_time = shared.networks.lock().await;
+        if list(client)
+            .await?
+            .iter()
+            .all(|listed| listed.id != network.id)
+        {
+            continue;
+        }
         result = result.and(remove(shared, client, network).await);
     }
     result

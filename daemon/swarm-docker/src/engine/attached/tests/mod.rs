@@ -256,7 +256,7 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
         "start" | "restart" if is_done && is_alone => {
             ensure(model.is_running(), "the answer is untrue")?
         }
-        "start" if is_refused && !faults.contains(&Fault::Refuse) => {
+        "start" if is_refused && !before.is_running() && !faults.contains(&Fault::Refuse) => {
             ensure(
                 runs_at_answer == before.runs,
                 "the program has run, but its start has failed",

@@ -108,7 +108,7 @@ impl World {
             // The engine checks that the files of a new pause container exist.
             for (record, action) in delayed {
                 if action != Action::CreatePause || self.saved.is_some() {
-                    let _ = self.model.perform(&record, &action);
+                    let _ = self.execute(&record, &action);
                 }
             }
         }
@@ -121,6 +121,14 @@ impl World {
         }
         self.has_given_up &= change != Change::RestartEngine;
         self.model.change(change);
+    }
+
+    fn execute(&mut self, record: &Record, action: &Action) -> Result<(), ApiError> {
+        // Of the user's own requests, the one that reaches the engine last counts.
+        let is_start = matches!(record.request, Some(Request::Start | Request::Restart));
+        self.stopped_at
+            .take_if(|_| is_start && *action == Action::Forward);
+        self.model.perform(record, action)
     }
 
     fn see(&self, record: &Record) -> Observed {
@@ -227,20 +235,14 @@ impl Host for World {
             self.has_forgotten_policy |= self.model.lacks_disk;
         }
 
-        // A request that the user sends later wins over a stop.
-        let is_by_user = matches!(record.request, Some(Request::Start | Request::Restart));
         let is_local = matches!(
             action,
             Action::Attach(_) | Action::Detach | Action::RemoveRecord
         );
-        if *action == Action::Forward && is_by_user {
-            self.stopped_at = None;
-        }
-
         match fault {
             None => {
                 self.saved.take_if(|_| *action == Action::RemoveRecord);
-                self.model.perform(&record, action)
+                self.execute(&record, action)
             }
             Some(Fault::Refuse) => Err(refused()),
             Some(Fault::Delay) => {
@@ -249,7 +251,7 @@ impl Host for World {
                 Err(silence())
             }
             Some(_) => {
-                let _ = self.model.perform(&record, action);
+                let _ = self.execute(&record, action);
                 Err(silence())
             }
         }
