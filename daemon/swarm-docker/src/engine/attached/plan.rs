@@ -211,9 +211,8 @@ impl Plan<'_> {
             // Old versions of Docker list a half-made connection until another attempt completes it.
             Request::Join(network, _) if self.is_unsure_of(network) => return Step::Wait,
 
-            Request::Join(network, _) if !self.record.has_pause() => self
-                .join_directly(network)
-                .or_else(|| self.attach_running(container)),
+            // The engine keeps such a connection whether or not we can adapt to it, which is left to the upkeep.
+            Request::Join(network, _) if !self.record.has_pause() => self.join_directly(network),
             Request::Leave(_) if !self.record.has_pause() => {
                 let is_unsent = self.pass.has_client && sent != Outcome::Done;
                 is_unsent

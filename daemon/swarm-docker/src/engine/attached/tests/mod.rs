@@ -106,12 +106,6 @@ impl Sweep {
             sweep.violations.len(),
             sweep.trials
         );
-        let mut shown = BTreeSet::new(); //DBG
-        for (v, t) in &sweep.violations {
-            if flaw.is_none() && shown.insert((v, t.split(';').next())) {
-                println!("## {v}: {t}");
-            }
-        } //DBG
         sweep
     }
 
