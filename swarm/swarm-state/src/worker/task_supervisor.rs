@@ -35,6 +35,7 @@ pub struct TaskSupervisor {
     /// Whether the task has ever been missing from an assignment.
     was_unassigned: bool,
     stage: Stage,
+    interrupted_attempts: u32,
     endpoints: EndpointSupervisor,
     container: Option<ContainerStatus>,
     listeners: Listeners,
@@ -189,6 +190,7 @@ impl TaskSupervisor {
             delayed_since: None,
             assigned,
             stage: Stage::Preparing,
+            interrupted_attempts: 0,
             endpoints,
             container: None,
             listeners,
@@ -274,16 +276,7 @@ impl TaskSupervisor {
                 self.await_health(now, container);
             }
             (Stage::Preparing | Stage::Starting, TaskInput::Interrupted(reason)) => {
-                // This is not reported as an error, which would fail the service's update.
-                let state = self.last_report.as_ref().map(|status| status.state);
-                let message = format!("trying again: {reason}");
-                self.report(status(state.unwrap_or_default(), &message));
-
-                self.stage = Stage::Preparing;
-                self.follow_desired_state(now);
-                if self.stage == Stage::Preparing {
-                    self.begin(Stage::Preparing, TaskAction::Prepare);
-                }
+                self.try_again(now, reason);
             }
 
             // Events from the running program.
@@ -421,6 +414,25 @@ impl TaskSupervisor {
         }
 
         self.follow_endpoints();
+    }
+
+    fn try_again(&mut self, now: Instant, reason: String) {
+        // Some conflicts never resolve. Giving up is safe, because the program has not run.
+        self.interrupted_attempts += 1;
+        if self.interrupted_attempts == MAX_ATTEMPTS {
+            return self.finish(error_status(TaskState::Rejected, "preparing", reason));
+        }
+
+        // This is not reported as an error, which would fail the service's update.
+        let state = self.last_report.as_ref().map(|status| status.state);
+        let message = format!("trying again: {reason}");
+        self.report(status(state.unwrap_or_default(), &message));
+
+        self.stage = Stage::Preparing;
+        self.follow_desired_state(now);
+        if self.stage == Stage::Preparing {
+            self.begin(Stage::Preparing, TaskAction::Prepare);
+        }
     }
 
     fn await_health(&mut self, now: Instant, container: ContainerStatus) {
@@ -686,6 +698,8 @@ fn error_status(state: TaskState, message: &str, err: String) -> TaskStatus {
 
 /// Used if the service does not specify it, as in Docker.
 const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
+/// How often the node tries to prepare and start one task.
+const MAX_ATTEMPTS: u32 = 60;
 /// How many replicas of a new service wait for all nodes. A VIP needs only one backend, and if every task
 /// asked every node, starting a large service would take quadratic work.
 const CONFIRMED_SLOTS: u64 = 3;

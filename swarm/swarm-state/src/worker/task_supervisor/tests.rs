@@ -326,6 +326,17 @@ fn an_interrupted_start_begins_again_for_as_long_as_the_task_is_wanted() {
     assert_eq!(run.outputs().last().unwrap(), "Finish Shutdown");
 }
 
+#[test]
+fn a_task_whose_start_is_always_interrupted_is_rejected_in_the_end() {
+    let mut run = Run::new(TaskHistory::NeverRan, true);
+    for _ in 0..60 {
+        assert_eq!(run.outputs().last().unwrap(), "Prepare");
+        run.input(TaskInput::Prepared(Ok(())));
+        run.input(TaskInput::Interrupted("a conflict".to_owned()));
+    }
+    assert_eq!(run.outputs().last().unwrap(), "Finish Rejected");
+}
+
 const STOP: &str = r#"Stop { signal: "", grace: 10s }"#;
 
 /// A task in the network `front` that publishes its port 80.
