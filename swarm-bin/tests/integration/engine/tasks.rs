@@ -138,4 +138,10 @@ fn health_checks_leave_no_processes(layer: &str) {
     let failing = "--health-interval 100ms --health-cmd 'echo no database; exit 1'";
     host.create("sick", &format!("{failing} {IDLE}"));
     host.expect_task("sick", "^Failed.*no database");
+
+    // A child that keeps the output open makes dockerd record the exits of later checks after their timeout.
+    let check = "--health-interval 100ms --health-timeout 1s --health-retries 2 \
+                 --health-cmd 'sleep 999 & false'";
+    host.create("forking", &format!("{check} {IDLE}"));
+    host.expect_task("forking", "^Failed.*unhealthy");
 }

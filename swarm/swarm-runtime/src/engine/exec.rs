@@ -61,23 +61,24 @@ pub(super) async fn exec(
     // The end of the output is not the end of the command: the connection may have broken, and the engine
     // may record the exit code later.
     let state = loop {
-        let is_overdue = began.elapsed() >= limit;
+        let elapsed = began.elapsed();
         let state: ExecState = client.get(&format!("/exec/{id}/json")).parse().await?;
-        if !state.running || is_overdue {
+
+        // If the engine has not got around to starting the command or to noting its exit, the task is not to blame.
+        let is_known = if state.running {
+            let exists = task.process().is_none() || Process::find(state.pid).is_some();
+            elapsed >= limit && state.pid != 0 && exists
+        } else {
+            state.exit_code.is_some()
+        };
+        if is_known {
             break state;
+        }
+        if elapsed.saturating_sub(limit) >= MAX_EXIT_DELAY {
+            return Err(EngineError::Timeout(elapsed));
         }
         sleep(POLL_INTERVAL).await;
     };
-
-    // If the engine has not got around to starting the command or to noting its exit, the task is not to blame.
-    let is_known = if state.running {
-        state.pid != 0 && (task.process().is_none() || Process::find(state.pid).is_some())
-    } else {
-        state.exit_code.is_some()
-    };
-    if !is_known {
-        return Err(EngineError::Timeout(limit));
-    }
 
     if state.running && !kill_command(task, state.pid).await {
         *lock(&task.stuck_exec) = Some(id);
@@ -153,3 +154,5 @@ struct ExecState {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// dockerd records an exit seconds late if a child of an earlier command has kept the output open.
+const MAX_EXIT_DELAY: Duration = Duration::from_secs(10);
