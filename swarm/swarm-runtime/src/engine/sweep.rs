@@ -7,13 +7,14 @@
 use std::{collections::BTreeMap, path::Path, pin::pin, sync::Arc, thread, time::Duration};
 
 use futures_util::{
-    FutureExt, StreamExt,
+    StreamExt,
     future::{join_all, maybe_done},
     stream::FuturesUnordered,
 };
 use serde_json::json;
 use swarm_api::ContainerSummary;
 use swarm_io::engine::{Client, EngineError};
+use swarm_state::TaskId;
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
@@ -46,17 +47,23 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
     // The tasks that are being cleaned up, and whether a later sweep has had to skip them.
     let mut in_progress = BTreeMap::new();
+    let mut delays = BTreeMap::new();
     shared.request_sweep();
     loop {
         tokio::select! {
             (client, containers) = &mut listing => {
                 listing.set(next_list(&shared));
-                for (task, chores) in plan(&shared, containers) {
+                let due = plan(&shared, containers);
+                delays.retain(|task, _| due.contains_key(task));
+
+                for (task, chores) in due {
                     let is_busy = in_progress.contains_key(&task);
                     in_progress.insert(task.clone(), is_busy);
                     if !is_busy {
                         let cleanup = clean_up(client.clone(), &permits, chores);
-                        cleanups.push(cleanup.map(|is_done| (task, is_done)));
+                        let delay = delays.entry(task.clone()).or_insert(FIRST_BACKOFF);
+                        cleanups.push(complete(&shared, task, cleanup, *delay));
+                        *delay = MAX_BACKOFF.min(*delay * 2);
                     }
                 }
             }
@@ -214,7 +221,35 @@ fn chore(container: &ContainerSummary, task: &str, is_kept: bool) -> Option<Chor
     }
 }
 
-/// Does the chores of one task. After a failure it returns `false`, once it is time for another sweep.
+/// Awaits a cleanup. A failure is held back for `delay`, during which sweeps skip the task.
+async fn complete(
+    shared: &Arc<Shared>,
+    task: String,
+    cleanup: impl Future<Output = bool>,
+    delay: Duration,
+) -> (String, bool) {
+    if !cleanup.await {
+        sleep(delay).await;
+        return (task, false);
+    }
+
+    // Docker creates missing mount sources, so a late start request may have brought back the directories of a
+    // removed task. The ID comes from a label, and must not be trusted as a path.
+    if task.parse::<TaskId>().is_ok() {
+        let dir = shared.task_dir(&task);
+        let shared = Arc::clone(shared);
+        let removed = dir.access(move |dir| {
+            if shared.task(&dir.task()).is_none() {
+                shared.memory_dir(&dir.task()).remove();
+                swarm_io::files::sync::discard(dir.path());
+            }
+        });
+        removed.await;
+    }
+    (task, true)
+}
+
+/// Does the chores of one task, and returns whether all have succeeded.
 async fn clean_up(client: Client, permits: &Semaphore, mut chores: Vec<(Chore, String)>) -> bool {
     let mut is_done = true;
     chores.sort();
@@ -242,10 +277,6 @@ async fn clean_up(client: Client, permits: &Semaphore, mut chores: Vec<(Chore, S
             is_done = false;
         }
     }
-
-    if !is_done {
-        sleep(RETRY_DELAY).await;
-    }
     is_done
 }
 
@@ -260,6 +291,8 @@ pub(super) fn task_of(container: &ContainerSummary) -> Option<&str> {
 
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 const USUAL_REMOVAL_TIME: Duration = Duration::from_secs(2);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_CONCURRENT_REQUESTS: usize = 8;
