@@ -83,6 +83,12 @@ fn a_task_is_signalled_once_and_a_fenced_container_cannot_start(layer: &str) {
 
 fn a_crash_during_starts_and_leaving_leave_nothing(layer: &str) {
     let host = Host::with_swarm(layer);
+
+    // A record of a failed start would keep the next daemon from leaving while the engine is down.
+    host.create("broken", "busybox /missing");
+    host.expect_task("broken", "^Failed.*/missing");
+    assert_eq!(host.sh("ls /var/lib/swarm-bin/containers"), "");
+
     host.sh("echo swordfish | docker secret create password -");
     host.sh(&format!(
         "docker service create -d --no-resolve-image --name many --replicas 6 \

@@ -101,7 +101,7 @@ impl Observed {
         };
 
         // A container that is being removed has the exit code 0 even if it never ran.
-        if state.started_at.starts_with(ZERO_DATE) {
+        if !state.has_run() {
             return Self::NeverStarted;
         }
 
@@ -129,8 +129,6 @@ pub(super) const LOST: TaskExit = TaskExit::new(255).with_cause(ExitCause::Engin
 
 /// The exit code after `SIGKILL`: 128 plus the signal's number.
 const KILLED_CODE: i32 = 137;
-/// How both engines write a time that has not been set.
-const ZERO_DATE: &str = "0001-01-01";
 
 #[cfg(test)]
 mod tests;

@@ -38,6 +38,7 @@ mod reference;
 mod runtime;
 mod settings;
 mod shared;
+mod slow_requests;
 mod start;
 mod supervisor;
 mod sweep;

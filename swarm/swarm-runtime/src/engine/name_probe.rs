@@ -14,13 +14,14 @@ use std::{
 };
 
 use overlay_linux::resolv_conf::ResolvConf;
-use swarm_io::{blocking, engine::LONG_TIMEOUT};
+use swarm_io::blocking;
 
 use super::{
     discovery::Engine,
     memory_dir::MemoryDir,
     pause,
     shared::{CachedNames, Shared, lock},
+    slow_requests::perform,
 };
 use crate::{
     name_defaults::NameDefaults,
@@ -104,9 +105,10 @@ async fn run(
     let created = pause::create(shared, &engine.client, key, &body).await;
     let id = created.map_err(engine_error(PROBE))?;
     for action in ["start", "wait"] {
-        let request = engine.client.post(&format!("/containers/{id}/{action}"));
-        let answer = request.timeout(LONG_TIMEOUT).send().await;
-        answer.map_err(engine_error(PROBE))?;
+        let answer = perform(&engine.client, &id, action, |state| {
+            state.has_run() && !state.running
+        });
+        answer.await.map_err(engine_error(PROBE))?;
     }
     read_copies(&memory).map_err(system_error(PROBE))
 }

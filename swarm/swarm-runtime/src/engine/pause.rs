@@ -14,10 +14,10 @@ use std::{
 };
 
 use overlay_linux::netns::NetNs;
-use swarm_api::{ContainerConfig, Created, HostConfig, Image, LogConfig};
+use swarm_api::{ContainerConfig, HostConfig, Image, LogConfig};
 use swarm_io::{
     blocking,
-    engine::{Client, EngineError, LONG_TIMEOUT},
+    engine::{Client, EngineError},
 };
 use swarm_state::spec::{BindOptions, Mount};
 use tokio::{
@@ -30,6 +30,7 @@ use super::{
     memory_dir::MemoryDir,
     pause_process::{self as process, ApiRelay, FileOwner, Instructions},
     shared::{ROLE_LABEL, Shared},
+    slow_requests::{create_container, perform},
     task::Process,
 };
 use crate::{
@@ -69,8 +70,7 @@ pub(super) async fn run(
     let listener =
         UnixListener::bind(path).map_err(system_error("socket for the pause container"))?;
 
-    let request = client.post(&format!("/containers/{id}/start"));
-    let started = request.timeout(LONG_TIMEOUT).send().await;
+    let started = perform(client, id, "start", |state| state.running).await;
     started.map_err(engine_error("start the pause container"))?;
 
     tokio::select! {
@@ -198,25 +198,6 @@ pub(super) async fn create(
     drop(one_at_a_time);
 
     create_container(client, &name, body).await
-}
-
-/// Returns the id of the new container.
-pub(super) async fn create_container(
-    client: &Client,
-    name: &str,
-    body: &ContainerConfig,
-) -> Result<String, EngineError> {
-    let request = client.post("/containers/create").query("name", name);
-    let created: Created = request.json(body).timeout(LONG_TIMEOUT).parse().await?;
-
-    for warning in created.warnings {
-        tracing::warn!(
-            container = name,
-            warning,
-            "warning from the container engine"
-        );
-    }
-    Ok(created.id)
 }
 
 pub(super) async fn create_request(

@@ -45,7 +45,8 @@ pub(super) enum PullError {
 
 impl From<EngineError> for PullError {
     fn from(error: EngineError) -> Self {
-        if error.is_transient() {
+        // Minutes of silence mean that the download has stalled. Failing lets the task use a local copy.
+        if error.is_transient() && !matches!(error, EngineError::Timeout(_)) {
             Self::Unanswered(error.to_string())
         } else {
             Self::Failed(error.to_string())

@@ -3,9 +3,9 @@
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use overlay_linux::netns::NetNs;
+use swarm_api::ContainerState;
 use swarm_io::{
     Spawner, blocking,
-    engine::LONG_TIMEOUT,
     socket_paths::{is_default_socket, is_engine_socket},
 };
 use swarm_state::spec::{ContainerSpec, MountKind};
@@ -20,6 +20,7 @@ use super::{
     pause,
     settings::save_labels,
     shared::{Shared, save_socket},
+    slow_requests::{create_container, perform},
     supervisor, sweep,
     task::{State, Task},
 };
@@ -80,7 +81,13 @@ pub(super) async fn start(
         .await;
     match (task.container(), task.exit(), requested) {
         (Some(container), _, _) => Ok(container.running_task()),
-        (None, None, Err(error)) => Err(error),
+        (None, None, Err(error)) => {
+            // The next daemon would take the record for an interrupted start, and wait for the engine.
+            if !error.is_transient() {
+                shared.remove(&task.id).await;
+            }
+            Err(error)
+        }
         (None, _, _) => Err(engine_error(START)("the engine has lost it")),
     }
 }
@@ -179,9 +186,8 @@ impl Starter {
         self.task
             .state
             .send_modify(|state| state.facts.is_fenced = false);
-        let request = self.engine.client.post(&format!("/containers/{id}/start"));
-        let answer = request.timeout(LONG_TIMEOUT).send().await;
-        answer.map(drop).map_err(engine_error(START))
+        let answer = perform(&self.engine.client, &id, "start", ContainerState::has_run).await;
+        answer.map_err(engine_error(START))
     }
 
     /// Writes the task's files, and records which engine runs it. This has to happen before any
@@ -240,7 +246,7 @@ impl Starter {
             pause::start(shared, engine, &launch, &self.netns, api_socket).await?;
         }
         body.host_config.network_mode = format!("container:{}", pause::name(&launch.task));
-        let id = pause::create_container(&engine.client, &self.task.name, &body)
+        let id = create_container(&engine.client, &self.task.name, &body)
             .await
             .map_err(engine_error("create the container"))?;
 
