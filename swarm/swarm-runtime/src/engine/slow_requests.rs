@@ -82,7 +82,8 @@ mod tests {
             version: None,
         };
         let listener = UnixListener::bind(&client.socket).unwrap();
-        tokio::spawn(answer_only_inspections(listener));
+        let mut engine = tokio::task::JoinSet::new();
+        engine.spawn(answer_only_inspections(listener));
 
         let body = ContainerConfig::default();
         let (created, started) = tokio::join!(

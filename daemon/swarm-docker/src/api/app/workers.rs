@@ -1,7 +1,7 @@
 //! The table of containers in overlay networks. Each has a record in `<data dir>/attached/<key>/record.json`, and
 //! a worker that takes jobs in order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -21,6 +21,8 @@ pub(crate) struct Workers {
     entries: watch::Sender<BTreeMap<String, Entry>>,
     /// The directories that the last [`load`](Self::load) could not read, with the reasons.
     failures: watch::Sender<BTreeMap<PathBuf, String>>,
+    /// The latest records that were deleted before their containers had turned up.
+    unfinished: watch::Sender<VecDeque<Record>>,
 }
 
 #[derive(Debug)]
@@ -87,6 +89,7 @@ impl Workers {
             dir: data_dir.join("attached"),
             entries: watch::Sender::default(),
             failures: watch::Sender::default(),
+            unfinished: watch::Sender::default(),
         }
     }
 
@@ -302,7 +305,25 @@ impl Workers {
 
     pub(crate) async fn delete(&self, record: &Record) -> Result<(), ApiError> {
         let removed = files::with(&self.dir_of(record), files::sync::remove).await;
-        removed.map_err(cannot_write)
+        removed.map_err(cannot_write)?;
+
+        if record.container.is_empty() && !record.endpoints.is_empty() {
+            self.unfinished.send_modify(|records| {
+                records.truncate(MAX_UNFINISHED - 1);
+                records.push_front(record.clone());
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns the deleted record of a container that the engine has created after we had stopped waiting for it.
+    pub(crate) fn unfinished(&self, key: &str) -> Option<Record> {
+        let records = self.unfinished.borrow();
+        let record = records.iter().find(|record| record.key == key)?;
+        Some(Record {
+            request: Some(Request::Create),
+            ..record.clone()
+        })
     }
 }
 
@@ -314,6 +335,7 @@ impl Entry {
 
 const FILE: &str = "record.json";
 const MAX_JOBS: usize = 256;
+const MAX_UNFINISHED: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -354,6 +376,27 @@ mod tests {
         fs::write(&file, format!(r#"{{"container":"{CONTAINER}"}}"#)).unwrap();
         assert_eq!(records.load().await.0[0].key, KEY);
         assert!(records.check_loaded(KEY).is_ok());
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_latest_records_without_a_container_can_be_taken_up_again() {
+        let mut record = Workers::new(Path::new(FIXTURES)).load().await.0.remove(0);
+        let data_dir = tempfile::tempdir().unwrap();
+        let workers = Workers::new(data_dir.path());
+        workers.delete(&record).await.unwrap();
+        assert_eq!(workers.unfinished(KEY), None);
+
+        record.container.clear();
+        for key in 0..=MAX_UNFINISHED {
+            record.key = key.to_string();
+            workers.delete(&record).await.unwrap();
+        }
+        assert_eq!(workers.unfinished("0"), None);
+        assert_eq!(
+            workers.unfinished("1").unwrap().request,
+            Some(Request::Create)
+        );
     }
 
     const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3");

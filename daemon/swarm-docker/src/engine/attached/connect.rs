@@ -6,8 +6,9 @@ use axum::response::{IntoResponse as _, Response};
 use swarm_api::{ConnectRequest, ContainerDetails, EndpointSettings};
 use swarm_node::Network;
 
+use super::forward::record_of;
 use super::reconcile::not_connected;
-use super::{engine_networks, policy, status, worker};
+use super::{engine_networks, policy, worker};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record, Request as Change, engine_endpoint};
 use crate::api::app::workers::Job;
@@ -31,7 +32,6 @@ pub(crate) async fn change_network(
 ) -> Result<Response, ApiError> {
     let (_, body) = read_request::<ConnectRequest>(request).await?;
     let found = lookup::find(app, &body.container).await?;
-    status::until_observed(app).await;
 
     match found {
         Container::OfEngine(engine, details) if !is_task(&details) => {
@@ -75,8 +75,7 @@ pub(crate) async fn change_engine_network(
         }
         _ => return engine.forward(request).await,
     };
-    status::until_observed(app).await;
-    let Some(record) = app.containers.of(&details.id) else {
+    let Some(record) = record_of(app, &details).await else {
         return engine.forward(request).await;
     };
 
@@ -138,7 +137,7 @@ async fn connect(
     let network = endpoint.network.name.clone();
 
     let id = &details.id;
-    let record = match app.containers.of(id).filter(Record::has_pause) {
+    let record = match record_of(app, details).await.filter(Record::has_pause) {
         Some(record) => record,
         None => {
             let record = record_without_pause(details)?;
@@ -183,7 +182,7 @@ async fn disconnect(
     term: &str,
     details: &ContainerDetails,
 ) -> Result<(), ApiError> {
-    let record = app.containers.of(&details.id);
+    let record = record_of(app, details).await;
     let record = record.ok_or_else(|| not_connected(&details.id, term))?;
 
     let change = Change::Disconnect(term.to_owned());

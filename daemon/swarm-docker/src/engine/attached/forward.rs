@@ -9,11 +9,27 @@ use swarm_api::ContainerDetails;
 use tokio::time::timeout;
 
 use super::resolver_gate::ResolverGate;
+use super::{status, worker};
 use crate::api::app::AppState;
 use crate::api::app::records::{Record, Request};
+use crate::api::app::workers::Job;
 use crate::api::error::ApiError;
 use crate::engine::Engine;
 use crate::engine::kind::is_running;
+
+/// Finds the record of a container, even if its creation was interrupted.
+pub(crate) async fn record_of(app: &AppState, details: &ContainerDetails) -> Option<Record> {
+    let mode = &details.host_config.network_mode;
+    if !details.state.has_run()
+        && let Some(key) = mode.strip_prefix("container:swarm-pause.")
+        && let Some(record) = app.containers.unfinished(key)
+    {
+        worker::start(app, record, Job::default());
+    }
+
+    status::until_observed(app).await;
+    app.containers.of(&details.id)
+}
 
 /// Forwards a request for a container that has a record. `details` is its `inspect` output.
 pub(crate) async fn forward(

@@ -42,7 +42,7 @@ mod worker;
 
 pub(crate) use self::connect::{change_engine_network, change_network};
 pub(crate) use self::create::{create, has_mount};
-pub(crate) use self::forward::forward;
+pub(crate) use self::forward::{forward, record_of};
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::ports::check as check_port_bindings;
 pub(crate) use self::status::{catch_up, until_observed};

@@ -78,8 +78,7 @@ async fn forward(
     action: &str,
     request: Request,
 ) -> Result<Response, ApiError> {
-    attached::until_observed(app).await;
-    let record = app.containers.of(&details.id);
+    let record = attached::record_of(app, details).await;
     let is_joined = details.host_config.network_mode.starts_with("container:");
 
     // A task container that has never run is about to be started by the node, so it needs no replacement.

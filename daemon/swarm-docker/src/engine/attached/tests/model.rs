@@ -182,11 +182,8 @@ impl Model {
             Action::Join(network) => {
                 require(self.pause.is_some() || !record.has_pause())?;
                 let joined = &mut self.joined;
-                require(
-                    !(is_full && network == FULL)
-                        && !joined.contains_key(network)
-                        && !joined.contains_key("none"),
-                )?;
+                require(!is_full || network != FULL)?;
+                require(!joined.contains_key(network) && !joined.contains_key("none"))?;
                 joined.insert(network.clone(), name);
             }
             Action::Leave(network) => require(self.joined.remove(network).is_some())?,
