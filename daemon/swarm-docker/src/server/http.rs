@@ -73,8 +73,9 @@ impl HttpServer {
             while let Some((request, mut reply)) = requests.recv().await {
                 let is_cancellable = ends_with_its_client(&request);
                 tokio::select! {
-                    response = self.clone().answer(request, Arc::clone(&connection)) => drop(reply.send(response)),
+                    biased;
                     () = reply.closed(), if is_cancellable => {}
+                    response = self.clone().answer(request, Arc::clone(&connection)) => drop(reply.send(response)),
                 }
             }
         };
@@ -143,6 +144,14 @@ impl HttpServer {
 /// Whether a request only reads or waits, or is one that users expect to cancel with Ctrl-C.
 fn ends_with_its_client<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
+
+    // A plugin that has timed out has told its runtime so, and its request must not begin afterwards. Once it has
+    // begun, the node runs it to completion.
+    let mut segments = path.split('/').skip(1);
+    if segments.find(|segment| !segment.starts_with("v1.")) == Some("attachments") {
+        return true;
+    }
+
     let is_long = ["/wait", "/build", "/images/create", "/push"]
         .iter()
         .any(|action| path.ends_with(action));
@@ -223,6 +232,8 @@ mod tests {
             ("POST /v1.41/networks/local/connect", true),
             ("DELETE /containers/wait", true),
             ("POST /containers/web/wait", false),
+            ("POST /containers/attachments/start", true),
+            ("POST /v1.41/attachments", false),
             ("POST /build?q=1", false),
             ("GET /containers/json", false),
         ] {
