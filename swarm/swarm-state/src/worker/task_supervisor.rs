@@ -153,7 +153,7 @@ enum Stage {
     /// Waiting for all nodes to stop sending new connections, before the stop signal is sent.
     Draining,
     Stopping,
-    /// The process has ended by itself, and its exit status is not known yet.
+    /// The process has exited without being stopped, and its exit status is not known yet.
     AwaitingExit,
     Ended,
 }

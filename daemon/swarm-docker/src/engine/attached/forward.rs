@@ -84,7 +84,7 @@ async fn announce_stop(
         return announced.await.map(drop);
     }
 
-    // The engine will remember this stop by itself, so no trouble of ours may prevent it.
+    // The engine records the stop of a running container, so a full disk or a busy worker must not prevent it.
     let _ = timeout(MAX_STOP_DELAY, announced).await;
     Ok(())
 }

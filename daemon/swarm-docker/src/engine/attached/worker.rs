@@ -20,7 +20,7 @@ use crate::api::error::ApiError;
 use crate::engine::kind::Labelled as _;
 use crate::engine::{Engine, read_json};
 
-/// Gives a job to the worker of the record with this key. If there is none, it starts one with `record`.
+/// Queues a job for the record's worker, and starts that worker if it does not exist yet.
 pub(super) fn start(app: &AppState, record: Record, job: Job) {
     let Some(jobs) = app.containers.send_or_add(&record, job) else {
         return;
