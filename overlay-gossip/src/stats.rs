@@ -29,6 +29,8 @@ pub struct Stats {
     pub ignored: u64,
     /// Members probed.
     pub probes: u64,
+    /// Probes whose first ping was not answered in time, so that other members and TCP were tried.
+    pub direct_probes_failed: u64,
     /// Probes without any reply.
     pub probes_failed: u64,
     /// Number of times that this node refuted a suspicion or its own death.

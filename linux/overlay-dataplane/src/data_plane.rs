@@ -29,6 +29,7 @@ use crate::{
     kernel::{host, netlink, tap::Pins, underlay},
     log_context::LogContext,
     model::gateway::GatewayAddresses,
+    pace::Pace,
     user_plane::seal_session::{SAVE_TIMEOUT, SealSession},
 };
 
@@ -249,9 +250,9 @@ impl DataPlane {
     ///
     /// The data plane checks in the background for firewall rules and sysctls that drop its traffic,
     /// full conntrack and neighbour tables, the limit of open files, and tunnels that are blocked,
-    /// lose packets or have a small path MTU. A problem of the host appears within about 10 s and a
-    /// blocked tunnel within about 30 s, and each ends with its cause. This call only formats the
-    /// latest results.
+    /// lose packets or have a small path MTU. A problem of the host appears within about 10 s, one of
+    /// a tunnel in use within about 30 s, and one of an unused tunnel within five minutes. Each ends
+    /// with its cause. This call only formats the latest results; see also [`pace`](Self::pace).
     ///
     /// Failures to configure the kernel appear in [`reports`](Self::reports) instead.
     #[must_use]
@@ -275,9 +276,16 @@ impl DataPlane {
         findings
     }
 
+    /// The pace of the background checks, which your own checks can share.
+    #[must_use]
+    pub fn pace(&self) -> &Pace {
+        &self.shared.pace
+    }
+
     /// What the probes show about the tunnels to the other hosts that are not down.
     ///
-    /// Each tunnel is checked every 5 s. With more than six hosts, one is checked per second.
+    /// A tunnel is checked as soon as it loses traffic, and otherwise at least every four minutes
+    /// among up to 240 hosts.
     #[must_use]
     pub fn tunnels(&self) -> BTreeMap<HostId, Tunnel> {
         self.shared.tunnels_by_host()

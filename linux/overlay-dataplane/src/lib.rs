@@ -41,6 +41,7 @@ pub mod health;
 mod kernel;
 mod log_context;
 mod model;
+mod pace;
 mod state;
 mod user_plane;
 

@@ -1,10 +1,16 @@
 //! The latest results of a node's checks.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
-use overlay_dataplane::FastPathObstacle;
+use overlay_dataplane::{FastPathObstacle, health::Pace};
 use swarm_state::TaskId;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
 use super::{
     LinkReport, LocalNode, NodeReport,
@@ -33,8 +39,9 @@ pub struct Diagnostics {
     /// Copies of this node.
     pub duplicates: Arc<Duplicates>,
     /// The findings of the whole node, including those of its disk and its manager. They are at most
-    /// a second old.
+    /// a round old.
     pub findings: watch::Sender<Vec<Finding>>,
+    was_asked: AtomicBool,
 }
 
 impl Diagnostics {
@@ -48,7 +55,21 @@ impl Diagnostics {
             unreachable_tasks: watch::Sender::default(),
             duplicates: Arc::default(),
             findings: watch::Sender::default(),
+            was_asked: AtomicBool::new(false),
         }
+    }
+
+    /// Speeds the checks up because an operator asks. If they were slow, this waits for their first results.
+    pub async fn refresh(&self) {
+        self.was_asked.store(true, Ordering::Relaxed);
+        if self.node.data_plane.pace().hurry() {
+            sleep(Pace::ROUND / 2).await;
+        }
+    }
+
+    /// Whether an operator has asked since the last call.
+    pub fn take_was_asked(&self) -> bool {
+        self.was_asked.swap(false, Ordering::Relaxed)
     }
 
     /// What this node answers when a manager asks for its findings and links.

@@ -40,10 +40,10 @@ pub struct Config {
     /// How often to check the kernel for drift. Defaults to 5 s. Slow checks stretch it up to twelvefold.
     ///
     /// Most changes made by other software are repaired sooner, because the kernel sends a
-    /// notification. With more than 16 namespaces, the host's configuration is read back only after
-    /// a notification, or every 2 minutes at the latest. Settings in a workload's namespace that
-    /// produce no notification (most sysctls, permanent neighbours and `gso_max_size`) are then
-    /// checked on every second to twelfth such read.
+    /// notification. Without one, the host's configuration is read back only every one or two
+    /// minutes, unless the [pace](crate::health::Pace) is quick and there are at most 16 namespaces and 16
+    /// peers. With more namespaces, their settings that produce no notification (most sysctls,
+    /// permanent neighbours and `gso_max_size`) are checked on every second to twelfth such read.
     pub check_interval: Duration,
     /// Whether to leave the kernel untouched until [`resume`](crate::DataPlane::resume) is called.
     /// Defaults to `false`.

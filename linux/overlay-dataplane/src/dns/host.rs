@@ -1,8 +1,8 @@
 //! Follows the host's DNS servers, which DHCP or a VPN can change at any time.
 
-use std::{net::IpAddr, time::Duration};
+use std::net::IpAddr;
 
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, task::spawn_blocking, time::Interval};
 
 use super::resolv_conf::read_host_servers;
 
@@ -10,10 +10,10 @@ use super::resolv_conf::read_host_servers;
 ///
 /// This polls, because inotify would have to cover rewrites, renames, bind mounts and every symbolic link
 /// on the way to the file.
-pub(super) async fn follow(servers: watch::Sender<Vec<IpAddr>>) {
+pub(super) async fn follow(servers: watch::Sender<Vec<IpAddr>>, mut rounds: Interval) {
     let mut was_empty = false;
     loop {
-        sleep(POLL_INTERVAL).await;
+        rounds.tick().await;
         if servers.is_closed() {
             continue;
         }
@@ -30,5 +30,3 @@ pub(super) async fn follow(servers: watch::Sender<Vec<IpAddr>>) {
         was_empty = is_empty;
     }
 }
-
-const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -41,7 +41,7 @@ use self::{
     pending::PendingQueries,
     upstream::{External, Upstreams},
 };
-use crate::{Config, NetNs, Workload};
+use crate::{Config, NetNs, Workload, pace::Pace};
 
 /// The default address of the DNS server inside each workload, the same as in Docker.
 pub const SERVER_ADDR: Ipv4Addr = Workload::DEFAULT_DNS_ADDR;
@@ -112,8 +112,8 @@ impl DnsServers {
     }
 
     /// The background task that passes changes of the host's DNS servers on to the running servers.
-    pub(crate) fn follow_host(&self) -> impl Future<Output = ()> + use<> {
-        host::follow(self.host_servers.clone())
+    pub(crate) fn follow_host(&self, pace: &Pace) -> impl Future<Output = ()> + use<> {
+        host::follow(self.host_servers.clone(), pace.rounds(Pace::LONG_ROUND))
     }
 
     /// Runs a server in `tasks` for each of these clients, and stops all others. A server that has

@@ -1,13 +1,15 @@
 //! Decides whether a periodic check needs to read the kernel's state.
 //!
-//! Reading takes about 1 ms per workload, which on a large host would be nearly all the work of an
-//! idle data plane. Since the kernel sends notifications for most changes, such a host is read only
+//! Reading takes about 1 ms per workload, which would be most of the work of an
+//! idle data plane. Since the kernel sends notifications for most changes, a host is read only
 //! after a notification, and occasionally to catch the few sysctls that change silently.
 
 use std::time::Duration;
 
 use overlay_linux::notifications::SettingChanges;
 use tokio::time::Instant;
+
+use crate::pace::Pace;
 
 /// Tracks what has happened in the host's namespace since it was last read.
 #[derive(Debug)]
@@ -42,10 +44,10 @@ impl CheckSchedule {
 
     /// Schedules the next unprompted read, given how long this one took.
     pub(crate) fn record_read(&mut self, duration: Duration) {
-        self.next_read = Instant::now() + (duration * PAUSE_FACTOR).min(MAX_PAUSE);
+        self.next_read =
+            Instant::now() + (duration * PAUSE_FACTOR).clamp(Pace::SLOW, 2 * Pace::SLOW);
     }
 }
 
 /// Limits unprompted reads to 0.05 % of the time.
 const PAUSE_FACTOR: u32 = 2000;
-const MAX_PAUSE: Duration = Duration::from_secs(120);

@@ -1,18 +1,12 @@
 //! Runs the checks of [`health`](crate::health) in rounds, and keeps their results for
 //! [`DataPlane::findings`](crate::DataPlane::findings).
 
-use std::{panic::resume_unwind, sync::Arc, time::Duration};
+use std::{panic::resume_unwind, sync::Arc};
 
-use tokio::{
-    task::{JoinError, spawn_blocking},
-    time::sleep,
-};
+use tokio::task::{JoinError, spawn_blocking};
 
 use super::Shared;
-use crate::{
-    connections::ConnectionMap,
-    health::{host::HostChecks, tunnels},
-};
+use crate::{connections::ConnectionMap, health::host::HostChecks, pace::Pace};
 
 /// Runs until the data plane stops.
 pub(super) async fn run(shared: Arc<Shared>) {
@@ -25,9 +19,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 async fn check_host(shared: &Shared) {
     let mut checks = HostChecks::new();
+    let mut rounds = shared.pace.rounds(Pace::LONG_ROUND);
 
     loop {
-        sleep(HOST_INTERVAL).await;
+        rounds.tick().await;
 
         let topology = shared.topology.borrow().clone();
 
@@ -42,8 +37,9 @@ async fn check_host(shared: &Shared) {
 }
 
 async fn check_tunnels(shared: &Shared) {
+    let mut rounds = shared.pace.rounds(Pace::ROUND);
     loop {
-        sleep(tunnels::ROUND).await;
+        rounds.tick().await;
 
         // Work on a copy, so that readers are not locked out while the evidence is collected.
         let mut checks = shared.tunnel_checks.borrow().clone();
@@ -67,8 +63,9 @@ async fn check_tunnels(shared: &Shared) {
 }
 
 async fn count_connections(shared: &Arc<Shared>) {
+    let mut rounds = shared.pace.rounds(ConnectionMap::READ_INTERVAL);
     loop {
-        sleep(ConnectionMap::READ_INTERVAL).await;
+        rounds.tick().await;
 
         // Reading adds the kernel's counters to the totals before they expire, which is all that we need here.
         let shared = Arc::clone(shared);
@@ -89,5 +86,3 @@ pub(super) async fn run_blocking<R: Send + 'static>(
         Err(Err(_cancelled)) => None,
     }
 }
-
-const HOST_INTERVAL: Duration = Duration::from_secs(5);

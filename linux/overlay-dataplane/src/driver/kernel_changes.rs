@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::driver::budget::Budget;
+use crate::{driver::budget::Budget, pace::Pace};
 
 /// Watches the kernel's change notifications, which are triggered by our own changes as well as
 /// foreign ones.
@@ -18,10 +18,11 @@ pub(crate) struct KernelChanges {
     /// When to run a follow-up pass, in case foreign changes were hidden among our own.
     confirmation: Option<Instant>,
     budget: Budget,
+    pace: Pace,
 }
 
 impl KernelChanges {
-    pub(crate) fn subscribe() -> Self {
+    pub(crate) fn subscribe(pace: Pace) -> Self {
         #[expect(
             deprecated,
             reason = "`register` is unsafe; the descriptor stays open as long as the `Notifications`"
@@ -35,6 +36,7 @@ impl KernelChanges {
             notifications: notifications.ok(),
             confirmation: None,
             budget: Budget::REPAIRS,
+            pace,
         }
     }
 
@@ -46,6 +48,10 @@ impl KernelChanges {
             // follow-up pass if one is already scheduled.
             let changes = self.discard_notifications();
             if changes.nftables || self.confirmation.is_none() {
+                // Addresses do not count, because every router advertisement renews them.
+                if changes.nftables || changes.routes {
+                    self.pace.hurry();
+                }
                 self.confirmation = Some(Instant::now());
                 break;
             }

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass |
 //! | the kernel announces a change by another program | the links, and the rules if they have changed |
-//! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; on a large host without changes [mostly nothing](crate::driver::check_schedule) |
+//! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; without changes [mostly nothing](crate::driver::check_schedule) |
 
 mod budget;
 pub(crate) mod check;
@@ -37,7 +37,7 @@ use overlay_linux::{keeper::SocketKeeper, nft::Nft};
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
     task::{JoinError, spawn_blocking},
-    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until},
+    time::{Instant, Interval, sleep, sleep_until},
 };
 
 use self::{
@@ -55,6 +55,7 @@ use crate::{
     },
     kernel::{fast_path::Accelerator, stale_flows::StaleFlows, tunnel_traffic::TunnelTraffic},
     model::topology::{DesiredState, Topology},
+    pace::Pace,
     user_plane::{UserPlaneHandle, seal_session::SealSession},
 };
 
@@ -66,6 +67,7 @@ pub(crate) struct Shared {
     /// Whether the caller has described anything yet. Until then, a pass would delete everything.
     is_described: AtomicBool,
     pub(crate) changed: Notify,
+    pub(crate) pace: Pace,
     /// The topology of the last pass.
     pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
     /// `None` or closed while the probe socket is not open.
@@ -104,6 +106,7 @@ impl Shared {
             state: RwLock::new(state),
             is_described: AtomicBool::new(false),
             changed: Notify::new(),
+            pace: Pace::new(),
             topology: watch::Sender::new(None),
             echo_requests: watch::Sender::new(None),
             tunnels: Mutex::default(),
@@ -243,11 +246,12 @@ pub(crate) async fn run(
         } else {
             Stage::Running
         },
-        kernel: KernelChanges::subscribe(),
+        kernel: KernelChanges::subscribe(shared.pace.clone()),
         updates: Budget::UPDATES,
         updates_in_a_row: 0,
         next_check: Instant::now() + shared.config.check_interval,
         schedule: CheckSchedule::new(),
+        clock_checks: shared.pace.rounds(Pace::ROUND / 2),
         dns_servers: DnsServers::new(&shared.keeper),
         dns_version: 0,
         passes: None,
@@ -273,6 +277,8 @@ struct Driver<'a> {
     updates_in_a_row: u32,
     next_check: Instant,
     schedule: CheckSchedule,
+    /// A host that was restored from a snapshot reuses nonces until it notices that its clock has jumped.
+    clock_checks: Interval,
     dns_servers: DnsServers,
     /// The topology version that `dns_servers` reflects.
     dns_version: u64,
@@ -304,7 +310,7 @@ enum Cause {
 
 impl Driver<'_> {
     async fn run(&mut self) {
-        while let Some(cause) = self.next_cause().await {
+        while let Some(mut cause) = self.next_cause().await {
             // Foreign changes tend to come in bursts, so wait for the rest. Updates need no such
             // delay, because those that arrive during one pass are batched into the next.
             if cause == Cause::Notification {
@@ -328,6 +334,12 @@ impl Driver<'_> {
                 self.start_tasks();
                 // The task that panicked may have been a DNS server, so have those checked too.
                 self.dns_version = 0;
+            } else if cause == Cause::Timer && self.can_skip_check().await {
+                self.next_check = Instant::now() + self.shared.config.check_interval;
+                if self.waiting.is_empty() {
+                    continue;
+                }
+                cause = Cause::Update;
             }
             self.update_dns_servers();
 
@@ -353,13 +365,15 @@ impl Driver<'_> {
 
     /// Starts the tasks that are not running.
     fn start_tasks(&mut self) {
-        self.tasks
-            .ensure("host DNS servers", || self.dns_servers.follow_host());
+        self.tasks.ensure("host DNS servers", || {
+            self.dns_servers.follow_host(&self.shared.pace)
+        });
         self.tasks.ensure("health checks", || {
             health_checks::run(Arc::clone(&self.shared))
         });
-        self.tasks
-            .ensure("stale flows", || Arc::clone(&self.shared.stale_flows).run());
+        self.tasks.ensure("stale flows", || {
+            Arc::clone(&self.shared.stale_flows).run(self.shared.pace.clone())
+        });
         self.tasks
             .ensure("probes", || probes::start(Arc::clone(&self.shared)));
         self.tasks
@@ -371,11 +385,6 @@ impl Driver<'_> {
         let is_running = self.stage == Stage::Running;
         let may_repair = is_running && self.passes.is_some();
         let may_check = is_running && self.shared.is_described.load(Ordering::SeqCst);
-
-        let mut clock_checks = interval(CLOCK_CHECK_INTERVAL);
-        clock_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // A new interval ticks immediately, which is not wanted after every pass.
-        clock_checks.reset();
 
         let now = Instant::now();
         let next_pass = now + self.updates.delay(now.into_std());
@@ -417,7 +426,7 @@ impl Driver<'_> {
                     return self.handle_request(request?).then_some(Cause::Update);
                 }
                 () = self.tasks.next_panic() => return Some(Cause::Update),
-                _ = clock_checks.tick() => {
+                _ = self.clock_checks.tick() => {
                     self.lock.discard_connections();
                     if self.has_new_seal_session() {
                         return Some(Cause::Update);
@@ -468,16 +477,10 @@ impl Driver<'_> {
     }
 
     /// Runs one pass, publishes its report, and plans the next check.
-    async fn pass(&mut self, mut cause: Cause) -> Report {
+    async fn pass(&mut self, cause: Cause) -> Report {
         if !self.shared.is_described.load(Ordering::SeqCst) {
             let reason = "nothing is described yet; call update first";
             return Report::aborted(DataPlaneFailure::of_host(reason));
-        }
-
-        // A skipped check still runs as an update, because a `sync` may be waiting for its report.
-        if cause == Cause::Timer && self.can_skip_check().await {
-            self.next_check = Instant::now() + self.shared.config.check_interval;
-            cause = Cause::Update;
         }
 
         // Any pass other than an update reads the kernel, which covers all notifications so far.
@@ -511,6 +514,10 @@ impl Driver<'_> {
 
         if report.changes > 0 || !report.failures.is_empty() {
             self.schedule.record_change();
+        }
+        if report.changes > 0 && cause != Cause::Update {
+            // Whoever has caused this drift may change more.
+            self.shared.pace.hurry();
         }
         if report.changes > 0 {
             tracing::debug!(changes = report.changes, "data plane changed");
@@ -547,7 +554,8 @@ impl Driver<'_> {
             return false;
         }
 
-        let answer = self.run_in_background(|passes, _| passes.reconciler.can_skip_check());
+        let answer =
+            self.run_in_background(|passes, shared| passes.reconciler.can_skip_check(&shared.pace));
         answer.await.unwrap_or(false)
     }
 
@@ -624,5 +632,3 @@ const DEBOUNCE: Duration = Duration::from_millis(3);
 /// Passes slower than this are logged, because they delay new workloads and leave clients directed
 /// to workloads that have exited.
 const SLOW_PASS: Duration = Duration::from_secs(2);
-/// How often to check for a clock jump between passes.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);

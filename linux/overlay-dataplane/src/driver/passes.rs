@@ -67,6 +67,15 @@ impl Passes {
         let departures = Departures::between(self.reconciler.applied(), &desired);
         if let Some(applied) = self.reconciler.applied() {
             shared.settle_counters(applied, &desired);
+
+            // Peers do not count, or every host of a large cluster would be busy whenever one comes or goes.
+            let before = &applied.topology;
+            if before.underlay != topology.underlay
+                || before.seal_session != topology.seal_session
+                || !before.workloads.keys().eq(topology.workloads.keys())
+            {
+                shared.pace.hurry();
+            }
         }
 
         if shared.fast_path.start(&shared.config) {

@@ -23,10 +23,11 @@ use crate::{
     health::{
         echo::Echoes,
         path_mtu::{Discovery, Message, Output},
-        samples::Sampler,
+        samples::{Event, Sampler},
     },
     kernel::probe_rules::socket_addr,
     model::{topology::Topology, underlay::ProbeResults},
+    pace::Pace,
 };
 
 /// Returns the task that probes the hosts of the applied topology. The saved path MTU is restored first, so that a
@@ -94,7 +95,7 @@ impl Driver {
     async fn probe(&mut self, socket: &Socket, mut topology: Arc<Topology>) -> Option<()> {
         let mut buffer = vec![0; u16::MAX.into()];
         let mut discovery = Discovery::new(self.results.mtu, now(), rand::random());
-        let mut sampler = Sampler::new(now(), rand::random());
+        let mut sampler = Sampler::new(rand::random());
         self.shared.tunnels().clear();
         self.configure(&mut discovery, &mut sampler, &topology);
 
@@ -103,6 +104,8 @@ impl Driver {
         self.shared.echo_requests.send_replace(Some(sender));
         let shared = Arc::clone(&self.shared);
         let mut twins = TwinProbing::new(&shared.fast_path);
+        let mut rounds = shared.pace.rounds(Pace::ROUND);
+        let mut awakenings = shared.pace.awakenings();
 
         loop {
             while let Some(mut output) = discovery.poll_output() {
@@ -112,14 +115,9 @@ impl Driver {
                 self.handle_output(output, &mut sampler, &socket.sender, topology.vxlan_port)
                     .await;
             }
-            while let Some((peer, status)) = sampler.poll_output() {
-                shared.tunnels().entry(peer).or_default().1 = status;
-                twins.handle_survey(peer, status);
-
-                // If the path MTU has shrunk, the networks should adapt before the loss is confirmed.
-                if status.has_passed == Some(false) {
-                    discovery.check_soon(now(), peer);
-                }
+            while let Some((peer, event)) = sampler.poll_output() {
+                twins.handle_event(peer, event);
+                self.handle_event(&mut discovery, peer, event);
             }
 
             let env = HostEnvironment {
@@ -150,6 +148,8 @@ impl Driver {
                         }
                     }
                 }
+                _ = rounds.tick() => sampler.start_round(now(), &env, shared.pace.is_quick()),
+                Ok(()) = awakenings.changed() => sampler.catch_up(now(), &env),
                 () = twins.probe(&env, &discovery) => {}
                 Some(request) = requests.recv() => {
                     echoes.start(now(), &topology, request, rand::random());
@@ -183,6 +183,21 @@ impl Driver {
         discovery.configure(now(), topology.underlay.mtu, &vteps);
         sampler.configure(&vteps);
         self.shared.tunnels().retain(|vtep, _| vteps.contains(vtep));
+    }
+
+    fn handle_event(&self, discovery: &mut Discovery, peer: IpAddr, event: Event) {
+        match event {
+            Event::Used => {}
+            Event::Checking => discovery.check_soon(now(), peer),
+            Event::Surveyed(status) => {
+                self.shared.tunnels().entry(peer).or_default().1 = status;
+
+                // A fault rarely affects just one tunnel.
+                if status.has_passed == Some(false) && status.loss.is_none() {
+                    self.shared.pace.hurry();
+                }
+            }
+        }
     }
 
     async fn handle_output(

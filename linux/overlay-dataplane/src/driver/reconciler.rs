@@ -28,6 +28,7 @@ use crate::{
         tap::Pins,
     },
     model::topology::DesiredState,
+    pace::Pace,
     user_plane::{UserNetworks, UserPlaneHandle},
 };
 
@@ -88,9 +89,9 @@ impl Reconciler {
         self.namespaces.start_check(self.links.netlink());
     }
 
-    /// Whether a periodic check can be skipped because it would be expensive and neither the host's
-    /// rules nor any workload's namespace appear to have changed.
-    pub(crate) fn can_skip_check(&mut self) -> bool {
+    /// Whether a periodic check can be skipped because neither the host's rules nor any workload's
+    /// namespace appear to have changed. At a quick pace, only expensive checks are skipped.
+    pub(crate) fn can_skip_check(&mut self, pace: &Pace) -> bool {
         let Some(netlink) = self.links.netlink() else {
             return false;
         };
@@ -101,7 +102,7 @@ impl Reconciler {
             .map_or(0, |last| last.desired.topology.peers.len());
         let is_cheap = self.namespaces.are_few() && peers <= FEW_PEERS;
 
-        !is_cheap
+        !(is_cheap && pace.is_quick())
             && !self.rules.has_firewall_failure()
             && self.rules.are_unchanged()
             && self.namespaces.are_unchanged(netlink)

@@ -1,6 +1,9 @@
 //! Gives the [surveys](crate::health::samples) their sockets, and real traffic to imitate.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
 
 use overlay_linux::{nft::Counter, proc_net::DropCounters, userspace::ProbeSocket};
 use rand::seq::IteratorRandom;
@@ -106,6 +109,10 @@ impl Environment for HostEnvironment<'_> {
             overflows: counters.count("UdpRcvbufErrors"),
             bad_checksums: counters.count("UdpInCsumErrors"),
         }
+    }
+
+    fn sent_bytes(&self) -> BTreeMap<IpAddr, u64> {
+        self.shared.tunnel_traffic.sent_by_vtep(self.topology)
     }
 
     fn sent_to(&self, peer: IpAddr) -> Option<Counter> {

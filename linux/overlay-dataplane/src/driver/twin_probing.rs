@@ -15,11 +15,12 @@ use crate::{
     health::{
         checksum_errors::{ChecksumErrors, Reading},
         path_mtu::{Discovery, Kind, Message},
-        samples::{Loss, PeerStatus},
+        samples::{Event, Loss},
         twin_probes::TwinProbes,
     },
     kernel::fast_path::Accelerator,
     model::topology::Topology,
+    pace::Pace,
 };
 
 pub(super) struct TwinProbing<'a> {
@@ -100,9 +101,15 @@ impl<'a> TwinProbing<'a> {
         }
     }
 
-    pub(super) fn handle_survey(&mut self, peer: IpAddr, status: PeerStatus) {
-        if matches!(status.loss, Some(Loss::Traffic { .. })) {
-            self.probes.handle_lost_traffic(now(), peer);
+    pub(super) fn handle_event(&mut self, peer: IpAddr, event: Event) {
+        match event {
+            // Traffic that arrives is no evidence for the fast path, which also delivers corrupt packets.
+            Event::Used | Event::Checking => self.probes.check_soon(now(), peer),
+            Event::Surveyed(status) => {
+                if matches!(status.loss, Some(Loss::Traffic { .. })) {
+                    self.probes.handle_lost_traffic(now(), peer);
+                }
+            }
         }
     }
 
@@ -112,7 +119,7 @@ impl<'a> TwinProbing<'a> {
         }
 
         let namespaces = u32::try_from(topology.namespaces.len()).unwrap_or(u32::MAX);
-        self.next_reading = now() + MIN_READING_PAUSE.max(PAUSE_PER_NAMESPACE * namespaces);
+        self.next_reading = now() + (Pace::ROUND / 2).max(PAUSE_PER_NAMESPACE * namespaces);
 
         let topology = Arc::clone(topology);
         self.reading
@@ -132,6 +139,5 @@ fn now() -> Instant {
 
 /// In bytes, with the IP header. No search for the path MTU tries so small a size.
 const SIZE: u16 = 128;
-const MIN_READING_PAUSE: Duration = Duration::from_secs(2);
 /// Keeps the readings below about 1 % of a CPU.
 const PAUSE_PER_NAMESPACE: Duration = Duration::from_millis(50);

@@ -19,6 +19,7 @@ pub(crate) mod traffic;
 pub(crate) mod tunnels;
 pub(crate) mod twin_probes;
 
+pub use crate::pace::Pace;
 pub use cluster_view::ClusterView;
 pub use host::check_forwarding;
 pub use names::list_names;

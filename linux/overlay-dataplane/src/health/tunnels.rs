@@ -1,7 +1,7 @@
 //! Turns the results of the [probes](super::path_mtu) and [samples](super::samples) into findings.
 //! Peers with the same symptom and the same cause share one finding.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr};
 
 use overlay_core::mtu::MIN_IPV6;
 use overlay_linux::{
@@ -16,9 +16,6 @@ use super::{
     samples::Loss,
 };
 use crate::{Cause, Finding, HostId, Tunnel, TunnelState, Vni, model::topology::Topology};
-
-/// The time between two calls of [`TunnelChecks::round`].
-pub(crate) const ROUND: Duration = Duration::from_secs(2);
 
 /// Tracks the faulty tunnels. It counts rounds instead of time, so that a pause of this process does
 /// not look like a long outage.

@@ -16,7 +16,7 @@ use std::{
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-use crate::FastPathObstacle as Obstacle;
+use crate::{FastPathObstacle as Obstacle, pace::Pace};
 
 #[derive(Debug)]
 pub(crate) struct TwinProbes {
@@ -36,7 +36,8 @@ pub(crate) struct Twins {
 
 #[derive(Debug)]
 struct Peer {
-    next_attempt: Instant,
+    /// `None` while the fast path works, until the next check is asked for.
+    next_attempt: Option<Instant>,
     check: Option<Check>,
 }
 
@@ -68,7 +69,7 @@ impl TwinProbes {
                 self.peers.insert(
                     *vtep,
                     Peer {
-                        next_attempt,
+                        next_attempt: Some(next_attempt),
                         check: None,
                     },
                 );
@@ -99,18 +100,24 @@ impl TwinProbes {
 
         if nonce == check.twins.fast {
             *running = None;
-            *next_attempt = now + interval;
+            *next_attempt = verdict.is_err().then_some(now + interval);
             self.verdicts.push_back((from, verdict));
         } else if nonce == check.twins.ordinary {
             check.ordinary_acks = check.ordinary_acks.saturating_add(1);
-            *next_attempt = (*next_attempt).min(now + RETRY_INTERVAL);
+            *next_attempt = (*next_attempt).min(Some(now + RETRY_INTERVAL));
+        }
+    }
+
+    pub(crate) fn check_soon(&mut self, now: Instant, vtep: IpAddr) {
+        if let Some(peer) = self.peers.get_mut(&vtep) {
+            peer.next_attempt.get_or_insert(now);
         }
     }
 
     pub(crate) fn handle_lost_traffic(&mut self, now: Instant, vtep: IpAddr) {
         if let Some(peer) = self.peers.get_mut(&vtep) {
             *peer = Peer {
-                next_attempt: now,
+                next_attempt: Some(now),
                 check: None,
             };
             self.barred.insert(vtep, now + BAR_TIME);
@@ -127,10 +134,10 @@ impl TwinProbes {
         self.barred.retain(|_, until| *until > now);
 
         for (&vtep, peer) in &mut self.peers {
-            if peer.next_attempt > now {
+            if peer.next_attempt.is_none_or(|at| at > now) {
                 continue;
             }
-            peer.next_attempt = now + interval;
+            peer.next_attempt = Some(now + interval);
 
             if self.barred.contains_key(&vtep) {
                 self.verdicts.push_back((vtep, Err(Obstacle::LostTraffic)));
@@ -157,7 +164,7 @@ impl TwinProbes {
             });
             check.has_sent_fast |= send(vtep, check.twins);
             check.attempts = check.attempts.saturating_add(1);
-            peer.next_attempt = now + interval.min(RETRY_INTERVAL * check.attempts);
+            peer.next_attempt = Some(now + interval.min(RETRY_INTERVAL * check.attempts));
         }
     }
 
@@ -166,16 +173,18 @@ impl TwinProbes {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.peers.values().map(|peer| peer.next_attempt).min()
+        self.peers
+            .values()
+            .filter_map(|peer| peer.next_attempt)
+            .min()
     }
 
-    /// A large cluster gets one check per second, like the path MTU.
+    /// The pause after a failed check. A large cluster gets one per second.
     fn interval(&self) -> Duration {
-        MIN_INTERVAL.max(Duration::from_secs(self.peers.len() as u64))
+        Pace::ROUND.max(Duration::from_secs(self.peers.len() as u64))
     }
 }
 
-const MIN_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A large service makes all nodes each other's peers at once, just when they are busy starting its tasks.
 const SPACING: Duration = Duration::from_millis(100);
@@ -198,6 +207,7 @@ mod tests {
             [Err(Obstacle::LostProbes)]
         );
         assert_eq!(run(&mut probes, |twins| vec![twins.fast]), [Ok(())]);
+        assert_eq!(probes.poll_timeout(), None);
     }
 
     #[test]
@@ -234,11 +244,13 @@ mod tests {
         probes
     }
 
-    /// Returns the distinct verdicts of 20 timeouts.
+    /// Returns the distinct verdicts of up to 20 timeouts.
     fn run(probes: &mut TwinProbes, acks: fn(Twins) -> Vec<u64>) -> Vec<Result<(), Obstacle>> {
         let mut verdicts = Vec::new();
         for _ in 0..20 {
-            let now = probes.poll_timeout().unwrap();
+            let Some(now) = probes.poll_timeout() else {
+                break;
+            };
             let mut nonces = Vec::new();
             probes.handle_timeout(now, |_, twins| {
                 nonces = acks(twins);

@@ -57,21 +57,27 @@ impl TunnelTraffic {
 
     /// The bytes sent to each host, including all headers. Hosts without a counter in the kernel are left out.
     pub(crate) fn sent_bytes(&self, topology: &Topology) -> BTreeMap<HostId, u64> {
+        let by_vtep = self.sent_by_vtep(topology);
+        topology
+            .peers
+            .iter()
+            .filter_map(|(host, peer)| Some((host.clone(), *by_vtep.get(&peer.vtep)?)))
+            .collect()
+    }
+
+    /// The same by VTEP.
+    pub(crate) fn sent_by_vtep(&self, topology: &Topology) -> BTreeMap<IpAddr, u64> {
         let table = IpFields::of(topology.underlay.addr).table(TABLE);
-        let by_vtep = self
+        let mut by_vtep = self
             .lock()
             .and_then(|mut nft| nft.bytes_by_address(&table, SENT).ok())
             .unwrap_or_default();
 
-        topology
-            .peers
-            .iter()
-            .filter_map(|(host, peer)| {
-                let fast = self.fast_path.traffic(peer.vtep);
-                let fast_bytes = fast.sent_bytes + fast.sent_packets * ip_and_udp_len(peer.vtep);
-                Some((host.clone(), by_vtep.get(&peer.vtep)? + fast_bytes))
-            })
-            .collect()
+        for (&vtep, bytes) in &mut by_vtep {
+            let fast = self.fast_path.traffic(vtep);
+            *bytes += fast.sent_bytes + fast.sent_packets * ip_and_udp_len(vtep);
+        }
+        by_vtep
     }
 
     /// The datagrams sent to a peer, and the bytes of their UDP payloads.

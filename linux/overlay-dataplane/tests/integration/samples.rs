@@ -133,6 +133,51 @@ fn real_traffic_that_is_lost_is_reported_although_the_samples_arrive() {
     }
 }
 
+#[test(slow, namespaces, programs("nft"))]
+fn health_checks_cause_hardly_any_probes_until_one_is_lost() {
+    let senders = Kind::ALL.map(|kind| Sender::new(Cluster::new(2), kind));
+    let send = || {
+        for sender in &senders {
+            sender.socket.send_to(&[0; 100], "10.0.1.11:9").unwrap();
+        }
+        thread::sleep(Duration::from_millis(500));
+    };
+    for sender in &senders {
+        tamper(&sender.cluster, 1, "ip length 1500 counter");
+    }
+    wait_until("the pace is slow", TIMEOUT, || {
+        send();
+        !senders
+            .iter()
+            .any(|sender| sender.cluster.planes[0].pace().is_quick())
+    });
+
+    let large_samples = |sender: &Sender| -> u32 {
+        let script = "nft list table netdev fault | grep -oP 'packets \\K[0-9]+'";
+        programs::shell(sender.cluster.hosts[1].netns(), script)
+            .trim()
+            .parse()
+            .unwrap()
+    };
+    let before = senders.each_ref().map(large_samples);
+    for _ in 0..24 {
+        send();
+    }
+    for (sender, before) in senders.iter().zip(before) {
+        // One check may have had its turn.
+        assert!(before > 0 && large_samples(sender) <= before + 4);
+        tamper(&sender.cluster, 1, "drop");
+    }
+
+    // This is less than the minute until the next turn.
+    for _ in 0..40 {
+        send();
+    }
+    for sender in &senders {
+        assert!(sender.cluster.planes[0].tunnels()[&HostId::from("1")].is_lossy);
+    }
+}
+
 #[test(slow, namespaces, programs("nft", "ip"))]
 fn a_cause_is_stated_only_if_a_kernel_confirms_it() {
     // Each fault has a cluster of its own, so that they are all detected at the same time.

@@ -279,6 +279,7 @@ impl Membership {
                 scheduled,
                 deadline,
             } => {
+                self.stats.direct_probes_failed += 1;
                 self.ping_indirectly(now, seq, ping, scheduled, deadline);
             }
             Stage::Indirect {

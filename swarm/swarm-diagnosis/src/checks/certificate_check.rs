@@ -1,11 +1,8 @@
 //! Checks regularly that the node's certificate is valid and gets renewed in time.
 
-use std::{
-    ops::Range,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{ops::Range, sync::Arc, time::SystemTime};
 
+use overlay_dataplane::health::Pace;
 use swarm_io::tick;
 use tokio::sync::watch;
 
@@ -13,8 +10,6 @@ use crate::{
     clock,
     findings::{Finding, host::certificate, leader_contact::LeaderContact},
 };
-
-const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps `finding` up to date. `validity` returns the validity period of the node's current certificate.
 pub async fn run(
@@ -25,7 +20,7 @@ pub async fn run(
     let mut had_problem = false;
 
     loop {
-        tick(INTERVAL).await;
+        tick(Pace::LONG_ROUND).await;
 
         // Without a session, the finding about the leader already names an invalid certificate.
         let validity = validity();

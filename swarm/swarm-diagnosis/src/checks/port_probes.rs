@@ -2,12 +2,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     net::SocketAddr,
     time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
-use overlay_dataplane::{HostId, Tunnel, TunnelState};
+use overlay_dataplane::{HostId, Tunnel, TunnelState, health::Pace};
 use overlay_gossip::{MemberState, tokio::Agent};
 use serde::{Deserialize, Serialize};
 use swarm_io::tick;
@@ -26,8 +27,6 @@ use crate::{
     },
 };
 
-/// How long a round waits for responses. This is enough for TCP to retransmit a lost SYN once.
-const ROUND: Duration = Duration::from_secs(2);
 /// How long a packet is taken as proof that its sender is running.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(3);
 /// If a peer's pings have arrived within this time, the loss must be in the other direction.
@@ -59,6 +58,9 @@ struct Prober<'a> {
     monitor: LinkMonitor,
     /// The last ping of each peer since its last pong.
     pings: BTreeMap<NodeId, Instant>,
+    last_turn: Instant,
+    /// How often gossip had missed an answer when the last round began.
+    gossip_failures: u64,
 }
 
 /// The result of one probe.
@@ -82,9 +84,15 @@ pub async fn run(
         agent,
         monitor: LinkMonitor::default(),
         pings: BTreeMap::new(),
+        last_turn: clock::instant(),
+        gossip_failures: 0,
     };
 
     while let Some(assignment) = node.assignment() {
+        if !prober.is_due() {
+            prober.receive(&assignment, &mut messages).await;
+            continue;
+        }
         let mut outcomes = prober.probe(&assignment, &mut messages).await;
 
         let tunnels = node.data_plane.tunnels();
@@ -104,6 +112,19 @@ pub async fn run(
 }
 
 impl Prober<'_> {
+    /// Gossip, the session and the data plane use these ports all the time, so probes are rare while they all work.
+    fn is_due(&mut self) -> bool {
+        let stats = self.agent.stats();
+        let failures = stats.direct_probes_failed + stats.dials_failed;
+        let data_plane = &self.node.data_plane;
+
+        mem::replace(&mut self.gossip_failures, failures) != failures
+            || data_plane.pace().take_turn(&mut self.last_turn)
+            || self.monitor.has_losses()
+            || !self.contact.has_session()
+            || data_plane.tunnels().values().any(is_broken)
+    }
+
     /// Runs one round.
     async fn probe(
         &mut self,
@@ -127,7 +148,7 @@ impl Prober<'_> {
             pinged.push(peer.id);
         }
 
-        let received = self.receive(assignment.node, &ids, messages);
+        let received = self.receive(assignment, messages);
         let (mut outcomes, pongs) = tokio::join!(join_all(connections), received);
 
         // Accept pongs from earlier rounds too, so that a slow link is not reported as broken.
@@ -144,12 +165,12 @@ impl Prober<'_> {
     /// Answers pings for the time of a round. Returns the senders of pongs.
     async fn receive(
         &mut self,
-        own: NodeId,
-        peers: &BTreeSet<NodeId>,
+        assignment: &Assignment,
         messages: &mut mpsc::Receiver<Message>,
     ) -> BTreeSet<NodeId> {
+        let is_peer = |id| peers(assignment).any(|peer| peer.id == id);
         let mut pongs = BTreeSet::new();
-        let end = tick(ROUND);
+        let end = tick(Pace::ROUND);
         tokio::pin!(end);
 
         loop {
@@ -160,12 +181,12 @@ impl Prober<'_> {
 
             match message {
                 Message::Ping(peer) => {
-                    if peers.contains(&peer) {
+                    if is_peer(peer) {
                         self.pings.insert(peer, clock::instant());
                     }
-                    self.send(peer, Message::Pong(own)).await;
+                    self.send(peer, Message::Pong(assignment.node)).await;
                 }
-                Message::Pong(peer) if peers.contains(&peer) => {
+                Message::Pong(peer) if is_peer(peer) => {
                     self.pings.remove(&peer);
                     pongs.insert(peer);
                 }
@@ -281,7 +302,9 @@ async fn connect(node: &LocalNode, peer: NodeId, port: Port, addr: Option<Socket
     let mut is_answered = true;
     if let Some(addr) = addr {
         let target = node.addresses.target(addr);
-        is_answered = matches!(timeout(ROUND, target.connect()).await, Ok(Ok(_)));
+
+        // A round is enough for TCP to retransmit a lost SYN once.
+        is_answered = matches!(timeout(Pace::ROUND, target.connect()).await, Ok(Ok(_)));
     }
 
     Outcome {
@@ -295,14 +318,17 @@ async fn connect(node: &LocalNode, peer: NodeId, port: Port, addr: Option<Socket
 /// probes.
 fn tunnel_outcomes(tunnels: &BTreeMap<HostId, Tunnel>, has_session: bool) -> Vec<Outcome> {
     let outcomes = tunnels.iter().filter_map(|(host, tunnel)| {
-        let is_broken = matches!(tunnel.state, TunnelState::ReceiveOnly | TunnelState::Silent);
         Some(Outcome {
             peer: host.as_str().parse().ok()?,
             port: Port::Tunnel,
-            is_answered: !(is_broken && has_session),
+            is_answered: !(is_broken(tunnel) && has_session),
         })
     });
     outcomes.collect()
+}
+
+const fn is_broken(tunnel: &Tunnel) -> bool {
+    matches!(tunnel.state, TunnelState::ReceiveOnly | TunnelState::Silent)
 }
 
 /// The other nodes, except those that are down, which the managers already report.

@@ -4,16 +4,17 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use overlay_dataplane::NetNs;
+use overlay_dataplane::{NetNs, health::Pace};
+use swarm_io::tick;
 use swarm_state::{
     AssignedTask, Assignment, TaskId,
     object::{TaskPort, TaskState, TaskStatus},
     spec::{PortConfig, Protocol},
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 use super::{listening::program_sockets, namespaces::visit_each, turns::Turns};
 use crate::{
@@ -23,10 +24,6 @@ use crate::{
         listening::{self, LOOPBACK_LABEL, ListeningSocket, Unreachable},
     },
 };
-
-const INTERVAL: Duration = Duration::from_secs(8);
-/// The next round is brought forward when a task's grace period expires, but no closer than this.
-const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A task whose sockets are listed.
 struct Candidate {
@@ -44,11 +41,16 @@ pub async fn run(
     results: watch::Sender<BTreeMap<TaskId, Unreachable>>,
 ) {
     let mut first_seen: BTreeMap<TaskId, Instant> = BTreeMap::new();
-    let mut pause = INTERVAL;
     let mut turns = Turns::default();
     loop {
-        sleep(pause).await;
-        pause = INTERVAL;
+        // The kernel does not announce sockets, and a closed port refuses real clients, so this never slows down.
+        let is_in_doubt = first_seen.len() > results.borrow().len();
+        tick(if is_in_doubt {
+            Pace::ROUND
+        } else {
+            2 * Pace::LONG_ROUND
+        })
+        .await;
         let Some(assignment) = node.assignment() else {
             continue;
         };
@@ -70,7 +72,6 @@ pub async fn run(
 
             let due = *first_seen.entry(task.id).or_insert(now) + problem.grace();
             if now < due {
-                pause = pause.min(due - now).max(MIN_INTERVAL);
                 continue;
             }
 

@@ -6,6 +6,7 @@ use nix::{
     sys::statvfs::{FsFlags, Statvfs, statvfs},
     unistd::geteuid,
 };
+use swarm_io::files;
 use tokio::time::timeout;
 
 use super::{Cause, Finding};
@@ -16,8 +17,6 @@ const MIN_FREE_BYTES: u128 = 1 << 20;
 /// Below this, a single image or a day of logs can fill the disk.
 const LOW_FREE_BYTES: u128 = 500 << 20;
 
-/// Writes that take this long delay each change of the swarm noticeably.
-const SLOW_WRITE: Duration = Duration::from_millis(500);
 /// A busy disk can take a second for an occasional write, so one slow write is not reported.
 const SLOW_WRITES_IN_A_ROW: u32 = 3;
 
@@ -32,11 +31,16 @@ impl WriteTimes {
     /// Adds the duration of a write.
     pub fn record(&mut self, duration: Duration) {
         self.last = duration;
-        if duration < SLOW_WRITE {
+        if duration < files::SLOW_OPERATION {
             self.slow_in_a_row = 0;
         } else {
             self.slow_in_a_row = self.slow_in_a_row.saturating_add(1);
         }
+    }
+
+    /// Whether the last write was slow.
+    pub const fn is_suspect(&self) -> bool {
+        self.slow_in_a_row > 0
     }
 
     /// Reports a disk whose recent writes were slow.

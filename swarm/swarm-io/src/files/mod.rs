@@ -16,6 +16,8 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use self::order::{SLOW_OPERATION, were_slow_within};
+
 /// A file exists, but its content is not available. This never means that the thing it describes is
 /// gone, so callers must not delete or stop anything because of it.
 #[derive(Debug, thiserror::Error)]
@@ -119,6 +121,18 @@ mod tests {
         let directory = load::<u8>(dir.path()).await;
         assert!(matches!(directory, Err(LoadError::Unreadable { .. })));
         assert!(list(&path).await.is_err());
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    async fn a_slow_operation_shows_while_it_runs_and_for_a_while_afterwards() {
+        let period = Duration::from_secs(4);
+        let turn = order::wait_for_turn(Path::new("/slow")).await;
+        tokio::time::advance(SLOW_OPERATION).await;
+        assert!(were_slow_within(period));
+
+        drop(turn);
+        assert!(were_slow_within(period));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::{pin::pin, time::Duration};
 
+use overlay_dataplane::health::Pace;
 use swarm_diagnosis::findings::{Cause, Finding, disk, host, log::FindingLog};
 use swarm_io::{files, tick};
 use swarm_state::spec::NodeRole;
@@ -9,15 +10,8 @@ use tokio::sync::watch;
 
 use super::{ActiveNode, RawNode, lock, replaced_logs};
 
-/// How often changes to [`RawNode::findings`] are logged and passed to the worker.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// One in this many disk checks includes a write and an fsync.
-const CHECKS_PER_WRITE: u64 = 3;
 /// A disk is reported as hung after this long. An fsync can take a few seconds on one that is merely busy.
 const HANG_TIME: Duration = Duration::from_secs(5);
-/// Longer than the other intervals, because the swarm check scans every task.
-const SWARM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl RawNode {
     /// Returns this node's current problems, each with a suggested fix. The list is empty on a healthy node.
@@ -108,11 +102,16 @@ async fn watch_disk(node: RawNode) {
     // the last one before releasing the directory.
     let turn = data_dir.join("disk-check");
 
-    for round in 1_u64.. {
-        // Write from time to time, because an idle worker would otherwise never notice that its disk hangs.
+    loop {
+        // Every fsync wears an SD card, so only test a disk that is under suspicion.
+        let was_asked = node
+            .active()
+            .is_some_and(|node| node.worker.diagnostics().take_was_asked());
+        let is_write_due =
+            was_asked || write_times.is_suspect() || files::were_slow_within(Pace::LONG_ROUND);
+
         let dir = data_dir.clone();
         let access = files::with(&turn, move |_| {
-            let is_write_due = round.is_multiple_of(CHECKS_PER_WRITE);
             let write_time = is_write_due.then(|| disk::write_and_sync(&dir));
             (
                 write_time,
@@ -130,7 +129,7 @@ async fn watch_disk(node: RawNode) {
         }
         findings.extend(finding.or_else(|| write_times.finding(data_dir)));
         set_findings(findings);
-        tick(DISK_CHECK_INTERVAL).await;
+        tick(Pace::LONG_ROUND).await;
     }
 }
 
@@ -138,7 +137,7 @@ async fn log_changes(node: RawNode) {
     let mut log = FindingLog::default();
     loop {
         log.update(publish(&node));
-        tick(CHECK_INTERVAL).await;
+        tick(Pace::ROUND).await;
     }
 }
 
@@ -150,7 +149,7 @@ async fn log_swarm_changes(node: RawNode) {
             Some(findings) => log.update(findings),
             None => log = FindingLog::default(),
         }
-        tick(SWARM_CHECK_INTERVAL).await;
+        tick(Pace::LONG_ROUND).await;
     }
 }
 

@@ -367,7 +367,9 @@ impl Worker {
         };
         self.group.spawn("session", session.keep_up());
 
-        let clock_check = clock_check::run(self.leader.clone(), self.diagnostics.clock.clone());
+        let pace = self.network.data_plane.pace().clone();
+        let clock_check =
+            clock_check::run(self.leader.clone(), pace, self.diagnostics.clock.clone());
         self.group.spawn_loop("clock check", clock_check);
 
         self.group

@@ -132,7 +132,7 @@ impl HostChecks {
 
         // Probes are broadcasts, so the whole cluster sends at most ten per second and network.
         if findings.is_empty() {
-            self.rounds_until_probe = 2 + peers / 50;
+            self.rounds_until_probe = 3 + peers / 40;
         }
         findings
     }

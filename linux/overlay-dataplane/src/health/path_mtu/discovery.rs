@@ -1,4 +1,6 @@
-//! Probes all other hosts in turn, answers their probes, and computes the path MTU of the cluster.
+//! Probes the other hosts, answers their probes, and computes the path MTU of the cluster.
+//!
+//! Only new and silent peers are probed unasked. For the others, the [sampler](crate::health::samples) sets the pace.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -22,7 +24,7 @@ pub(crate) struct Discovery {
     peers: BTreeMap<IpAddr, Peer>,
     /// The peers with a search in progress, ordered by the end of their current round.
     rounds: BTreeSet<(Instant, IpAddr)>,
-    /// All other peers, ordered by the start of their next search.
+    /// The peers that wait for a search, ordered by its start.
     checks: BTreeSet<(Instant, IpAddr)>,
     /// The earliest time at which the next round may start.
     next_round: Instant,
@@ -66,7 +68,7 @@ struct Peer {
     interface_mtu: Option<u16>,
     history: History,
     search: Option<Search>,
-    /// Its entry in `rounds` if it has a search, and otherwise in `checks`.
+    /// Its entry in `rounds` if it has a search, or in `checks` if it waits for one.
     deadline: Instant,
     /// Whether another check was requested during the current search, and should start right after it.
     is_check_due: bool,
@@ -197,7 +199,7 @@ impl Discovery {
     }
 
     fn handle_probe(&mut self, now: Instant, from: IpAddr, probe: Message) {
-        let interval = self.check_interval();
+        let interval = outage_interval(self.peers.len());
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -319,6 +321,11 @@ impl Discovery {
     }
 
     fn end_search(&mut self, now: Instant, vtep: IpAddr) {
+        let silent_peers = self
+            .peers
+            .values()
+            .filter(|peer| !peer.history.is_answering())
+            .count();
         let Some(peer) = self.peers.get_mut(&vtep) else {
             return;
         };
@@ -326,40 +333,19 @@ impl Discovery {
             peer.history.end_check(now, search.nonce);
         }
 
-        // Check a broken tunnel more often, so that its finding appears and clears quickly.
-        let interval = if peer.history.is_answering() {
-            self.check_interval()
-        } else {
-            self.outage_interval()
-        };
-
-        let Some(peer) = self.peers.get_mut(&vtep) else {
-            return;
-        };
-
         // Check again immediately if that was requested, or if a lost check has yet to be confirmed as an outage.
         peer.deadline = now;
         let is_check_due = mem::take(&mut peer.is_check_due);
         if !is_check_due && !peer.history.is_in_doubt() {
+            if peer.history.is_answering() {
+                return;
+            }
+
             // The jitter keeps hosts that have started together from probing together.
-            peer.deadline += interval.mul_f32(self.rng.random_range(0.75..1.0));
+            peer.deadline +=
+                outage_interval(silent_peers).mul_f32(self.rng.random_range(0.75..1.0));
         }
         self.checks.insert((peer.deadline, vtep));
-    }
-
-    /// The time between two checks of a healthy peer. It grows with the cluster, to keep the probe rate constant.
-    fn check_interval(&self) -> Duration {
-        let count = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
-        CHECK_INTERVAL.max(CHECK_SPACING * count)
-    }
-
-    /// The interval for peers that do not answer. Together they get at most ten checks per second.
-    fn outage_interval(&self) -> Duration {
-        let silent = self
-            .peers
-            .values()
-            .filter(|peer| !peer.history.is_answering());
-        CHECK_INTERVAL.max(SHORT_SPACING * u32::try_from(silent.count()).unwrap_or(u32::MAX))
     }
 
     fn report_tunnel(&mut self, now: Instant, vtep: IpAddr) {
@@ -368,7 +354,7 @@ impl Discovery {
         };
 
         let tunnel = Tunnel {
-            state: peer.history.state(now, self.check_interval()),
+            state: peer.history.state(now, outage_interval(self.peers.len())),
             round_trip: peer.history.round_trip(),
             mtu: peer.measured,
             interface_mtu: peer.interface_mtu.map(|mtu| mtu.min(self.interface_mtu)),
@@ -435,10 +421,16 @@ impl Discovery {
             return;
         }
 
-        self.checks.remove(&(peer.deadline, vtep));
-        peer.deadline = peer.deadline.min(now);
+        if !self.checks.remove(&(peer.deadline, vtep)) || peer.deadline > now {
+            peer.deadline = now;
+        }
         self.checks.insert((peer.deadline, vtep));
     }
+}
+
+/// The time between two checks of a peer that does not answer. All such peers together get at most ten per second.
+fn outage_interval(silent_peers: usize) -> Duration {
+    RETRY_INTERVAL.max(SHORT_SPACING * u32::try_from(silent_peers).unwrap_or(u32::MAX))
 }
 
 fn pop_due(queue: &mut BTreeSet<(Instant, IpAddr)>, now: Instant) -> Option<IpAddr> {
@@ -451,11 +443,8 @@ fn pop_due(queue: &mut BTreeSet<(Instant, IpAddr)>, now: Instant) -> Option<IpAd
     Some(vtep)
 }
 
-/// The longest time between two checks of a path, in clusters of up to 6 hosts.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// In larger clusters, the interval is this time for each host.
-const CHECK_SPACING: Duration = Duration::from_secs(1);
-/// The corresponding spacing for hosts that are new or are not responding.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The time per host between checks of those that are new or are not responding.
 const SHORT_SPACING: Duration = Duration::from_millis(100);
 
 /// How many new peers are checked immediately before `SHORT_SPACING` applies.

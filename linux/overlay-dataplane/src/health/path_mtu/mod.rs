@@ -16,7 +16,7 @@
 //! | `message` | probes and acks on the wire |
 //! | `search` | which sizes are sent to one host, and what their loss proves |
 //! | `tunnel` | in which directions packets pass, and how long they take |
-//! | `discovery` | when each host is probed, and the result for the cluster; no I/O |
+//! | `discovery` | the searches of all paths, and the result for the cluster; no I/O |
 //!
 //! The socket, the clock and the file that keeps the result over a restart are in `driver::probes`.
 //!

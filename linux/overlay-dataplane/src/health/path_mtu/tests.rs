@@ -148,18 +148,13 @@ fn the_cost_does_not_grow_with_the_cluster() {
 }
 
 #[test]
-fn an_idle_host_sends_as_much_among_100_hosts_as_among_10() {
-    let small = idle_datagrams_per_host(10);
-    let large = idle_datagrams_per_host(100);
-    assert!(large < small * 1.2, "{small} and {large}");
-}
-
-fn idle_datagrams_per_host(count: usize) -> f64 {
-    let mut world = World::new(0, count, 1500);
+fn a_peer_that_answers_is_only_probed_on_request() {
+    let mut world = World::new(0, 3, 1500);
+    world.next_checks += Duration::from_secs(3600);
     world.run_for(20);
     world.sent = 0;
     world.run_for(200);
-    world.sent as f64 / count as f64
+    assert_eq!(world.sent, 0);
 }
 
 #[test]
@@ -201,6 +196,8 @@ fn a_probe_has_its_size_and_is_refused_if_it_is_cut() {
 
 struct World {
     now: Instant,
+    /// When every host is asked to check all others, as if all tunnels were busy.
+    next_checks: Instant,
     hosts: Vec<Discovery>,
     results: Vec<Option<u16>>,
     /// The MTUs of paths, by sender and receiver.
@@ -231,6 +228,7 @@ impl World {
         let now = Instant::now();
         let mut world = Self {
             now,
+            next_checks: now + CHECK_INTERVAL,
             hosts: (0..count).map(|_| Discovery::new(None, now, 0)).collect(),
             results: vec![None; count],
             paths: BTreeMap::new(),
@@ -261,6 +259,14 @@ impl World {
         let end = self.now + Duration::from_secs(seconds);
 
         while self.now < end {
+            if self.next_checks <= self.now {
+                self.next_checks += CHECK_INTERVAL;
+                for peer in (0..self.hosts.len()).map(addr) {
+                    for host in &mut self.hosts {
+                        host.check_soon(self.now, peer);
+                    }
+                }
+            }
             if let Some(entry) = self.in_flight.first_entry()
                 && entry.key().0 <= self.now
             {
@@ -276,7 +282,7 @@ impl World {
             let timeouts = self.hosts.iter().filter_map(Discovery::poll_timeout);
             self.now = timeouts
                 .chain(arrival)
-                .fold(end, Instant::min)
+                .fold(end.min(self.next_checks), Instant::min)
                 .max(self.now);
         }
     }
@@ -318,3 +324,5 @@ impl World {
 fn addr(host: usize) -> IpAddr {
     Ipv4Addr::from_bits(0x0a00_0000 + u32::try_from(host).unwrap()).into()
 }
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);

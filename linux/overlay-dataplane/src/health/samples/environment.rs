@@ -1,6 +1,6 @@
 //! What surveys need from the host. The driver implements it with sockets, the tests with a model.
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use overlay_linux::nft::Counter;
 
@@ -15,6 +15,9 @@ pub(crate) trait Environment {
     fn mtu(&self, vni: Vni) -> Option<u16>;
 
     fn receive_errors(&self) -> ReceiveErrors;
+
+    /// A running total of the real traffic to every peer, which shows the tunnels that are in use.
+    fn sent_bytes(&self) -> BTreeMap<IpAddr, u64>;
 
     /// The running total of the real traffic sent to a peer, in datagrams and bytes of UDP payload.
     fn sent_to(&self, peer: IpAddr) -> Option<Counter>;

@@ -22,6 +22,8 @@ pub(super) enum Message {
     Query {
         is_final: bool,
     },
+    /// Asks for a report without sending any samples, to learn how much real traffic has arrived.
+    Count,
     /// `arrived` has one bit per sample. `received` is the running total of real traffic, if the
     /// kernel has that counter.
     Report {
@@ -48,6 +50,7 @@ impl Message {
             },
             READY => Self::Ready { has_network: flag },
             QUERY => Self::Query { is_final: flag },
+            COUNT => Self::Count,
             REPORT => {
                 let (arrived, rest) = body.split_first_chunk()?;
                 let (checksum_errors, rest) = rest.split_first_chunk()?;
@@ -68,6 +71,7 @@ impl Message {
             Self::Open { vni, is_full } => (OPEN, is_full, vni.to_be_bytes().to_vec()),
             Self::Ready { has_network } => (READY, has_network, Vec::new()),
             Self::Query { is_final } => (QUERY, is_final, Vec::new()),
+            Self::Count => (COUNT, false, Vec::new()),
             Self::Report {
                 is_final,
                 arrived,
@@ -93,3 +97,4 @@ const OPEN: u8 = 3;
 const READY: u8 = 4;
 const QUERY: u8 = 5;
 const REPORT: u8 = 6;
+const COUNT: u8 = 7;

@@ -19,15 +19,17 @@
 //! Samples cannot imitate everything: they have no application's payload, and do not pass through a
 //! VXLAN device, so a network card's tunnel offloads never touch them. Each report therefore also says
 //! how many bytes of real traffic the peer has received, which the sender compares with what it sent.
+//! A *count* asks for that figure alone. It takes two small datagrams, and while it adds up, few samples are needed.
 //!
 //! | module | concern |
 //! |---|---|
 //! | `packet` | what the samples look like |
-//! | `message` | the four control messages |
+//! | `message` | the control messages |
 //! | `outcome` | what the lost samples have in common |
 //! | `survey`, `responder` | the two sides of one survey |
 //! | `traffic` | whether real traffic is lost between two surveys |
-//! | `sampler` | when each peer is surveyed, and when a loss is confirmed |
+//! | `turns` | whose turn it is while nothing is wrong |
+//! | `sampler` | what follows from a suspicion, and when a loss is confirmed |
 
 mod environment;
 mod message;
@@ -39,10 +41,11 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod traffic;
+mod turns;
 
 pub(crate) use {
     environment::{Environment, ReceiveErrors},
     outcome::Loss,
     packet::Template,
-    sampler::{PeerStatus, Sampler},
+    sampler::{Event, PeerStatus, Sampler},
 };

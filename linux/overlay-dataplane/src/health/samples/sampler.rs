@@ -1,13 +1,14 @@
-//! Decides which peers to survey, and when a loss is persistent enough to report.
+//! Decides when a tunnel is checked, and when a loss is persistent enough to report.
 //!
-//! Each round spot-checks one peer with eight samples, however large the cluster is. If any is lost,
-//! full surveys repeat the same flows until the loss is confirmed or has gone away.
+//! A check consists of eight samples, and of the other probes of that tunnel. It takes place in the
+//! tunnel's [turn](super::turns), or as soon as a count goes unanswered or does not add up. If a sample is
+//! lost, full surveys repeat the same flows until the loss is confirmed or has gone away.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
     net::{IpAddr, SocketAddr},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use overlay_linux::{link::Vxlan, nft::Counter};
@@ -21,20 +22,31 @@ use super::{
     responder::Responder,
     survey::{End, Survey},
     traffic::{Reading, TrafficCheck},
+    turns::{Turns, rotate},
 };
 
 #[derive(Debug)]
 pub(crate) struct Sampler {
     peers: BTreeMap<IpAddr, Peer>,
-    /// All peers, in the order of their next spot checks.
-    turns: VecDeque<IpAddr>,
+    turns: Turns,
+    /// The unanswered counts of this round, each with its id and the real traffic that was sent before it.
+    counts: BTreeMap<IpAddr, (u32, Option<Counter>)>,
     /// The peers that are silent or have lost packets, in the order of their next surveys.
     watched: VecDeque<IpAddr>,
     surveys: BTreeMap<u32, Survey>,
     responder: Responder,
-    next_round: Instant,
-    updates: VecDeque<(IpAddr, PeerStatus)>,
+    events: VecDeque<(IpAddr, Event)>,
     rng: StdRng,
+}
+
+/// What has happened to the tunnel to a peer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Event {
+    /// It has carried real traffic lately.
+    Used,
+    /// It is being checked, so its other probes are due too.
+    Checking,
+    Surveyed(PeerStatus),
 }
 
 /// What the surveys show about the tunnel to one peer.
@@ -57,20 +69,20 @@ struct Peer {
     /// The number of consecutive full surveys that lost samples.
     confirmations: u8,
     traffic: TrafficCheck,
-    /// The real traffic that had been sent when the running survey began.
+    /// The real traffic that had been sent when the last survey began.
     sent_before: Option<Counter>,
 }
 
 impl Sampler {
-    pub(crate) fn new(now: Instant, seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self {
             peers: BTreeMap::new(),
-            turns: VecDeque::new(),
+            turns: Turns::default(),
+            counts: BTreeMap::new(),
             watched: VecDeque::new(),
             surveys: BTreeMap::new(),
             responder: Responder::default(),
-            next_round: now + ROUND,
-            updates: VecDeque::new(),
+            events: VecDeque::new(),
             rng: StdRng::seed_from_u64(seed),
         }
     }
@@ -80,14 +92,12 @@ impl Sampler {
             return;
         }
         self.peers.retain(|vtep, _| vteps.contains(vtep));
-        self.turns.retain(|vtep| vteps.contains(vtep));
+        self.turns.retain(vteps);
         self.watched.retain(|vtep| vteps.contains(vtep));
 
-        // A random order keeps the hosts of a cluster from all surveying the same peer at once.
         for &vtep in vteps {
             self.peers.entry(vtep).or_insert_with(|| {
-                self.turns
-                    .insert(self.rng.random_range(0..=self.turns.len()), vtep);
+                self.turns.add(vtep, &mut self.rng);
                 Peer::default()
             });
         }
@@ -128,6 +138,21 @@ impl Sampler {
                 Some(self.responder.open(env, vtep, id, vni, is_full))
             }
             Message::Query { is_final } => self.responder.report(env, vtep, id, is_final),
+            Message::Count => Some(Message::Report {
+                is_final: true,
+                arrived: 0,
+                checksum_errors: 0,
+                received: env.received_from(vtep),
+            }),
+            Message::Report { received, .. }
+                if self
+                    .counts
+                    .get(&vtep)
+                    .is_some_and(|(count, _)| *count == id) =>
+            {
+                self.finish_count(now, env, vtep, received);
+                None
+            }
             Message::Ready { .. } | Message::Report { .. } => {
                 let survey = self
                     .surveys
@@ -148,21 +173,33 @@ impl Sampler {
         }
     }
 
-    pub(crate) fn handle_timeout(&mut self, now: Instant, env: &impl Environment) {
-        if self.next_round <= now {
-            self.next_round = now + ROUND;
-
-            // Two watched peers and one in regular rotation, so that faulty tunnels cannot starve the spot checks.
-            let due = [
-                rotate(&mut self.watched),
-                rotate(&mut self.watched),
-                rotate(&mut self.turns),
-            ];
-            for vtep in due.into_iter().flatten() {
-                self.start(now, env, vtep);
-            }
+    /// Call this every [`Pace::ROUND`](crate::pace::Pace::ROUND).
+    pub(crate) fn start_round(&mut self, now: Instant, env: &impl Environment, is_quick: bool) {
+        for unanswered in mem::take(&mut self.counts).into_keys() {
+            self.start(now, env, unanswered);
+        }
+        self.survey_watched(now, env);
+        for vtep in self.turns.next_checks(is_quick.into()) {
+            self.start(now, env, vtep);
         }
 
+        for vtep in self.turns.next_used(env.sent_bytes()) {
+            self.events.push_back((vtep, Event::Used));
+            self.start_count(env, vtep);
+        }
+        if let Some(vtep) = self.turns.next_count() {
+            self.start_count(env, vtep);
+        }
+    }
+
+    /// Refreshes the oldest results, which in a small cluster are all of them.
+    pub(crate) fn catch_up(&mut self, now: Instant, env: &impl Environment) {
+        for vtep in self.turns.next_checks(CHECKS_TO_CATCH_UP) {
+            self.start(now, env, vtep);
+        }
+    }
+
+    pub(crate) fn handle_timeout(&mut self, now: Instant, env: &impl Environment) {
         let ended: Vec<_> = self
             .surveys
             .iter_mut()
@@ -174,30 +211,68 @@ impl Sampler {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let round = (!self.peers.is_empty()).then_some(self.next_round);
-        self.surveys
-            .values()
-            .map(|survey| survey.deadline)
-            .chain(round)
-            .min()
+        self.surveys.values().map(|survey| survey.deadline).min()
     }
 
-    pub(crate) fn poll_output(&mut self) -> Option<(IpAddr, PeerStatus)> {
-        self.updates.pop_front()
+    pub(crate) fn poll_output(&mut self) -> Option<(IpAddr, Event)> {
+        self.events.pop_front()
+    }
+
+    fn start_count(&mut self, env: &impl Environment, vtep: IpAddr) {
+        // A survey has its own report, and a suspect will get one.
+        let is_calm = self.peers.get(&vtep).is_some_and(Peer::is_calm);
+        if is_calm && !self.counts.contains_key(&vtep) {
+            let id = self.rng.random();
+            self.counts.insert(vtep, (id, env.sent_to(vtep)));
+            env.send(None, vtep, &Message::Count.emit(id));
+        }
+    }
+
+    fn finish_count(
+        &mut self,
+        now: Instant,
+        env: &impl Environment,
+        vtep: IpAddr,
+        received: Option<u64>,
+    ) {
+        let Some(((_, sent), peer)) = self.counts.remove(&vtep).zip(self.peers.get_mut(&vtep))
+        else {
+            return;
+        };
+        peer.record_traffic(now, sent, received, env.sent_to(vtep));
+
+        let bytes = |counter: Option<Counter>| counter.map_or(0, |counter| counter.bytes);
+        let is_busy = bytes(sent).abs_diff(bytes(peer.sent_before)) > BYTES_PER_CHECK;
+        if is_busy || peer.traffic.is_suspect() {
+            self.start(now, env, vtep);
+        }
+    }
+
+    fn survey_watched(&mut self, now: Instant, env: &impl Environment) {
+        for _ in 0..WATCHED_PER_ROUND {
+            if let Some(vtep) = rotate(&mut self.watched) {
+                self.start(now, env, vtep);
+            }
+        }
     }
 
     fn start(&mut self, now: Instant, env: &impl Environment, vtep: IpAddr) {
         let Some(peer) = self.peers.get_mut(&vtep).filter(|peer| !peer.is_surveyed) else {
             return;
         };
+        self.counts.remove(&vtep);
+        self.events.push_back((vtep, Event::Checking));
+        peer.sent_before = env.sent_to(vtep);
 
         // After a loss, repeat exactly the same flows, since the fault may affect only those.
         let Some(template) = peer.suspect.or_else(|| env.choose_template(vtep)) else {
-            return;
+            // Without a shared network, there is no traffic left to worry about.
+            peer.traffic = TrafficCheck::default();
+            peer.clear();
+            return self.publish(vtep);
         };
 
         peer.is_surveyed = true;
-        peer.sent_before = env.sent_to(vtep);
         let id = self.rng.random();
         self.surveys.insert(
             id,
@@ -215,13 +290,21 @@ impl Sampler {
 
         let had_loss = peer.status.loss.is_some();
         peer.record_samples(&survey, end);
-        peer.record_traffic(now, end, env.sent_to(survey.peer));
+
+        // An outage, a restart or lost samples already explain any missing traffic, and more precisely.
+        let received = match end {
+            End::Reported { received, .. } if peer.suspect.is_none() => received,
+            End::Reported { .. } | End::Unanswered | End::Skipped => None,
+        };
+        peer.record_traffic(now, peer.sent_before, received, env.sent_to(survey.peer));
+
+        let is_repaired = had_loss && peer.status.loss.is_none();
+        self.publish(survey.peer);
 
         // One repair often fixes many tunnels, so look at the next ones right away.
-        if had_loss && peer.status.loss.is_none() {
-            self.next_round = now;
+        if is_repaired {
+            self.survey_watched(now, env);
         }
-        self.publish(survey.peer);
     }
 
     /// Reports a peer's status, and queues its next survey if it needs one out of turn.
@@ -229,19 +312,27 @@ impl Sampler {
         let Some(peer) = self.peers.get(&vtep) else {
             return;
         };
-        self.updates.push_back((vtep, peer.status));
+        self.events.push_back((vtep, Event::Surveyed(peer.status)));
 
         // An unconfirmed loss goes first, so that a fault of many tunnels is reported just as quickly.
         self.watched.retain(|watched| *watched != vtep);
         if peer.suspect.is_some() && peer.status.loss.is_none() {
             self.watched.push_front(vtep);
-        } else if peer.suspect.is_some() || peer.is_silent || peer.traffic.is_suspect() {
+        } else if peer.is_watched() {
             self.watched.push_back(vtep);
         }
     }
 }
 
 impl Peer {
+    const fn is_watched(&self) -> bool {
+        self.suspect.is_some() || self.is_silent || self.traffic.is_suspect()
+    }
+
+    const fn is_calm(&self) -> bool {
+        !self.is_watched() && !self.is_surveyed
+    }
+
     fn record_samples(&mut self, survey: &Survey, end: End) {
         self.is_surveyed = false;
         self.status.answers_on_other_ports = self.is_silent && !matches!(end, End::Unanswered);
@@ -276,29 +367,27 @@ impl Peer {
         });
     }
 
-    fn record_traffic(&mut self, now: Instant, end: End, sent_after: Option<Counter>) {
-        match end {
-            End::Reported { received, .. } if self.suspect.is_none() => {
-                if let (Some(sent_before), Some(received), Some(sent_after)) =
-                    (self.sent_before, received, sent_after)
-                {
-                    let reading = Reading {
-                        sent_before,
-                        received,
-                        sent_after,
-                    };
-                    self.traffic.record(now, reading);
-                } else {
-                    self.traffic = TrafficCheck::default();
-                }
-            }
-            // An outage, a restart or lost samples already explain any missing traffic, and more precisely, so restart
-            // the comparison.
-            End::Reported { .. } | End::Unanswered | End::Skipped => {
-                self.traffic = TrafficCheck::default()
-            }
-        }
+    /// Restarts the comparison if a counter is missing.
+    fn record_traffic(
+        &mut self,
+        now: Instant,
+        sent_before: Option<Counter>,
+        received: Option<u64>,
+        sent_after: Option<Counter>,
+    ) {
+        let (Some(sent_before), Some(received), Some(sent_after)) =
+            (sent_before, received, sent_after)
+        else {
+            self.traffic = TrafficCheck::default();
+            return;
+        };
 
+        let reading = Reading {
+            sent_before,
+            received,
+            sent_after,
+        };
+        self.traffic.record(now, reading);
         if let Some(percent) = self.traffic.lost_percent() {
             self.status.loss = Some(Loss::Traffic { percent });
         }
@@ -311,14 +400,12 @@ impl Peer {
     }
 }
 
-/// Moves the first peer to the back of the queue, and returns it.
-fn rotate(queue: &mut VecDeque<IpAddr>) -> Option<IpAddr> {
-    let first = queue.pop_front()?;
-    queue.push_back(first);
-    Some(first)
-}
-
-const ROUND: Duration = Duration::from_secs(2);
+/// Bounds the work during a partition.
+const WATCHED_PER_ROUND: usize = 2;
+const CHECKS_TO_CATCH_UP: usize = 4;
+/// Segmentation makes the counts of bulk traffic too inexact to show a small loss, so a tunnel is also checked
+/// whenever it has carried this much, which is 16 times the size of a check.
+const BYTES_PER_CHECK: u64 = 128 << 10;
 /// Three rounds outlast a short outage, and give the networks time to adapt to a smaller path MTU.
 const CONFIRMATIONS: u8 = 3;
 

@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
@@ -12,10 +12,10 @@ use overlay_linux::nft::Counter;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
-    Environment, Loss, PeerStatus, ReceiveErrors, Sampler, Template, message::Message,
-    outcome::Pattern, packet,
+    Environment, Event, Loss, PeerStatus, ReceiveErrors, Sampler, Template, message::Message,
+    outcome::Pattern, packet, turns::Turns,
 };
-use crate::Vni;
+use crate::{Vni, pace::Pace};
 
 #[test]
 fn selective_losses_are_described_by_their_sender_and_end_with_their_cause() {
@@ -74,8 +74,8 @@ fn lost_traffic_is_reported_although_all_samples_arrive() {
     for (count, packets, arriving, percent) in
         [(2, 1000, 600, 40), (2, 1, 0, 100), (10, 1000, 0, 100)]
     {
-        let mut world = World::new(0, count);
-        world.run_with_traffic(50, packets, arriving);
+        let mut world = World::slow(count);
+        world.run_with_traffic(24, packets, arriving);
         assert_eq!(world.loss(0, 1), Some(Loss::Traffic { percent }));
         assert_eq!(world.loss(1, 0), None);
 
@@ -150,15 +150,76 @@ fn a_host_sends_as_much_among_100_hosts_as_among_2_and_finds_its_own_fault_as_so
     for count in [2, 100] {
         let mut world = World::new(0, count);
         let mut sent = 0;
-        world.run_for(21, |_| {
-            sent += 1;
+        world.run_for(21, |datagram| {
+            sent += usize::from(datagram.is_sample());
             false
         });
-        assert_eq!(sent, 10 * 12 * usize::from(count));
+        assert_eq!(sent, 10 * 8 * usize::from(count));
 
         world.run_for(20, |datagram| datagram.from == 0 && datagram.is_sample());
         assert!(world.alarms > 0, "{count} hosts");
     }
+}
+
+#[test]
+fn light_traffic_that_arrives_causes_no_checks_but_bulk_traffic_does() {
+    for (packets, checks) in [(0, 5), (6, 5), (10_000, 300)] {
+        let mut world = World::slow(3);
+        world.run_with_traffic(601, packets, packets);
+        assert_eq!(world.checks, checks, "{packets} packets per second");
+    }
+}
+
+#[test]
+fn one_missing_packet_has_its_tunnel_checked_in_the_next_round_but_not_for_long() {
+    for count in [3, 50] {
+        let mut world = World::slow(count);
+        world.run_with_traffic(5, 50, 50);
+        world.checks = 0;
+        world.run_with_traffic(1, 50, 49);
+        world.run_with_traffic(1, 50, 50);
+        assert_eq!(world.checks, 1);
+
+        world.run_with_traffic(20, 50, 50);
+        assert_eq!((world.checks, world.alarms), (3, 0));
+    }
+}
+
+#[test]
+fn a_tunnel_whose_requests_stop_arriving_is_checked_within_two_rounds() {
+    let mut world = World::slow(50);
+    world.run_with_traffic(5, 5, 5);
+    world.checks = 0;
+    world.run_for(4, |datagram| datagram.from == 1);
+    assert_eq!(world.checks, 1);
+}
+
+#[test]
+fn a_fault_of_an_unused_tunnel_is_reported_within_five_minutes() {
+    for count in [2, 3, 20] {
+        let mut world = World::slow(count);
+
+        // The fault begins just after a check.
+        while world.checks == 0 {
+            world.run_for(1, |_| false);
+        }
+        world.run_for(260, |datagram| {
+            datagram.from == 0 && datagram.to == addr(1) && datagram.is_sample()
+        });
+        assert_eq!(world.pattern(0, 1), Some(Pattern::All), "{count} hosts");
+    }
+}
+
+#[test]
+fn each_of_240_peers_has_its_turn_within_four_minutes() {
+    let mut turns = Turns::default();
+    let mut rng = StdRng::seed_from_u64(0);
+    for peer in 0..240 {
+        turns.add(addr(peer), &mut rng);
+    }
+
+    let checked = BTreeSet::from_iter((0..120).flat_map(|_| turns.next_checks(0)));
+    assert_eq!(checked.len(), 240);
 }
 
 #[test]
@@ -197,7 +258,7 @@ fn truncated_messages_are_rejected() {
         checksum_errors: 9,
         received: None,
     };
-    for message in [open, report] {
+    for message in [open, Message::Count, report] {
         let payload = message.emit(7);
         assert_eq!(Message::parse(&payload), Some((7, message)));
         assert!((0..payload.len()).all(|len| Message::parse(&payload[..len]).is_none()));
@@ -219,10 +280,14 @@ fn expect_pattern(pattern: Pattern, drops: fn(&mut Datagram) -> bool) {
 
 struct World {
     now: Instant,
+    next_round: Instant,
+    is_quick: bool,
     hosts: Vec<Sampler>,
     wire: Wire,
     statuses: BTreeMap<(u8, IpAddr), PeerStatus>,
     alarms: usize,
+    /// The number of checks of the tunnel from host 0 to host 1.
+    checks: usize,
 }
 
 struct Wire {
@@ -250,7 +315,9 @@ impl World {
         let now = Instant::now();
         let mut world = Self {
             now,
-            hosts: (0..count).map(|_| Sampler::new(now, 0)).collect(),
+            next_round: now + Pace::ROUND,
+            is_quick: true,
+            hosts: (0..count).map(|_| Sampler::new(0)).collect(),
             wire: Wire {
                 sender: 0,
                 mtu: 1450,
@@ -262,6 +329,7 @@ impl World {
             },
             statuses: BTreeMap::new(),
             alarms: 0,
+            checks: 0,
         };
         for host in 0..count {
             world.restart(host);
@@ -269,9 +337,16 @@ impl World {
         world
     }
 
+    fn slow(count: u8) -> Self {
+        Self {
+            is_quick: false,
+            ..Self::new(0, count)
+        }
+    }
+
     fn restart(&mut self, host: u8) {
         let others = (0..).take(self.hosts.len()).filter(|other| *other != host);
-        let mut sampler = Sampler::new(self.now, self.wire.rng.get_mut().random());
+        let mut sampler = Sampler::new(self.wire.rng.get_mut().random());
         sampler.configure(&others.map(addr).collect());
         self.hosts[usize::from(host)] = sampler;
     }
@@ -279,16 +354,24 @@ impl World {
     fn run_for(&mut self, seconds: u64, mut drops: impl FnMut(&mut Datagram) -> bool) {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
+            let is_round_due = self.next_round <= self.now;
+            if is_round_due {
+                self.next_round += Pace::ROUND;
+            }
             for (index, host) in (0..).zip(&mut self.hosts) {
                 self.wire.sender = index;
+                if is_round_due {
+                    host.start_round(self.now, &self.wire, self.is_quick);
+                }
                 host.handle_timeout(self.now, &self.wire);
             }
 
             while let Some(mut datagram) = self.wire.in_flight.get_mut().pop_front() {
                 if !drops(&mut datagram) {
-                    self.wire.sender = (0..=u8::MAX)
-                        .find(|host| addr(*host) == datagram.to)
-                        .unwrap();
+                    self.wire.sender = match datagram.to {
+                        IpAddr::V4(to) => to.octets()[3],
+                        IpAddr::V6(_) => unreachable!(),
+                    };
                     let from = SocketAddr::new(addr(datagram.from), datagram.port);
                     let receiver = &mut self.hosts[usize::from(self.wire.sender)];
                     receiver.handle_datagram(self.now, &self.wire, from, &datagram.payload);
@@ -296,16 +379,24 @@ impl World {
             }
 
             for (index, host) in (0..).zip(&mut self.hosts) {
-                while let Some((peer, status)) = host.poll_output() {
-                    self.alarms += usize::from(status.loss.is_some());
-                    self.statuses.insert((index, peer), status);
+                while let Some((peer, event)) = host.poll_output() {
+                    match event {
+                        Event::Used => {}
+                        Event::Checking => {
+                            self.checks += usize::from(index == 0 && peer == addr(1))
+                        }
+                        Event::Surveyed(status) => {
+                            self.alarms += usize::from(status.loss.is_some());
+                            self.statuses.insert((index, peer), status);
+                        }
+                    }
                 }
             }
             self.now = self
                 .hosts
                 .iter()
                 .filter_map(Sampler::poll_timeout)
-                .fold(end, Instant::min);
+                .fold(end.min(self.next_round), Instant::min);
         }
     }
 
@@ -320,7 +411,7 @@ impl World {
     }
 
     fn loss(&self, from: u8, to: u8) -> Option<Loss> {
-        self.statuses[&(from, addr(to))].loss
+        self.statuses.get(&(from, addr(to)))?.loss
     }
 
     fn pattern(&self, from: u8, to: u8) -> Option<Pattern> {
@@ -350,6 +441,10 @@ impl Environment for Wire {
             overflows,
             bad_checksums: 0,
         }
+    }
+
+    fn sent_bytes(&self) -> BTreeMap<IpAddr, u64> {
+        [(addr(1), self.sent_to(addr(1)).unwrap().bytes)].into()
     }
 
     fn sent_to(&self, peer: IpAddr) -> Option<Counter> {

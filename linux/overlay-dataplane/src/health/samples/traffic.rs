@@ -20,6 +20,9 @@ pub(super) struct TrafficCheck {
     /// The counters of both hosts at the start of the current interval.
     start: Option<(Counter, u64)>,
     streak: Option<Streak>,
+    last: Option<Reading>,
+    /// How many more readings have to add up before missing bytes are forgotten.
+    doubts: u8,
 }
 
 /// The counters around one survey.
@@ -42,6 +45,18 @@ struct Streak {
 
 impl TrafficCheck {
     pub(super) fn record(&mut self, now: Instant, reading: Reading) {
+        // A fault may hit one connection among many, so every missing byte is a reason to send samples.
+        self.doubts = self.doubts.saturating_sub(1);
+        if let Some(last) = self.last.replace(reading) {
+            let sent = reading
+                .sent_before
+                .bytes
+                .saturating_sub(last.sent_after.bytes);
+            if sent > reading.received.saturating_sub(last.received) {
+                self.doubts = MIN_INTERVALS;
+            }
+        }
+
         // A finding must not outlive its evidence just because nobody uses the tunnel any more.
         self.streak
             .take_if(|streak| now > streak.last + STREAK_LIFETIME);
@@ -83,9 +98,9 @@ impl TrafficCheck {
         });
     }
 
-    /// Whether the last interval lost traffic, so that the peer should be surveyed again soon.
+    /// Whether traffic was lost lately, so that the peer should be surveyed again soon.
     pub(super) const fn is_suspect(&self) -> bool {
-        self.streak.is_some()
+        self.streak.is_some() || self.doubts > 0
     }
 
     /// The percentage of bytes lost, once the loss has lasted long enough to report.

@@ -23,12 +23,12 @@ use std::{
 use tokio::{
     sync::Notify,
     task::{JoinError, spawn_blocking},
-    time::{Instant, interval, sleep},
+    time::{Instant, sleep},
 };
 
 pub(crate) use self::search::delete_all;
 use self::{search::Search, suspects::Suspects};
-use crate::model::topology::DesiredState;
+use crate::{model::topology::DesiredState, pace::Pace};
 
 /// Hands suspects from the reconciler to the search, which runs in the background because a busy
 /// host can have hundreds of thousands of entries.
@@ -68,9 +68,8 @@ impl StaleFlows {
     }
 
     /// Deletes stale and expired entries until the data plane stops.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let mut expiry = interval(EXPIRED_INTERVAL);
-        expiry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    pub(crate) async fn run(self: Arc<Self>, pace: Pace) {
+        let mut expiry = pace.rounds(EXPIRED_INTERVAL);
 
         loop {
             tokio::select! {

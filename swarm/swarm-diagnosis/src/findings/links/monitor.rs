@@ -107,6 +107,10 @@ impl LinkMonitor {
         }
     }
 
+    pub(crate) fn has_losses(&self) -> bool {
+        self.peers.values().any(|peer| !peer.losses.is_empty())
+    }
+
     pub(crate) fn blocked(&self) -> impl Iterator<Item = (NodeId, Port)> {
         self.peers.iter().flat_map(|(id, peer)| {
             let blocked = peer
@@ -164,7 +168,7 @@ const LOSSES_WHILE_ANSWERING: u8 = 4;
 const LOSSES_WHILE_READY: u8 = 9;
 
 /// The number of responsive peers probed per round, which keeps the cost independent of the swarm's size. Including the
-/// rounds that confirm a block, a finding takes at most 26 s for up to 19 nodes. In larger swarms that holds only for a
+/// rounds that confirm a block, a finding takes at most 13 rounds for up to 19 nodes. In larger swarms that holds only for a
 /// node that is cut off from many others, because one of them probes it soon.
 const IN_TURN: usize = 2;
 const IN_TURN_AFTER_LOSS: usize = 12;

@@ -1,7 +1,6 @@
 //! Compares the host's clock with the leader's.
 
-use std::time::Duration;
-
+use overlay_dataplane::health::Pace;
 use swarm_diagnosis::findings::{Finding, host};
 use swarm_io::tick;
 use tokio::sync::watch;
@@ -15,10 +14,15 @@ use crate::{
 /// Keeps `finding` up to date, until the worker stops.
 pub(in crate::worker) async fn run(
     leader: LeaderRequests,
+    pace: Pace,
     finding: watch::Sender<Option<Finding>>,
 ) {
+    let mut last_turn = clock::instant();
     loop {
-        tick(INTERVAL).await;
+        tick(2 * Pace::LONG_ROUND).await;
+        if !pace.take_turn(&mut last_turn) && finding.borrow().is_none() {
+            continue;
+        }
 
         // Without a leader, there is nothing to compare with.
         if !leader.has_session() {
@@ -35,6 +39,3 @@ pub(in crate::worker) async fn run(
         });
     }
 }
-
-/// Longer than for the other checks, because every node's request goes to the leader.
-const INTERVAL: Duration = Duration::from_secs(10);

@@ -52,8 +52,6 @@ use crate::{
     },
 };
 
-/// Minimum interval between finding reports, since each one becomes a Raft entry.
-const FINDING_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after a refusal that only an operator can lift. Each attempt may cost a Raft entry.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(3);
 
@@ -94,12 +92,15 @@ pub(super) fn machine(cluster: &ClusterWatch, managers: &ManagerAccess) -> Mutex
 /// Reports the node's findings whenever they change. The leader forgets them at the start of a
 /// session.
 async fn send_findings(
-    findings: watch::Receiver<Vec<Finding>>,
+    mut findings: watch::Receiver<Vec<Finding>>,
     messages: mpsc::Sender<WorkerMessage>,
 ) {
     let mut status = StatusMessage::default();
     loop {
-        tick(FINDING_REPORT_INTERVAL).await;
+        // The findings are published in every round, changed or not.
+        if findings.changed().await.is_err() {
+            return std::future::pending().await;
+        }
 
         let text = status.update(clock::instant(), &findings.borrow());
         if let Some(text) = text {

@@ -22,7 +22,10 @@ pub(super) async fn answer(
     question: Question,
 ) -> Answer {
     match question {
-        Question::Report => Answer::Report(blocking(move || diagnostics.report()).await),
+        Question::Report => {
+            diagnostics.refresh().await;
+            Answer::Report(blocking(move || diagnostics.report()).await)
+        }
         Question::Connections => {
             Answer::Connections(blocking(move || network.data_plane.connections()).await)
         }
