@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use overlay_dataplane::{HostId, Tunnel, TunnelState, health::Pace};
 use overlay_gossip::{MemberState, tokio::Agent};
 use serde::{Deserialize, Serialize};
@@ -58,6 +58,7 @@ struct Prober<'a> {
     monitor: LinkMonitor,
     /// The last ping of each peer since its last pong.
     pings: BTreeMap<NodeId, Instant>,
+    connections: FuturesUnordered<BoxFuture<'a, Outcome>>,
     last_turn: Instant,
     /// How often gossip had missed an answer when the last round began.
     gossip_failures: u64,
@@ -84,6 +85,7 @@ pub async fn run(
         agent,
         monitor: LinkMonitor::default(),
         pings: BTreeMap::new(),
+        connections: FuturesUnordered::new(),
         last_turn: clock::instant(),
         gossip_failures: 0,
     };
@@ -98,10 +100,6 @@ pub async fn run(
         let tunnels = node.data_plane.tunnels();
         outcomes.extend(tunnel_outcomes(&tunnels, contact.has_session()));
 
-        // An overloaded node loses probes even on a healthy network, so it counts only some of its losses.
-        if !prober.monitor.counts_losses(agent.stats().slowdown) {
-            outcomes.retain(|outcome| outcome.is_answered);
-        }
         prober.record(&outcomes, &tunnels);
 
         // A peer may have been marked as down meanwhile.
@@ -135,48 +133,54 @@ impl Prober<'_> {
         let selected = self.monitor.start_round(&ids);
         self.pings.retain(|id, _| ids.contains(id));
 
-        let mut connections = Vec::new();
-        let mut pinged = Vec::new();
+        let mut probed = BTreeSet::new();
         for peer in peers(assignment).filter(|peer| selected.contains(&peer.id)) {
             let gossip_port = self.node.gossip_port;
             let gossip = peer.addr.map(|ip| SocketAddr::new(ip, gossip_port));
             let manager = manager_addr(assignment, peer.id);
-            connections.push(connect(self.node, peer.id, Port::GossipTcp, gossip));
-            connections.push(connect(self.node, peer.id, Port::Manager, manager));
+            for (port, addr) in [(Port::GossipTcp, gossip), (Port::Manager, manager)] {
+                self.connections
+                    .push(Box::pin(connect(self.node, peer.id, port, addr)));
+                probed.insert((peer.id, port));
+            }
 
             self.send(peer.id, Message::Ping(assignment.node)).await;
-            pinged.push(peer.id);
+            probed.insert((peer.id, Port::GossipUdp));
         }
 
-        let received = self.receive(assignment, messages);
-        let (mut outcomes, pongs) = tokio::join!(join_all(connections), received);
-
-        // Accept pongs from earlier rounds too, so that a slow link is not reported as broken.
-        for peer in pinged.into_iter().chain(pongs.iter().copied()) {
-            outcomes.push(Outcome {
-                peer,
-                port: Port::GossipUdp,
-                is_answered: pongs.contains(&peer),
-            });
-        }
-        outcomes
+        // Answers to earlier rounds count too, so that a slow link is not reported as broken.
+        let answered = self.receive(assignment, messages).await;
+        let outcomes = probed.union(&answered).map(|&(peer, port)| Outcome {
+            peer,
+            port,
+            is_answered: answered.contains(&(peer, port)),
+        });
+        outcomes.collect()
     }
 
-    /// Answers pings for the time of a round. Returns the senders of pongs.
+    /// Answers pings for the time of a round. Returns the ports that have answered meanwhile.
     async fn receive(
         &mut self,
         assignment: &Assignment,
         messages: &mut mpsc::Receiver<Message>,
-    ) -> BTreeSet<NodeId> {
+    ) -> BTreeSet<(NodeId, Port)> {
         let is_peer = |id| peers(assignment).any(|peer| peer.id == id);
-        let mut pongs = BTreeSet::new();
-        let end = tick(Pace::ROUND);
+        let mut answered = BTreeSet::new();
+
+        // An overloaded swarm answers late, and more probes would make that worse.
+        let end = tick(Pace::ROUND * self.agent.stats().slowdown.max(1));
         tokio::pin!(end);
 
         loop {
             let message = tokio::select! {
                 Some(message) = messages.recv() => message,
-                () = &mut end => return pongs,
+                Some(outcome) = self.connections.next() => {
+                    if outcome.is_answered {
+                        answered.insert((outcome.peer, outcome.port));
+                    }
+                    continue;
+                }
+                () = &mut end => return answered,
             };
 
             match message {
@@ -188,7 +192,7 @@ impl Prober<'_> {
                 }
                 Message::Pong(peer) if is_peer(peer) => {
                     self.pings.remove(&peer);
-                    pongs.insert(peer);
+                    answered.insert((peer, Port::GossipUdp));
                 }
                 Message::Pong(_) => {}
             }
@@ -302,9 +306,7 @@ async fn connect(node: &LocalNode, peer: NodeId, port: Port, addr: Option<Socket
     let mut is_answered = true;
     if let Some(addr) = addr {
         let target = node.addresses.target(addr);
-
-        // A round is enough for TCP to retransmit a lost SYN once.
-        is_answered = matches!(timeout(Pace::ROUND, target.connect()).await, Ok(Ok(_)));
+        is_answered = matches!(timeout(3 * Pace::ROUND, target.connect()).await, Ok(Ok(_)));
     }
 
     Outcome {

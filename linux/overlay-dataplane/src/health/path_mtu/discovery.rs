@@ -296,7 +296,7 @@ impl Discovery {
                 .push_back(Output::Transmit { to: vtep, message });
         }
 
-        peer.deadline = now + ROUND_TIMEOUT;
+        peer.deadline = now + peer.history.patience();
         self.rounds.insert((peer.deadline, vtep));
         self.next_round = now + ROUND_SPACING;
     }
@@ -451,8 +451,6 @@ const SHORT_SPACING: Duration = Duration::from_millis(100);
 const FIRST_CHECKS_AT_ONCE: u32 = 16;
 /// The minimum time between any two rounds, across all peers, which limits the burst of probes after a change.
 const ROUND_SPACING: Duration = Duration::from_millis(5);
-/// A round without any ack ends after this time.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// A round ends this long after its first ack. Later acks still count for its search.
 const REORDER_WINDOW: Duration = Duration::from_millis(30);
 const FORMER_RESULT_LIFETIME: Duration = Duration::from_secs(10);

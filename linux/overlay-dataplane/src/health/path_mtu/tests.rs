@@ -104,6 +104,23 @@ fn a_tunnel_tells_a_small_path_from_a_small_interface() {
 }
 
 #[test]
+fn a_slow_tunnel_is_up_and_gets_no_more_probes_than_a_fast_one() {
+    let [fast, slow] = [1, 1900].map(|delay| {
+        let mut world = World::new(0, 2, 1500);
+        world.min_delay = delay;
+        world.max_delay = delay;
+        world.run_for(21);
+        world.sent = 0;
+        for _ in 0..100 {
+            world.run_for(1);
+            assert_eq!(world.tunnels[&(0, addr(1))].state, TunnelState::Up);
+        }
+        world.sent
+    });
+    assert!(slow <= fast + fast / 10, "{slow} and {fast}");
+}
+
+#[test]
 fn a_removed_host_limits_nothing() {
     let mut world = World::new(0, 3, 1500);
     world.paths.insert((0, 2), 1300);
@@ -209,6 +226,7 @@ struct World {
     loss: f64,
     /// In milliseconds. Each message has a random delay, so they are reordered.
     max_delay: u64,
+    min_delay: u64,
     /// By time of arrival and number.
     in_flight: BTreeMap<(Instant, u64), InFlight>,
     sent: u64,
@@ -236,6 +254,7 @@ impl World {
             tunnels: BTreeMap::new(),
             loss: 0.0,
             max_delay: 1,
+            min_delay: 1,
             in_flight: BTreeMap::new(),
             sent: 0,
             changes: 0,
@@ -315,7 +334,7 @@ impl World {
             return;
         }
 
-        let delay = Duration::from_millis(self.rng.random_range(1..=self.max_delay));
+        let delay = Duration::from_millis(self.rng.random_range(self.min_delay..=self.max_delay));
         let key = (self.now + delay, self.sent);
         self.in_flight.insert(key, InFlight { from, to, message });
     }

@@ -1,6 +1,9 @@
 //! Derives the state and round-trip time of a tunnel from its probes and acks.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
 
 use crate::health::samples::{Loss, PeerStatus};
 
@@ -67,6 +70,8 @@ pub(super) struct History {
     last_probe: Option<Instant>,
     round_trip: Option<Duration>,
     outage: Option<Outage>,
+    /// The checks that have ended without an ack, by nonce and start. The newest comes first.
+    unanswered: VecDeque<(u64, Instant)>,
 }
 
 /// A run of consecutive checks that received no ack.
@@ -74,8 +79,6 @@ pub(super) struct History {
 struct Outage {
     since: Instant,
     checks: u8,
-    /// The nonce of the most recent check, for recognising a late ack.
-    nonce: u64,
 }
 
 impl History {
@@ -85,17 +88,17 @@ impl History {
 
     pub(super) fn end_check(&mut self, now: Instant, nonce: u64) {
         // An ack clears `check_started`, so this check was answered.
-        if self.check_started.take().is_none() {
+        let Some(started) = self.check_started.take() else {
             return;
-        }
+        };
+        self.unanswered.push_front((nonce, started));
+        self.unanswered.truncate(REMEMBERED_CHECKS);
 
         let outage = self.outage.get_or_insert(Outage {
             since: now,
             checks: 0,
-            nonce,
         });
         outage.checks = outage.checks.saturating_add(1);
-        outage.nonce = nonce;
     }
 
     /// Records an ack for the current check.
@@ -110,11 +113,10 @@ impl History {
     /// Records an ack that arrived after its check timed out, so that a slow tunnel is not considered
     /// broken.
     pub(super) fn handle_late_ack(&mut self, now: Instant, nonce: u64) {
-        if self
-            .outage
-            .take_if(|outage| outage.nonce == nonce)
-            .is_some()
-        {
+        let position = self.unanswered.iter().position(|(sent, _)| *sent == nonce);
+        if let Some((_, started)) = position.and_then(|position| self.unanswered.remove(position)) {
+            self.round_trip = Some(now.duration_since(started));
+            self.outage = None;
             self.last_ack = Some(now);
         }
     }
@@ -154,6 +156,11 @@ impl History {
         }
     }
 
+    /// How long to wait for an ack. Giving up too early would repeat the probes, and add to the queue that delays them.
+    pub(super) fn patience(&self) -> Duration {
+        (2 * self.round_trip.unwrap_or_default()).clamp(MIN_PATIENCE, MAX_PATIENCE)
+    }
+
     pub(super) const fn round_trip(&self) -> Option<Duration> {
         self.round_trip
     }
@@ -165,3 +172,6 @@ impl History {
 
 /// A tunnel is broken after this many checks in a row without an ack. Each has two probes.
 const LOST_CHECKS: u8 = 3;
+const REMEMBERED_CHECKS: usize = 8;
+const MIN_PATIENCE: Duration = Duration::from_secs(1);
+const MAX_PATIENCE: Duration = Duration::from_secs(8);

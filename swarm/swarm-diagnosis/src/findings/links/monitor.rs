@@ -76,12 +76,6 @@ impl LinkMonitor {
         selected
     }
 
-    /// Whether the losses of this round count. An overloaded swarm responds late or drops probes, so only one round in
-    /// `slowdown` counts, and it takes that many times longer to declare a port blocked.
-    pub(crate) fn counts_losses(&self, slowdown: u32) -> bool {
-        self.round.is_multiple_of(slowdown.max(1).into())
-    }
-
     /// Records a response. A port that the peer no longer serves is treated as responding.
     pub(crate) fn answered(&mut self, peer: NodeId, port: Port) {
         if let Some(peer) = self.peers.get_mut(&peer) {
