@@ -144,6 +144,7 @@ fn health_checks_cause_hardly_any_probes_until_one_is_lost() {
     };
     for sender in &senders {
         tamper(&sender.cluster, 1, "ip length 1500 counter");
+        sender.cluster.planes[0].pace().hurry();
     }
     wait_until("the pace is slow", TIMEOUT, || {
         send();
@@ -165,7 +166,8 @@ fn health_checks_cause_hardly_any_probes_until_one_is_lost() {
     }
     for (sender, before) in senders.iter().zip(before) {
         // One check may have had its turn.
-        assert!(before > 0 && large_samples(sender) <= before + 4);
+        let after = large_samples(sender);
+        assert!(before > 0 && after <= before + 4, "{before}, {after}");
         tamper(&sender.cluster, 1, "drop");
     }
 
@@ -278,7 +280,7 @@ fn tamper(cluster: &Cluster, host: usize, rule: &str) {
     let script = format!(
         "nft 'add table netdev fault; flush table netdev fault
         add chain netdev fault wire {{ type filter hook ingress device eth1 priority 0; }}
-        add rule netdev fault wire udp dport 4789 @th,64,8 8 {rule}'"
+        add rule netdev fault wire udp dport 4789 @th,64,8 != 1 {rule}'"
     );
     shell(cluster, host, &script);
 }
