@@ -153,19 +153,19 @@ impl Scenario {
         let killed = clock::now();
         cluster.kill_node(&victim)?;
 
-        self.wait_until_down(&manager, &victim_id).await?;
-        let detected = killed.elapsed();
-        let detected_at = clock::unix_millis();
-        self.log(format_args!(
-            "The swarm noticed the failure after {:.1} s.",
-            detected.as_secs_f64()
-        ));
-
         self.wait_until_replaced(&manager, &victim_id).await?;
         let replaced = killed.elapsed();
         self.log(format_args!(
             "A replacement replica was running on another node after {:.1} s.",
             replaced.as_secs_f64()
+        ));
+
+        self.wait_until_down(&manager, &victim_id).await?;
+        let detected = killed.elapsed();
+        let detected_at = clock::unix_millis();
+        self.log(format_args!(
+            "The swarm declared the node down after {:.1} s.",
+            detected.as_secs_f64()
         ));
 
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -14,6 +14,8 @@ pub struct Network<N> {
     cuts: BTreeSet<(N, N)>,
     /// The directions in which only TCP passes.
     udp_cuts: BTreeSet<(N, N)>,
+    /// The time that packets spend in queues, in addition to the delay of the link.
+    queues: BTreeMap<(N, N), Duration>,
     /// The arrival of the last message of the lasting connection in each direction.
     last_arrivals: BTreeMap<(N, N), Instant>,
 }
@@ -65,6 +67,7 @@ impl<N: Copy + Ord> Network<N> {
             rng: StdRng::seed_from_u64(seed),
             cuts: BTreeSet::new(),
             udp_cuts: BTreeSet::new(),
+            queues: BTreeMap::new(),
             last_arrivals: BTreeMap::new(),
         }
     }
@@ -98,6 +101,22 @@ impl<N: Copy + Ord> Network<N> {
         self.udp_cuts.insert((other, one));
     }
 
+    /// Delays everything in one direction by this time.
+    pub fn set_queue_delay(&mut self, from: N, to: N, delay: Duration) {
+        self.queues.insert((from, to), delay);
+    }
+
+    /// The extra delay in one direction. Callers add it to [`connect_delay`](Self::connect_delay) and
+    /// [`stream_delay`](Self::stream_delay), which know no direction.
+    pub fn queue_delay(&self, from: N, to: N) -> Duration {
+        self.queues.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// The extra delay of both directions together.
+    pub fn queue_round_trip(&self, one: N, other: N) -> Duration {
+        self.queue_delay(one, other) + self.queue_delay(other, one)
+    }
+
     /// Connects all nodes again. The [`Link`] stays as it is.
     pub fn heal(&mut self) {
         self.cuts.clear();
@@ -118,7 +137,12 @@ impl<N: Copy + Ord> Network<N> {
                 copies[1] = self.copy_delay();
             }
         }
-        copies.into_iter().flatten()
+
+        let queued = self.queue_delay(from, to);
+        copies
+            .into_iter()
+            .flatten()
+            .map(move |delay| delay + queued)
     }
 
     /// The time for the handshake of a TCP connection and its first message. The caller checks that
@@ -141,7 +165,7 @@ impl<N: Copy + Ord> Network<N> {
         let delay = if from == to {
             LOOPBACK_DELAY
         } else {
-            self.stream_delay()
+            self.stream_delay() + self.queue_delay(from, to)
         };
 
         let last = self.last_arrivals.entry((from, to)).or_insert(now);

@@ -109,6 +109,8 @@ pub enum Mutation {
     DeadDaemonLosesTasks,
     /// Nodes send no connections to a node whose daemon is dead, although its host answers.
     DeadDaemonLosesTraffic,
+    /// An echo that returns after its check has failed proves nothing.
+    LateEchoesIgnored,
     /// Followers do not relay the sessions of nodes that do not reach the leader.
     SessionsNotRelayed,
     /// The leader ignores that a daemon has announced its restart.

@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 use swarm_state::spec::{Availability, UpdateOrder};
 
 use crate::manager_faults::random_speed;
-use crate::{Failure, Link, NodeIndex, World, identity_faults, partial_partition};
+use crate::{Failure, Link, NodeIndex, World, identity_faults, partial_partition, slow_link};
 
 /// Injects random faults and requests.
 ///
@@ -86,6 +86,9 @@ impl FaultInjector {
         }
         if self.rng.random_bool(0.15) {
             identity_faults::recover_beside_working_cluster(world, &mut self.rng)?;
+        }
+        if self.rng.random_bool(0.15) {
+            slow_link::inject(world, &mut self.rng)?;
         }
         Ok(())
     }

@@ -42,6 +42,7 @@ mod node;
 mod node_index;
 mod partial_partition;
 mod request_id;
+mod slow_link;
 mod trace;
 mod worker;
 mod world;

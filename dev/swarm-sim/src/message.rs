@@ -1,10 +1,12 @@
 //! Messages between nodes.
 
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use bytes::Bytes;
 use overlay_gossip::{DialError, DialId};
 use swarm_state::leader::{AssignmentUpdate, Claim};
+use swarm_state::worker::HostCheck;
 use swarm_state::{NodeId, TaskStatusUpdate};
 
 use crate::NodeIndex;
@@ -60,7 +62,9 @@ pub(crate) enum Relayed {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Echo {
     pub(crate) checker: Incarnation,
-    pub(crate) peer: NodeId,
+    /// Tells the checks of a world apart.
+    pub(crate) id: u64,
+    pub(crate) check: HostCheck,
     /// The number of echoes that have not returned.
     pub(crate) sent: u32,
 }
@@ -107,6 +111,10 @@ pub(crate) enum Message {
     Relayed(NodeIndex, Relayed),
     /// From a node to itself: the next echo is due.
     Echo(Echo),
+    /// From a node to itself: the echo that it sent at this time is back.
+    EchoReturned(Echo, Instant),
+    /// From a node to itself: the handshake of the session with this number is complete.
+    Connected(Incarnation, u64),
     /// Between managers: the sender reaches the host of this node.
     HostReached(NodeId),
 }
@@ -123,7 +131,9 @@ impl Message {
             Self::DialFailed { failure, .. } => ("failed", format!("{failure:?}"), &[]),
             Self::Relayed(worker, message) => ("relayed", format!("{worker} {message:?}"), &[]),
             Self::HostReached(node) => ("reached", node.to_string(), &[]),
-            Self::Echo(echo) => ("echo", echo.peer.to_string(), &[]),
+            Self::Echo(echo) => ("echo", echo.check.node.to_string(), &[]),
+            Self::EchoReturned(echo, _) => ("returned", echo.check.node.to_string(), &[]),
+            Self::Connected(_, session) => ("connected", session.to_string(), &[]),
             Self::FromWorker(frame) => ("to leader", format!("{frame:?}"), &[]),
             Self::FromLeader(frame) => ("to worker", format!("{frame:?}"), &[]),
         }

@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
     sync::{Arc, PoisonError},
     thread,
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use ipnet::Ipv4Net;
@@ -226,14 +226,15 @@ impl DataPlane {
         self.shared.keeper_failure.reason()
     }
 
-    /// Sends an echo through the tunnel to `host` and returns whether a reply arrived within half a
-    /// second. The remote kernel replies even if its data plane is paused or has exited, but not
-    /// after a reboot.
+    /// Sends one echo through the tunnel to `host`, and returns its round-trip time. The remote kernel
+    /// replies even if its data plane is paused or has exited, but not after a reboot. This waits
+    /// forever for an echo that is lost, so the caller needs a timeout.
     ///
     /// Returns `None` if the probe cannot be made, either because this data plane has not
     /// configured the kernel yet or because one of the hosts has no kernel-forwarded ingress
     /// network.
-    pub async fn echo(&self, host: impl Into<HostId>) -> Option<bool> {
+    pub async fn echo(&self, host: impl Into<HostId>) -> Option<Duration> {
+        let sent = tokio::time::Instant::now();
         let (reply, answer) = oneshot::channel();
         let request = EchoRequest {
             host: host.into(),
@@ -242,7 +243,8 @@ impl DataPlane {
 
         let requests = self.shared.echo_requests.borrow().clone()?;
         requests.send(request).ok()?;
-        answer.await.ok()
+        answer.await.ok()?;
+        Some(sent.elapsed())
     }
 
     /// The current problems of this host and its tunnels, each with a remedy. Empty if there are none.

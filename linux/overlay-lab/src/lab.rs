@@ -164,7 +164,7 @@ impl Lab {
         self.apply()
     }
 
-    /// Adds delay and loss between a host and the switch, in both directions. Pass
+    /// Adds delay, loss and a rate limit between a host and the switch, in both directions. Pass
     /// [`LinkQuality::PERFECT`] to restore the link.
     ///
     /// # Errors

@@ -15,7 +15,7 @@
 //! | [`Lab`] | the switch: adds, removes and disconnects hosts, and sets the quality of their links |
 //! | [`Host`] | runs functions, threads and programs in its namespace |
 //! | [`Guest`] | a namespace behind a TAP device, in place of a virtual machine |
-//! | [`LinkQuality`] | delay and loss |
+//! | [`LinkQuality`] | delay, loss, and a rate limit with its queue |
 //! | [`Process`] | a child process that is killed on drop |
 //! | [`HttpClient`] | requests, one at a time or at a fixed rate, with their durations and errors |
 //!

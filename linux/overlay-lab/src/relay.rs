@@ -1,4 +1,4 @@
-//! Emulates delay and loss by relaying frames between a host's port and the bridge in user space.
+//! Emulates delay, loss and a rate limit by relaying frames between a host's port and the bridge in user space.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +14,7 @@ use overlay_linux::netns::NetNs;
 use overlay_linux::userspace::PacketSocket;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
-/// Delay and loss of a link, the same in both directions.
+/// Delay, loss and rate limit of a link, the same in both directions.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LinkQuality {
     /// Extra one-way latency.
@@ -22,19 +22,35 @@ pub struct LinkQuality {
     /// The fraction of frames to drop, from 0 to 1. Which frames are dropped is not reproducible,
     /// because the traffic differs from run to run.
     pub loss: f64,
+    /// The rate of each direction in bits per second, or 0 for no limit.
+    pub rate: u64,
+    /// How long frames may queue for the rate limit. Those that would wait longer are dropped.
+    pub queue: Duration,
 }
 
 impl LinkQuality {
-    /// No delay, no loss.
-    pub const PERFECT: Self = Self {
-        delay: Duration::ZERO,
-        loss: 0.0,
-    };
+    /// No delay, no loss and no rate limit.
+    pub const PERFECT: Self = Self::new(Duration::ZERO, 0.0);
 
     /// Describes a link with the given delay and loss rate.
     #[must_use]
     pub const fn new(delay: Duration, loss: f64) -> Self {
-        Self { delay, loss }
+        Self {
+            delay,
+            loss,
+            rate: 0,
+            queue: Duration::ZERO,
+        }
+    }
+
+    /// Limits the link to `rate` bits per second, behind a queue of this length, as in a modem.
+    #[must_use]
+    pub const fn with_rate(self, rate: u64, queue: Duration) -> Self {
+        Self {
+            rate,
+            queue,
+            ..self
+        }
     }
 }
 
@@ -89,11 +105,41 @@ impl Relay {
     }
 }
 
-/// A frame on its way to the socket `to`.
+/// The frames that are on their way from one socket to the other.
+#[derive(Default)]
+struct Direction {
+    frames: VecDeque<Frame>,
+    /// When the last of them will have passed the rate limit.
+    busy_until: Option<Instant>,
+}
+
 struct Frame {
     due: Instant,
-    to: usize,
     bytes: Vec<u8>,
+}
+
+impl Direction {
+    /// Drops the frame if the queue is full.
+    fn push(&mut self, now: Instant, quality: LinkQuality, bytes: &[u8]) {
+        if self.frames.len() == MAX_FRAMES {
+            return;
+        }
+
+        let mut sent = now;
+        if quality.rate > 0 {
+            let start = self.busy_until.unwrap_or(now).max(now);
+            if start - now > quality.queue {
+                return;
+            }
+            sent = start + Duration::from_secs_f64(bytes.len() as f64 * 8.0 / quality.rate as f64);
+            self.busy_until = Some(sent);
+        }
+
+        self.frames.push_back(Frame {
+            due: sent + quality.delay,
+            bytes: bytes.to_vec(),
+        });
+    }
 }
 
 /// Forwards frames until the other end of `stopped` is closed.
@@ -109,22 +155,25 @@ fn forward(
 ) -> io::Result<()> {
     let mut random = StdRng::seed_from_u64(0);
     let mut buffer = vec![0; MAX_FRAME_LEN];
-    let mut frames: VecDeque<Frame> = VecDeque::new();
+    let mut directions = [Direction::default(), Direction::default()];
 
     loop {
         let now = Instant::now();
-        while let Some(frame) = frames.front()
-            && frame.due <= now
-        {
-            if let Some(to) = sockets.get(frame.to) {
+        for (direction, to) in directions.iter_mut().zip(sockets.iter().rev()) {
+            while let Some(frame) = direction.frames.front()
+                && frame.due <= now
+            {
                 let _ = write(to, &frame.bytes); // a full or missing interface loses frames
+                direction.frames.pop_front();
             }
-            frames.pop_front();
         }
 
         // Sleep until a frame arrives, the oldest queued one is due, or the relay is stopped.
-        let timeout = match frames.front() {
-            Some(next) => poll_timeout(next.due.saturating_duration_since(now)),
+        let next = directions
+            .iter()
+            .filter_map(|direction| direction.frames.front());
+        let timeout = match next.map(|frame| frame.due).min() {
+            Some(due) => poll_timeout(due.saturating_duration_since(now)),
             None => PollTimeout::NONE,
         };
         let [a, b] = sockets;
@@ -141,18 +190,11 @@ fn forward(
             return Ok(());
         }
 
-        let LinkQuality { delay, loss } = *quality.lock().unwrap_or_else(PoisonError::into_inner);
-        for (from, socket) in sockets.iter().enumerate() {
-            while let Some(len) = read_frame(socket, &mut buffer)? {
-                let is_lost =
-                    random.random_bool(loss.clamp(0.0, 1.0)) || frames.len() == MAX_FRAMES;
-                if !is_lost {
-                    let bytes = buffer[..len].to_vec();
-                    frames.push_back(Frame {
-                        due: Instant::now() + delay,
-                        to: 1 - from,
-                        bytes,
-                    });
+        let quality = *quality.lock().unwrap_or_else(PoisonError::into_inner);
+        for (direction, from) in directions.iter_mut().zip(sockets) {
+            while let Some(len) = read_frame(from, &mut buffer)? {
+                if !random.random_bool(quality.loss.clamp(0.0, 1.0)) {
+                    direction.push(Instant::now(), quality, &buffer[..len]);
                 }
             }
         }
@@ -176,5 +218,30 @@ fn poll_timeout(duration: Duration) -> PollTimeout {
 
 /// Room for the 10-byte offload header, an Ethernet header with a VLAN tag, and the largest IP packet.
 const MAX_FRAME_LEN: usize = 10 + 18 + 65_536;
-/// The queue limit; frames beyond it are dropped.
+/// The queue limit of each direction; frames beyond it are dropped.
 const MAX_FRAMES: usize = 4096;
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the origin of virtual time")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_is_spread_over_the_queue_and_the_rest_is_dropped() {
+        let second = Duration::from_secs(1);
+        let quality = LinkQuality::new(second * 10, 0.0).with_rate(8000, second * 2);
+        let now = Instant::now();
+
+        let mut direction = Direction::default();
+        for at in [0, 0, 0, 0, 0, 7] {
+            direction.push(now + second * at, quality, &[0; 1000]);
+        }
+
+        let due: Vec<_> = direction
+            .frames
+            .iter()
+            .map(|frame| frame.due - now)
+            .collect();
+        assert_eq!(due, [11, 12, 13, 18].map(Duration::from_secs));
+    }
+}

@@ -63,6 +63,12 @@ impl Membership {
         last_received <= then && now.saturating_duration_since(last_received) < timeouts.max
     }
 
+    /// The extra time that a slow link gets for one exchange. It allows for a queue that is still growing.
+    pub(super) fn link_allowance(&self, addr: SocketAddr) -> Duration {
+        let round_trip = self.round_trips.get(&addr.ip()).copied();
+        round_trip.unwrap_or_default().min(MAX_ROUND_TRIP) * 2
+    }
+
     /// Gives suspects another chance after a gap, during which we may have missed their
     /// refutations.
     fn probe_suspects(&mut self, now: Instant) {
@@ -88,5 +94,6 @@ impl Membership {
     }
 }
 
+const MAX_ROUND_TRIP: Duration = Duration::from_secs(60);
 /// Limits the burst of probes after a gap.
 const MAX_PROBED_SUSPECTS: usize = 16;

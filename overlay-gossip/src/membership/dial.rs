@@ -43,7 +43,7 @@ impl Membership {
             to,
             payload,
             reply,
-            timeout,
+            timeout: timeout.saturating_add(self.link_allowance(to) * 2),
         }));
         id
     }

@@ -24,7 +24,7 @@ mod user_message;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -80,6 +80,7 @@ pub struct Membership {
     /// Rises while timers fire late, and throttles table replication.
     overload: LocalHealth,
     connectivity: Connectivity,
+    round_trips: BTreeMap<IpAddr, Duration>,
     broadcasts: BroadcastQueue,
     probes: Probes,
     suspicions: Suspicions,
@@ -170,6 +171,7 @@ impl Membership {
             health: LocalHealth::new(config.max_health_factor),
             overload: LocalHealth::new(MAX_SLOWDOWN),
             connectivity: Connectivity::new(now),
+            round_trips: BTreeMap::new(),
             broadcasts: BroadcastQueue::default(),
             suspicions: Suspicions::default(),
             anti_entropy: AntiEntropy::new(now),
@@ -357,6 +359,13 @@ impl Membership {
     /// just as a refused connection would, which the member can refute.
     pub fn report_lost_connection(&mut self, now: Instant, name: &NodeName) {
         self.suspect(now, name, SuspicionReason::ConnectionRefused);
+    }
+
+    /// Replaces the round-trip times of the hosts that the application knows to be behind slow links.
+    /// Their members get that much more time to answer pings and to refute suspicions, while failures of
+    /// the others are detected as quickly as before. Times above a minute count as a minute.
+    pub fn set_round_trips(&mut self, round_trips: BTreeMap<IpAddr, Duration>) {
+        self.round_trips = round_trips;
     }
 
     /// All known members, including this node, ordered by name.

@@ -51,6 +51,17 @@ impl Membership {
                 continue;
             }
 
+            // The suspicion and its refutation both have to cross the suspect's link.
+            if let Some(suspicion) = self.suspicions.get(name.as_str())
+                && let Some(addr) = self.members.addr_of(name.as_str())
+            {
+                let earliest = suspicion.started + self.link_allowance(addr) * 2;
+                if now < earliest {
+                    self.suspicions.postpone(&name, earliest);
+                    continue;
+                }
+            }
+
             // Never defer beyond the timeout that an unconfirmed suspicion would have had.
             let Some(latest) = self
                 .suspicions

@@ -24,10 +24,11 @@ mod sockets;
 mod stream;
 mod task;
 
+use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ::tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use ::tokio::sync::oneshot;
@@ -299,6 +300,11 @@ impl Agent {
     pub fn report_lost_connection(&self, name: &NodeName) {
         let name = name.clone();
         self.call(move |membership, now| membership.report_lost_connection(now, &name));
+    }
+
+    /// Extends the timeouts of members behind slow links. See [`Membership::set_round_trips`].
+    pub fn set_round_trips(&self, round_trips: BTreeMap<IpAddr, Duration>) {
+        self.call(move |membership, _| membership.set_round_trips(round_trips));
     }
 
     /// Runs `operation` on the driver task. Does nothing after [`shutdown`](Self::shutdown).

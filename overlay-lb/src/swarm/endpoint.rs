@@ -58,6 +58,10 @@ pub struct Endpoint {
     /// behind its VIPs, and keep every name that no other endpoint has.
     #[cfg_attr(feature = "serde", serde(default))]
     pub is_service_removed: bool,
+    /// Whether the task's node may have failed. The task then only serves the names, VIPs and ports
+    /// for which there is no other.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub is_suspected: bool,
 }
 
 /// A port that is open on every node, and the port on which the task listens.
@@ -136,6 +140,7 @@ impl Endpoint {
             policy: ServicePolicy::default(),
             phase,
             is_service_removed: false,
+            is_suspected: false,
         }
     }
 
@@ -193,4 +198,18 @@ impl NamedPort {
             port,
         }
     }
+}
+
+/// Leaves out the suspected candidates, unless that would leave none.
+pub(super) fn avoid_suspects<'v>(
+    tasks: &[&'v Endpoint],
+    is_candidate: impl Fn(&Endpoint) -> bool,
+) -> Vec<&'v Endpoint> {
+    let mut candidates = tasks.to_vec();
+    candidates.retain(|task| is_candidate(task));
+
+    if candidates.iter().any(|task| !task.is_suspected) {
+        candidates.retain(|task| !task.is_suspected);
+    }
+    candidates
 }

@@ -1,7 +1,7 @@
 use alloc::{string::String, vec::Vec};
 use core::net::IpAddr;
 
-use super::{Endpoint, Phase, PortKey, ServicePolicy, View};
+use super::{Endpoint, Phase, PortKey, ServicePolicy, View, endpoint::avoid_suspects};
 
 /// The backends of a published port. The table is the same on every node, unless the service
 /// prefers local tasks.
@@ -64,6 +64,9 @@ impl View {
     pub fn port_table(&self, port: PortKey) -> Option<PortTable> {
         let tasks = self.with_port(port);
         let first = tasks.first()?;
+        let tasks = avoid_suspects(&tasks, |task| {
+            matches!(task.phase, Phase::Ready | Phase::Draining)
+        });
 
         // During an update, a draining task is better than no task at all.
         let phase = if tasks.iter().any(|task| task.takes_new_flows()) {

@@ -1,7 +1,7 @@
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use super::{ServicePolicy, View};
+use super::{ServicePolicy, View, endpoint::avoid_suspects};
 
 /// The backends of a virtual IP (VIP). They are the same on every node, unless the service prefers
 /// local tasks.
@@ -43,10 +43,9 @@ impl View {
 
         let mut ready = Vec::new();
         let mut preferred = Vec::new();
-        for task in tasks
-            .iter()
-            .filter(|task| task.takes_new_flows() || task.is_last_resort())
-        {
+        for task in avoid_suspects(&tasks, |task| {
+            task.takes_new_flows() || task.is_last_resort()
+        }) {
             for &addr in &task.addresses {
                 if addr.is_ipv4() == vip.is_ipv4() {
                     ready.push((task.id.as_str(), addr));

@@ -23,4 +23,5 @@ mod maglev;
 mod model;
 mod service_policy;
 mod simulation;
+mod suspects;
 mod view;

@@ -205,7 +205,7 @@ fn every_step_succeeds(user: User) {
         2
     );
     assert!(seconds("/kill/detected_s") < BEFORE_HEARTBEAT_TIMEOUT.as_secs_f64());
-    assert!(seconds("/kill/detected_s") <= seconds("/kill/replaced_s"));
+    assert!(seconds("/kill/replaced_s") <= seconds("/kill/detected_s"));
     assert_eq!(count("/kill/failed_after_detection"), 0);
     assert!(count("/kill/requests/sent") > 100, "requests continued");
     // Requests that the killed task had accepted are lost; TCP retries the other connections.

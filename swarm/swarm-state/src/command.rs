@@ -225,6 +225,11 @@ pub enum Operation {
     SetNodeStatus {
         nodes: Vec<NodeStatusUpdate>,
     },
+    /// Sets whether the leader [suspects](crate::object::NodeStatus::is_suspected) a node.
+    SetNodeSuspected {
+        node: NodeId,
+        is_suspected: bool,
+    },
     /// Changes labels, availability or the desired role.
     UpdateNode {
         id: NodeId,

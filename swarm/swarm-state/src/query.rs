@@ -327,10 +327,21 @@ impl State {
     }
 
     /// Whether the task should run, but its node is down. It gets no traffic, and continues only if the node
-    /// returns before a replacement runs.
+    /// returns before a replacement runs. On a suspected node, a task is absent while its replacement serves.
     pub fn is_absent(&self, task: &Task) -> bool {
-        let node = task.node_id.and_then(|node| self.node(node));
-        task.should_run() && node.is_some_and(|node| node.status.state == NodeState::Down)
+        let Some(node) = task.node_id.and_then(|node| self.node(node)) else {
+            return false;
+        };
+
+        // The tasks of a global service all have slot 0, and do not replace each other.
+        let is_replaced = node.status.is_suspected
+            && task.slot != 0
+            && self.tasks_of(task.service_id).any(|other| {
+                other.slot == task.slot
+                    && other.meta.created_at > task.meta.created_at
+                    && other.is_serving()
+            });
+        task.should_run() && (node.status.state == NodeState::Down || is_replaced)
     }
 
     /// Whether the task should run and is not [absent](Self::is_absent).

@@ -158,6 +158,13 @@ impl Manager {
             stop_tasks_early(&self.state, steps, mutation);
         }
 
+        if let Operation::SetNodeSuspected {
+            node,
+            is_suspected: true,
+        } = operation
+        {
+            self.out.push_back(ManagerOutput::Suspects(node));
+        }
         if let Operation::SetNodeStatus { nodes } = &operation {
             if self.mutation == Some(Mutation::FailuresIgnored) {
                 return self

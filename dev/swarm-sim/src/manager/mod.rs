@@ -95,6 +95,8 @@ pub(crate) enum ManagerOutput {
     LostConnection(NodeId),
     /// The leader gives up a node that has not left.
     GivesUp(NodeId),
+    /// The leader proposes to start replacements for the tasks of this node.
+    Suspects(NodeId),
     Note(String),
 }
 

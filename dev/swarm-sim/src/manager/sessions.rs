@@ -3,12 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use swarm_state::leader::{AddressHints, Admission, Claim, Input, SessionId, SessionOutput};
 use swarm_state::spec::NodeDescription;
 use swarm_state::{InstalledVersion, NodeId, Operation, Timestamp};
-use swarm_state::{
-    leader::{AddressHints, Admission, Claim, Input, SessionId, SessionOutput},
-    worker::session_timeout,
-};
 
 use super::{Manager, ManagerOutput, Purpose, Time};
 use crate::message::{Frame, LeaderMessage, WorkerMessage};
@@ -128,8 +125,8 @@ impl Manager {
     }
 
     pub(super) fn expire_sessions(&mut self, now: Instant) {
-        let timeout = session_timeout(self.state.nodes().len());
-        self.connections.retain(|_, connection| {
+        self.connections.retain(|node, connection| {
+            let timeout = self.leader.session_timeout(*node, &self.state);
             let is_expired = connection.last_received + timeout <= now;
             if is_expired {
                 self.leader

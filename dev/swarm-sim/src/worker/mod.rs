@@ -73,7 +73,9 @@ pub(crate) struct Worker {
 #[derive(Debug)]
 pub(crate) enum WorkerOutput {
     /// Answered by [`Worker::handle_connected`], unless the manager is out of reach.
-    Dial(IpAddr),
+    Dial(IpAddr, u64),
+    /// A session has broken, or could not be opened.
+    SessionFailed,
     Send(IpAddr, Frame<WorkerMessage>),
     /// The same to a manager that has to relay it.
     SendThrough(IpAddr, Frame<WorkerMessage>),

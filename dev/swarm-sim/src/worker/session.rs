@@ -1,6 +1,7 @@
 //! Transports the worker's side of its session with the leader,
 //! [`swarm_state::worker::WorkerSession`].
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -38,6 +39,10 @@ impl Worker {
         }
 
         if let Some(manager) = self.session.poll_dial(now).map(|addr| addr.ip()) {
+            if self.connection.is_some() {
+                self.out.push_back(WorkerOutput::SessionFailed);
+            }
+
             let timeout = self.session.dial_timeout(now).unwrap_or(DIAL_TIMEOUT);
             self.sessions += 1;
             self.connection = Some(Connection {
@@ -47,7 +52,8 @@ impl Worker {
                 next_sent: 0,
                 next_received: 0,
             });
-            self.out.push_back(WorkerOutput::Dial(manager));
+            self.out
+                .push_back(WorkerOutput::Dial(manager, self.sessions));
         }
 
         let reports = Reports {
@@ -74,8 +80,10 @@ impl Worker {
     }
 
     /// The manager has answered [`WorkerOutput::Dial`].
-    pub(crate) fn handle_connected(&mut self, now: Instant) {
-        if let Some(connection) = &mut self.connection {
+    pub(crate) fn handle_connected(&mut self, now: Instant, session: u64) {
+        if let Some(connection) = &mut self.connection
+            && connection.number == session
+        {
             connection.dial_deadline = None;
             self.session.handle_input(now, WorkerInput::Connected);
             self.maintain_session(now);
@@ -86,6 +94,20 @@ impl Worker {
     pub(super) fn dial_deadline(&self) -> Option<Instant> {
         self.session.manager()?;
         self.connection.as_ref()?.dial_deadline
+    }
+
+    /// The manager's host has accepted the connection, after which the default timeout applies to each
+    /// further step of the handshake.
+    pub(crate) fn extend_dial(&mut self, now: Instant, time: Duration) {
+        if self.session.dial_timeout(now).is_none()
+            && let Some(connection) = &mut self.connection
+        {
+            connection.dial_deadline = Some(now + DIAL_TIMEOUT + time);
+        }
+    }
+
+    pub(crate) fn set_round_trips(&mut self, round_trips: BTreeMap<IpAddr, Duration>) {
+        self.session.set_round_trips(round_trips);
     }
 
     /// Sets the members of the gossip.

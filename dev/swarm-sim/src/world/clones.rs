@@ -82,11 +82,11 @@ impl World {
             let node = clone.original;
             match output {
                 WorkerOutput::TaskListens { task } => self.states.handovers.task_listens(task),
-                WorkerOutput::Dial(ip) => {
+                WorkerOutput::Dial(ip, session) => {
                     if self.reaches_manager(node, ip)
                         && let Some(clone) = &mut self.clone
                     {
-                        clone.worker.handle_connected(self.now);
+                        clone.worker.handle_connected(self.now, session);
                     }
                 }
                 WorkerOutput::Send(..) | WorkerOutput::SendThrough(..) => {
@@ -103,7 +103,8 @@ impl World {
                 | WorkerOutput::Publish { .. }
                 | WorkerOutput::TaskStarted { .. }
                 | WorkerOutput::TaskEnded { .. }
-                | WorkerOutput::Note(_) => {}
+                | WorkerOutput::Note(_)
+                | WorkerOutput::SessionFailed => {}
             }
         }
     }

@@ -47,6 +47,11 @@ impl World {
             return self.time_out(dialer, request.id, request.timeout);
         }
 
+        let round_trip = self.net.queue_round_trip(from, to);
+        if round_trip * 2 > request.timeout {
+            return self.time_out(dialer, request.id, request.timeout);
+        }
+
         self.last_stream += 1;
         self.streams.insert(self.last_stream, (dialer, request.id));
         let message = Message::Dial {
@@ -55,7 +60,7 @@ impl World {
             payload: request.payload,
             reply: request.reply,
         };
-        let at = self.now + self.net.connect_delay();
+        let at = self.now + self.net.connect_delay() + round_trip + self.net.queue_delay(from, to);
         self.enqueue(at, from, to, message);
     }
 
@@ -104,6 +109,8 @@ impl World {
             | Message::DialFailed { .. }
             | Message::Relayed(..)
             | Message::Echo(_)
+            | Message::EchoReturned(..)
+            | Message::Connected(..)
             | Message::HostReached(_)
             | Message::FromWorker(_)
             | Message::FromLeader(_) => {}
@@ -121,6 +128,15 @@ impl World {
             Message::Relayed(worker, message) => self.relay(from, to, worker, message),
             Message::HostReached(node) => self.handle_host_report(to, node),
             Message::Echo(echo) => self.send_echo(echo),
+            Message::EchoReturned(echo, sent) => self.receive_echo(echo, sent),
+            Message::Connected(dialer, session) => {
+                let now = self.now;
+                if dialer == receiver
+                    && let Some(running) = self.running_mut(to)
+                {
+                    running.worker.handle_connected(now, session);
+                }
+            }
             Message::Dial {
                 stream,
                 from,
@@ -198,7 +214,7 @@ impl World {
             return self.time_out(dialer, id, DIAL_TIMEOUT);
         }
 
-        let at = self.now + self.net.stream_delay();
+        let at = self.now + self.net.stream_delay() + self.net.queue_delay(from, dialer.node);
         self.enqueue(
             at,
             from,

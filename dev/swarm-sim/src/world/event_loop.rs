@@ -146,14 +146,23 @@ impl World {
 
     pub(super) fn handle_worker_output(&mut self, node: NodeIndex, output: WorkerOutput) {
         match output {
-            WorkerOutput::Dial(ip) => {
-                let now = self.now;
+            WorkerOutput::Dial(ip, session) => {
                 if self.reaches_manager(node, ip)
-                    && let Some(running) = self.running_mut(node)
+                    && let Some(to) = self.host_at(ip)
                 {
-                    running.worker.handle_connected(now);
+                    // TCP, TLS and the greeting take one round trip each.
+                    let round_trip =
+                        self.net.link.latency * 2 + self.net.queue_round_trip(node, to);
+                    let connected = Message::Connected(self.node(node).incarnation(), session);
+                    self.enqueue(self.now + round_trip * 3, node, node, connected);
+
+                    let now = self.now;
+                    if let Some(running) = self.running_mut(node) {
+                        running.worker.extend_dial(now, round_trip * 2);
+                    }
                 }
             }
+            WorkerOutput::SessionFailed => self.check_managers(node),
             WorkerOutput::Send(ip, frame) => {
                 if let Some(to) = self.host_at(ip) {
                     self.send(node, to, Message::FromWorker(frame));
@@ -229,10 +238,12 @@ impl World {
             | ManagerOutput::Leads { .. }
             | ManagerOutput::Restored { .. }
             | ManagerOutput::GivesUp(_)
+            | ManagerOutput::Suspects(_)
                 if !self.has_authority(node) => {}
             ManagerOutput::Raft(transmit) => self.send_raft(node, transmit),
             ManagerOutput::Send(to, frame) => self.send_to_worker(node, to, frame),
             ManagerOutput::GivesUp(id) => self.check_down(node, id),
+            ManagerOutput::Suspects(id) => self.check_replacement(node, id),
             ManagerOutput::Reply(id, result) if self.is_store_call(id.0) => {
                 self.finish_store_write(id, result)
             }

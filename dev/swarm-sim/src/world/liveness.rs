@@ -1,9 +1,9 @@
 //! Checks of hosts whose daemons do not answer, and the invariants of the verdicts on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use swarm_state::worker::{AbsentMembers, GossipMember, HostAnswer};
+use swarm_state::worker::{AbsentMembers, GossipMember, HostAnswer, HostCheck};
 use swarm_state::{AssignedNode, NodeId};
 
 use super::{Failure, World};
@@ -14,8 +14,11 @@ use crate::{Mutation, NodeIndex};
 /// What has really happened between the nodes. Each pair is an observer and its peer.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    /// The peer's host has been out of reach since its last echo.
-    interrupted: BTreeSet<(NodeIndex, NodeIndex)>,
+    /// The peer's host was out of reach or became slower at this time, and no later echo has returned.
+    interrupted: BTreeMap<(NodeIndex, NodeIndex), Instant>,
+    /// The checks that have no answer, and the time at which they failed, if they have.
+    checks: BTreeMap<u64, Option<Instant>>,
+    last_check: u64,
     /// The last time at which the observer led and had a session with the peer, or was elected.
     sessions: BTreeMap<(NodeIndex, NodeIndex), Instant>,
     /// A node that reaches a manager, whatever else is cut.
@@ -35,6 +38,19 @@ impl World {
         result
     }
 
+    /// Delays every message that a node sends by `up`, and every one that it receives by `down`.
+    pub fn set_delay(&mut self, node: NodeIndex, up: Duration, down: Duration) {
+        self.note(format!(
+            "the link of {node} takes {up:?} up and {down:?} down"
+        ));
+        for other in self.nodes().filter(|other| *other != node) {
+            self.net.set_queue_delay(node, other, up);
+            self.net.set_queue_delay(other, node, down);
+            self.contacts.interrupted.insert((node, other), self.now);
+            self.contacts.interrupted.insert((other, node), self.now);
+        }
+    }
+
     /// Whether a running node sends new connections to the tasks of another one.
     pub fn sends_traffic(&self, from: NodeIndex, to: NodeIndex) -> bool {
         let running = self.node(from).running.as_ref();
@@ -46,39 +62,91 @@ impl World {
         let now = self.now;
         let checker = self.node(node).incarnation();
         let running = self.running_mut(node);
-        let Some(peer) = running.and_then(|running| running.liveness.poll_check(now)) else {
+        let Some(check) = running.and_then(|running| running.liveness.poll_check(now)) else {
             return false;
         };
 
+        self.contacts.last_check += 1;
+        let id = self.contacts.last_check;
+        self.contacts.checks.insert(id, None);
+
         let echo = Echo {
             checker,
-            peer,
+            id,
+            check,
             sent: 0,
         };
         self.send_echo(echo);
         true
     }
 
-    /// Makes the next attempt of a check, as `overlay-dataplane` does. An echo takes no time.
+    pub(super) fn check_managers(&mut self, node: NodeIndex) {
+        let now = self.now;
+        if let Some(running) = self.running_mut(node)
+            && let Some(assignment) = running.worker.assignment()
+        {
+            running.liveness.check_managers(now, assignment);
+        }
+    }
+
+    /// Makes the next attempt of a check, as `swarm-node` does.
     pub(super) fn send_echo(&mut self, echo: Echo) {
         let node = echo.checker.node;
-        if self.node(node).incarnation() != echo.checker {
+        if self.node(node).incarnation() != echo.checker
+            || !self.contacts.checks.contains_key(&echo.id)
+        {
+            return;
+        }
+        if echo.sent == HostCheck::ATTEMPTS {
+            self.contacts.checks.insert(echo.id, Some(self.now));
+            return self.answer(echo, HostAnswer::Silence, false);
+        }
+
+        if let Some(delay) = self.echo_delay(node, echo.check.node) {
+            self.enqueue(
+                self.now + delay,
+                node,
+                node,
+                Message::EchoReturned(echo, self.now),
+            );
+        }
+
+        let sent = echo.sent + 1;
+        let next = Message::Echo(Echo { sent, ..echo });
+        self.enqueue(self.now + echo.check.interval(), node, node, next);
+    }
+
+    pub(super) fn receive_echo(&mut self, echo: Echo, sent: Instant) {
+        let node = echo.checker.node;
+        let Some(failed) = self.contacts.checks.remove(&echo.id) else {
+            return;
+        };
+        let is_too_late = failed.is_some_and(|at| self.now > at + HostCheck::LATE_ANSWER_TIMEOUT);
+        if is_too_late || self.node(node).incarnation() != echo.checker {
             return;
         }
 
-        let answer = if echo.sent == ECHO_ATTEMPTS {
-            HostAnswer::Silence
-        } else if self.echo_returns(node, echo.peer) {
-            HostAnswer::Echo
-        } else {
-            let sent = echo.sent + 1;
-            let next = Message::Echo(Echo { sent, ..echo });
-            return self.enqueue(self.now + ECHO_INTERVAL, node, node, next);
-        };
+        if let Some(peer) = self.node_with_id(echo.check.node) {
+            self.contacts
+                .interrupted
+                .retain(|pair, at| *pair != (node, peer) || *at > sent);
+        }
+        if failed.is_none() || self.config.mutation != Some(Mutation::LateEchoesIgnored) {
+            self.answer(echo, HostAnswer::Echo(self.now - sent), failed.is_some());
+        }
+    }
 
+    fn answer(&mut self, echo: Echo, answer: HostAnswer, is_late: bool) {
+        let node = echo.checker.node;
         let now = self.now;
         if let Some(running) = self.running_mut(node) {
-            running.liveness.handle_answer(now, echo.peer, answer);
+            if is_late {
+                running
+                    .liveness
+                    .handle_late_answer(now, echo.check.node, answer);
+            } else {
+                running.liveness.handle_answer(now, echo.check.node, answer);
+            }
         }
         self.update_verdicts(node);
 
@@ -142,6 +210,14 @@ impl World {
         if self.contacts.connected == Some(node) {
             return self.check(Err(Violation::ConnectedNodeDown { node }));
         }
+        self.check_replacement(leader, id);
+    }
+
+    /// The leader begins to replace the tasks of a node.
+    pub(super) fn check_replacement(&mut self, leader: NodeIndex, id: NodeId) {
+        let Some(node) = self.node_with_id(id) else {
+            return;
+        };
 
         let last_session = self.contacts.sessions.get(&(leader, node));
         let is_early = last_session.is_some_and(|at| self.now < *at + PATIENCE);
@@ -162,6 +238,16 @@ impl World {
         }
         let former = std::mem::replace(&mut running.absent, absent.clone());
 
+        if absent.slow != former.slow
+            && let Some(assignment) = running.worker.assignment()
+        {
+            let round_trips = absent.slow_addresses(assignment);
+            if let Some(gossip) = &mut running.gossip {
+                gossip.set_round_trips(round_trips.clone());
+            }
+            running.worker.set_round_trips(round_trips);
+        }
+
         for id in absent.dead.union(&absent.unreachable) {
             if former.gets_traffic(*id)
                 && let Some(peer) = self.node_with_id(*id)
@@ -175,25 +261,20 @@ impl World {
     /// Whether an observer has no reason to give up its peer.
     fn is_living(&self, observer: NodeIndex, peer: NodeIndex) -> bool {
         let is_ready = self.assigned(observer, peer).is_some_and(|node| !node.down);
-        let was_interrupted = self.contacts.interrupted.contains(&(observer, peer));
+        let was_interrupted = self.contacts.interrupted.contains_key(&(observer, peer));
         is_ready && !was_interrupted && self.has_tunnel(observer, peer)
     }
 
-    fn echo_returns(&mut self, from: NodeIndex, peer: NodeId) -> bool {
-        let Some(to) = self.node_with_id(peer) else {
-            return false;
-        };
+    /// The round-trip time of an echo, or `None` if it is lost.
+    fn echo_delay(&mut self, from: NodeIndex, peer: NodeId) -> Option<Duration> {
+        let to = self.node_with_id(peer)?;
         if !self.has_tunnel(from, to) {
-            self.contacts.interrupted.insert((from, to));
-            return false;
+            self.contacts.interrupted.insert((from, to), self.now);
+            return None;
         }
 
-        let arrives = self.net.datagram_delays(from, to).next().is_some();
-        let returns = arrives && self.net.datagram_delays(to, from).next().is_some();
-        if returns {
-            self.contacts.interrupted.remove(&(from, to));
-        }
-        returns
+        let there = self.net.datagram_delays(from, to).next()?;
+        Some(there + self.net.datagram_delays(to, from).next()?)
     }
 
     /// Whether packets pass in both directions, and the peer's kernel has its rules at the address
@@ -224,8 +305,6 @@ fn ignore_answers(absent: &mut AbsentMembers, members: &[GossipMember]) {
     }
 }
 
-const ECHO_ATTEMPTS: u32 = 12;
-const ECHO_INTERVAL: Duration = Duration::from_millis(40);
 /// A living host keeps its tasks for 15 s after its last message. Its session ends up to 3 s after
 /// that message.
 const PATIENCE: Duration = Duration::from_millis(11_500);

@@ -54,7 +54,7 @@ fn a_silent_host_loses_its_traffic_without_a_leader() -> Result<(), Failure> {
 }
 
 #[test(slow)]
-fn a_host_that_falls_silent_after_its_daemon_is_given_up_within_a_second() -> Result<(), Failure> {
+fn a_host_that_falls_silent_after_its_daemon_is_avoided_within_a_second() -> Result<(), Failure> {
     for fault in [World::suspend, World::stop_daemon] {
         let mut world = swarm(with_managers(1, 1, 4), 6)?;
         let node = NodeIndex(3);
@@ -64,8 +64,10 @@ fn a_host_that_falls_silent_after_its_daemon_is_given_up_within_a_second() -> Re
         world.power_off(node);
         world.run_for(secs(1))?;
 
-        assert!(is_down(&world, node));
         assert_eq!(senders(&world, node), 0);
+
+        world.run_for(secs(4))?;
+        assert!(is_down(&world, node));
     }
     Ok(())
 }

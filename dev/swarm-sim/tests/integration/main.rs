@@ -24,6 +24,7 @@ mod random_faults;
 mod replay;
 mod roles;
 mod scenarios;
+mod slow_links;
 mod withdrawn_records;
 
 fn main() -> std::process::ExitCode {

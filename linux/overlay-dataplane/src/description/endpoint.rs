@@ -30,6 +30,13 @@ pub struct Endpoint {
     /// and access policies still treat it as a member.
     #[cfg_attr(feature = "serde", serde(default))]
     pub is_unlisted: bool,
+    /// Whether its host may have failed. The endpoint keeps its own names and its connections, but only
+    /// gets new ones if its service has no other member to take them.
+    #[cfg_attr(
+        feature = "serde",
+        serde(default, skip_serializing_if = "std::ops::Not::not")
+    )]
+    pub is_suspected: bool,
     /// Whether the endpoint stands for its host, which access policies call `swarm.host`.
     #[cfg_attr(
         feature = "serde",
@@ -82,6 +89,7 @@ impl Endpoint {
             interface,
             service: None,
             is_unlisted: false,
+            is_suspected: false,
             is_for_host: false,
             name: None,
             aliases: Vec::new(),

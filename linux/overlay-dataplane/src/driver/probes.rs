@@ -127,11 +127,7 @@ impl Driver {
                 topology: &topology,
                 socket: &socket.sender,
             };
-            let timeouts = [
-                sampler.poll_timeout(),
-                discovery.poll_timeout(),
-                echoes.poll_timeout(),
-            ];
+            let timeouts = [sampler.poll_timeout(), discovery.poll_timeout()];
             let deadline = timeouts.into_iter().flatten().min().map(Instant::from_std);
             tokio::select! {
                 received = socket.receiver.recv_from(&mut buffer) => {
@@ -152,17 +148,15 @@ impl Driver {
                 }
                 () = twins.probe(&env, &discovery) => {}
                 Some(request) = requests.recv() => {
-                    echoes.start(now(), &topology, request, rand::random());
+                    if let Some((echo, to)) = echoes.start(&topology, request, rand::random()) {
+                        let _ = socket.sender.send_to(&echo, to); // an error is a lost echo
+                    }
                 }
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     // We only track the earliest deadline, but a call before its own deadline has no effect on a state
                     // machine.
                     discovery.handle_timeout(now());
                     sampler.handle_timeout(now(), &env);
-                    echoes.handle_timeout(now(), |vtep, datagram| {
-                        let to = SocketAddr::new(vtep, topology.vxlan_port);
-                        let _ = socket.sender.send_to(datagram, to); // an error is a lost echo
-                    });
                 }
                 changed = self.topologies.changed() => {
                     changed.ok()?;

@@ -13,8 +13,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr},
-    time::{Duration, Instant},
+    net::{Ipv4Addr, SocketAddr},
 };
 
 use tokio::sync::oneshot;
@@ -29,85 +28,50 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct EchoRequest {
     pub(crate) host: HostId,
-    pub(crate) reply: oneshot::Sender<bool>,
+    pub(crate) reply: oneshot::Sender<()>,
 }
 
 /// The requests that are waiting for an echo, keyed by nonce.
 #[derive(Debug, Default)]
 pub(crate) struct Echoes {
-    pending: BTreeMap<u64, PendingEcho>,
-}
-
-#[derive(Debug)]
-struct PendingEcho {
-    vtep: IpAddr,
-    datagram: Vec<u8>,
-    sent: u32,
-    next_attempt: Instant,
-    reply: oneshot::Sender<bool>,
+    pending: BTreeMap<u64, oneshot::Sender<()>>,
+    cleanup_len: usize,
 }
 
 impl Echoes {
-    /// Starts sending echoes, unless either host lacks a kernel ingress device.
+    /// Returns the echo to send and its destination, unless either host lacks a kernel ingress device.
     pub(crate) fn start(
         &mut self,
-        now: Instant,
         topology: &Topology,
         request: EchoRequest,
         nonce: u64,
-    ) {
-        let Some(ingress) = kernel_ingress(topology) else {
-            return;
-        };
-        let Some(peer) = topology.peers.get(&request.host) else {
-            return;
-        };
-        let Some(peer_addr) = peer.ingress_addr else {
-            return;
-        };
+    ) -> Option<(Vec<u8>, SocketAddr)> {
+        let ingress = kernel_ingress(topology)?;
+        let peer = topology.peers.get(&request.host)?;
+        let peer_addr = peer.ingress_addr?;
         if peer.profile.lacks_kernel_vxlan || peer.vtep.is_ipv4() != topology.vtep.is_ipv4() {
-            return;
+            return None;
         }
 
-        let echo = PendingEcho {
-            vtep: peer.vtep,
-            datagram: datagram(ingress, peer_addr, nonce),
-            sent: 0,
-            next_attempt: now,
-            reply: request.reply,
-        };
-        self.pending.insert(nonce, echo);
+        // Forget the echoes that nobody waits for any more. After a large partition there are thousands,
+        // so only look for them once their number has doubled.
+        if self.pending.len() >= self.cleanup_len {
+            self.pending.retain(|_, reply| !reply.is_closed());
+            self.cleanup_len = self.pending.len() * 2;
+        }
+
+        self.pending.insert(nonce, request.reply);
+        let to = SocketAddr::new(peer.vtep, topology.vxlan_port);
+        Some((datagram(ingress, peer_addr, nonce), to))
     }
 
     /// Handles a UDP payload. Ignores all but the echoes of pending requests.
     pub(crate) fn handle_datagram(&mut self, payload: &[u8]) {
         let nonce = payload.get(NONCE_OFFSET..).and_then(<[u8]>::first_chunk);
-        let echo = nonce.and_then(|nonce| self.pending.remove(&u64::from_be_bytes(*nonce)));
-        if let Some(echo) = echo {
-            let _ = echo.reply.send(true);
+        let reply = nonce.and_then(|nonce| self.pending.remove(&u64::from_be_bytes(*nonce)));
+        if let Some(reply) = reply {
+            let _ = reply.send(());
         }
-    }
-
-    /// Sends the echoes that are due, and fails the requests that have run out of attempts.
-    pub(crate) fn handle_timeout(&mut self, now: Instant, mut send: impl FnMut(IpAddr, &[u8])) {
-        // Count attempts instead of time, so that a pause of this process cannot fail a request.
-        for (nonce, mut echo) in std::mem::take(&mut self.pending) {
-            if echo.next_attempt <= now {
-                if echo.sent == ATTEMPTS {
-                    let _ = echo.reply.send(false);
-                    continue;
-                }
-
-                send(echo.vtep, &echo.datagram);
-                echo.sent += 1;
-                echo.next_attempt = now + ATTEMPT_INTERVAL;
-            }
-            self.pending.insert(nonce, echo);
-        }
-    }
-
-    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.pending.values().map(|echo| echo.next_attempt).min()
     }
 }
 
@@ -132,7 +96,3 @@ const VXLAN_FLAGS: u8 = 0x08;
 const NONCE_OFFSET: usize = 8 + 14;
 /// The VXLAN header plus a minimum-size Ethernet frame.
 const DATAGRAM_LEN: usize = 8 + 60;
-
-/// With 10 % loss in each direction, two requests in a billion fail.
-const ATTEMPTS: u32 = 12;
-const ATTEMPT_INTERVAL: Duration = Duration::from_millis(40);

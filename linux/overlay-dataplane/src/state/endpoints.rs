@@ -355,6 +355,7 @@ fn backend(workload: &WorkloadId, endpoint: &Endpoint) -> swarm::Endpoint {
     let mut backend =
         swarm::Endpoint::new(workload.as_str(), endpoint.host.as_str(), endpoint.phase);
     backend.container_name = name.to_owned();
+    backend.is_suspected = endpoint.is_suspected;
     backend.addresses.clone_from(&endpoint.interface.addresses);
     backend.aliases.clone_from(&endpoint.aliases);
     backend.hostnames.clone_from(&endpoint.hostnames);

@@ -1,6 +1,8 @@
 //! The kernel of a host returns echoes for as long as it has the host's network.
 
-use overlay_dataplane::{Forwarding, Host, Network, Vni};
+use std::time::Duration;
+
+use overlay_dataplane::{DataPlane, Forwarding, Host, Network, Vni};
 use test_harness::wait_until;
 
 use crate::cluster::{Cluster, block_on};
@@ -14,7 +16,7 @@ fn a_host_answers_without_its_data_plane_but_not_after_a_reboot() {
     let state_dir = cluster.state_dir(1);
     let failures = cluster.hosts[1].run(|| overlay_dataplane::remove_all(&state_dir));
     assert_eq!(failures.unwrap(), []);
-    assert_eq!(block_on(cluster.planes[0].echo("1")), Some(false));
+    assert_eq!(echo_returns(&cluster.planes[0], "1"), Some(false));
 }
 
 #[test(namespaces)]
@@ -39,8 +41,17 @@ fn no_echo_is_possible_through_an_ingress_network_in_user_space() {
 }
 
 fn wait_for_echo(cluster: &Cluster, expected: Option<bool>) {
-    let limit = std::time::Duration::from_secs(20);
+    let limit = Duration::from_secs(20);
     wait_until(&format!("the echo is {expected:?}"), limit, || {
-        block_on(cluster.planes[0].echo("1")) == expected
+        echo_returns(&cluster.planes[0], "1") == expected
     });
+}
+
+/// `None` if no echo can be sent.
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn echo_returns(plane: &DataPlane, host: &str) -> Option<bool> {
+    match tokio::time::timeout(Duration::from_millis(500), plane.echo(host)).await {
+        Ok(round_trip) => round_trip.map(|_| true),
+        Err(_) => Some(false),
+    }
 }

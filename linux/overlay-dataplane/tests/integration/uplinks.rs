@@ -8,7 +8,8 @@ use overlay_linux::proc_net::DropCounters;
 use test_harness::wait_until;
 
 use crate::{
-    cluster::{Cluster, Kind, block_on},
+    cluster::{Cluster, Kind},
+    echo::echo_returns,
     presence,
     programs::{ask_udp, echo_block, expect, ip, serve, serve_echo, shell, udp_socket},
 };
@@ -232,7 +233,7 @@ fn check_diagnosis(cluster: &Cluster) {
             plane.tunnels()[peer].passes_traffic == Some(true)
         });
         wait_until("the peer returns an echo", TIMEOUT, || {
-            block_on(plane.echo(peer)) == Some(true)
+            echo_returns(plane, peer) == Some(true)
         });
         assert_eq!(plane.findings(), []);
     }

@@ -219,11 +219,12 @@ impl Membership {
         } else {
             interval * 3 / 4
         };
-        let deadline = now + total * self.health.factor();
+        let allowance = self.link_allowance(member.addr);
+        let deadline = now + total * self.health.factor() + allowance * 2;
         let seq = self.probes.add(PendingPing {
             target: target.clone(),
             started: now,
-            timeout_at: now + timeout.min(interval),
+            timeout_at: now + timeout.min(interval) + allowance,
             stage: Stage::Direct {
                 scheduled,
                 deadline,

@@ -88,7 +88,7 @@ impl Membership {
         let seq = self.probes.add(PendingPing {
             target: name.clone(),
             started: now,
-            timeout_at: now + self.config.probe_timeout,
+            timeout_at: now + self.config.probe_timeout + self.link_allowance(addr),
             stage: Stage::Relayed {
                 to,
                 seq: ping.seq,

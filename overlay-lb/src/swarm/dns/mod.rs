@@ -15,7 +15,8 @@
 //! | anything else | [`Answer::Forward`] |
 //!
 //! An alias works wherever `SERVICE` does. A task is discoverable in [`Phase::Discoverable`] and
-//! [`Phase::Ready`].
+//! [`Phase::Ready`]. A [suspected](Endpoint::is_suspected) task is left out where another one can answer,
+//! except from `all-tasks`.
 //!
 //! Names are case-insensitive. If several stacks use the same alias, the client's own stack wins.
 //! If a name exists in several networks, the first view that has an address for it is used.
@@ -34,7 +35,7 @@ use alloc::{
 };
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{Endpoint, Phase, View};
+use super::{Endpoint, Phase, View, endpoint::avoid_suspects};
 
 /// A DNS question from a task.
 ///
@@ -278,9 +279,9 @@ fn answer_srv(views: &[&View], name: SrvName<'_>, question: Question<'_>) -> Ans
         return Answer::Forward;
     }
 
-    let tasks = services.into_iter().flatten();
+    let tasks = services.concat();
     let mut targets = BTreeSet::new();
-    for task in tasks.filter(|task| task.is_discoverable()) {
+    for task in avoid_suspects(&tasks, Endpoint::is_discoverable) {
         // Without a VIP, each task is a target of its own.
         let target = if task.vips.is_empty() {
             &task.container_name
@@ -392,9 +393,8 @@ fn in_stack<'v>(
 }
 
 fn discoverable_tasks(tasks: &[&Endpoint]) -> Found {
-    let addrs = tasks
+    let addrs = avoid_suspects(tasks, Endpoint::is_discoverable)
         .iter()
-        .filter(|task| task.is_discoverable())
         .flat_map(|task| task.addresses.iter().copied())
         .collect();
 
@@ -419,12 +419,12 @@ fn starting_and_ready_tasks(tasks: &[&Endpoint]) -> Found {
 fn virtual_ips_or_tasks(tasks: &[&Endpoint]) -> Found {
     let mut addrs = BTreeSet::new();
     let mut ttl_s = VIP_TTL_S;
-    for task in tasks {
+    for task in avoid_suspects(tasks, Endpoint::is_discoverable) {
         if !task.vips.is_empty() {
             if task.takes_new_flows() {
                 addrs.extend(&task.vips);
             }
-        } else if task.is_discoverable() && !task.addresses.is_empty() {
+        } else if !task.addresses.is_empty() {
             addrs.extend(&task.addresses);
             ttl_s = TASK_TTL_S;
         }

@@ -18,7 +18,7 @@ use futures_util::{
 };
 use overlay_dataplane::Phase;
 use swarm_diagnosis::findings::{Cause, Finding};
-use swarm_state::{Assignment, NodeId};
+use swarm_state::Assignment;
 use tokio::sync::watch;
 
 use super::{State, Status};
@@ -265,15 +265,11 @@ impl Subscription {
     }
 
     fn look_at(&mut self, node: &ActiveNode) {
-        // Ask before and after the snapshot, so that a host that falls silent or returns meanwhile is included.
-        let network = node.worker.network();
-        let is_enabled = network.is_enabled();
-        let mut silent = network.nodes_without_traffic();
+        let is_enabled = node.worker.network().is_enabled();
         let mut new = Snapshot::of(
             &node.worker,
             self.catalog.as_deref().map_or(&[], Vec::as_slice),
         );
-        silent.extend(network.nodes_without_traffic());
 
         // While the role changes, the old worker has stopped, and the new one needs a moment to learn
         // the other nodes' endpoints. The snapshot would then report that all members have left.
@@ -281,13 +277,6 @@ impl Subscription {
             return self.report(self.reported.clone());
         }
 
-        // Our load balancer avoids a silent host at once, but it may be this node that is cut off.
-        for (key, member) in &self.reported.members {
-            let is_up = new.peers.get(&member.node).is_some_and(|peer| peer.is_up);
-            if is_up && silent.contains(&NodeId::new(member.node.0)) {
-                new.members.insert(key.clone(), member.clone());
-            }
-        }
         new.own_id = self.reported.own_id;
         self.report(new);
 

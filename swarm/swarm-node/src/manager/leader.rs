@@ -181,6 +181,10 @@ async fn propose(manager: &ManagerCore, operation: Operation) -> Result<Reply, F
         }
     }
 
+    if let Operation::SetNodeSuspected { node, is_suspected } = &operation {
+        tracing::info!(%node, is_suspected, "the suspicion of a node has changed");
+    }
+
     // Never forward this to a new leader, which makes its own decisions from newer state.
     let command = operation.at(clock::now()).with_random(clock::random);
     let result = match manager.propose_as_leader(&command).await {

@@ -9,7 +9,10 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use swarm_state::{NodeId, worker::session_timeout};
+use swarm_state::{
+    NodeId,
+    worker::{MAX_ROUND_TRIP, session_timeout},
+};
 
 use super::{raft_member::ManagerCore, session};
 use crate::rpc::{
@@ -41,7 +44,7 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut worker: Connection, nod
     tracing::info!(%node, "relaying the session of a node that cannot reach the leader");
     let (from_worker, to_worker) = worker.split();
     let (from_leader, to_leader) = leader.split();
-    let timeout = manager.read(|state| session_timeout(state.nodes().len()));
+    let timeout = manager.read(|state| session_timeout(state.nodes().len(), MAX_ROUND_TRIP));
     let reason = tokio::select! {
         Err(error) = copy_frames(from_worker, to_leader, Some(timeout)) => error.to_string(),
         Err(error) = copy_frames(from_leader, to_worker, None) => error.to_string(),

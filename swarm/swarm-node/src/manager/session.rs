@@ -19,7 +19,7 @@ use swarm_state::{
     },
     object::HostNetworks,
     spec::NodeState,
-    worker::{HEARTBEAT_INTERVAL, batch_interval, session_timeout},
+    worker::{HEARTBEAT_INTERVAL, MAX_ROUND_TRIP, batch_interval, session_timeout},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -88,7 +88,10 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
     // A worker is not trusted with unbounded messages, but its reports grow with the swarm.
     let nodes = manager.read(|state| state.nodes().len());
     connection.set_limit(worker_message_limit(nodes));
-    let first = match connection.recv(session_timeout(nodes)).await {
+    let first = match connection
+        .recv(session_timeout(nodes, MAX_ROUND_TRIP))
+        .await
+    {
         Ok(first) => first,
         Err(error) => return SessionEnd::Receive(error).log(node),
     };
@@ -257,8 +260,9 @@ async fn read_loop(
     let mut last_finding_report = last_route_report;
 
     loop {
-        let nodes = manager.read(|state| state.nodes().len());
-        let received = reader.recv(session_timeout(nodes)).await;
+        let timeout =
+            manager.read(|state| manager.decide(|leader| leader.session_timeout(node, state)));
+        let received = reader.recv(timeout).await;
         let message = received.map_err(SessionEnd::Receive)?;
 
         report(manager, Input::Message(session));

@@ -84,7 +84,7 @@ impl Workload {
                 && !grant.is_for_host()
                 && let Some(&network) = names.get(&grant.interface.network_id)
             {
-                let is_ready = phase == Phase::Ready;
+                let is_ready = is_in_rotation(plane, grant.id, &grant.interface);
                 all.push(Self::of_attachment(grant, network.to_owned(), is_ready));
             }
         }
@@ -100,7 +100,7 @@ impl Workload {
                         node: Id(task.node.into()),
                         addresses: interface.addresses.iter().map(IpNet::addr).collect(),
                         service: (!service.is_removed).then(|| service.name.clone()),
-                        is_ready: phase(plane, task.id, interface) == Phase::Ready,
+                        is_ready: is_in_rotation(plane, task.id, interface),
                     })
                 }));
             }
@@ -165,4 +165,24 @@ fn phase(
 ) -> Phase {
     let endpoint = plane.endpoint(id.as_str(), interface.network_id.as_str());
     endpoint.map_or(Phase::Gone, |endpoint| endpoint.phase)
+}
+
+/// Whether the load balancer uses the workload. It avoids a silent host, except for the last members of a service.
+fn is_in_rotation(
+    plane: &overlay_dataplane::State,
+    id: TaskId,
+    interface: &object::NetworkAttachment,
+) -> bool {
+    let endpoint = plane.endpoint(id.as_str(), interface.network_id.as_str());
+    let Some(endpoint) = endpoint.filter(|endpoint| endpoint.phase == Phase::Ready) else {
+        return false;
+    };
+    if !endpoint.is_suspected {
+        return true;
+    }
+
+    endpoint.service.is_some()
+        && !plane.endpoints().any(|(_, other)| {
+            other.service == endpoint.service && other.phase == Phase::Ready && !other.is_suspected
+        })
 }

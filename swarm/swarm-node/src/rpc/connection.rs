@@ -46,7 +46,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to a manager and verifies its certificate; `timeout` covers both. `server_name` is
+    /// Connects to a manager and verifies its certificate; `timeout` covers both, and grows on a slow link. `server_name` is
     /// [`tls::SERVER_NAME`](crate::security::tls::SERVER_NAME) for a manager.
     ///
     /// In TLS 1.3 the client's handshake ends before the server has verified the client's
@@ -280,11 +280,11 @@ async fn handshake(
         name: server_name.to_owned(),
     })?;
 
-    // Both steps share one deadline, but fail differently. A stalled handshake means that the host is there
+    // The two steps fail differently. A stalled handshake means that the host is there
     // but busy, whereas a connect timeout means that it is unreachable.
     let addr = target.addr;
-    let deadline = (clock::instant() + timeout).into();
-    let tcp = timeout_at(deadline, target.connect())
+    let started = clock::instant();
+    let tcp = timeout_at((started + timeout).into(), target.connect())
         .await
         .map_err(|_| DialError::Timeout {
             addr,
@@ -293,6 +293,8 @@ async fn handshake(
         .map_err(|source| DialError::Connect { addr, source })?;
     set_tcp_options(&tcp).map_err(|source| DialError::Tls { addr, source })?;
 
+    // Connecting has taken one round trip. TLS needs another, or two more if a segment is lost.
+    let deadline = (started + timeout + (clock::instant() - started) * 3).into();
     let stream = timeout_at(deadline, TlsConnector::from(config).connect(name, tcp))
         .await
         .map_err(|_| DialError::Stalled { addr })?

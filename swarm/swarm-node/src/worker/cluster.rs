@@ -22,6 +22,8 @@ pub(super) struct ClusterWatch {
     pub(super) absent: watch::Sender<AbsentMembers>,
     /// Changes whenever a leader has registered this node.
     pub(super) session_started: watch::Sender<()>,
+    /// Changes whenever a session has broken, or could not be opened.
+    pub(super) session_failed: watch::Sender<()>,
     /// Whether the managers have removed the node from the swarm.
     pub(super) removed: watch::Sender<bool>,
     /// The original's address, if the leader has found this host to be a clone.
@@ -38,6 +40,7 @@ impl ClusterWatch {
             gossip: watch::Sender::new(None),
             absent: watch::Sender::default(),
             session_started: watch::Sender::default(),
+            session_failed: watch::Sender::default(),
             removed: watch::Sender::new(false),
             original: watch::Sender::new(None),
         }

@@ -478,7 +478,7 @@ fn link_name(text: &str) -> LinkName {
     LinkName::new(text).unwrap()
 }
 
-fn node_name(node: usize) -> String {
+pub fn node_name(node: usize) -> String {
     if node == 0 {
         "master".to_owned()
     } else {

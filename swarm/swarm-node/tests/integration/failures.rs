@@ -308,7 +308,7 @@ fn exit_while_the_daemon_was_down_is_reported() {
 fn the_leader_stays_ready_while_its_daemon_restarts() {
     let mut cluster = Cluster::with_managers();
     cluster.stop_daemon(0);
-    sleep(Duration::from_secs(6)); // twice the time after which a node that has crashed is down
+    sleep(Duration::from_secs(6)); // twice the time after which the tasks of a crashed node are replaced
     assert!(cluster.read(1, all_nodes_are_ready));
 }
 

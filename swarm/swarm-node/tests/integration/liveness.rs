@@ -1,19 +1,21 @@
 //! A dead daemon is not a dead host, and a node that reaches any manager stays in the swarm.
 
 use std::{
-    net::SocketAddr,
+    net::{SocketAddr, UdpSocket},
     thread::sleep,
     time::{Duration, Instant},
 };
 
+use overlay_lab::LinkQuality;
 use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Nft, Rule, Ruleset, TableKey, Verdict};
 use serde_json::json;
 use swarm_node::unstable::JoinRequest;
-use swarm_state::{ServiceId, TaskId};
+use swarm_state::{ServiceId, TaskId, object::Node};
+use test_harness::{scaled, wait_until};
 
 use crate::{
-    client::{get, wait_for_answer},
-    cluster::Cluster,
+    client::{get, get_within, wait_for_answer},
+    cluster::{Cluster, TIMEOUT, node_name},
     specs::published_service,
 };
 
@@ -55,6 +57,46 @@ fn a_worker_that_reaches_only_a_follower_joins_and_gets_tasks() {
 
     service_on_worker(&cluster);
     wait_for_answer(&cluster.client, (cluster.nodes[1].addr, 8080).into());
+}
+
+#[test(slow, namespaces)]
+fn a_worker_whose_uplink_is_suddenly_full_keeps_its_task_and_its_port() {
+    let mut cluster = Cluster::with_workers(1);
+    let modem = LinkQuality::new(Duration::from_millis(15), 0.0)
+        .with_rate(1_000_000, Duration::from_secs(3));
+    cluster.lab.set_quality(&node_name(1), modem).unwrap();
+    service_on_worker(&cluster);
+    let before = tasks(&cluster);
+    let port = SocketAddr::new(cluster.nodes[0].addr, 8080);
+    wait_for_answer(&cluster.client, port);
+
+    let upload = cluster.nodes[1]
+        .netns
+        .run(|| UdpSocket::bind("0.0.0.0:0"))
+        .flatten()
+        .unwrap();
+    std::thread::scope(|scope| {
+        let mut requests = Vec::new();
+        for round in 0..40 {
+            // The first burst fills the queue, and the others keep it full.
+            for _ in 0..if round == 0 { 360 } else { 60 } {
+                upload.send_to(&[0; 1000], (port.ip(), 9)).unwrap();
+                sleep(Duration::from_micros(100));
+            }
+            requests.push(scope.spawn(|| get_within(&cluster.client, port, scaled(TIMEOUT))));
+
+            sleep(Duration::from_millis(500));
+            assert!(cluster.read(0, |state| state.nodes().values().all(Node::may_be_running)));
+        }
+
+        for request in requests {
+            request.join().unwrap().unwrap();
+        }
+    });
+
+    wait_until("only the original task is left", TIMEOUT, || {
+        tasks(&cluster) == before
+    });
 }
 
 /// Creates a published service, and waits until its only task runs on a worker.

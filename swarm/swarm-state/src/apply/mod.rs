@@ -124,6 +124,9 @@ impl State {
                 data_path_addr,
             } => self.register_node(changes, *id, description, *addr, *data_path_addr),
             SetNodeStatus { nodes } => self.set_node_status(changes, nodes),
+            SetNodeSuspected { node, is_suspected } => {
+                Ok(self.suspect(changes, *node, *is_suspected))
+            }
             UpdateNode { id, version, spec } => self.update_node(changes, *id, *version, spec),
             ReportRoutes { node, networks } => self.report_routes(*node, networks),
             AckAddresses { acks } => Ok(self.ack_addresses(acks)),

@@ -191,6 +191,27 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
+    pub(super) fn suspect(
+        &mut self,
+        changes: &mut Vec<Change>,
+        id: NodeId,
+        is_suspected: bool,
+    ) -> ReplyValue {
+        if let Some(node) = self.nodes.get_mut(&id)
+            && node.may_be_running()
+        {
+            node.status.is_suspected = is_suspected;
+            node.status.since = self.now;
+            node.meta.update(self.index, self.now);
+            changes.push(Change::updated(
+                ObjectKind::Node,
+                id,
+                &node.description.hostname,
+            ));
+        }
+        ReplyValue::Done
+    }
+
     pub(super) fn update_node(
         &mut self,
         changes: &mut Vec<Change>,
@@ -394,6 +415,7 @@ pub(super) fn set_state(
     if node.status.state != state {
         node.status.state = state;
         node.status.since = now;
+        node.status.is_suspected = false;
     }
 
     change

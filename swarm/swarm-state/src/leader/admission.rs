@@ -157,8 +157,8 @@ impl Holder {
     }
 }
 
-/// Time for a worker to replace a connection that was closed.
-const RECONNECT_TIME: Duration = Duration::from_secs(1);
+/// Time for a worker to replace a connection that was closed, counted from its last heartbeat.
+const RECONNECT_TIME: Duration = Duration::from_millis(1500);
 /// Time for a worker to find a new leader.
 const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
 /// How long the last messages of a stopped host can take to arrive.

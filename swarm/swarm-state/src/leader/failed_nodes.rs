@@ -1,13 +1,36 @@
 //! Decides which nodes are down, based on their sessions and on what [`Liveness`](crate::worker::Liveness) reports.
+//!
+//! ```text
+//!   ready ──(its host is silent)──▶ suspected: replacements start ──(still silent)──▶ down: its tasks are given up
+//!     ▲──────(it answers: the replacements are cancelled)──┘
+//! ```
 
 use std::time::{Duration, Instant};
 
 use super::Leader;
+use crate::object::Node;
 use crate::spec::{Dispatcher, NodeState};
-use crate::worker::{AbsentMembers, queueing_time};
-use crate::{NodeId, NodeStatusUpdate, State};
+use crate::worker::{AbsentMembers, MAX_ROUND_TRIP, queueing_time, session_timeout};
+use crate::{NodeId, NodeStatusUpdate, Operation, State};
+
+/// What the leader has lately seen of a node's host.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Contact {
+    /// Whether the node's session, its gossip and its kernel are all silent.
+    is_silent: bool,
+    /// When that last changed.
+    since: Instant,
+    /// The longest round-trip time since the node's session last worked.
+    round_trip: Duration,
+}
 
 impl Leader {
+    /// The time without a message after which the driver closes a node's session.
+    pub fn session_timeout(&self, node: NodeId, state: &State) -> Duration {
+        let round_trip = self.contacts.get(&node).map(|contact| contact.round_trip);
+        session_timeout(state.nodes().len(), round_trip.unwrap_or_default())
+    }
+
     /// Returns the ready nodes that have left or failed, and queues lost connections to be reported to
     /// gossip.
     pub(super) fn check_nodes(
@@ -16,10 +39,13 @@ impl Leader {
         state: &State,
         members: &AbsentMembers,
     ) -> Vec<NodeStatusUpdate> {
+        self.contacts
+            .retain(|id, _| state.node(*id).is_some_and(Node::may_be_running));
         let ready = state.nodes().values().filter(|node| node.may_be_running());
 
         let mut failed = Vec::new();
         for node in ready.map(|node| node.id) {
+            let contact = self.update_contact(now, state, node, members);
             if node == self.node {
                 continue;
             }
@@ -45,7 +71,7 @@ impl Leader {
                     .is_none_or(|session| !session.is_connected);
             let message = if has_left {
                 "the node has left"
-            } else if self.has_failed(now, state, node, members) {
+            } else if self.has_failed(now, state, node, contact) {
                 "heartbeat failure"
             } else {
                 continue;
@@ -61,38 +87,84 @@ impl Leader {
         failed
     }
 
-    fn has_failed(
-        &self,
+    /// Returns the operation that marks a silent node as suspected, or clears one that has returned.
+    pub(super) fn next_suspicion(&self, now: Instant, state: &State) -> Option<Operation> {
+        // If most nodes fall silent together, our own link is the likelier cause.
+        let silent = self.contacts.values().filter(|contact| contact.is_silent);
+        let is_isolated = silent.count() * 2 > self.contacts.len();
+
+        self.contacts.iter().find_map(|(&node, contact)| {
+            let is_due = if state.node(node)?.status.is_suspected {
+                !contact.is_silent && now >= contact.since + RETURN_GRACE
+            } else {
+                contact.is_silent && !is_isolated
+            };
+            is_due.then_some(Operation::SetNodeSuspected {
+                node,
+                is_suspected: contact.is_silent,
+            })
+        })
+    }
+
+    fn update_contact(
+        &mut self,
         now: Instant,
         state: &State,
         node: NodeId,
         members: &AbsentMembers,
-    ) -> bool {
-        if self
-            .awaited
+    ) -> Contact {
+        // By raising the heartbeat period, the user asks us to tolerate longer outages, so gossip alone
+        // is then not enough to take a node's tasks away.
+        let trusts_gossip = heartbeat_period(state) <= Dispatcher::DEFAULT_PERIOD.duration();
+        let is_overdue = self.silence(now, node) > CRASH_GRACE && !self.is_awaited(now, node);
+        let mut contact = Contact {
+            is_silent: trusts_gossip && is_overdue && members.dead.contains(&node),
+            since: now,
+            round_trip: members.round_trip(node),
+        };
+
+        if let Some(former) = self.contacts.get(&node) {
+            if former.is_silent == contact.is_silent {
+                contact.since = former.since;
+            }
+
+            // When the link recovers, the timeout must not shrink below the time that has already passed.
+            if is_overdue {
+                contact.round_trip = contact.round_trip.max(former.round_trip);
+            }
+        }
+
+        self.contacts.insert(node, contact);
+        contact
+    }
+
+    fn is_awaited(&self, now: Instant, node: NodeId) -> bool {
+        self.awaited
             .get(&node)
             .is_some_and(|seen| now < *seen + RESTART_TIMEOUT)
             && !self.sessions.contains_key(&node)
-        {
+    }
+
+    fn has_failed(&self, now: Instant, state: &State, node: NodeId, contact: Contact) -> bool {
+        if self.is_awaited(now, node) {
             return false;
         }
 
         let silence = self.silence(now, node);
         let period = heartbeat_period(state);
 
-        // By raising the heartbeat period, the user asks us to tolerate longer outages, so gossip alone
-        // is then not enough to take a node's tasks away.
-        let trusts_gossip = period <= Dispatcher::DEFAULT_PERIOD.duration();
-        let has_crashed = trusts_gossip && members.dead.contains(&node) && silence > CRASH_GRACE;
-
         // After an election or a power cut, all nodes connect at once. While the leader is still
         // admitting them, a missing one may only be waiting for its turn.
         let queueing = queueing_time(state.nodes().len());
         let may_be_waiting =
             !self.sessions.contains_key(&node) && now < self.last_arrival + MIN_SILENCE + queueing;
-        let has_timed_out = silence > self.timeout(node, period, queueing) && !may_be_waiting;
+        let timeout =
+            self.timeout(node, period, queueing) + contact.round_trip * RECONNECT_ROUND_TRIPS;
 
-        has_crashed || has_timed_out
+        // A link that has just become slow looks like a dead host until the first answer has crossed it.
+        let has_crashed = contact.is_silent && now >= contact.since + MAX_ROUND_TRIP + queueing;
+
+        has_crashed || (silence > timeout && !may_be_waiting)
     }
 
     /// How long a node may stay quiet before it is declared down, even if its host still responds.
@@ -130,8 +202,14 @@ fn heartbeat_period(state: &State) -> Duration {
         .unwrap_or(Dispatcher::DEFAULT_PERIOD.duration())
 }
 
-/// A node whose host seems dead stays ready until it has also missed three heartbeats.
+/// A node whose host seems dead is not suspected until it has also missed a heartbeat.
 const CRASH_GRACE: Duration = Duration::from_millis(1500);
+/// A node stays suspected for this long after its return, so that the replacements are still there if it
+/// reports that a reboot has ended its tasks.
+const RETURN_GRACE: Duration = Duration::from_secs(2);
+/// A new session takes four round trips. Before that, the node may have to notice that it has lost the
+/// old one, ask a follower for the leader, and repeat an attempt.
+const RECONNECT_ROUND_TRIPS: u32 = 20;
 /// How long an announced daemon restart may take. The node keeps its tasks in the meantime, unless its
 /// host stops responding.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);

@@ -37,6 +37,7 @@ use crate::{
 pub use address_book::{AddressBook, AddressHints};
 use admission::Holder;
 pub use admission::{Admission, Claim, Move};
+use failed_nodes::Contact;
 use session::Session;
 pub use session::{AssignmentUpdate, CHANGE_DEBOUNCE, SessionId, SessionOutput};
 use skipped_steps::SkippedSteps;
@@ -56,6 +57,7 @@ pub struct Leader {
     /// The last session of each node.
     sessions: BTreeMap<NodeId, Session>,
     last_session: u64,
+    contacts: BTreeMap<NodeId, Contact>,
     /// When each node was last reported as [`Input::Awaited`].
     awaited: BTreeMap<NodeId, Instant>,
     shared_parts: SharedParts,
@@ -139,6 +141,7 @@ impl Leader {
             last_arrival: now,
             sessions: BTreeMap::new(),
             last_session: 0,
+            contacts: BTreeMap::new(),
             awaited: BTreeMap::new(),
             shared_parts: SharedParts::default(),
             holders: BTreeMap::new(),
@@ -165,6 +168,7 @@ impl Leader {
             // A session that closed in an earlier term says nothing about its node, which may have been
             // connected to another leader since.
             self.sessions.retain(|_, session| session.is_connected);
+            self.contacts.clear();
             self.since = now;
         }
 
@@ -282,6 +286,9 @@ impl Leader {
             nodes.truncate(Command::batch_len(&nodes));
             if !nodes.is_empty() {
                 return Some(Output::Propose(Operation::SetNodeStatus { nodes }));
+            }
+            if let Some(operation) = self.next_suspicion(now, state) {
+                return Some(Output::Propose(operation));
             }
         }
         if let Some(node) = self.lost_connections.pop_front() {

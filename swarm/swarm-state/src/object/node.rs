@@ -39,6 +39,7 @@ impl Node {
     /// Whether the scheduler can assign tasks to it.
     pub fn is_schedulable(&self) -> bool {
         self.status.state == NodeState::Ready
+            && !self.status.is_suspected
             && self.spec.availability == Availability::Active
             && !self.description.has_no_runtime
             && !self.description.is_shutting_down
@@ -136,8 +137,12 @@ pub struct NodeStatus {
     pub message: String,
     /// The node's address.
     pub addr: Option<IpAddr>,
-    /// When the state last changed.
+    /// When the state or `is_suspected` last changed.
     pub since: Timestamp,
+    /// Whether the node's host is silent, but could still turn out to be slow. Replacements for its
+    /// stateless replicas start already, and are cancelled if it answers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_suspected: bool,
     /// Whether the node is down because it has left the swarm.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_left: bool,

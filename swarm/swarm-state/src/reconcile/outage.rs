@@ -8,6 +8,9 @@
 //! ```
 //!
 //! A pinned task needs no special case, since its successor never finds a node.
+//!
+//! A stateless replica gets its successor as soon as its node is suspected, but is never given up before the
+//! node is down.
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ use super::service_tasks::ServiceWithTasks;
 use crate::object::{Node, Service, Task, TaskSlot, TaskState};
 use crate::{State, Timestamp};
 
-/// A task that stays although its node is down.
+/// A task that stays although its node is down or suspected.
 pub(super) struct KeptTask<'a> {
     pub(super) task: &'a Task,
     node: &'a Node,
@@ -38,7 +41,12 @@ impl<'a> KeptTask<'a> {
         let node = state.node(task.node_id?)?;
 
         let has_started = matches!(task.status.state, TaskState::Starting | TaskState::Running);
-        let may_return = state.is_absent(task) && !node.status.has_left && now < orphaned_at(node);
+        let may_return = if node.status.is_suspected {
+            // A second run of a job, or a second writer of a volume, could not be undone.
+            service.spec.replicas().is_some() && !task.holds_data()
+        } else {
+            state.is_absent(task) && !node.status.has_left && now < orphaned_at(node)
+        };
         if !has_started || !may_return || is_unwanted_on(node, service, task) {
             return None;
         }

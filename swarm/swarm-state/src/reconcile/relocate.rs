@@ -89,8 +89,12 @@ fn stop_duplicates(plan: &mut PlanBuilder<'_>, service: &Service, tasks: &[&Task
         return;
     }
 
-    let current =
-        live.filter(|task| !must_move(state, service, task) && !is_dirty(state, service, task));
+    let current = live
+        .filter(|task| !must_move(state, service, task) && !is_dirty(state, service, task))
+        .skip_while(|task| {
+            let node = task.node_id.and_then(|node| state.node(node));
+            node.is_some_and(|node| node.status.is_suspected)
+        });
 
     // In the history, a cancelled task would count as the slot's last run and as a restart attempt.
     for task in current.skip(1) {

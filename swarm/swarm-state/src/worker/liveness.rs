@@ -4,8 +4,8 @@
 //! |---|---|---|---|---|
 //! | yes | | up | stays | stay |
 //! | no | yes | away | stays | stay until the leader's timeout |
-//! | no | connections, but no echoes | unreachable | ends | stay until the leader's timeout |
-//! | no | no | silent | ends | are replaced |
+//! | no | connections, but no echoes | unreachable | moves | stay until the leader's timeout |
+//! | no | no | silent | moves | are replaced |
 //!
 //! Every node runs this state machine, so traffic avoids a silent host even when there is no leader.
 //! Each node uses the resulting [`AbsentMembers`] to choose endpoints, and the leader also uses its own
@@ -13,6 +13,9 @@
 //!
 //! Managers tell each other which of these hosts they can reach ([`Liveness::poll_report`]), so that a
 //! node is not declared down merely because it is cut off from the leader.
+//!
+//! The checks also measure the link. Slow ones are listed in [`AbsentMembers::slow`], which extends the
+//! timeouts of later checks, of gossip and of the sessions.
 //!
 //! The driver checks each host that [`Liveness::poll_check`] returns, and answers with
 //! [`Liveness::handle_answer`]. It polls again after each input and at [`Liveness::poll_timeout`].
@@ -41,16 +44,17 @@ pub struct GossipMember {
 /// One node's view of whether the other hosts are alive.
 #[derive(Debug, Default)]
 pub struct Liveness {
-    /// The nodes of the assignment whose daemons are not known to be alive.
+    /// The nodes of the assignment whose daemons are not known to be alive, or whose links are being measured.
     peers: BTreeMap<NodeId, Peer>,
-    /// The hosts that the driver is currently checking.
-    checking: BTreeSet<NodeId>,
+    /// The hosts that the driver is currently checking, and whether a late answer has arrived meanwhile.
+    checking: BTreeMap<NodeId, bool>,
+    is_manager: bool,
     /// The other managers; none if this node is a worker.
     managers: Vec<NodeId>,
     reports: VecDeque<HostReport>,
 }
 
-/// The nodes whose daemons do not respond to gossip. All other nodes are up.
+/// The nodes whose daemons do not respond to gossip, and those that are slow. All other nodes are up.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct AbsentMembers {
     /// Nodes whose hosts still respond, or have not been checked yet.
@@ -63,16 +67,32 @@ pub struct AbsentMembers {
     pub unreachable: BTreeSet<NodeId>,
     /// Nodes that have announced that they are leaving.
     pub left: BTreeSet<NodeId>,
+    /// The nodes without traffic whose failure is more than our own suspicion, because they have left or
+    /// the leader has marked them as down.
+    pub gone: BTreeSet<NodeId>,
+    /// The recent round-trip time of each node behind a slow link, whether it is up or not.
+    pub slow: BTreeMap<NodeId, Duration>,
 }
 
-/// The result of checking a host.
+/// A request to the driver to probe a host until it answers, at most [`ATTEMPTS`](Self::ATTEMPTS) times.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct HostCheck {
+    /// The node.
+    pub node: NodeId,
+    /// See [`AbsentMembers::round_trip`].
+    pub round_trip: Duration,
+    /// Whether the host has failed an earlier check, and so may have rebooted.
+    pub was_silent: bool,
+}
+
+/// The result of checking a host, with the round-trip time if it is positive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum HostAnswer {
     /// An echo has returned through the tunnel: the node's network is still in its kernel.
-    Echo,
+    Echo(Duration),
     /// An echo could not be tried, but the host accepted or refused a connection. This is weaker
     /// evidence, because a rebooted host refuses connections too.
-    Connection,
+    Connection(Duration),
     /// The host accepted or refused a connection, but returned no echo. A firewall reload may have
     /// deleted its rules, in which case its tasks still run and its next daemon reconnects them.
     NotForwarding,
@@ -99,20 +119,49 @@ struct Peer {
     lacks_rules: bool,
     /// The last report of another manager that reaches the host, while it is recent.
     reported: Option<Instant>,
+    /// Zero unless the link is slow.
+    round_trip: Duration,
     next_check: Instant,
 }
 
-/// What the gossip says about a daemon that is not known to be alive.
+/// What the gossip says about a daemon.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Daemon {
+    Alive,
     Unseen,
     Suspected,
     Dead,
     Left,
 }
 
+impl HostCheck {
+    /// With 10 % loss in each direction, two checks in a billion fail.
+    pub const ATTEMPTS: u32 = 12;
+    /// How long the driver keeps listening for answers after a check has failed.
+    pub const LATE_ANSWER_TIMEOUT: Duration = MAX_ROUND_TRIP.saturating_mul(2);
+
+    /// The pause after each attempt. A whole check takes half a second, or three round trips on a slow link.
+    pub fn interval(&self) -> Duration {
+        MIN_ATTEMPT_INTERVAL.max(self.round_trip * 3 / Self::ATTEMPTS)
+    }
+}
+
 impl AbsentMembers {
-    /// The nodes whose tasks and attachments get no new connections.
+    /// The recent round-trip time to a node, up to [`MAX_ROUND_TRIP`]. Zero unless its link is slow.
+    pub fn round_trip(&self, node: NodeId) -> Duration {
+        self.slow.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The [slow](Self::slow) links by their nodes' addresses.
+    pub fn slow_addresses(&self, assignment: &Assignment) -> BTreeMap<IpAddr, Duration> {
+        assignment
+            .nodes
+            .iter()
+            .filter_map(|node| Some((node.addr?, *self.slow.get(&node.id)?)))
+            .collect()
+    }
+
+    /// The nodes whose tasks and attachments only get connections that can go nowhere else.
     pub fn without_traffic(&self) -> BTreeSet<NodeId> {
         let nodes = [&self.dead, &self.unreachable, &self.left];
         nodes.into_iter().flatten().copied().collect()
@@ -148,7 +197,8 @@ impl Liveness {
         // Only managers exchange reports, so the list stays empty on a worker.
         let managers = assignment.managers.iter().map(|(id, _)| *id);
         self.managers = managers.collect();
-        if !self.managers.contains(&assignment.node) {
+        self.is_manager = self.managers.contains(&assignment.node);
+        if !self.is_manager {
             self.managers.clear();
         }
         self.managers.retain(|id| *id != assignment.node);
@@ -163,51 +213,60 @@ impl Liveness {
                 Some(member) if member.has_left => Daemon::Left,
                 Some(member) if !member.is_up => Daemon::Dead,
                 Some(member) if member.is_suspected => Daemon::Suspected,
+                Some(_) if former.contains_key(&node.id) => Daemon::Alive,
                 Some(_) => continue,
             };
 
-            // Keep the results of earlier checks for as long as the daemon stays absent.
             let known = former.remove(&node.id);
             let mut peer = known.unwrap_or_else(|| Peer::new(now, daemon));
-            peer.daemon = daemon;
+            let has_returned = daemon == Daemon::Alive && peer.daemon != Daemon::Alive;
+            if has_returned && peer.round_trip.is_zero() {
+                continue;
+            }
+
+            peer.set_daemon(now, daemon);
             peer.is_down = node.down;
             self.peers.insert(node.id, peer);
         }
     }
 
     /// The next node whose host has to be checked. Call it until it returns `None`.
-    pub fn poll_check(&mut self, now: Instant) -> Option<NodeId> {
+    pub fn poll_check(&mut self, now: Instant) -> Option<HostCheck> {
         let (_, node) = self.next_check().filter(|(at, _)| *at <= now)?;
-        self.checking.insert(node);
-        Some(node)
+        self.checking.insert(node, false);
+
+        let peer = self.peer(now, node);
+        Some(HostCheck {
+            node,
+            round_trip: peer.round_trip,
+            was_silent: peer.is_silent,
+        })
     }
 
     /// Handles the result of a check.
     pub fn handle_answer(&mut self, now: Instant, node: NodeId, answer: HostAnswer) {
-        self.checking.remove(&node);
+        // A late answer shows that this check was too short as well.
+        if self.checking.remove(&node) == Some(true) {
+            return;
+        }
 
-        // Every node checks every absent one, so workers slow down when there are many. Managers
-        // cannot, because their reports would expire.
-        let absent = if self.managers.is_empty() {
-            self.peers.len()
-        } else {
-            0
-        };
-        let shortest = CHECK_SPACING * u32::try_from(absent).unwrap_or(u32::MAX);
+        self.peer(now, node).record(answer);
+        self.plan_next_check(now, node);
+    }
 
+    fn plan_next_check(&mut self, now: Instant, node: NodeId) {
+        let spacing = CHECK_SPACING * u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
 
-        match answer {
-            HostAnswer::Echo => {
-                peer.is_silent = false;
-                peer.lacks_rules = false;
+        // A slow link is measured until it is fast again.
+        if peer.daemon == Daemon::Alive {
+            peer.next_check = now + CHECK_INTERVAL.max(spacing) * MEASUREMENT_FACTOR;
+            if peer.round_trip.is_zero() {
+                self.peers.remove(&node);
             }
-            HostAnswer::NotForwarding => peer.lacks_rules = true,
-            // A host that was silent may have lost its tasks. Only its daemon can tell.
-            HostAnswer::Connection => {}
-            HostAnswer::Silence => peer.is_silent = true,
+            return;
         }
 
         peer.reported.take_if(|at| *at + REPORT_LIFETIME <= now);
@@ -226,7 +285,36 @@ impl Liveness {
         } else {
             CHECK_INTERVAL
         };
-        peer.next_check = now + interval.max(shortest);
+
+        // Every node checks every absent one, so workers slow down when there are many. Managers
+        // cannot, because their reports would expire.
+        peer.next_check = if self.managers.is_empty() {
+            now + interval.max(spacing)
+        } else {
+            now + interval
+        };
+    }
+
+    /// Handles an answer that has arrived after its check had failed. A connection must only be reported
+    /// for a check without [`HostCheck::was_silent`], where it shows that the host was never gone.
+    pub fn handle_late_answer(&mut self, now: Instant, node: NodeId, answer: HostAnswer) {
+        if let Some(has_answered) = self.checking.get_mut(&node) {
+            *has_answered = true;
+        }
+
+        let peer = self.peer(now, node);
+        peer.is_silent = false;
+        peer.record(answer);
+    }
+
+    /// Measures the links to the managers. Call it when a session has failed, because gossip may take long
+    /// to notice that this node's own link has become slow.
+    pub fn check_managers(&mut self, now: Instant, assignment: &Assignment) {
+        for &(manager, _) in &assignment.managers {
+            if manager != assignment.node {
+                self.peer(now, manager);
+            }
+        }
     }
 
     /// The next message to send. Call it until it returns `None`.
@@ -241,7 +329,7 @@ impl Liveness {
         }
     }
 
-    /// The time of the next check. `None` while all daemons are alive.
+    /// The time of the next check. `None` while all daemons are alive and no link is slow.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.next_check().map(|(at, _)| at)
     }
@@ -250,11 +338,15 @@ impl Liveness {
     pub fn absent_members(&self) -> AbsentMembers {
         let mut absent = AbsentMembers::default();
         for (node, peer) in &self.peers {
+            if !peer.round_trip.is_zero() {
+                absent.slow.insert(*node, peer.round_trip);
+            }
+
             let has_failed = peer.is_silent || peer.is_down;
             let is_cut_off = peer.reported.is_some() && !peer.is_down;
             let nodes = match peer.daemon {
                 // A suspect still counts as up. Its host is only checked so that the result is ready in time.
-                Daemon::Suspected => continue,
+                Daemon::Alive | Daemon::Suspected => continue,
                 Daemon::Left => &mut absent.left,
                 Daemon::Dead if has_failed && !is_cut_off => &mut absent.dead,
                 Daemon::Dead | Daemon::Unseen if has_failed || peer.lacks_rules => {
@@ -263,8 +355,19 @@ impl Liveness {
                 Daemon::Dead | Daemon::Unseen => &mut absent.away,
             };
             nodes.insert(*node);
+
+            if peer.is_down || peer.daemon == Daemon::Left {
+                absent.gone.insert(*node);
+            }
         }
         absent
+    }
+
+    /// Starts tracking the node if necessary.
+    fn peer(&mut self, now: Instant, node: NodeId) -> &mut Peer {
+        self.peers
+            .entry(node)
+            .or_insert_with(|| Peer::new(now, Daemon::Alive))
     }
 
     /// The host that has waited longest comes first.
@@ -274,13 +377,14 @@ impl Liveness {
         }
 
         // Checking a suspect early is only an optimisation. Many suspects at once indicate overload,
-        // which checks from every node would make worse.
+        // which checks from every node would make worse. Managers are few, and need to know if their own link is slow.
         let suspects = self.peers.values().filter(|peer| peer.is_suspect()).count();
+        let checks_suspects = self.is_manager || suspects <= MAX_CHECKED_SUSPECTS;
 
         self.peers
             .iter()
-            .filter(|(_, peer)| suspects <= MAX_CHECKED_SUSPECTS || !peer.is_suspect())
-            .filter(|(node, peer)| peer.needs_checks() && !self.checking.contains(node))
+            .filter(|(_, peer)| checks_suspects || !peer.is_suspect())
+            .filter(|(node, peer)| peer.needs_checks() && !self.checking.contains_key(node))
             .map(|(node, peer)| (peer.next_check, *node))
             .min()
     }
@@ -302,12 +406,45 @@ impl Peer {
             is_silent: false,
             lacks_rules: false,
             reported: None,
+            round_trip: Duration::ZERO,
             next_check,
         }
     }
 
+    /// The verdicts of earlier checks last for as long as the daemon stays absent.
+    fn set_daemon(&mut self, now: Instant, daemon: Daemon) {
+        if self.daemon == Daemon::Alive && daemon != Daemon::Alive {
+            *self = Self {
+                round_trip: self.round_trip,
+                ..Self::new(now, daemon)
+            };
+        }
+        self.daemon = daemon;
+    }
+
+    fn record(&mut self, answer: HostAnswer) {
+        match answer {
+            HostAnswer::Echo(_) => {
+                self.is_silent = false;
+                self.lacks_rules = false;
+            }
+            HostAnswer::NotForwarding => self.lacks_rules = true,
+            // A host that was silent may have lost its tasks. Only its daemon can tell.
+            HostAnswer::Connection(_) => {}
+            HostAnswer::Silence => self.is_silent = true,
+        }
+
+        // The estimate rises at once but falls in steps, because a queue that has drained often fills again.
+        if let HostAnswer::Echo(sample) | HostAnswer::Connection(sample) = answer {
+            self.round_trip = sample.max(self.round_trip / 2).min(MAX_ROUND_TRIP);
+            if self.round_trip < SLOW_ROUND_TRIP {
+                self.round_trip = Duration::ZERO;
+            }
+        }
+    }
+
     fn needs_checks(&self) -> bool {
-        !self.is_down && self.daemon != Daemon::Left
+        self.daemon == Daemon::Alive || (!self.is_down && self.daemon != Daemon::Left)
     }
 
     fn is_suspect(&self) -> bool {
@@ -315,6 +452,13 @@ impl Peer {
     }
 }
 
+/// The longest round-trip time, including queues, at which a node stays ready.
+pub const MAX_ROUND_TRIP: Duration = Duration::from_secs(4);
+/// Below this round-trip time, all timeouts are sufficient as they are.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(350);
+/// How many times less often a slow link is measured than an absent daemon's host is checked.
+const MEASUREMENT_FACTOR: u32 = 10;
+const MIN_ATTEMPT_INTERVAL: Duration = Duration::from_millis(40);
 /// Pause between two checks of a host that answers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The minimum pause per absent node, which limits the total rate of checks.

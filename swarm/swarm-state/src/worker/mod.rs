@@ -25,7 +25,9 @@ pub use endpoint_supervisor::{
     Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NetworkConditions,
 };
 pub use grants::{GrantChange, Grants, VoidGrants};
-pub use liveness::{AbsentMembers, GossipMember, HostAnswer, HostReport, Liveness};
+pub use liveness::{
+    AbsentMembers, GossipMember, HostAnswer, HostCheck, HostReport, Liveness, MAX_ROUND_TRIP,
+};
 pub use local_tasks::{AssignmentSource, EarlierTasks, LocalTasks};
 pub use role_change::{ManagerState, RoleChange};
 pub(crate) use session::queueing_time;

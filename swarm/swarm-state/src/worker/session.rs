@@ -31,6 +31,8 @@ pub struct WorkerSession {
     /// All nodes of the last assignment.
     nodes: Vec<IpAddr>,
     members: Vec<GossipMember>,
+    /// The round-trip times of slow links.
+    round_trips: BTreeMap<IpAddr, Duration>,
     /// When we last heard from a leader, or when we started.
     last_contact: Instant,
     /// The last node that we tried on the chance that it has been promoted.
@@ -151,6 +153,7 @@ impl WorkerSession {
             managers: known,
             nodes: assignment.map(node_addresses).unwrap_or_default(),
             members: Vec::new(),
+            round_trips: BTreeMap::new(),
             last_contact: now,
             last_searched: None,
             attempts_since_search: 0,
@@ -195,12 +198,18 @@ impl WorkerSession {
         let present = connection.node.and_then(|node| self.gossip_addr(node));
         if present.is_some_and(|ip| ip != manager.ip()) {
             self.disconnect(now, None);
-        } else if self.is_dead(manager) {
+        } else if self.is_dead(manager) && self.round_trip().is_zero() {
+            // On a slow link, gossip is often wrong and a new session takes long, so the timeout decides there.
             if connection.established.is_some() {
                 self.abandoned_route = Some(connection.route);
             }
             self.lose_manager(now, manager);
         }
+    }
+
+    /// Sets the [slow links](super::AbsentMembers::slow_addresses), on which all timeouts are longer.
+    pub fn set_round_trips(&mut self, round_trips: BTreeMap<IpAddr, Duration>) {
+        self.round_trips = round_trips;
     }
 
     /// The manager that the driver is connected or connecting to.
@@ -219,13 +228,15 @@ impl WorkerSession {
     /// The connect timeout, or `None` to use the driver's longer default. It starts out short, so that
     /// a node that can reach only one manager finds it before being declared down.
     pub fn dial_timeout(&self, now: Instant) -> Option<Duration> {
-        let timeout = QUICK_DIAL_TIMEOUT + queueing_time(self.nodes.len());
+        let timeout = QUICK_DIAL_TIMEOUT
+            + queueing_time(self.nodes.len())
+            + self.round_trip() * PATIENT_ROUND_TRIPS;
         (now < self.last_contact + QUICK_DIAL_TIME).then_some(timeout)
     }
 
     /// The time without a message after which the connection is given up.
     pub fn read_timeout(&self) -> Duration {
-        session_timeout(self.nodes.len())
+        session_timeout(self.nodes.len(), self.round_trip())
     }
 
     /// Handles an event on the current connection.
@@ -361,6 +372,13 @@ impl WorkerSession {
         // While the driver connects, it has its own timeout.
         let session = connection.established.as_ref()?;
         Some(session.next_heartbeat.min(session.read_deadline))
+    }
+
+    /// The round-trip time to the current manager; zero unless the link is slow.
+    fn round_trip(&self) -> Duration {
+        self.manager()
+            .and_then(|manager| self.round_trips.get(&manager.ip()).copied())
+            .unwrap_or_default()
     }
 
     /// Drops the connection if the leader has been silent for too long.
@@ -578,7 +596,7 @@ impl Established {
     /// Whether the manager is to blame for the read timeout. If our own heartbeat is long overdue, this
     /// process was paused, which explains the silence.
     fn is_manager_silent(&self, now: Instant) -> bool {
-        self.read_deadline <= now && now < self.next_heartbeat + HEARTBEAT_INTERVAL
+        self.read_deadline <= now && now < self.next_heartbeat + HEARTBEAT_INTERVAL / 2
     }
 }
 
@@ -600,18 +618,18 @@ fn node_addresses(assignment: &Assignment) -> Vec<IpAddr> {
 /// How long a swarm of this size batches changes while they keep coming.
 ///
 /// Every node processes every change, so the total work is nodes times changes. To bound it, the
-/// interval grows from zero at 10 nodes to one heartbeat at 110.
+/// interval grows from zero at 10 nodes to half a second at 110.
 #[must_use]
 pub fn batch_interval(nodes: usize) -> Duration {
     let nodes = u32::try_from(nodes.saturating_sub(10)).unwrap_or(u32::MAX);
-    (Duration::from_millis(5) * nodes).min(HEARTBEAT_INTERVAL)
+    (Duration::from_millis(5) * nodes).min(HEARTBEAT_INTERVAL / 2)
 }
 
 /// A session in which nothing arrives for this long is closed, on both sides: 3 s for up to 10 nodes,
-/// and 8 s for 110 and more.
+/// and 8 s for 110 and more, plus several [round trips](super::AbsentMembers::round_trip) on a slow link.
 #[must_use]
-pub fn session_timeout(nodes: usize) -> Duration {
-    MIN_SESSION_TIMEOUT + queueing_time(nodes)
+pub fn session_timeout(nodes: usize, round_trip: Duration) -> Duration {
+    MIN_SESSION_TIMEOUT + queueing_time(nodes) + round_trip * PATIENT_ROUND_TRIPS
 }
 
 /// The extra time that timeouts allow for a leader that is busy with this many nodes.
@@ -622,8 +640,10 @@ pub(crate) fn queueing_time(nodes: usize) -> Duration {
     batch_interval(nodes) * 10
 }
 
-/// Interval of heartbeats in both directions. 500 ms, a tenth of Docker's.
-pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval of heartbeats in both directions. 1 s, a fifth of Docker's.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Enough for the three round trips of a dial, or for TCP to retransmit a segment twice.
+const PATIENT_ROUND_TRIPS: u32 = 5;
 /// Time without a leader after which other nodes are tried, too. Longer than an election.
 const SEARCH_DELAY: Duration = Duration::from_secs(5);
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(3);

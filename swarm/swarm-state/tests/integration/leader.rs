@@ -13,7 +13,7 @@ use swarm_state::{
 use crate::support::{World, web};
 
 #[test]
-fn a_dead_node_is_down_after_1500_ms_without_a_message() {
+fn a_dead_node_is_suspected_after_1500_ms_without_a_message_and_down_4_s_later() {
     let mut test = LeaderTest::new(2);
     let node = test.world.nodes[1];
     let session = test.open_session(node);
@@ -23,6 +23,10 @@ fn a_dead_node_is_down_after_1500_ms_without_a_message() {
     assert_eq!(test.down(), []);
     test.handle(Input::Message(session));
     test.run(1500);
+    assert!(!test.world.state.node(node).unwrap().status.is_suspected);
+    test.run(200);
+    assert!(test.world.state.node(node).unwrap().status.is_suspected);
+    test.run(3800);
     assert_eq!(test.down(), []);
     test.run(200);
     assert_eq!(test.down(), [(node, "heartbeat failure".to_owned())]);
@@ -59,6 +63,20 @@ fn the_heartbeat_period_determines_when_a_silent_node_is_down() {
         test.run(200);
         assert_eq!(test.down().len(), 1, "{seconds} s");
     }
+}
+
+#[test]
+fn a_slow_node_keeps_its_time_to_reconnect_when_its_link_recovers() {
+    let mut test = LeaderTest::new(2);
+    let node = test.world.nodes[1];
+    test.open_session(node);
+    test.absent.slow.insert(node, Duration::from_secs(1));
+    test.run(20_000);
+    test.absent.slow.clear();
+    test.run(14_900);
+    assert_eq!(test.down(), []);
+    test.run(200);
+    assert_eq!(test.down().len(), 1);
 }
 
 #[test]
@@ -150,7 +168,7 @@ fn an_old_announcement_of_a_restart_does_not_count_in_a_later_term() {
     test.now += Duration::from_secs(60);
     test.leader.lead(test.now, 3);
     test.absent.dead.insert(node);
-    test.run(2000);
+    test.run(6000);
     assert_eq!(test.down().len(), 1);
 }
 
@@ -253,7 +271,7 @@ fn a_session_gets_changed_assignments_and_heartbeats() {
     test.run(100);
     let (changed, heartbeat) = test.sent(session);
     assert!(!heartbeat && changed.unwrap().tasks.len() == 1);
-    test.now += Duration::from_millis(400);
+    test.now += Duration::from_millis(900);
     assert_eq!(test.leader.next_heartbeat(session), Some(test.now));
     assert_eq!(test.sent(session), (None, true));
 

@@ -20,7 +20,7 @@ fn a_host_is_checked_from_the_suspicion_on_and_fails_only_with_its_daemon() {
 
     member.is_suspected = true;
     liveness.set_nodes(now, &assignment, &[member]);
-    assert_eq!(liveness.poll_check(now), Some(peer));
+    assert_eq!(liveness.poll_check(now).unwrap().node, peer);
     liveness.handle_answer(now, peer, HostAnswer::Silence);
     assert!(liveness.absent_members().gets_traffic(peer));
 
@@ -39,7 +39,7 @@ fn a_restart_does_not_give_a_silent_host_its_traffic_back() {
         assert!(!liveness.absent_members().gets_traffic(peer));
     }
 
-    liveness.handle_answer(now, peer, HostAnswer::Echo);
+    liveness.handle_answer(now, peer, HostAnswer::Echo(Duration::ZERO));
     assert!(liveness.absent_members().gets_traffic(peer));
 }
 
@@ -51,7 +51,7 @@ fn a_host_without_its_rules_loses_its_traffic_but_is_dead_only_once_it_was_silen
 
     for (answer, gets_traffic, is_dead) in [
         (HostAnswer::NotForwarding, false, false),
-        (HostAnswer::Echo, true, false),
+        (HostAnswer::Echo(Duration::ZERO), true, false),
         (HostAnswer::Silence, false, true),
         (HostAnswer::NotForwarding, false, true),
     ] {
@@ -69,12 +69,12 @@ fn only_an_echo_brings_a_silent_host_back() {
     liveness.set_nodes(now, &assignment, &[dead(peer)]);
 
     for (answer, gets_traffic) in [
-        (HostAnswer::Connection, true),
+        (HostAnswer::Connection(Duration::ZERO), true),
         (HostAnswer::Silence, false),
-        (HostAnswer::Connection, false),
-        (HostAnswer::Echo, true),
+        (HostAnswer::Connection(Duration::ZERO), false),
+        (HostAnswer::Echo(Duration::ZERO), true),
     ] {
-        assert_eq!(liveness.poll_check(now), Some(peer));
+        assert_eq!(liveness.poll_check(now).unwrap().node, peer);
         liveness.handle_answer(now, peer, answer);
         assert_eq!(liveness.absent_members().gets_traffic(peer), gets_traffic);
         now += Duration::from_secs(1);
@@ -104,6 +104,47 @@ fn a_silent_node_is_not_dead_while_another_manager_reaches_it() {
 
     liveness.handle_answer(now + Duration::from_secs(1), peer, HostAnswer::Silence);
     assert_eq!(liveness.absent_members().dead, [peer].into());
+}
+
+#[test]
+fn a_late_answer_outweighs_a_running_check_and_extends_the_next() {
+    let (assignment, peer) = two_nodes();
+    let second = Duration::from_secs(1);
+
+    for late in [HostAnswer::Echo, HostAnswer::Connection] {
+        let (mut liveness, now) = (Liveness::default(), Instant::now());
+        liveness.set_nodes(now, &assignment, &[dead(peer)]);
+        liveness.handle_answer(now, peer, HostAnswer::Silence);
+
+        let now = now + second * 2;
+        assert!(liveness.poll_check(now).is_some());
+        liveness.handle_late_answer(now, peer, late(second * 2));
+        liveness.handle_answer(now, peer, HostAnswer::Silence);
+
+        assert!(liveness.absent_members().gets_traffic(peer));
+        assert_eq!(liveness.poll_check(now).unwrap().interval(), second / 2);
+    }
+}
+
+#[test]
+fn a_link_is_measured_only_until_it_is_fast_again() {
+    let (_, peer) = two_nodes();
+    let mut liveness = Liveness::default();
+    liveness.handle_late_answer(
+        Instant::now(),
+        peer,
+        HostAnswer::Echo(Duration::from_secs(2)),
+    );
+
+    for millis in [2000, 1000, 500] {
+        let now = liveness.poll_timeout().unwrap();
+        assert_eq!(
+            liveness.poll_check(now).unwrap().round_trip.as_millis(),
+            millis
+        );
+        liveness.handle_answer(now, peer, HostAnswer::Echo(Duration::ZERO));
+    }
+    assert_eq!(liveness.poll_timeout(), None);
 }
 
 #[test]

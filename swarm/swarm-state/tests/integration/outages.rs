@@ -58,6 +58,32 @@ fn a_replica_stays_only_if_its_node_returns_before_the_replacement_runs() {
 }
 
 #[test]
+fn a_suspicion_starts_only_stateless_replacements_and_can_be_undone() {
+    let volume = json!({"Mounts": [{"Type": "volume", "Source": "data"}]});
+    for (spec, replacements) in [
+        (json!({}), 1),
+        (json!({"Mode": {"Global": {}}}), 0),
+        (json!({"Mode": {"ReplicatedJob": {}}}), 0),
+        (json!({"TaskTemplate": {"ContainerSpec": volume}}), 0),
+    ] {
+        let (mut world, service, task) = outage(spec.clone());
+        come_back(&mut world);
+        let node = world.nodes[0];
+        let before = ids(&world, service);
+
+        for (is_suspected, extra) in [(true, replacements), (false, 0)] {
+            world.ok(Operation::SetNodeSuspected { node, is_suspected });
+            world.run_for(SECOND * 30);
+
+            let task = world.state.task(task).unwrap();
+            assert!(task.should_run(), "{spec}");
+            assert_eq!(world.state.is_absent(task), extra > 0, "{spec}");
+            assert_eq!(ids(&world, service).len(), before.len() + extra, "{spec}");
+        }
+    }
+}
+
+#[test]
 fn a_task_with_data_waits_as_long_as_in_docker() {
     for (mount, waits) in [
         (json!({"Type": "volume", "Source": "data"}), true),

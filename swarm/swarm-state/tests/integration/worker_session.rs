@@ -46,9 +46,9 @@ fn a_session_gets_all_task_states_once_and_heartbeats_until_it_is_silent_for_3_s
             matches!(&reports[..], [Report::Register(None), Report::Statuses(all), Report::Released(7)] if all.len() == 1),
             "{reports:?}"
         );
-        test.now += Duration::from_millis(500);
+        test.now += Duration::from_secs(1);
         assert_eq!(test.reports(), [Report::Heartbeat]);
-        test.now += Duration::from_millis(2499);
+        test.now += Duration::from_millis(1999);
         assert_eq!(test.reports(), [Report::Heartbeat]);
         test.now += Duration::from_millis(1);
         assert_eq!((test.reports(), test.session.manager()), (vec![], None));

@@ -320,6 +320,7 @@ impl EndpointIndex {
 
         self.apply_of_owners(state, |owner| {
             former.gets_traffic(owner) != absent.gets_traffic(owner)
+                || former.gone.contains(&owner) != absent.gone.contains(&owner)
         });
     }
 
@@ -422,9 +423,10 @@ impl EndpointIndex {
 
         // Mark a failed node's endpoint as gone rather than removing it. It keeps its FDB entry that way, in
         // case it is still running and has open connections.
-        if !self.absent.gets_traffic(node) {
+        if self.absent.gone.contains(&node) {
             endpoint.phase = Phase::Gone;
         }
+        endpoint.is_suspected = !self.absent.gets_traffic(node);
         Some(endpoint)
     }
 }

@@ -1,24 +1,129 @@
 //! Asks whether another host's kernel answers, whatever its daemon does.
 
-use std::{io, net::SocketAddr, pin::pin, time::Duration};
+use std::{future::ready, io, net::SocketAddr, pin::pin, time::Duration};
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
-use swarm_state::{NodeId, worker::HostAnswer};
-use tokio::time::sleep;
+use futures_util::{
+    StreamExt,
+    future::BoxFuture,
+    stream::{FuturesUnordered, select},
+};
+use swarm_state::{
+    NodeId,
+    worker::{HostAnswer, HostCheck},
+};
+use tokio::time::{sleep, timeout};
 
 use super::NodeNetwork;
-use crate::worker::cluster::ClusterWatch;
+use crate::{clock, worker::cluster::ClusterWatch};
+
+/// The attempts of one check that have not been answered. Each yields its round-trip time.
+pub(super) struct Attempts<'a> {
+    pub(super) check: HostCheck,
+    echoes: FuturesUnordered<BoxFuture<'a, Option<Duration>>>,
+    connections: FuturesUnordered<BoxFuture<'a, Option<Duration>>>,
+    can_echo: bool,
+}
+
+impl<'a> Attempts<'a> {
+    pub(super) fn new(check: HostCheck) -> Self {
+        Self {
+            check,
+            echoes: FuturesUnordered::new(),
+            connections: FuturesUnordered::new(),
+            can_echo: true,
+        }
+    }
+
+    /// Checks the host. This counts attempts instead of time, so that a pause of this process cannot fail it.
+    pub(super) async fn run(
+        &mut self,
+        cluster: &'a ClusterWatch,
+        network: &'a NodeNetwork,
+    ) -> HostAnswer {
+        let HostCheck {
+            node, round_trip, ..
+        } = self.check;
+        let interval = self.check.interval();
+        let mut connected = None;
+
+        for attempt in 0..HostCheck::ATTEMPTS {
+            self.echoes.push(Box::pin(async move {
+                network.data_plane.echo(node.as_str()).await
+            }));
+
+            // Connections start once the first echo is overdue, so that a dead host does not take twice as
+            // long to detect. They overlap, because TCP takes a second to retransmit a lost SYN.
+            let needs_connection = !self.can_echo || interval * attempt > round_trip;
+            if needs_connection && connected.is_none() && attempt % ECHOES_PER_CONNECTION == 1 {
+                self.connections
+                    .push(Box::pin(connect(cluster, network, node)));
+            }
+
+            let mut pause = pin!(sleep(interval));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(echo) = self.echoes.next() => match echo {
+                        Some(round_trip) => return HostAnswer::Echo(round_trip),
+                        None => self.can_echo = false,
+                    },
+                    Some(connection) = self.connections.next() => connected = connected.or(connection),
+                    () = &mut pause => break,
+                }
+
+                if let Some(round_trip) = connected
+                    && !self.can_echo
+                {
+                    return HostAnswer::Connection(round_trip);
+                }
+            }
+        }
+
+        match connected {
+            Some(_) => HostAnswer::NotForwarding,
+            None => HostAnswer::Silence,
+        }
+    }
+
+    /// Keeps listening after a check has failed, because the host may only be slow.
+    pub(super) async fn late_answer(mut self) -> Option<(NodeId, HostAnswer)> {
+        // A host that has rebooted answers connections too.
+        if self.can_echo || self.check.was_silent {
+            self.connections.clear();
+        }
+
+        let echoes = self
+            .echoes
+            .filter_map(|echo| ready(echo.map(HostAnswer::Echo)));
+        let connections = self
+            .connections
+            .filter_map(|time| ready(time.map(HostAnswer::Connection)));
+        let mut answers = select(echoes, connections);
+
+        let answer = timeout(HostCheck::LATE_ANSWER_TIMEOUT, answers.next())
+            .await
+            .ok()??;
+        Some((self.check.node, answer))
+    }
+}
 
 /// Returns once a host no longer forwards packets to this one. `Liveness` cannot tell, because it stops
 /// checking a node that the managers have declared down.
 pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) {
     let mut silences = 0;
     while silences < SILENCES_IN_A_ROW {
-        match check_host(cluster, network, node).await {
+        let check = HostCheck {
+            node,
+            round_trip: cluster.absent.borrow().round_trip(node),
+            was_silent: silences > 0,
+        };
+
+        let answer = Attempts::new(check).run(cluster, network).await;
+        match answer {
             HostAnswer::Silence | HostAnswer::NotForwarding => silences += 1,
             // A node that has left has removed its networks, but its host still refuses connections.
-            HostAnswer::Connection if cluster.absent.borrow().left.contains(&node) => return,
-            HostAnswer::Echo | HostAnswer::Connection => {
+            HostAnswer::Connection(_) if cluster.absent.borrow().left.contains(&node) => return,
+            HostAnswer::Echo(_) | HostAnswer::Connection(_) => {
                 silences = 0;
                 sleep(RECHECK_INTERVAL).await;
             }
@@ -26,80 +131,25 @@ pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetw
     }
 }
 
-pub(super) async fn check_host(
-    cluster: &ClusterWatch,
-    network: &NodeNetwork,
-    node: NodeId,
-) -> HostAnswer {
-    // The two checks overlap, so that a dead host does not take twice as long to detect. An echo
-    // normally returns before the first connection is tried.
-    let mut echo = pin!(network.data_plane.echo(node.as_str()));
-    let mut connection = pin!(async {
-        sleep(ECHO_HEAD_START).await;
-        answers_connections(cluster, network, node).await
-    });
-    let (has_echoed, is_alive) = tokio::select! {
-        has_echoed = &mut echo => (has_echoed, has_echoed == Some(true) || connection.await),
-        is_alive = &mut connection => (echo.await, is_alive),
-    };
-
-    // `None` means that no echo could be tried.
-    match has_echoed {
-        Some(true) => HostAnswer::Echo,
-        Some(false) if is_alive => HostAnswer::NotForwarding,
-        None if is_alive => HostAnswer::Connection,
-        Some(false) | None => HostAnswer::Silence,
-    }
-}
-
-/// Whether the peer's kernel is alive, which either an accepted or a refused TCP connection proves. The
-/// gossip port is used because firewalls between nodes have to allow it.
-async fn answers_connections(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) -> bool {
-    let assignment = cluster.assignment();
-    let Some(ip) = assignment
+/// Returns how long the peer took to accept or refuse a TCP connection, either of which proves that its
+/// kernel is alive. The gossip port is used because firewalls between nodes have to allow it.
+async fn connect(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) -> Option<Duration> {
+    let ip = cluster
+        .assignment()?
+        .nodes
         .iter()
-        .flat_map(|assignment| &assignment.nodes)
-        .find(|peer| peer.id == node)
-        .and_then(|peer| peer.addr)
-    else {
-        return false;
-    };
+        .find(|peer| peer.id == node)?
+        .addr?;
     let addr = SocketAddr::new(ip, network.config.node.gossip_port);
-    let target = network.config.addresses.target(addr);
 
-    // TCP takes a second to retransmit a lost SYN, so start overlapping attempts instead.
-    let mut attempts = FuturesUnordered::new();
-    for _ in 0..CONNECTION_ATTEMPTS {
-        attempts.push(async move {
-            match target.connect().await {
-                Ok(_) => true,
-                Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
-            }
-        });
-
-        let answered = async {
-            while let Some(has_answered) = attempts.next().await {
-                if has_answered {
-                    return Some(());
-                }
-            }
-            None
-        };
-
-        // If all attempts so far have failed, the first branch is disabled and the pause still runs to its
-        // end.
-        tokio::select! {
-            biased;
-            Some(()) = answered => return true,
-            () = sleep(CONNECTION_INTERVAL) => {}
-        }
+    let started = clock::instant();
+    match network.config.addresses.target(addr).connect().await {
+        Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => None,
+        Ok(_) | Err(_) => Some(clock::instant() - started),
     }
-    false
 }
 
 /// A busy host can miss a single check.
 const SILENCES_IN_A_ROW: u32 = 2;
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-const ECHO_HEAD_START: Duration = Duration::from_millis(20);
-const CONNECTION_ATTEMPTS: u32 = 4;
-const CONNECTION_INTERVAL: Duration = Duration::from_millis(125);
+const ECHOES_PER_CONNECTION: u32 = 3;

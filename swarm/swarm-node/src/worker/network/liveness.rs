@@ -7,11 +7,11 @@ use overlay_gossip::tokio::Agent;
 use serde::{Deserialize, Serialize};
 use swarm_state::{
     NodeId,
-    worker::{AbsentMembers, HostReport, Liveness},
+    worker::{AbsentMembers, HostAnswer, HostReport, Liveness},
 };
 use tokio::sync::mpsc;
 
-use super::{NodeNetwork, endpoint_io::until, host_checks::check_host};
+use super::{NodeNetwork, endpoint_io::until, host_checks::Attempts};
 use crate::{clock, gossip::members, worker::cluster::ClusterWatch};
 
 /// The wire form of a [`HostReport`].
@@ -38,6 +38,8 @@ pub(in crate::worker) async fn run(
     let mut known_members = Arc::default();
     let mut liveness = Liveness::resume(clock::instant(), network.nodes_without_traffic());
     let mut checks = FuturesUnordered::new();
+    let mut late_answers = FuturesUnordered::new();
+    let mut session_failed = cluster.session_failed.subscribe();
 
     // The data plane already has this state, so it only serves as the baseline for `publish`.
     cluster.absent.send_replace(liveness.absent_members());
@@ -48,8 +50,24 @@ pub(in crate::worker) async fn run(
             Ok(()) = assignments.changed() => true,
             // Most notifications are about records and leave the member list untouched.
             Ok(()) = gossip.changed() => !Arc::ptr_eq(&agent.members(), &known_members),
-            Some((node, answer)) = checks.next() => {
-                liveness.handle_answer(clock::instant(), node, answer);
+            Some(checked) = checks.next() => {
+                let (answer, attempts): (_, Attempts<'_>) = checked;
+                liveness.handle_answer(clock::instant(), attempts.check.node, answer);
+                if matches!(answer, HostAnswer::Silence | HostAnswer::NotForwarding) {
+                    late_answers.push(attempts.late_answer());
+                }
+                false
+            }
+            Some(late) = late_answers.next() => {
+                if let Some((node, answer)) = late {
+                    liveness.handle_late_answer(clock::instant(), node, answer);
+                }
+                false
+            }
+            Ok(()) = session_failed.changed() => {
+                if let Some(assignment) = cluster.assignment() {
+                    liveness.check_managers(clock::instant(), &assignment);
+                }
                 false
             }
             Some(node) = reports.recv() => {
@@ -64,10 +82,11 @@ pub(in crate::worker) async fn run(
             liveness.set_nodes(clock::instant(), &assignment, &members(agent));
         }
 
-        while let Some(node) = liveness.poll_check(clock::instant()) {
-            checks.push(async move { (node, check_host(cluster, network, node).await) });
+        while let Some(check) = liveness.poll_check(clock::instant()) {
+            let mut attempts = Attempts::new(check);
+            checks.push(async move { (attempts.run(cluster, network).await, attempts) });
         }
-        publish(cluster, network, liveness.absent_members());
+        publish(cluster, network, agent, liveness.absent_members());
 
         while let Some(report) = liveness.poll_report() {
             send_report(agent, report).await;
@@ -83,16 +102,25 @@ async fn send_report(agent: &Agent, HostReport { to, reached }: HostReport) {
     }
 }
 
-fn publish(cluster: &ClusterWatch, network: &NodeNetwork, absent: AbsentMembers) {
+fn publish(cluster: &ClusterWatch, network: &NodeNetwork, agent: &Agent, absent: AbsentMembers) {
     let former = cluster.absent.borrow().clone();
     if absent == former {
         return;
     }
 
     for node in absent.dead.difference(&former.dead) {
-        tracing::info!(peer = %node, "a node has failed; it gets no new connections");
+        tracing::info!(peer = %node, "a node does not answer; new connections avoid it");
     }
-    network.set_absent_members(&absent);
+    if absent.without_traffic() != former.without_traffic() || absent.gone != former.gone {
+        network.set_absent_members(&absent);
+    }
+
+    if absent.slow != former.slow
+        && let Some(assignment) = cluster.assignment()
+    {
+        tracing::debug!(round_trips = ?absent.slow, "the slow links have changed");
+        agent.set_round_trips(absent.slow_addresses(&assignment));
+    }
     cluster.absent.send_replace(absent);
 }
 

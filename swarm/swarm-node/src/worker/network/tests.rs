@@ -64,8 +64,13 @@ fn an_endpoint_gets_new_connections_until_its_node_has_failed() {
     let mut absent = AbsentMembers::default();
     absent.dead.insert(swarm.node);
     swarm.network.set_absent_members(&absent);
+    assert!(swarm.network.is_ready(swarm.web), "only a suspicion");
+
+    absent.gone.insert(swarm.node);
+    swarm.network.set_absent_members(&absent);
     assert_eq!(swarm.phases(), [(swarm.web, Phase::Gone)]);
 
+    absent.gone.clear();
     absent.away.append(&mut absent.dead);
     swarm.network.set_absent_members(&absent);
     assert!(swarm.network.is_ready(swarm.web));

@@ -125,6 +125,7 @@ impl Session {
                 self.machine().suggest(manager);
             }
 
+            self.update_round_trips();
             let manager = self.machine().poll_dial(clock::instant());
             let Some(manager) = manager else {
                 let Some(next) = self.machine().poll_timeout() else {
@@ -147,7 +148,9 @@ impl Session {
             };
 
             self.machine().handle_input(clock::instant(), end);
-            if end == WorkerInput::Removed {
+            if end == WorkerInput::Closed {
+                self.cluster.session_failed.send_replace(());
+            } else if end == WorkerInput::Removed {
                 tracing::info!("this node was removed from the swarm");
                 self.cluster.removed.send_replace(true);
             }
@@ -158,10 +161,18 @@ impl Session {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn update_round_trips(&self) {
+        if let Some(assignment) = self.cluster.assignment() {
+            let round_trips = self.cluster.absent.borrow().slow_addresses(&assignment);
+            self.machine().set_round_trips(round_trips);
+        }
+    }
+
     /// Returns when gossip reports that the manager has failed or changed its address.
     async fn manager_lost(&self) {
         let agent = self.cluster.wait_for_gossip().await;
         let mut changed = agent.changed();
+        let mut absent = self.cluster.absent.subscribe();
         let mut known = Arc::default();
 
         loop {
@@ -171,8 +182,13 @@ impl Session {
                 self.machine()
                     .set_members(clock::instant(), members(&agent));
             }
-            if self.machine().manager().is_none() || changed.changed().await.is_err() {
+            if self.machine().manager().is_none() {
                 return;
+            }
+
+            tokio::select! {
+                Ok(()) = absent.changed() => self.update_round_trips(),
+                result = changed.changed() => if result.is_err() { return },
             }
         }
     }

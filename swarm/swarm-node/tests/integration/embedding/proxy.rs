@@ -43,22 +43,29 @@ fn a_proxy_follows_the_load_balancer_with_and_without_a_leader() {
     outsider.wait_for(|event| matches!(event, Event::ServiceAdded(web) if web.members.len() == 1));
     outsider.wait_for_backends(&["new"]);
 
+    // A silent host is only avoided if the service has a member elsewhere.
+    let other = third.sandbox("other");
+    let attached = third.run(edge.attach(other.options.clone().member_of("web")));
+    let elsewhere = attached.unwrap();
+    third.run(elsewhere.set_ready(true)).unwrap();
+    proxy.wait_for_backends(&["new", "other"]);
+
     first.run(manager.shutdown());
     proxy.wait_for(|event| *event == Event::LeaderLost);
     proxy.wait_for(
         |event| matches!(event, Event::FindingRaised(finding) if finding.cause == Cause::NoLeader),
     );
     deploy(&old);
-    proxy.wait_for_backends(&["new", "old"]);
+    proxy.wait_for_backends(&["new", "old", "other"]);
 
     third.run(edge.shutdown());
     let edge = third.start();
     let mut proxy = Proxy::new(&third, &edge);
     proxy.wait_for(|event| *event == Event::InitialStateComplete);
-    assert!(proxy.has(&["new", "old"]));
+    assert!(proxy.has(&["new", "old", "other"]));
 
     lab.disconnect("host2").unwrap();
-    proxy.wait_for_backends(&[]);
+    proxy.wait_for_backends(&["other"]);
 }
 
 #[test(namespaces, programs("ss"))]
