@@ -39,7 +39,6 @@ impl Node {
     /// Whether the scheduler can assign tasks to it.
     pub fn is_schedulable(&self) -> bool {
         self.status.state == NodeState::Ready
-            && !self.status.is_suspected
             && self.spec.availability == Availability::Active
             && !self.description.has_no_runtime
             && !self.description.is_shutting_down

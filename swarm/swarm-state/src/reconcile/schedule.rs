@@ -386,9 +386,12 @@ fn unfit_reason(
     let max_replicas = placement.map_or(0, |placement| placement.max_replicas);
     let platform = &node.description.platform;
 
+    // A suspected node is still ready, but must not be given the replacements for its own tasks.
+    let is_being_replaced = node.status.is_suspected && load.of(task.service_id) > 0;
+
     if node.description.has_no_runtime {
         Some(UnfitReason::NoRuntime)
-    } else if !node.is_schedulable() {
+    } else if !node.is_schedulable() || is_being_replaced {
         Some(UnfitReason::Unschedulable)
     } else if !has_resources(&load, task, node) {
         Some(UnfitReason::Resources)

@@ -84,6 +84,24 @@ fn a_suspicion_starts_only_stateless_replacements_and_can_be_undone() {
 }
 
 #[test]
+fn a_suspected_node_gets_new_services_but_not_its_own_replacements() {
+    let (mut world, service, _) = outage(pinned());
+    come_back(&mut world);
+    world.ok(Operation::SetNodeSuspected {
+        node: world.nodes[0],
+        is_suspected: true,
+    });
+
+    let mut spec = pinned();
+    spec["Name"] = "new".into();
+    spec["TaskTemplate"]["ContainerSpec"]["Image"] = "v1".into();
+    let new = world.create_service(spec);
+    world.run_for(SECOND * 3);
+
+    assert_eq!([service, new].map(|id| world.running(id).len()), [1, 1]);
+}
+
+#[test]
 fn a_task_with_data_waits_as_long_as_in_docker() {
     for (mount, waits) in [
         (json!({"Type": "volume", "Source": "data"}), true),
