@@ -10,7 +10,10 @@ use std::{
 
 use overlay_dataplane::{FastPathObstacle, health::Pace};
 use swarm_state::TaskId;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::{
     LinkReport, LocalNode, NodeReport,
@@ -63,7 +66,10 @@ impl Diagnostics {
     pub async fn refresh(&self) {
         self.was_asked.store(true, Ordering::Relaxed);
         if self.node.data_plane.pace().hurry() {
-            sleep(Pace::ROUND / 2).await;
+            sleep(Pace::ROUND / 4).await;
+
+            // An old answer is better than none.
+            let _ = timeout(Pace::ROUND, self.findings.subscribe().changed()).await;
         }
     }
 

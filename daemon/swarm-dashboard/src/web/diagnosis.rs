@@ -83,7 +83,7 @@ impl DiagnosisView {
             return Self::of_node(node);
         }
 
-        match node.diagnose().await {
+        match node.latest_diagnosis().await {
             Ok(diagnosis) => Self::of_swarm(&diagnosis),
             Err(error) => Self {
                 error: Some(error.to_string()),

@@ -5,7 +5,10 @@
 //! and only fails in the workload. Its counters do not name the sender, so all peers return to the ordinary
 //! path, where the loss check can find the tunnel at fault.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use overlay_linux::proc_net::DropCounters;
 
@@ -19,6 +22,7 @@ pub(crate) struct Reading(BTreeMap<u64, u64>);
 #[derive(Debug, Default)]
 pub(crate) struct ChecksumErrors {
     last: Reading,
+    last_time: Option<Instant>,
     /// The errors since the last reading that had no new ones.
     streak: u64,
     suspect_until: Option<Instant>,
@@ -60,7 +64,12 @@ impl ChecksumErrors {
             .sum();
         self.last = reading;
 
-        self.streak = if new_errors == 0 {
+        // Readings are rare while the tunnels are unused, and sporadic errors must not add up meanwhile.
+        let follows_gap = self
+            .last_time
+            .replace(now)
+            .is_none_or(|last| last + MAX_GAP < now);
+        self.streak = if new_errors == 0 || follows_gap {
             0
         } else {
             self.streak + new_errors
@@ -77,6 +86,7 @@ impl ChecksumErrors {
 
 /// Any network corrupts a packet now and then.
 const MIN_ERRORS: u64 = 3;
+const MAX_GAP: Duration = Duration::from_secs(15);
 
 #[cfg(test)]
 mod tests {
@@ -93,6 +103,7 @@ mod tests {
 
         errors.record(now, Reading([(7, 3)].into()));
         assert!(errors.are_recent(now + BAR_TIME / 2));
+        errors.record(now + BAR_TIME, Reading([(7, 30)].into()));
         assert!(!errors.are_recent(now + BAR_TIME));
     }
 }

@@ -91,7 +91,7 @@ pub async fn run(
     };
 
     while let Some(assignment) = node.assignment() {
-        if !prober.is_due() {
+        if !prober.is_due(assignment.nodes.len()) {
             prober.receive(&assignment, &mut messages).await;
             continue;
         }
@@ -111,14 +111,19 @@ pub async fn run(
 
 impl Prober<'_> {
     /// Gossip, the session and the data plane use these ports all the time, so probes are rare while they all work.
-    fn is_due(&mut self) -> bool {
-        let stats = self.agent.stats();
-        let failures = stats.direct_probes_failed + stats.dials_failed;
+    fn is_due(&mut self, nodes: usize) -> bool {
         let data_plane = &self.node.data_plane;
+        let failures = self.agent.stats().direct_probes_failed;
 
-        mem::replace(&mut self.gossip_failures, failures) != failures
-            || data_plane.pace().take_turn(&mut self.last_turn)
-            || self.monitor.has_losses()
+        // Gossip does not say which peer it has missed, so go through all of them. Without such a hint, four turns do.
+        let mut wanted = 0;
+        if mem::replace(&mut self.gossip_failures, failures) != failures {
+            wanted = nodes;
+        } else if data_plane.pace().take_turn(&mut self.last_turn) {
+            wanted = nodes.div_ceil(4);
+        }
+
+        self.monitor.needs_round(wanted)
             || !self.contact.has_session()
             || data_plane.tunnels().values().any(is_broken)
     }

@@ -1,11 +1,16 @@
 //! Whether the node can write to its data directory.
 
-use std::{fs::File, path::Path, time::Duration};
+use std::{
+    fs::File,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use nix::{
     sys::statvfs::{FsFlags, Statvfs, statvfs},
     unistd::geteuid,
 };
+use overlay_dataplane::health::Pace;
 use swarm_io::files;
 use tokio::time::timeout;
 
@@ -25,12 +30,15 @@ const SLOW_WRITES_IN_A_ROW: u32 = 3;
 pub struct WriteTimes {
     last: Duration,
     slow_in_a_row: u32,
+    tested: Option<Instant>,
+    log_write: Option<Duration>,
 }
 
 impl WriteTimes {
     /// Adds the duration of a write.
     pub fn record(&mut self, duration: Duration) {
         self.last = duration;
+        self.tested = Some(clock::instant());
         if duration < files::SLOW_OPERATION {
             self.slow_in_a_row = 0;
         } else {
@@ -38,9 +46,20 @@ impl WriteTimes {
         }
     }
 
-    /// Whether the last write was slow.
-    pub const fn is_suspect(&self) -> bool {
-        self.slow_in_a_row > 0
+    /// Whether real writes or the last test give reason for another. `log_write` is the duration of a manager's
+    /// last write to its Raft log.
+    pub fn is_test_due(&mut self, log_write: Option<Duration>) -> bool {
+        let is_new = std::mem::replace(&mut self.log_write, log_write) != log_write;
+        match self.slow_in_a_row {
+            0 => {
+                (is_new && log_write >= Some(files::SLOW_OPERATION))
+                    || files::were_slow_within(Pace::LONG_ROUND)
+            }
+            1..SLOW_WRITES_IN_A_ROW => true,
+            SLOW_WRITES_IN_A_ROW.. => self
+                .tested
+                .is_none_or(|at| at + Pace::SLOW <= clock::instant()),
+        }
     }
 
     /// Reports a disk whose recent writes were slow.
@@ -176,6 +195,22 @@ mod tests {
             times.finding(Path::new("/data")).is_some()
         });
         assert_eq!(slow, [false, false, false, false, false, true, false]);
+    }
+
+    #[test]
+    fn a_disk_is_tested_from_a_slow_write_until_the_matter_is_settled() {
+        let slow = Duration::from_secs(1);
+        for (result, expected) in [(Duration::ZERO, 1), (slow, SLOW_WRITES_IN_A_ROW)] {
+            let mut times = WriteTimes::default();
+            assert!(!times.is_test_due(None));
+
+            let mut tests = 0;
+            while tests < 10 && times.is_test_due(Some(slow)) {
+                times.record(result);
+                tests += 1;
+            }
+            assert_eq!(tests, expected);
+        }
     }
 
     #[test]

@@ -80,7 +80,10 @@ impl Node {
     /// Asks every node for its findings and the state of its tunnels, and adds the cluster's findings. It takes
     /// at most 8 s. A node that does not answer is part of the result, not an error.
     ///
-    /// - **Repeating** and **cancelling:** safe, because it changes nothing.
+    /// Each node then tests its disk, and checks its tunnels more often for 20 s. For monitoring, prefer
+    /// [`findings`](Self::findings) and [`cluster_findings`](Self::cluster_findings), which cost nothing.
+    ///
+    /// - **Repeating** and **cancelling:** safe.
     /// - **Needs:** a leader.
     ///
     /// # Errors
@@ -91,10 +94,17 @@ impl Node {
             .call("diagnose", self.raw.diagnose())
             .await
             .map_err(Error::from_request)?;
-        Ok(Diagnosis {
-            nodes: report.nodes.into_iter().map(NodeDiagnosis::of).collect(),
-            cluster_findings: report.swarm_findings,
-        })
+        Ok(Diagnosis::of(report))
+    }
+
+    /// Like [`diagnose`](Self::diagnose), but leaves the pace of the checks alone, for a page that keeps asking.
+    ///
+    /// # Errors
+    /// This node is not a manager, or there is no leader.
+    #[cfg(feature = "unstable")]
+    pub async fn latest_diagnosis(&self) -> Result<Diagnosis, Error> {
+        let report = self.raw.latest_reports().await;
+        report.map(Diagnosis::of).map_err(Error::from_request)
     }
 
     /// Follows a connection with real probes, through DNS, policies, load balancing and tunnels, up to the reply
@@ -115,6 +125,13 @@ impl Node {
 }
 
 impl Diagnosis {
+    fn of(report: swarm_diagnosis::ClusterReport) -> Self {
+        Self {
+            nodes: report.nodes.into_iter().map(NodeDiagnosis::of).collect(),
+            cluster_findings: report.swarm_findings,
+        }
+    }
+
     /// Returns all findings, each with the node that reports it, or `None` for those of the cluster. A healthy
     /// cluster has at most [notes](crate::Severity::Note).
     pub fn findings(&self) -> impl Iterator<Item = (Option<&NodeDiagnosis>, &Finding)> {

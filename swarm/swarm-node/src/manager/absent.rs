@@ -51,6 +51,10 @@ impl Manager {
         match *self {}
     }
 
+    pub(crate) fn write_time(&self) -> std::time::Duration {
+        match *self {}
+    }
+
     pub(crate) fn has_caught_up(&self) -> bool {
         match *self {}
     }

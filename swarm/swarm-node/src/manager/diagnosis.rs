@@ -26,6 +26,13 @@ use crate::{
 
 impl ManagerCore {
     pub(crate) async fn diagnose(&self) -> Result<ClusterReport, RequestError> {
+        self.collect_reports(Question::Report).await
+    }
+
+    pub(crate) async fn collect_reports(
+        &self,
+        question: Question,
+    ) -> Result<ClusterReport, RequestError> {
         let mut nodes: Vec<NodeAnswer> = self.read(|state| {
             let nodes = state.nodes().values().map(|node| NodeAnswer {
                 id: node.id,
@@ -37,7 +44,7 @@ impl ManagerCore {
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
 
         let ids = nodes.iter().map(|node| node.id).collect();
-        let mut answers = self.ask_nodes(ids, Question::Report).await?;
+        let mut answers = self.ask_nodes(ids, question).await?;
         for node in &mut nodes {
             if let Some(Answer::Report(report)) = answers.remove(&node.id) {
                 node.report = Some(report);

@@ -109,6 +109,11 @@ impl Manager {
         }
     }
 
+    /// How long the last write to the Raft log took.
+    pub(crate) fn write_time(&self) -> Duration {
+        self.raft.health().write_time
+    }
+
     /// The findings of the whole swarm, which only the leader logs.
     pub(crate) fn findings_to_log(&self) -> Option<Vec<Finding>> {
         self.is_leader().then(|| self.swarm_findings())

@@ -103,13 +103,7 @@ async fn watch_disk(node: RawNode) {
     let turn = data_dir.join("disk-check");
 
     loop {
-        // Every fsync wears an SD card, so only test a disk that is under suspicion.
-        let was_asked = node
-            .active()
-            .is_some_and(|node| node.worker.diagnostics().take_was_asked());
-        let is_write_due =
-            was_asked || write_times.is_suspect() || files::were_slow_within(Pace::LONG_ROUND);
-
+        let is_write_due = needs_write_test(&node, &mut write_times);
         let dir = data_dir.clone();
         let access = files::with(&turn, move |_| {
             let write_time = is_write_due.then(|| disk::write_and_sync(&dir));
@@ -131,6 +125,16 @@ async fn watch_disk(node: RawNode) {
         set_findings(findings);
         tick(Pace::LONG_ROUND).await;
     }
+}
+
+/// Every fsync wears an SD card, so the disk is only tested on request or under suspicion.
+fn needs_write_test(node: &RawNode, write_times: &mut disk::WriteTimes) -> bool {
+    let Some(node) = node.active() else {
+        return write_times.is_test_due(None);
+    };
+
+    let log_write = node.manager.as_ref().map(|manager| manager.write_time());
+    node.worker.diagnostics().take_was_asked() || write_times.is_test_due(log_write)
 }
 
 async fn log_changes(node: RawNode) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use swarm_diagnosis::{
-    ConnectionMap, NodeReport, WorkloadNetwork,
+    ClusterReport, ConnectionMap, NodeReport, WorkloadNetwork,
     findings::{Finding, swarm},
     policies::PolicyStatus,
     trace::workload::Workload,
@@ -16,6 +16,7 @@ use swarm_state::{
 
 use super::RawNode;
 use crate::errors::not_in_swarm;
+use crate::rpc::questions::Question;
 
 impl RawNode {
     /// Warns if a service with this specification would use an encrypted network, but publish ports
@@ -33,6 +34,12 @@ impl RawNode {
             findings: self.findings(),
             ..of_worker.unwrap_or_default()
         }
+    }
+
+    pub(crate) async fn latest_reports(&self) -> Result<ClusterReport, RequestError> {
+        self.manager()?
+            .collect_reports(Question::LatestReport)
+            .await
     }
 
     /// Asks all nodes which connections they have seen. It takes at most about 4 s.

@@ -12,6 +12,8 @@ use swarm_diagnosis::{
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
     Report,
+    /// The same, but without speeding up the node's checks.
+    LatestReport,
     Trace(Box<Probe>),
     Connections,
     Policies,

@@ -29,8 +29,7 @@ use super::{
 pub(crate) struct Sampler {
     peers: BTreeMap<IpAddr, Peer>,
     turns: Turns,
-    /// The unanswered counts of this round, each with its id and the real traffic that was sent before it.
-    counts: BTreeMap<IpAddr, (u32, Option<Counter>)>,
+    counts: BTreeMap<IpAddr, Count>,
     /// The peers that are silent or have lost packets, in the order of their next surveys.
     watched: VecDeque<IpAddr>,
     surveys: BTreeMap<u32, Survey>,
@@ -69,7 +68,19 @@ struct Peer {
     /// The number of consecutive full surveys that lost samples.
     confirmations: u8,
     traffic: TrafficCheck,
+    /// How many rounds late the last count was answered.
+    lateness: u8,
     /// The real traffic that had been sent when the last survey began.
+    sent_before: Option<Counter>,
+}
+
+/// A count that has not been answered yet.
+#[derive(Debug)]
+struct Count {
+    id: u32,
+    /// In rounds.
+    age: u8,
+    /// The real traffic that was sent before it; `None` once a survey has overtaken it.
     sent_before: Option<Counter>,
 }
 
@@ -145,10 +156,7 @@ impl Sampler {
                 received: env.received_from(vtep),
             }),
             Message::Report { received, .. }
-                if self
-                    .counts
-                    .get(&vtep)
-                    .is_some_and(|(count, _)| *count == id) =>
+                if self.counts.get(&vtep).is_some_and(|count| count.id == id) =>
             {
                 self.finish_count(now, env, vtep, received);
                 None
@@ -175,8 +183,21 @@ impl Sampler {
 
     /// Call this every [`Pace::ROUND`](crate::pace::Pace::ROUND).
     pub(crate) fn start_round(&mut self, now: Instant, env: &impl Environment, is_quick: bool) {
-        for unanswered in mem::take(&mut self.counts).into_keys() {
-            self.start(now, env, unanswered);
+        let mut overdue = Vec::new();
+        self.counts.retain(|vtep, count| {
+            if self
+                .peers
+                .get(vtep)
+                .is_some_and(|peer| peer.lateness == count.age)
+            {
+                overdue.push(*vtep);
+            }
+            count.age += 1;
+            count.age <= MAX_LATENESS
+        });
+
+        for vtep in overdue {
+            self.start(now, env, vtep);
         }
         self.survey_watched(now, env);
         for vtep in self.turns.next_checks(is_quick.into()) {
@@ -223,7 +244,14 @@ impl Sampler {
         let is_calm = self.peers.get(&vtep).is_some_and(Peer::is_calm);
         if is_calm && !self.counts.contains_key(&vtep) {
             let id = self.rng.random();
-            self.counts.insert(vtep, (id, env.sent_to(vtep)));
+            self.counts.insert(
+                vtep,
+                Count {
+                    id,
+                    age: 0,
+                    sent_before: env.sent_to(vtep),
+                },
+            );
             env.send(None, vtep, &Message::Count.emit(id));
         }
     }
@@ -235,10 +263,15 @@ impl Sampler {
         vtep: IpAddr,
         received: Option<u64>,
     ) {
-        let Some(((_, sent), peer)) = self.counts.remove(&vtep).zip(self.peers.get_mut(&vtep))
-        else {
+        let Some((count, peer)) = self.counts.remove(&vtep).zip(self.peers.get_mut(&vtep)) else {
             return;
         };
+        peer.lateness = count.age;
+
+        let sent = count.sent_before;
+        if sent.is_none() {
+            return;
+        }
         peer.record_traffic(now, sent, received, env.sent_to(vtep));
 
         let bytes = |counter: Option<Counter>| counter.map_or(0, |counter| counter.bytes);
@@ -260,7 +293,9 @@ impl Sampler {
         let Some(peer) = self.peers.get_mut(&vtep).filter(|peer| !peer.is_surveyed) else {
             return;
         };
-        self.counts.remove(&vtep);
+        if let Some(count) = self.counts.get_mut(&vtep) {
+            count.sent_before = None;
+        }
         self.events.push_back((vtep, Event::Checking));
         peer.sent_before = env.sent_to(vtep);
 
@@ -402,6 +437,8 @@ impl Peer {
 
 /// Bounds the work during a partition.
 const WATCHED_PER_ROUND: usize = 2;
+/// A late answer shows that the link is slow, and that checking it every time would only fill its queue.
+const MAX_LATENESS: u8 = 2;
 const CHECKS_TO_CATCH_UP: usize = 4;
 /// Segmentation makes the counts of bulk traffic too inexact to show a small loss, so a tunnel is also checked
 /// whenever it has carried this much, which is 16 times the size of a check.

@@ -31,6 +31,8 @@ pub(crate) enum LinkEvidence {
 #[derive(Debug, Default)]
 pub(crate) struct LinkMonitor {
     round: u64,
+    /// How many peers still have to be probed before the rounds may pause.
+    owed: usize,
     peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -73,6 +75,7 @@ impl LinkMonitor {
         };
         let due = self.round.saturating_sub(ROUNDS_BETWEEN_PROBES);
         selected.extend(self.select(in_turn, |peer| peer.probed <= due));
+        self.owed = self.owed.min(peers.len()).saturating_sub(selected.len());
         selected
     }
 
@@ -101,8 +104,10 @@ impl LinkMonitor {
         }
     }
 
-    pub(crate) fn has_losses(&self) -> bool {
-        self.peers.values().any(|peer| !peer.losses.is_empty())
+    /// Whether to start a round now: after a loss, or until `wanted` more peers have had their turn.
+    pub(crate) fn needs_round(&mut self, wanted: usize) -> bool {
+        self.owed = self.owed.max(wanted.min(MAX_OWED));
+        self.owed > 0 || self.peers.values().any(|peer| !peer.losses.is_empty())
     }
 
     pub(crate) fn blocked(&self) -> impl Iterator<Item = (NodeId, Port)> {
@@ -166,6 +171,7 @@ const LOSSES_WHILE_READY: u8 = 9;
 /// node that is cut off from many others, because one of them probes it soon.
 const IN_TURN: usize = 2;
 const IN_TURN_AFTER_LOSS: usize = 12;
+const MAX_OWED: usize = 18;
 const MAX_IN_DOUBT: usize = 16;
 const MAX_BLOCKED: usize = 16;
 /// The minimum interval between probes of a responsive peer.

@@ -74,6 +74,26 @@ fn a_block_among_19_nodes_is_found_within_13_rounds() {
 }
 
 #[test]
+fn rounds_pause_once_the_wanted_peers_have_answered() {
+    for count in [0, 1, 2, 18] {
+        let mut monitor = LinkMonitor::default();
+        assert!(monitor.needs_round(20));
+
+        let mut probed = BTreeSet::new();
+        for _ in 0..10 {
+            if monitor.needs_round(0) {
+                probed.extend(monitor.start_round(&nodes(count)));
+            }
+        }
+        assert_eq!(probed, nodes(count));
+        assert!(!monitor.needs_round(0));
+
+        monitor.lost(node(0), Port::Manager, LinkEvidence::Answers);
+        assert_eq!(monitor.needs_round(0), count > 0);
+    }
+}
+
+#[test]
 fn a_peer_is_silent_only_without_any_sign_of_its_daemon() {
     let mut monitor = LinkMonitor::default();
     monitor.start_round(&nodes(1));

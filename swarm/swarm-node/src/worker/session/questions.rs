@@ -22,8 +22,10 @@ pub(super) async fn answer(
     question: Question,
 ) -> Answer {
     match question {
-        Question::Report => {
-            diagnostics.refresh().await;
+        Question::Report | Question::LatestReport => {
+            if matches!(question, Question::Report) {
+                diagnostics.refresh().await;
+            }
             Answer::Report(blocking(move || diagnostics.report()).await)
         }
         Question::Connections => {
