@@ -13,7 +13,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-fn put_len(out: &mut Vec<u8>, len: usize) {
+pub(crate) fn put_len(out: &mut Vec<u8>, len: usize) {
     let len = u32::try_from(len);
     debug_assert!(len.is_ok(), "lengths are limited before they are encoded");
     out.put_u32(len.unwrap_or(u32::MAX));

@@ -40,6 +40,8 @@ mod convert;
 mod election_timer;
 mod engine_storage;
 mod error;
+#[cfg(feature = "redb")]
+mod journal;
 mod log;
 mod log_store;
 mod member_id;

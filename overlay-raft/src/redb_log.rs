@@ -1,5 +1,5 @@
-use std::borrow::Cow;
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -10,13 +10,17 @@ use redb::{
 
 use crate::codec::Decode;
 use crate::convert::{decode_snapshot, encode_snapshot};
-use crate::log::{Entry, HardState, PersistentState};
+use crate::journal::{Journal, StoredWrite};
+use crate::log::{HardState, PersistentState};
 use crate::log_store::{LogStore, StoreError};
 use crate::output::Persist;
 use crate::{DecodeError, MemberId, stored_entry};
 
-/// A log stored in a [`redb`](https://docs.rs/redb) database file. Each save is one transaction
-/// with a single fsync.
+/// A log stored in a [`redb`](https://docs.rs/redb) database file. Each save is atomic, and takes
+/// a single fsync.
+///
+/// Small saves go to `raft.journal` first, where each costs one page. Dropping the log moves them
+/// into the database, but after a crash both files are needed.
 ///
 /// The file cannot be opened twice at the same time.
 ///
@@ -35,6 +39,10 @@ pub struct RedbLog {
     path: PathBuf,
     /// `None` after a failed write, which requires reopening the file.
     database: Option<Database>,
+    /// `None` if it could not be created, as on a full disk.
+    journal: Option<Journal>,
+    /// The writes that are only in the journal.
+    journaled: Vec<StoredWrite>,
     cipher: Option<Box<dyn RecordCipher>>,
 }
 
@@ -68,15 +76,7 @@ impl RedbLog {
 
         match stored_format(&database)? {
             Some(FORMAT) => {}
-            None => {
-                // The file is new, and redb does not fsync the directory that holds its name.
-                // Windows cannot open a directory as a file.
-                if cfg!(unix) {
-                    let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
-                    synced.map_err(|error| open_error(&path, error))?;
-                }
-                write_format(&database)?;
-            }
+            None => write_format(&database)?,
             Some(found) => {
                 let path = path.display().to_string();
                 return Err(StoreError::Format {
@@ -87,20 +87,36 @@ impl RedbLog {
             }
         }
 
+        let journal_path = dir.join("raft.journal");
+        let (journal, journaled) = match stored_round(&database)? {
+            Some(round) => {
+                let (journal, writes) = Journal::recover(&journal_path, round)
+                    .map_err(|error| open_error(&journal_path, error))?;
+                (Some(journal), writes)
+            }
+            None => (Journal::create(&journal_path).ok(), Vec::new()),
+        };
+
+        // Either file may be new, and its name is part of the directory. Windows cannot open a directory as a file.
+        if cfg!(unix) {
+            let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
+            synced.map_err(|error| open_error(&path, error))?;
+        }
+
         Ok(Self {
             path,
             database: Some(database),
+            journal,
+            journaled,
             cipher: None,
         })
     }
 
     /// Encrypts all records. The log must be empty or have been written with the same key.
     #[must_use]
-    pub fn with_cipher(self, cipher: impl RecordCipher) -> Self {
-        Self {
-            cipher: Some(Box::new(cipher)),
-            ..self
-        }
+    pub fn with_cipher(mut self, cipher: impl RecordCipher) -> Self {
+        self.cipher = Some(Box::new(cipher));
+        self
     }
 
     fn take_database(&mut self) -> Result<Database, StoreError> {
@@ -109,17 +125,67 @@ impl RedbLog {
             None => open_database(&self.path, false),
         }
     }
+
+    fn encode(&mut self, persist: &Persist) -> StoredWrite {
+        let mut buffer = Vec::new();
+        let mut entries = Vec::new();
+        for entry in &persist.entries {
+            let record = stored_entry::encode(entry, &mut buffer);
+            entries.push((entry.index, self.seal(&entry.index.to_be_bytes(), &record)));
+        }
+
+        let hard_state = encode_hard_state(&persist.hard_state);
+        let snapshot = persist.snapshot.as_ref().map(encode_snapshot);
+        StoredWrite {
+            hard_state: self.seal(HARD_STATE.as_bytes(), &hard_state),
+            snapshot: snapshot.map(|record| self.seal(SNAPSHOT.as_bytes(), &record)),
+            first_index: persist.first_index,
+            entries,
+        }
+    }
+
+    /// Encrypts a record if there is a cipher.
+    fn seal(&mut self, name: &[u8], record: &[u8]) -> Bytes {
+        match &mut self.cipher {
+            Some(cipher) => cipher.seal(name, record).into(),
+            None => Bytes::copy_from_slice(record),
+        }
+    }
+
+    /// Writes the journal's content and `batch` in one transaction, after which the journal starts `round`.
+    fn commit(&mut self, batch: &[StoredWrite], round: Option<u64>) -> Result<(), StoreError> {
+        // If the commit fails, we do not know which round the database refers to.
+        if let Some(journal) = &mut self.journal {
+            journal.start_round(None);
+        }
+
+        let database = self.take_database()?;
+        let mut write = database.begin_write().map_err(io_error)?;
+        write
+            .set_durability(Durability::Immediate)
+            .map_err(io_error)?;
+
+        // redb cannot be used after a failed write. Returning early drops the database, so the next call reopens the
+        // file.
+        let all: Vec<_> = self.journaled.iter().chain(batch).collect();
+        save_meta(&write, &all, round)?;
+        save_entries(&write, &all)?;
+        write.commit().map_err(io_error)?;
+
+        self.database = Some(database);
+        self.journaled.clear();
+        if let Some(journal) = &mut self.journal {
+            journal.start_round(round);
+        }
+        Ok(())
+    }
 }
 
-/// Encrypts a record if there is a cipher.
-fn seal<'a>(
-    cipher: &mut Option<Box<dyn RecordCipher>>,
-    name: &[u8],
-    record: &'a [u8],
-) -> Cow<'a, [u8]> {
-    match cipher {
-        Some(cipher) => cipher.seal(name, record).into(),
-        None => record.into(),
+impl Drop for RedbLog {
+    fn drop(&mut self) {
+        if self.journal.as_ref().is_some_and(Journal::has_round) {
+            let _ = self.commit(&[], None); // a failure leaves the files as a crash would
+        }
     }
 }
 
@@ -167,6 +233,16 @@ fn stored_format(database: &Database) -> Result<Option<u8>, StoreError> {
     }
 }
 
+/// Returns the round of the journal, unless the log was closed cleanly.
+fn stored_round(database: &Database) -> Result<Option<u64>, StoreError> {
+    let read = database.begin_read().map_err(io_error)?;
+    let meta = read.open_table(META).map_err(io_error)?;
+    let Some(stored) = meta.get(ROUND).map_err(io_error)? else {
+        return Ok(None);
+    };
+    Ok(Some(Bytes::copy_from_slice(stored.value()).take_u64()?))
+}
+
 fn write_format(database: &Database) -> Result<(), StoreError> {
     let write = database.begin_write().map_err(io_error)?;
     write
@@ -181,31 +257,34 @@ fn write_format(database: &Database) -> Result<(), StoreError> {
 impl LogStore for RedbLog {
     fn load(&mut self) -> Result<Option<PersistentState>, StoreError> {
         let database = self.take_database()?;
-        let state = load(&database, &mut self.cipher);
+        let state = load(&database, &self.journaled, &mut self.cipher);
         self.database = Some(database);
         state
     }
 
     fn save(&mut self, batch: &[Persist]) -> Result<(), StoreError> {
-        let database = self.take_database()?;
-        let mut write = database.begin_write().map_err(io_error)?;
-        write
-            .set_durability(Durability::Immediate)
-            .map_err(io_error)?;
+        if batch.is_empty() {
+            return Ok(());
+        }
 
-        // redb cannot be used after a failed write. Returning early drops the database, so the next call reopens the
-        // file.
-        save_meta(&write, batch, &mut self.cipher)?;
-        save_entries(&write, batch, &mut self.cipher)?;
-        write.commit().map_err(io_error)?;
+        let batch: Vec<_> = batch.iter().map(|persist| self.encode(persist)).collect();
+        let Some(journal) = &mut self.journal else {
+            return self.commit(&batch, None);
+        };
+        if journal.append(&batch).map_err(io_error)? {
+            self.journaled.extend(batch);
+            return Ok(());
+        }
 
-        self.database = Some(database);
-        Ok(())
+        // The number is random, so that a database from a backup cannot take old pages for its own.
+        let round = RandomState::new().hash_one(&self.path);
+        self.commit(&batch, Some(round))
     }
 }
 
 fn load(
     database: &Database,
+    journaled: &[StoredWrite],
     cipher: &mut Option<Box<dyn RecordCipher>>,
 ) -> Result<Option<PersistentState>, StoreError> {
     let read = database.begin_read().map_err(io_error)?;
@@ -214,7 +293,10 @@ fn load(
     let Some(stored) = meta.get(HARD_STATE).map_err(io_error)? else {
         return Ok(None);
     };
-    let record = open(cipher, HARD_STATE.as_bytes(), stored.value())?;
+    let latest = journaled
+        .last()
+        .map_or(stored.value(), |write| &write.hard_state);
+    let record = open(cipher, HARD_STATE.as_bytes(), latest)?;
     let hard_state = decode_hard_state(record)?;
 
     let mut snapshot = None;
@@ -233,6 +315,12 @@ fn load(
         entries.push(stored_entry::decode(record)?);
     }
 
+    for (index, stored) in journaled.iter().flat_map(|write| &write.entries) {
+        let record = open(cipher, &index.to_be_bytes(), stored)?;
+        entries.truncate(entries.partition_point(|entry| entry.index < *index));
+        entries.push(stored_entry::decode(record)?);
+    }
+
     Ok(Some(PersistentState {
         hard_state,
         snapshot,
@@ -240,39 +328,36 @@ fn load(
     }))
 }
 
-/// Writes the last hard state and the last snapshot of the batch.
+/// Writes the last hard state and the last snapshot of the batch, and the journal's next round.
 fn save_meta(
     write: &WriteTransaction,
-    batch: &[Persist],
-    cipher: &mut Option<Box<dyn RecordCipher>>,
+    batch: &[&StoredWrite],
+    round: Option<u64>,
 ) -> Result<(), StoreError> {
     let mut meta = write.open_table(META).map_err(io_error)?;
 
     if let Some(last) = batch.last() {
-        let hard_state = encode_hard_state(&last.hard_state);
-        let record = seal(cipher, HARD_STATE.as_bytes(), &hard_state);
-        meta.insert(HARD_STATE, &*record).map_err(io_error)?;
+        meta.insert(HARD_STATE, &*last.hard_state)
+            .map_err(io_error)?;
     }
 
     let last_snapshot = batch
         .iter()
         .rev()
-        .find_map(|persist| persist.snapshot.as_ref());
+        .find_map(|persist| persist.snapshot.as_deref());
     if let Some(snapshot) = last_snapshot {
-        let snapshot = encode_snapshot(snapshot);
-        let record = seal(cipher, SNAPSHOT.as_bytes(), &snapshot);
-        meta.insert(SNAPSHOT, &*record).map_err(io_error)?;
+        meta.insert(SNAPSHOT, snapshot).map_err(io_error)?;
     }
-    Ok(())
+
+    let replaced = match round {
+        Some(round) => meta.insert(ROUND, round.to_be_bytes().as_slice()),
+        None => meta.remove(ROUND),
+    };
+    replaced.map(drop).map_err(io_error)
 }
 
-fn save_entries(
-    write: &WriteTransaction,
-    batch: &[Persist],
-    cipher: &mut Option<Box<dyn RecordCipher>>,
-) -> Result<(), StoreError> {
+fn save_entries(write: &WriteTransaction, batch: &[&StoredWrite]) -> Result<(), StoreError> {
     let mut table = write.open_table(ENTRIES).map_err(io_error)?;
-    let mut buffer = Vec::new();
 
     for persist in batch {
         // Compaction: delete the entries that a snapshot has replaced.
@@ -281,7 +366,7 @@ fn save_entries(
                 .retain_in(..persist.first_index, |_, _| false)
                 .map_err(io_error)?;
         }
-        let Some(Entry { index: first, .. }) = persist.entries.first() else {
+        let Some((first, _)) = persist.entries.first() else {
             continue;
         };
 
@@ -295,10 +380,8 @@ fn save_entries(
             table.retain_in(*first.., |_, _| false).map_err(io_error)?;
         }
 
-        for entry in &persist.entries {
-            let stored = stored_entry::encode(entry, &mut buffer);
-            let record = seal(cipher, &entry.index.to_be_bytes(), &stored);
-            table.insert(entry.index, &*record).map_err(io_error)?;
+        for (index, record) in &persist.entries {
+            table.insert(index, &**record).map_err(io_error)?;
         }
     }
     Ok(())
@@ -378,6 +461,7 @@ const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 const FORMAT_KEY: &str = "format";
 const HARD_STATE: &str = "hard";
+const ROUND: &str = "round";
 const SNAPSHOT: &str = "snapshot";
 /// The format of the values in both tables.
 const FORMAT: u8 = 4;
@@ -387,7 +471,7 @@ const CACHE_BYTES: usize = 4 << 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Payload, PersistId};
+    use crate::{Entry, MemoryLog, Payload, PersistId};
 
     #[test]
     fn the_source_of_an_error_is_that_of_the_operating_system() {
@@ -532,5 +616,110 @@ mod tests {
                 ..PersistentState::empty(hard_state.member)
             }
         );
+    }
+
+    #[test]
+    fn small_saves_leave_the_database_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = RedbLog::open(dir.path()).unwrap();
+        log.save(&[persist(1, 1..2)]).unwrap();
+
+        let before = std::fs::read(&log.path).unwrap();
+        for index in 2..60 {
+            log.save(&[persist(1, index..index + 1)]).unwrap();
+        }
+        assert!(std::fs::read(&log.path).unwrap() == before);
+
+        drop(log);
+        std::fs::remove_file(dir.path().join("raft.journal")).unwrap();
+        assert_eq!(entries_in(dir.path()).unwrap(), 59);
+    }
+
+    #[test]
+    fn every_save_survives_a_crash() {
+        let mut dir = tempfile::tempdir().unwrap();
+        let mut log = RedbLog::open(dir.path()).unwrap();
+        let mut model = MemoryLog::default();
+
+        let mut next = 1;
+        for term in 1..110 {
+            let indices = match term {
+                80 => next..next + 200, // longer than a page
+                _ if term % 9 == 0 => next - 4..next - 3,
+                _ => next..next + term % 3,
+            };
+            next = indices.end;
+            let mut batch = [persist(term, indices), persist(term + 1, 0..0)];
+            if term == 95 {
+                batch[1].first_index = 50;
+            }
+            log.save(&batch).unwrap();
+            model.save(&batch).unwrap();
+
+            if term % 12 == 0 {
+                dir = crashed(dir.path());
+                log = RedbLog::open(dir.path()).unwrap();
+            }
+            assert_eq!(log.load().unwrap(), model.load().unwrap(), "term {term}");
+        }
+    }
+
+    #[test]
+    fn only_the_last_page_of_the_journal_may_be_torn() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = RedbLog::open(dir.path()).unwrap();
+        for index in 1..5 {
+            log.save(&[persist(1, index..index + 1)]).unwrap();
+        }
+        let intact = std::fs::read(dir.path().join("raft.journal")).unwrap();
+
+        for page in 0..4 {
+            let copy = crashed(dir.path());
+            let mut changed = intact.clone();
+            changed[page * 4096 + 15] ^= 1;
+            std::fs::write(copy.path().join("raft.journal"), changed).unwrap();
+
+            let loaded = entries_in(copy.path()).map_err(|error| error.is_damaged());
+            assert_eq!(loaded, if page == 3 { Ok(3) } else { Err(true) });
+        }
+
+        let copy = crashed(dir.path());
+        std::fs::write(copy.path().join("raft.journal"), &intact[..8192]).unwrap();
+        assert!(entries_in(copy.path()).unwrap_err().is_damaged());
+        std::fs::remove_file(copy.path().join("raft.journal")).unwrap();
+        assert!(entries_in(copy.path()).unwrap_err().is_damaged());
+    }
+
+    fn persist(term: u64, indices: std::ops::Range<u64>) -> Persist {
+        let entries = indices.map(|index| Entry {
+            index,
+            term,
+            payload: Payload::Empty,
+        });
+        Persist {
+            id: PersistId(term),
+            hard_state: HardState {
+                member: MemberId::new(2).unwrap(),
+                term,
+                vote: None,
+                commit: 0,
+            },
+            snapshot: None,
+            first_index: 0,
+            entries: entries.collect(),
+        }
+    }
+
+    /// Copies the files of a log that is open.
+    fn crashed(dir: &Path) -> tempfile::TempDir {
+        let copy = tempfile::tempdir().unwrap();
+        for name in ["raft.redb", "raft.journal"] {
+            std::fs::copy(dir.join(name), copy.path().join(name)).unwrap();
+        }
+        copy
+    }
+
+    fn entries_in(dir: &Path) -> Result<usize, StoreError> {
+        Ok(RedbLog::open(dir)?.load()?.unwrap().entries.len())
     }
 }

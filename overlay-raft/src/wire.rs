@@ -32,7 +32,7 @@ pub(crate) enum Content {
     /// A message for the engine.
     Engine {
         message: Box<eraftpb::Message>,
-        /// Empty in responses.
+        /// Empty in responses, and in heartbeats for members that are up to date.
         sender_context: Bytes,
         delays: Delays,
     },

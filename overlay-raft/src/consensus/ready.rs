@@ -416,19 +416,24 @@ impl Consensus {
                 continue;
             };
 
-            let in_log = self.membership.members.get(&self.config.id);
-            let own_context = self
-                .config
-                .context
-                .as_ref()
-                .or(in_log)
-                .map_or(&[][..], Vec::as_slice);
-
+            let own_context = self.own_context_for(&message);
             let cluster = self.membership.cluster;
             if let Some(encoded) = encode(&message, cluster, own_context, self.delays()) {
                 self.send(to, encoded, traffic_of(&message));
             }
         }
+    }
+
+    /// Our context, unless the message is a heartbeat for a member that has it in its log.
+    fn own_context_for(&self, message: &Message) -> &[u8] {
+        let in_log = self.membership.members.get(&self.config.id);
+        let current = self.config.context.as_ref().or(in_log);
+
+        // A heartbeat's commit index never exceeds what its receiver has acknowledged.
+        let is_known = message.get_msg_type() == MessageType::MsgHeartbeat
+            && message.commit >= self.applied
+            && current == in_log;
+        current.filter(|_| !is_known).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn header(&self, to: MemberId) -> Header {

@@ -19,6 +19,7 @@ use test_harness::main;
 mod driver;
 mod fuzz;
 mod half_failed;
+mod heartbeats;
 mod hostile;
 mod pair;
 mod sim;

@@ -133,7 +133,7 @@ fn a_manager_stops_after_a_write_error_and_continues_after_a_restart() {
     cluster.stop_daemon(0);
 
     // A seal makes writes fail even for a process that already has the file open.
-    let log = cluster.raft_log(0);
+    let log = cluster.raft_log(0).with_file_name("raft.journal");
     let flags = MFdFlags::MFD_ALLOW_SEALING | MFdFlags::MFD_CLOEXEC;
     let mut disk = File::from(memfd_create("disk", flags).unwrap());
     let device = format!("/proc/self/fd/{}", disk.as_raw_fd());
