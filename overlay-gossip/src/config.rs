@@ -146,6 +146,8 @@ pub struct Config {
     /// 5 ms.
     pub table_batch_delay: Duration,
     /// How often each network's tables are compared with a random member. Defaults to 2 s.
+    ///
+    /// Once no record or member has changed for 15 intervals, only every 15th comparison is made.
     pub table_sync_interval: Duration,
     /// How long the tombstone of a withdrawn record is kept. Defaults to 10 minutes.
     pub tombstone_retention: Duration,

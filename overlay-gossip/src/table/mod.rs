@@ -63,6 +63,10 @@ pub(crate) struct Tables {
     distribution: DistributionQueue,
     outgoing: VecDeque<OutgoingMessage>,
     next_sync: Instant,
+    /// A hash of all members and records at the last sync interval.
+    last_hash: u64,
+    /// The sync intervals since that hash last changed, or a peer's records differed from ours.
+    quiet_intervals: u64,
     next_cleanup: Instant,
     /// Newly seen nodes to sync with, by network.
     new_peers: BTreeMap<NetworkId, BTreeSet<NodeName>>,
@@ -160,6 +164,8 @@ impl Tables {
             distribution: DistributionQueue::default(),
             outgoing: VecDeque::new(),
             next_sync: now + settings.sync_interval,
+            last_hash: 0,
+            quiet_intervals: 0,
             next_cleanup: now + CLEANUP_INTERVAL,
             new_peers: BTreeMap::new(),
             new_peers_due: None,
@@ -195,7 +201,7 @@ impl Tables {
 
         if now >= self.next_sync {
             self.next_sync = now + self.settings.sync_interval * slowdown;
-            if !self.breaks(ProtocolRule::SyncTables) {
+            if self.count_interval(members) && !self.breaks(ProtocolRule::SyncTables) {
                 self.sync_with_random_peers(members);
             }
         }

@@ -34,6 +34,23 @@ impl Tables {
         self.summary_of(self.joined.iter())
     }
 
+    /// Notes the end of a sync interval, and returns whether to sync in it.
+    ///
+    /// A node that has missed a change stays slow, but all nodes that have received it speed up and soon find that one.
+    pub(super) fn count_interval(&mut self, members: &MemberList) -> bool {
+        let hash = self
+            .joined
+            .iter()
+            .map(|network| self.store.hash(network))
+            .fold(members.digest(), u64::wrapping_add);
+        if std::mem::replace(&mut self.last_hash, hash) != hash {
+            self.quiet_intervals = 0;
+        }
+
+        self.quiet_intervals += 1;
+        self.quiet_intervals < IDLE_INTERVALS || self.quiet_intervals.is_multiple_of(IDLE_INTERVALS)
+    }
+
     /// Compares each network with a random node.
     pub(super) fn sync_with_random_peers(&mut self, members: &MemberList) {
         let mut networks_by_peer: BTreeMap<NodeName, BTreeSet<NetworkId>> = BTreeMap::new();
@@ -133,6 +150,7 @@ impl Tables {
         }
 
         if !digests.is_empty() && !self.breaks(ProtocolRule::SyncTables) {
+            self.quiet_intervals = 0;
             let request = message::emit_digest(&self.local_name, true, &digests);
             self.send(from.clone(), request);
         }
@@ -312,6 +330,8 @@ fn bucket_digest(records: &[(&TableKey, &StoredRecord)]) -> BucketDigest {
     }
 }
 
+/// After this many sync intervals without a change, a node syncs only once in as many.
+const IDLE_INTERVALS: u64 = 15;
 /// Up to this many bytes, sending a bucket costs about as much as splitting it.
 const MAX_BUCKET_LEN: usize = 512;
 /// Keeps a reply at about 1 MiB. Any further buckets that differ are sent whole.

@@ -22,6 +22,30 @@ fn members_notice_that_a_node_left_a_network_even_if_its_messages_are_lost() {
     assert_eq!(world.rows(0, "net").len(), 1);
 }
 
+#[test]
+fn idle_tables_are_rarely_compared_but_a_lost_change_is_repaired_quickly() {
+    let mut world = joined(1, 2, Profile::Fast);
+    world.join_network_all("net");
+    world.run_for(ms(20_000));
+
+    let before = world.membership(0).unwrap().stats().table_messages_out;
+    world.run_for(ms(60_000));
+    let sent = world.membership(0).unwrap().stats().table_messages_out - before;
+    assert!((1..=4).contains(&sent), "{sent} messages");
+
+    for key in 0..3 {
+        world.network.link.loss = 1.0;
+        world.publish(0, "net", &key.to_string(), Phase::Ready, "v");
+        world.run_for(ms(400));
+        world.network.link.loss = 0.0;
+        assert_eq!(world.rows(1, "net").len(), key);
+
+        world.run_for(ms(2000));
+        assert_eq!(world.rows(1, "net").len(), key + 1);
+        world.run_for(ms(20_000));
+    }
+}
+
 #[test(slow)]
 fn an_idle_member_sends_as_much_among_200_members_as_among_20() {
     let [small, large] = [20, 200].map(idle_bytes_per_member);
