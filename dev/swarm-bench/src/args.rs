@@ -14,6 +14,7 @@ use crate::compare::CompareArgs;
 use crate::containers::ContainersArgs;
 use crate::error::BenchError;
 use crate::faults::FaultsArgs;
+use crate::idle::IdleArgs;
 use crate::launch::launch;
 use crate::layout::{Layout, Software};
 use crate::load::LoadArgs;
@@ -57,6 +58,7 @@ enum Command {
     Restart(RestartArgs),
     Attach(AttachArgs),
     Containers(ContainersArgs),
+    Idle(IdleArgs),
     Compare(CompareArgs),
     #[command(hide = true)]
     BenchLoad(LoadArgs),
@@ -160,6 +162,7 @@ impl Cli {
             (Command::Restart(args), Some(dir)) => args.run(dir, json)?,
             (Command::Attach(args), Some(dir)) => args.run(dir, json)?,
             (Command::Containers(args), Some(dir)) => args.run(dir, json)?,
+            (Command::Idle(args), Some(dir)) => args.run(dir, json)?,
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -120,6 +120,11 @@ impl Goal {
         Self::new("create/one_node/vs_docker", 1.0, 0.5),
         Self::new("update/failed", 0.0, 0.0),
         Self::new("containers/memory", 45.0, 30.0),
+        Self::new("worker/traffic/vs_docker", 2.5, 1.0),
+        Self::new("follower/traffic/vs_docker", 3.5, 1.0),
+        Self::new("worker/cpu/vs_docker", 1.5, 0.8),
+        Self::new("worker/fsyncs", 10.0, 0.0),
+        Self::new("crash_loop/disk/vs_docker", 2.0, 1.0),
     ];
 
     const fn new(row: &'static str, must: f64, aim: f64) -> Self {

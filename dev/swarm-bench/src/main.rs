@@ -15,10 +15,10 @@
 //!  report    work per CPU second; ratios are computed within a round (report, rows, goals)
 //! ```
 //!
-//! Eight benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
+//! Nine benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
 //! `nodes` how costs grow with the swarm, `churn` whether anything grows with time,
 //! `faults` what faults of managers cost, `restart` what a replaced daemon costs,
-//! `attach` the CNI plugin, and `containers` services with
+//! `attach` the CNI plugin, `idle` what an idle node costs, and `containers` services with
 //! images. This program contains their daemon (daemon). `store` embeds nodes instead.
 #![forbid(unsafe_code)]
 
@@ -35,6 +35,7 @@ mod daemon;
 mod error;
 mod faults;
 mod goals;
+mod idle;
 mod json;
 mod launch;
 mod layout;

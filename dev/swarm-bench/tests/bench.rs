@@ -198,6 +198,26 @@ fn containers_are_measured_beside_dockers_swarm_mode() {
     assert_eq!(row(&report, "update/failed")["max"], 0.0, "{report}");
 }
 
+#[test(slow, root, programs("nsenter", "strace"))]
+fn idle_nodes_are_measured_beside_dockers_swarm_mode() {
+    for layer in ["base", "docker", "docker-stable", "images"] {
+        runtime_layer(layer);
+    }
+    let report = report("idle --rounds 1 --seconds 16 --settle 1 --containers 1");
+
+    for name in [
+        "worker/traffic/vs_docker",
+        "worker/cpu/vs_docker",
+        "worker/memory/pause",
+        "follower/traffic/vs_docker",
+        "crash_loop/disk/vs_docker",
+    ] {
+        let row = row(&report, name);
+        assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
+    }
+    assert_eq!(row(&report, "worker/fsyncs")["must"], 10.0);
+}
+
 #[test(slow, root, programs("ethtool"))]
 fn an_interrupt_ends_everything() {
     let temp = tempfile::tempdir().unwrap();

@@ -25,20 +25,21 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Boots a machine with the address 192.168.99.`number`, and starts dockerd with these archives of `dev/scripts/images`.
-    /// `runtimes` is the folder of `dev/scripts/runtimes`. `dir` must be on a tmpfs.
+    /// `runtimes` is the folder of `dev/scripts/runtimes`, and `engine` a layer in it. `dir` must support overlays.
     ///
     /// # Errors
     ///
     /// The kernel refused, or dockerd failed.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         lab: &mut Lab,
         dir: &Path,
         number: u8,
         runtimes: &Path,
+        engine: &str,
         images: &[&str],
     ) -> Result<Self, BenchError> {
         let name = format!("node{number}");
-        let isolation = Self::isolation(runtimes)?;
+        let isolation = Self::isolation(runtimes, engine)?;
         let node = SubprocessNode::boot(lab, dir, &name, [192, 168, 99, number].into(), isolation)
             .context("start a machine")?;
         let machine = Self::start_engine(node).await?;
@@ -54,10 +55,10 @@ impl Machine {
     }
 
     /// The files of a machine with dockerd.
-    pub(crate) fn isolation(runtimes: &Path) -> Result<Isolation, BenchError> {
+    pub(crate) fn isolation(runtimes: &Path, engine: &str) -> Result<Isolation, BenchError> {
         let executable = other_executable().map_or_else(env::current_exe, Ok);
         Ok(Isolation::Files {
-            layers: vec![runtimes.join("docker"), runtimes.join("base")],
+            layers: vec![runtimes.join(engine), runtimes.join("base")],
             swarm_bin: executable.context("find this program")?,
         })
     }
@@ -82,7 +83,7 @@ impl Machine {
     /// # Errors
     ///
     /// It does not answer.
-    pub(super) async fn start_daemon(&self) -> Result<Client, BenchError> {
+    pub(crate) async fn start_daemon(&self) -> Result<Client, BenchError> {
         let socket = self.node.socket();
         self.start_in_background(&format!("swarm-bin daemon -H unix://{}", socket.display()))?;
 
@@ -133,7 +134,7 @@ pub(crate) fn find_runtimes(chosen: Option<&Path>) -> Result<PathBuf, BenchError
     let default = default.unwrap_or_else(|| cache.join("overlay-runtimes"));
     let dir = chosen.unwrap_or(&default);
 
-    for layer in ["base", "docker", "images"] {
+    for layer in ["base", "docker", "docker-stable", "images"] {
         if !dir.join(layer).join("ready").exists() {
             return Err(BenchError::Absent {
                 name: dir.join(layer).display().to_string(),

@@ -141,13 +141,13 @@ impl Testbed {
 
         let mut lab = Lab::new().map_err(DemoError::from)?;
         let images = ["busybox.tar", "nginx.tar"];
-        let manager = Machine::start(&mut lab, dir, 1, runtimes, &images).await?;
-        let worker = Machine::start(&mut lab, dir, 2, runtimes, &images).await?;
+        let manager = Machine::start(&mut lab, dir, 1, runtimes, "docker", &images).await?;
+        let worker = Machine::start(&mut lab, dir, 2, runtimes, "docker", &images).await?;
         let ours = Swarm::ours(manager, worker).await?;
 
         let images = ["busybox.tar"];
-        let manager = Machine::start(&mut lab, dir, 3, runtimes, &images).await?;
-        let worker = Machine::start(&mut lab, dir, 4, runtimes, &images).await?;
+        let manager = Machine::start(&mut lab, dir, 3, runtimes, "docker", &images).await?;
+        let worker = Machine::start(&mut lab, dir, 4, runtimes, "docker", &images).await?;
         let dockers = Swarm::dockers(manager, worker).await?;
 
         let address = "192.168.99.10/24".parse();

@@ -94,7 +94,7 @@ async fn start_engine(
     name: &str,
 ) -> Result<Machine, BenchError> {
     let runtimes = find_runtimes(config.runtimes.as_deref())?;
-    let node = config.boot(node, name, Machine::isolation(&runtimes)?)?;
+    let node = config.boot(node, name, Machine::isolation(&runtimes, "docker")?)?;
     let machine = Machine::start_engine(node).await?;
     machine.run(
         "/usr/bin/docker load -i /var/lib/busybox.tar",
