@@ -119,7 +119,6 @@ const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of disk writes to allow for on top of `JOIN_TIMEOUT`, so that managers with slow disks can join.
 const JOIN_WRITES: u32 = 8;
-const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl fmt::Debug for ManagerCore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -407,13 +406,30 @@ impl ManagerCore {
     /// Keeps Raft's snapshot settings in sync with the swarm spec.
     pub(super) async fn apply_snapshot_settings(self: Arc<Self>) {
         loop {
-            if let Some(spec) = self.read(|state| Some(state.cluster()?.spec.raft.clone())) {
-                self.raft.set_snapshot_interval(
-                    spec.snapshot_interval,
-                    spec.log_entries_for_slow_followers,
-                );
+            let settings = self.snapshot_settings();
+            if let Some((interval, kept_entries)) = settings {
+                self.raft.set_snapshot_interval(interval, kept_entries);
             }
-            sleep(SETTINGS_INTERVAL).await;
+            self.wait_while(|| self.snapshot_settings() == settings)
+                .await;
+        }
+    }
+
+    fn snapshot_settings(&self) -> Option<(u64, u64)> {
+        self.read(|state| {
+            let spec = &state.cluster()?.spec.raft;
+            Some((spec.snapshot_interval, spec.log_entries_for_slow_followers))
+        })
+    }
+
+    /// Waits for as long as a condition on the cluster state or the Raft group holds.
+    pub(super) async fn wait_while(&self, holds: impl Fn() -> bool) {
+        let mut status = self.raft.status();
+        while holds() {
+            // Nothing changes once Raft has stopped.
+            if status.changed().await.is_err() {
+                return std::future::pending().await;
+            }
         }
     }
 

@@ -19,7 +19,8 @@ use crate::{
     worker::Worker,
 };
 
-/// How often to recheck the role without a new assignment. Some causes, such as a lost Raft log, don't produce one.
+/// How often a manager rechecks its role without a new assignment. Some causes, such as a lost Raft log,
+/// don't produce one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for a leadership transfer to take effect before it is retried.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
@@ -38,6 +39,7 @@ pub(crate) async fn wait_for_new_role(worker: &Worker, manager: Option<&Manager>
                 transfer_leadership(manager).await;
                 sleep(TRANSFER_INTERVAL).await;
             }
+            None if manager.is_none() => drop(assignments.changed().await),
             None => drop(timeout(CHECK_INTERVAL, assignments.changed()).await),
         }
     }

@@ -35,7 +35,6 @@ use crate::{
 
 /// A control connection without a request is closed after this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An idle Raft connection is closed after this long. Heartbeats are far more frequent.
 const RAFT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Grace period for a removed member to finish its message, so that Raft can reply that it was removed.
@@ -236,9 +235,7 @@ async fn serve_raft(manager: &ManagerCore, mut connection: Connection) {
 
 /// Returns a short time after the peer has left the Raft group.
 async fn loses_membership(manager: &ManagerCore, peer: &PeerIdentity) {
-    while is_raft_member(manager, peer) {
-        tokio::time::sleep(PERMISSION_CHECK_INTERVAL).await;
-    }
+    manager.wait_while(|| is_raft_member(manager, peer)).await;
     tokio::time::sleep(FORMER_MEMBER_TIMEOUT).await;
 }
 
@@ -287,9 +284,9 @@ async fn serve_control(manager: Arc<ManagerCore>, mut connection: Connection) {
 
 /// Waits until the peer is demoted or removed.
 async fn loses_control(manager: &ManagerCore, peer: Option<NodeId>) {
-    while is_allowed(manager, peer, &Hello::Control) {
-        tokio::time::sleep(PERMISSION_CHECK_INTERVAL).await;
-    }
+    manager
+        .wait_while(|| is_allowed(manager, peer, &Hello::Control))
+        .await;
 }
 
 /// Whether the peer's manager certificate is newer than the last entry we applied, so that our state cannot

@@ -317,7 +317,23 @@ async fn answer_loop(
     mut requests: mpsc::Receiver<Request>,
     responses: mpsc::Sender<LeaderMessage>,
 ) {
-    while let Some(request) = requests.recv().await {
+    let mut status = manager.raft.status();
+    let mut awaits_change = false;
+    loop {
+        let request = tokio::select! {
+            request = requests.recv() => request,
+            Ok(()) = status.changed(), if awaits_change => {
+                awaits_change = false;
+                let _ = responses.send(LeaderMessage::StateChanged).await;
+                continue;
+            }
+        };
+        let Some(request) = request else { return };
+
+        if matches!(request, Request::FindDeletedTasks(_)) && !awaits_change {
+            status.mark_unchanged();
+            awaits_change = true;
+        }
         let response = worker_requests::answer(manager, node, feed, request).await;
         let _ = responses.send(LeaderMessage::Response(response)).await;
     }

@@ -146,6 +146,8 @@ pub(crate) enum LeaderMessage {
     Heartbeat,
     /// Takes the place of the heartbeat while that copy is not known to be current.
     StoreBehind,
+    /// The cluster state has changed since a [`Request::FindDeletedTasks`], so it is worth asking again. Sent only once.
+    StateChanged,
     /// Answers [`WorkerMessage::FollowStore`].
     Store(StorePage),
     /// Answers [`WorkerMessage::FollowCatalog`].

@@ -4,7 +4,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use overlay_gossip::tokio::Agent;
 use swarm_state::{Assignment, NetworkId, worker::AbsentMembers};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::catalog_copy::CatalogCopy;
 
@@ -15,6 +15,8 @@ pub(super) struct ClusterWatch {
     pub(super) assignment: watch::Sender<Option<Arc<Assignment>>>,
     /// The last assignment that this daemon has saved, or has failed to save.
     pub(super) saved_assignment: watch::Sender<Option<Arc<Assignment>>>,
+    /// Notified when the managers may no longer have one of the tasks that have ended here.
+    pub(super) task_cleanup: Arc<Notify>,
     pub(super) catalog: CatalogCopy,
     /// `None` before the first assignment.
     pub(super) gossip: watch::Sender<Option<Agent>>,
@@ -34,6 +36,7 @@ impl ClusterWatch {
         Self {
             assignment: watch::Sender::new(assignment),
             saved_assignment: watch::Sender::new(None),
+            task_cleanup: Arc::default(),
             catalog: CatalogCopy::default(),
             gossip: watch::Sender::new(None),
             absent: watch::Sender::default(),

@@ -12,6 +12,7 @@ pub(crate) mod attachments;
 pub(crate) mod catalog_copy;
 mod cluster;
 mod config;
+mod incremental_file;
 mod interface;
 mod leader_requests;
 mod name_files;
@@ -205,8 +206,8 @@ impl Worker {
 
         // The loops that normally save these files batch their writes, and may have been stopped with one
         // pending.
-        saved::save(self.data_dir(), &self.cluster).await;
-        saved_endpoints::save(self.data_dir(), &self.network).await;
+        saved::save(&mut saved::file(self.data_dir()), &self.cluster).await;
+        saved_endpoints::save(&mut saved_endpoints::file(self.data_dir()), &self.network).await;
         self.store.purge().await;
         if let Some(agent) = self.cluster.gossip() {
             agent.shutdown().await;

@@ -1,7 +1,7 @@
 //! What a worker keeps in the data directory for its next start.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
@@ -11,10 +11,15 @@ use std::{
 
 use nix::{errno::Errno, unistd::truncate};
 use swarm_io::files::{self, LoadError};
-use swarm_state::{Assignment, NodeId, Timestamp, worker::batch_interval};
+use swarm_state::{
+    Assignment, AssignmentChanges, ListChanges, NodeId, Timestamp, worker::batch_interval,
+};
 use tokio::time::timeout;
 
-use super::cluster::ClusterWatch;
+use super::{
+    cluster::ClusterWatch,
+    incremental_file::{Incremental, IncrementalFile},
+};
 use crate::clock;
 
 const MIN_PAUSE: Duration = Duration::from_millis(50);
@@ -33,12 +38,13 @@ pub(super) async fn load(data_dir: &Path, node: NodeId) -> Result<Option<Assignm
 
 /// Like [`load`], but without the id check, because a locked node cannot read its own id.
 pub(super) async fn load_any(data_dir: &Path) -> Result<Option<Assignment>, LoadError> {
-    files::load(&assignment_file(data_dir)).await
+    file(data_dir).load().await
 }
 
 /// Saves each new assignment in the background. Changes that only affect services and other nodes are
-/// batched, because they are frequent and the file can be large.
+/// batched, because they are frequent.
 pub(super) async fn run(data_dir: PathBuf, cluster: ClusterWatch) {
+    let mut file = file(&data_dir);
     let mut assignments = cluster.assignment.subscribe();
 
     // The first assignment may have arrived before this task started.
@@ -55,7 +61,7 @@ pub(super) async fn run(data_dir: PathBuf, cluster: ClusterWatch) {
 
         saved = assignments.borrow_and_update().clone();
         let start = clock::instant();
-        let is_saved = save(&data_dir, &cluster).await;
+        let is_saved = save(&mut file, &cluster).await;
         pause = pause_after(start.elapsed(), saved.as_deref());
 
         // Retry even if no further assignment arrives.
@@ -75,20 +81,15 @@ pub(super) fn pause_after(write: Duration, assignment: Option<&Assignment>) -> D
 }
 
 /// Saves the current assignment. Returns false on failure.
-pub(super) async fn save(data_dir: &Path, cluster: &ClusterWatch) -> bool {
+pub(super) async fn save(file: &mut IncrementalFile<Assignment>, cluster: &ClusterWatch) -> bool {
     let Some(assignment) = cluster.assignment() else {
         return true;
     };
 
-    let file = assignment_file(data_dir);
-    let content = Arc::clone(&assignment);
-    let written = files::with(&file, move |file| {
-        write_assignment(file, &content.without_secrets())
-            .inspect_err(|_| invalidate_if_outdated(file, &content))
-    })
-    .await;
+    let written = file.save(Arc::clone(&assignment)).await;
     if let Err(error) = &written {
-        tracing::warn!(file = %file.display(), %error, "cannot save the assignment for the next start");
+        invalidate_if_outdated(file, &assignment).await;
+        tracing::warn!(file = %file.path.display(), %error, "cannot save the assignment for the next start");
     }
 
     cluster.saved_assignment.send_replace(Some(assignment));
@@ -97,17 +98,17 @@ pub(super) async fn save(data_dir: &Path, cluster: &ClusterWatch) -> bool {
 
 /// After a failed write, truncates the old file if the next daemon would do harm with it. An unparsable file
 /// makes that daemon leave the kernel alone.
-fn invalidate_if_outdated(file: &Path, current: &Assignment) {
-    let saved = files::sync::load::<Assignment>(file).ok().flatten();
+async fn invalidate_if_outdated(file: &IncrementalFile<Assignment>, current: &Assignment) {
+    let saved = file.load().await.ok().flatten();
     if saved.is_some_and(|saved| can_stand_in(&saved, current)) {
         return;
     }
 
     // `truncate` works even if the write failed for lack of disk space or file descriptors.
-    match truncate(file, 0) {
+    match files::with(&file.path, |path| truncate(path, 0)).await {
         Ok(()) | Err(Errno::ENOENT) => {}
         Err(error) => {
-            tracing::warn!(file = %file.display(), %error, "cannot empty the outdated assignment");
+            tracing::warn!(file = %file.path.display(), %error, "cannot empty the outdated assignment");
         }
     }
 }
@@ -132,17 +133,34 @@ fn can_stand_in(saved: &Assignment, current: &Assignment) -> bool {
     has_tasks && has_attachments && has_policies
 }
 
-fn write_assignment(file: &Path, assignment: &Assignment) -> io::Result<()> {
-    let draft = file.with_extension("draft");
-    files::sync::create(&draft, &serde_json::to_vec(assignment)?, 0o600)?;
+impl Incremental for Assignment {
+    type Changes = AssignmentChanges;
 
-    // The rename needs no fsync. Getting the previous assignment back after a power failure is harmless,
-    // because a saved assignment never starts tasks.
-    fs::rename(&draft, file)
+    /// Changes of this node's own part and of policies are not appended, because they need an fsync. Pending
+    /// releases are left out, since the next session repeats them.
+    fn changes_since(&self, saved: &Self) -> Option<AssignmentChanges> {
+        let is_minor = saved.eq_ignore_other_nodes(self) && can_stand_in(saved, self);
+        is_minor.then(|| AssignmentChanges {
+            attachments: ListChanges::between(&saved.attachments, &self.attachments),
+            services: ListChanges::between(&saved.services, &self.services),
+            nodes: ListChanges::between(&saved.nodes, &self.nodes),
+            ..AssignmentChanges::default()
+        })
+    }
+
+    fn apply(&mut self, changes: AssignmentChanges) {
+        self.update(changes);
+    }
+
+    /// The rename that follows needs no fsync. Getting the previous assignment back after a power failure is
+    /// harmless, because a saved assignment never starts tasks.
+    fn create(&self, path: &Path) -> io::Result<()> {
+        files::sync::create(path, &serde_json::to_vec(&self.without_secrets())?, 0o600)
+    }
 }
 
 pub(super) async fn delete(data_dir: &Path) {
-    files::discard(&assignment_file(data_dir)).await;
+    files::discard(&file(data_dir).path).await;
 }
 
 /// Returns a gossip generation greater than any before, even if the clock has been set back. Otherwise peers
@@ -178,12 +196,14 @@ fn advance_generation(path: &Path, now: Timestamp) -> u64 {
     generation
 }
 
-fn assignment_file(data_dir: &Path) -> PathBuf {
-    data_dir.join("assignment.json")
+pub(super) fn file(data_dir: &Path) -> IncrementalFile<Assignment> {
+    IncrementalFile::new(data_dir.join("assignment.json"))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use swarm_state::spec::AccessPolicy;
 
     use super::*;
@@ -204,30 +224,62 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_lacks_a_workload_or_a_policy_is_made_unusable() {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
-        let load = files::sync::load::<Assignment>;
-        let current = load(&assignment_file(&fixtures)).unwrap().unwrap();
+    #[tokio::main(flavor = "current_thread")]
+    async fn only_changes_of_other_nodes_are_appended() {
         let dir = tempfile::tempdir().unwrap();
-        let file = assignment_file(dir.path());
+        let mut file = file(dir.path());
+        let mut current = sample().await;
+        let first = save_and_read(&mut file, &current).await;
 
-        write_assignment(&file, &current).unwrap();
-        invalidate_if_outdated(&file, &current);
-        assert!(load(&file).is_ok());
+        let mut released = current.clone();
+        released.release_seq = Some(1000);
+        assert_eq!(save_and_read(&mut file, &released).await, first);
+
+        Arc::make_mut(&mut current.services[0]).name = "second".to_owned();
+        let second = save_and_read(&mut file, &current).await;
+        assert!(second.starts_with(&first));
+        assert_eq!(file.load().await.unwrap().unwrap(), current);
+
+        // A power cut has torn the last line.
+        fs::write(&file.path, &second[..second.len() - 5]).unwrap();
+        assert_eq!(file.load().await.unwrap().unwrap(), sample().await);
+
+        Arc::make_mut(&mut current.services[0]).access = AccessPolicy::closed();
+        assert_eq!(save_and_read(&mut file, &current).await.lines().count(), 1);
+        current.tasks.clear();
+        assert_eq!(save_and_read(&mut file, &current).await.lines().count(), 1);
+
+        for number in 0..30 {
+            Arc::make_mut(&mut current.services[0]).name = format!("{number:8000}");
+            assert!(save_and_read(&mut file, &current).await.len() < 100_000);
+        }
+        assert_eq!(file.load().await.unwrap().unwrap(), current);
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn a_file_that_lacks_a_workload_or_a_policy_is_made_unusable() {
+        let current = sample().await;
+        let dir = tempfile::tempdir().unwrap();
+        let file = file(dir.path());
+
+        current.create(&file.path).unwrap();
+        invalidate_if_outdated(&file, &current).await;
+        assert!(file.load().await.is_ok());
 
         let mut older = current.clone();
         older.tasks.clear();
-        write_assignment(&file, &older).unwrap();
-        invalidate_if_outdated(&file, &current);
-        assert!(load(&file).is_err());
+        older.create(&file.path).unwrap();
+        invalidate_if_outdated(&file, &current).await;
+        assert!(file.load().await.is_err());
 
         let [mut for_task, mut for_service] = [current.clone(), current.clone()];
         for_task.tasks[0].access = AccessPolicy::closed();
         Arc::make_mut(&mut for_service.services[0]).access = AccessPolicy::closed();
         for stricter in [for_task, for_service] {
-            write_assignment(&file, &current).unwrap();
-            invalidate_if_outdated(&file, &stricter);
-            assert!(load(&file).is_err());
+            current.create(&file.path).unwrap();
+            invalidate_if_outdated(&file, &stricter).await;
+            assert!(file.load().await.is_err());
         }
     }
 
@@ -238,5 +290,18 @@ mod tests {
             advance_generation(&dir.path().join("generation"), Timestamp::from_millis(now))
         });
         assert_eq!(generations, [5000, 5001, 5002, 9000]);
+    }
+
+    async fn sample() -> Assignment {
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
+        load_any(&fixtures).await.unwrap().unwrap()
+    }
+
+    async fn save_and_read(
+        file: &mut IncrementalFile<Assignment>,
+        assignment: &Assignment,
+    ) -> String {
+        file.save(Arc::new(assignment.clone())).await.unwrap();
+        fs::read_to_string(&file.path).unwrap()
     }
 }

@@ -26,8 +26,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
         if let Some(engine) = shared.engine().filter(Engine::works) {
             let events_ended = Notify::new();
             let error = tokio::select! {
-                error = ping_until_failure(&shared, &engine.client, &events_ended) => error,
+                error = ping_until_failure(&engine.client, &events_ended) => error,
                 never = follow_events(&shared, &engine.client, &events_ended) => match never {},
+                never = follow_swarm_mode(&shared) => match never {},
             };
 
             // Fetch the engine again, because its settings may have been reloaded while we waited.
@@ -41,7 +42,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         tick(if is_installed {
             RECONNECT_INTERVAL
         } else {
-            SEARCH_INTERVAL
+            PING_INTERVAL
         })
         .await;
         connect(&shared, PING_TIMEOUT).await;
@@ -101,20 +102,21 @@ fn publish(shared: &Shared, engine: Engine) {
 
 /// Returns the error of the first failed ping. A closed event stream often means that the engine has stopped, so it
 /// triggers a ping immediately.
-async fn ping_until_failure(
-    shared: &Shared,
-    client: &Client,
-    events_ended: &Notify,
-) -> EngineError {
+async fn ping_until_failure(client: &Client, events_ended: &Notify) -> EngineError {
     loop {
         tokio::select! {
-            () = sleep(PING_INTERVAL) => {}
+            () = tick(PING_INTERVAL) => {}
             () = events_ended.notified() => {}
         }
         if let Err(error) = client.get("/_ping").timeout(PING_TIMEOUT).send().await {
             return error;
         }
+    }
+}
 
+async fn follow_swarm_mode(shared: &Shared) -> Infallible {
+    loop {
+        tick(SWARM_MODE_INTERVAL).await;
         if let Some(mut engine) = shared.engine()
             && settings::has_swarm_mode_changed(&engine).await
             && settings::update(&mut engine).await.is_ok()
@@ -130,7 +132,7 @@ async fn follow_events(shared: &Shared, client: &Client, ended: &Notify) -> Infa
             tracing::debug!(%error, "cannot read the events of the container engine");
         }
         ended.notify_one();
-        sleep(PING_INTERVAL).await;
+        sleep(RECONNECT_INTERVAL).await;
     }
 }
 
@@ -200,7 +202,9 @@ fn handle_event(shared: &Shared, event: &Event) {
     }
 }
 
-const PING_INTERVAL: Duration = Duration::from_secs(2);
+/// Pings are only needed to notice an engine that hangs or has just been installed, because one that exits closes
+/// its event stream.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to look for an engine on a host where none has been seen.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// `docker info` waits this long for a change to show.
+const SWARM_MODE_INTERVAL: Duration = Duration::from_secs(2);

@@ -182,8 +182,8 @@ impl Assignment {
         self.services.get(at).map(|service| &**service)
     }
 
-    /// Whether both are equal except for what changes most often: the services, and the attachments
-    /// of other nodes.
+    /// Whether both are equal except for what changes most often: the services, the attachments
+    /// of other nodes, and the releases that await an acknowledgement.
     pub fn eq_ignore_endpoints(&self, other: &Self) -> bool {
         self.eq_ignore_other_nodes(other) && self.nodes == other.nodes
     }
@@ -210,9 +210,9 @@ impl Assignment {
             gossip_keys,
             data_path_port,
             has_long_heartbeat,
-            quarantined,
-            detached_networks,
-            release_seq,
+            quarantined: _,
+            detached_networks: _,
+            release_seq: _,
             worker_at,
             epoch,
             replaced_managers,
@@ -237,9 +237,6 @@ impl Assignment {
             && *gossip_keys == other.gossip_keys
             && *data_path_port == other.data_path_port
             && *has_long_heartbeat == other.has_long_heartbeat
-            && *quarantined == other.quarantined
-            && *detached_networks == other.detached_networks
-            && *release_seq == other.release_seq
             && *worker_at == other.worker_at
             && *epoch == other.epoch
             && *replaced_managers == other.replaced_managers

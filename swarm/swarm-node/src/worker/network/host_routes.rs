@@ -12,14 +12,14 @@ use std::{
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, host};
 use overlay_linux::notifications::Notifications;
-use swarm_io::{blocking, files};
+use swarm_io::{blocking, files, tick};
 use swarm_state::{Assignment, object::HostNetworks};
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 use super::NodeNetwork;
 use crate::{clock, worker::config::WorkerConfig};
 
-/// Minimum interval between reads.
+/// The host's DNS servers have to be polled, so the kernel's notifications are read at the same time.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads the routes again after changes, until the worker stops.
@@ -47,7 +47,7 @@ pub(in crate::worker) async fn run(
         }
 
         // Back off so that reading takes at most 1% of the time, even with a huge routing table.
-        sleep(POLL_INTERVAL.max(start.elapsed() * 100)).await;
+        tick(POLL_INTERVAL.max(start.elapsed() * 100)).await;
     }
 }
 

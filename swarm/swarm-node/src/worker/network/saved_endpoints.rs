@@ -16,19 +16,24 @@ use overlay_dataplane::HostProfile;
 use overlay_gossip::tokio::Agent;
 use serde::{Deserialize, Serialize};
 use swarm_io::files;
-use swarm_state::{NodeId, worker::AbsentMembers};
+use swarm_state::{ListChanges, ListItem, NetworkId, NodeId, TaskId, worker::AbsentMembers};
 use tokio::time::sleep;
 
 use super::{NodeNetwork, endpoints::SavedEndpoint};
 use crate::{
     clock,
     gossip::members,
-    worker::{cluster::ClusterWatch, saved::pause_after},
+    worker::{
+        cluster::ClusterWatch,
+        incremental_file::{Incremental, IncrementalFile},
+        saved::pause_after,
+    },
 };
 
 /// The content of the file.
 #[derive(Debug, Deserialize, Serialize)]
-struct Saved {
+pub(in crate::worker) struct Saved {
+    /// Sorted by id.
     endpoints: Vec<SavedEndpoint>,
     /// Saved so that failed nodes don't receive connections again until the next daemon has probed them.
     silent_nodes: BTreeSet<NodeId>,
@@ -41,7 +46,7 @@ struct Saved {
 ///
 /// If the file is missing or unreadable, the data plane waits for gossip instead.
 pub(in crate::worker) async fn restore(data_dir: &Path, network: &NodeNetwork) {
-    let mut saved = match files::load::<Saved>(&file(data_dir)).await {
+    let mut saved = match file(data_dir).load().await {
         Ok(Some(saved)) => saved,
         Ok(None) => return,
         Err(error) => {
@@ -80,12 +85,13 @@ pub(in crate::worker) async fn expire(cluster: ClusterWatch, network: Arc<NodeNe
 
 /// Saves the endpoints after changes, until the worker stops.
 pub(in crate::worker) async fn save_changes(data_dir: PathBuf, network: Arc<NodeNetwork>) {
+    let mut file = file(&data_dir);
     let mut changes = network.changes();
     network.wait_until_enabled().await;
 
     loop {
         let start = clock::instant();
-        save(&data_dir, &network).await;
+        save(&mut file, &network).await;
 
         let assignment = network.described().assignment.clone();
         sleep(pause_after(start.elapsed(), assignment.as_deref())).await;
@@ -95,35 +101,57 @@ pub(in crate::worker) async fn save_changes(data_dir: PathBuf, network: Arc<Node
     }
 }
 
-/// Rewrites the file, unless gossip hasn't filled its tables yet, in which case the old file is more complete.
-pub(in crate::worker) async fn save(data_dir: &Path, network: &NodeNetwork) {
+/// Updates the file, unless gossip hasn't filled its tables yet, in which case the old file is more complete.
+pub(in crate::worker) async fn save(file: &mut IncrementalFile<Saved>, network: &NodeNetwork) {
     if !network.is_enabled() {
         return;
     }
 
+    let mut endpoints = network.endpoints_to_save();
+    endpoints.sort_by_key(ListItem::id);
+    endpoints.dedup_by_key(|endpoint| endpoint.id());
+
     let profiles = network.described().profiles.to_save();
     let saved = Saved {
-        endpoints: network.endpoints_to_save(),
+        endpoints,
         silent_nodes: network.nodes_without_traffic(),
         profiles,
     };
 
     // No file is better than a stale one, which would make the next daemon deny that new names exist.
-    if let Err(error) = files::with(&file(data_dir), move |file| write(file, &saved)).await {
+    if let Err(error) = file.save(Arc::new(saved)).await {
         tracing::debug!(%error, "cannot save the endpoints for the next start");
-        delete(data_dir).await;
+        files::discard(&file.path).await;
     }
 }
 
 pub(in crate::worker) async fn delete(data_dir: &Path) {
-    files::discard(&file(data_dir)).await;
+    files::discard(&file(data_dir).path).await;
 }
 
-/// Skips the fsync, because no connection survives a power failure anyway.
-fn write(file: &Path, saved: &Saved) -> io::Result<()> {
-    let draft = file.with_extension("draft");
-    fs::write(&draft, serde_json::to_vec(saved)?)?;
-    fs::rename(&draft, file)
+impl Incremental for Saved {
+    type Changes = ListChanges<(TaskId, NetworkId), SavedEndpoint>;
+
+    fn changes_since(&self, saved: &Self) -> Option<Self::Changes> {
+        let has_same_nodes =
+            self.silent_nodes == saved.silent_nodes && self.profiles == saved.profiles;
+        has_same_nodes.then(|| ListChanges::between(&saved.endpoints, &self.endpoints))
+    }
+
+    fn apply(&mut self, changes: Self::Changes) {
+        changes.apply(&mut self.endpoints);
+    }
+
+    /// Skips the fsync, because no connection survives a power failure anyway.
+    fn create(&self, path: &Path) -> io::Result<()> {
+        fs::write(path, serde_json::to_vec(self)?)
+    }
+}
+
+impl ListItem<(TaskId, NetworkId)> for SavedEndpoint {
+    fn id(&self) -> (TaskId, NetworkId) {
+        (self.workload, self.network)
+    }
 }
 
 fn running_daemons(agent: &Agent) -> BTreeSet<NodeId> {
@@ -134,8 +162,8 @@ fn running_daemons(agent: &Agent) -> BTreeSet<NodeId> {
         .collect()
 }
 
-fn file(data_dir: &Path) -> PathBuf {
-    data_dir.join("endpoints.json")
+pub(in crate::worker) fn file(data_dir: &Path) -> IncrementalFile<Saved> {
+    IncrementalFile::new(data_dir.join("endpoints.json"))
 }
 
 /// Time allowed for a daemon's records to arrive: two rounds of gossip's table sync.
@@ -159,6 +187,30 @@ mod tests {
                 .filter(|endpoint| endpoint.is_ready)
                 .count(),
             2
+        );
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn changed_endpoints_are_appended_once() {
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
+        let sample = file(&fixtures);
+        let first = sample.load().await.unwrap().unwrap();
+        let mut second = sample.load().await.unwrap().unwrap();
+        second.endpoints.remove(0);
+        second.endpoints[0].is_ready = false;
+        let second = Arc::new(second);
+
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = file(dir.path());
+        for content in [&Arc::new(first), &second, &second] {
+            file.save(Arc::clone(content)).await.unwrap();
+        }
+
+        assert_eq!(fs::read_to_string(&file.path).unwrap().lines().count(), 2);
+        assert_eq!(
+            file.load().await.unwrap().unwrap().endpoints,
+            second.endpoints
         );
     }
 }

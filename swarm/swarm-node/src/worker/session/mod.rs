@@ -356,6 +356,7 @@ impl Session {
                 LeaderMessage::Heartbeat => self.store.confirm(),
                 LeaderMessage::StoreBehind => {}
                 LeaderMessage::Catalog(update) => self.cluster.catalog.update(update),
+                LeaderMessage::StateChanged => self.cluster.task_cleanup.notify_one(),
                 LeaderMessage::Redirect { leader } => {
                     self.record_failure(manager, SessionFailure::NotLeader);
                     return WorkerInput::Redirected(leader);

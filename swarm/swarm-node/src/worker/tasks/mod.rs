@@ -156,7 +156,7 @@ impl Adopted {
         let image_cleanup = images::run(Arc::clone(&tasks.runtime), leader.clone(), interval);
         group.spawn_loop("image cleanup", image_cleanup);
 
-        let task_cleanup = deleted_tasks::run(Arc::clone(&tasks.runtime), leader.clone());
+        let task_cleanup = deleted_tasks::run(Arc::clone(&tasks), leader.clone());
         group.spawn_loop("task cleanup", task_cleanup);
 
         let network_cleanup = engine_networks::remove_stale(Arc::clone(&tasks));

@@ -84,6 +84,7 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                 if let Some(id) = finished {
                     senders.remove(&id);
                     local.handle_finished(id);
+                    tasks.cluster.task_cleanup.notify_one();
                 }
                 if !held_back.is_empty() {
                     assignments.mark_changed();
