@@ -28,9 +28,9 @@ fn idle_tables_are_rarely_compared_but_a_lost_change_is_repaired_quickly() {
     world.join_network_all("net");
     world.run_for(ms(20_000));
 
-    let before = world.membership(0).unwrap().stats().table_messages_out;
+    let before = world.membership(0).stats().table_messages_out;
     world.run_for(ms(60_000));
-    let sent = world.membership(0).unwrap().stats().table_messages_out - before;
+    let sent = world.membership(0).stats().table_messages_out - before;
     assert!((1..=4).contains(&sent), "{sent} messages");
 
     for key in 0..3 {

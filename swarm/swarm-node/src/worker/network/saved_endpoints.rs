@@ -179,7 +179,7 @@ mod tests {
         assert_file_is_kept::<Saved>("endpoints.json");
 
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
-        let saved: Saved = files::sync::load(&file(&fixtures)).unwrap().unwrap();
+        let saved: Saved = files::sync::load(&file(&fixtures).path).unwrap().unwrap();
         assert_eq!(
             saved
                 .endpoints

@@ -61,10 +61,11 @@ fn a_manager_with_a_full_disk_becomes_stale_and_does_not_go_back() {
     let _other = second.join(&leader, Role::Manager);
     let node = join_and_fill_disk(&third, &leader, Role::Manager);
 
-    // At first it applies entries that it cannot save.
+    // At first it applies entries that it cannot save. Compressed zeros would still fit into its journal.
     let store = leader.store();
+    let padding: Vec<u8> = (0..25_000_u32).flat_map(u32::to_be_bytes).collect();
     for _ in 0..10 {
-        first.run(store.put("padding", vec![0; 100_000])).unwrap();
+        first.run(store.put("padding", padding.clone())).unwrap();
     }
     wait_until("it falls behind and says so", TIMEOUT * 2, || {
         let revision = first.run(store.put("status", "")).unwrap();
