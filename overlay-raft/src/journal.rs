@@ -37,6 +37,8 @@ impl Journal {
     /// Opens a journal whose content does not matter, creating it if necessary.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         if let Ok(journal) = Self::open(path) {
+            // Its creator may have crashed before the fsync.
+            journal.file.sync_all()?;
             return Ok(journal);
         }
 

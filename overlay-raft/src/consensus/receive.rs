@@ -63,7 +63,15 @@ impl Consensus {
 
         // A member that missed its own removal keeps sending, so tell it to stop.
         if self.membership.removed.contains(&from) {
-            if let Content::Engine { sender_context, .. } = content {
+            // A heartbeat may not say where to reply, but the pre-vote that follows it will.
+            if let Content::Engine {
+                message,
+                sender_context,
+                ..
+            } = content
+                && !(sender_context.is_empty()
+                    && message.get_msg_type() == MessageType::MsgHeartbeat)
+            {
                 self.notify_removed(from, sender_context);
             }
             return Err(InputError::RemovedSender { from });

@@ -68,7 +68,8 @@ fn a_former_manager_has_no_power_after_the_root_was_replaced() {
     let mut cluster = Cluster::with_managers();
     let copied = cluster.read(2, |state| state.cluster().unwrap().root_ca.clone());
     let secret = copied.key.lines().nth(1).unwrap();
-    let log = fs::read(cluster.raft_log(2)).unwrap();
+    let mut log = fs::read(cluster.raft_log(2)).unwrap();
+    log.extend(fs::read(cluster.raft_log(2).with_extension("journal")).unwrap());
     assert!(
         !log.windows(secret.len())
             .any(|part| part == secret.as_bytes()),
