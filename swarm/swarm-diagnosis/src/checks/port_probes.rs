@@ -205,7 +205,7 @@ impl Prober<'_> {
     }
 
     /// Sending fails if gossip has never heard of the peer, which is treated as a lost probe.
-    async fn send(&self, to: NodeId, message: Message) {
+    async fn send(&mut self, to: NodeId, message: Message) {
         if let Ok(to) = to.as_str().parse()
             && let Ok(payload) = serde_json::to_vec(&message)
         {
