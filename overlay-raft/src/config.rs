@@ -42,8 +42,8 @@ pub struct Config {
     /// The leader's heartbeat interval, which must be less than `election_ticks`. Defaults to 1, as
     /// in SwarmKit.
     pub heartbeat_ticks: u32,
-    /// How long to wait before resending an unacknowledged snapshot. The same amount is added for
-    /// each MiB of the snapshot. Defaults to 50.
+    /// How long an unacknowledged snapshot may stand still before it is sent again. If the transport reports
+    /// no [progress](crate::Input::PartialMessage), the same amount is added for each MiB. Defaults to 50.
     pub snapshot_resend_ticks: u32,
     /// The number of log entries between snapshots. Defaults to 10,000, as in SwarmKit.
     ///
@@ -55,7 +55,8 @@ pub struct Config {
     /// it. Defaults to 500, as in SwarmKit.
     pub keep_entries: u64,
     /// How long a proposal may take, including the wait for a leader. On a slow disk, the time for
-    /// four writes is added. Defaults to 25 s, as in SwarmKit.
+    /// four writes is added, and on a slow link it counts from the last progress of a long message.
+    /// Defaults to 25 s, as in SwarmKit.
     pub proposal_timeout: Duration,
     /// A hook that lets the leader inspect or rewrite commands forwarded by other members, for
     /// example to insert its own timestamp. Returning `None` rejects the command with

@@ -14,6 +14,9 @@ pub enum Input {
     /// An untrusted message from a peer that the transport no longer authorises as a member. Its
     /// only effect is to notify the sender if it has been removed.
     FormerMemberMessage(Bytes),
+    /// The first 26 bytes or more of an untrusted message that takes long to arrive. Pass it about twice
+    /// per tick for as long as further bytes come in, so that neither side takes a slow link for silence.
+    PartialMessage(Bytes),
     /// Proposes a command of at most [`MAX_COMMAND_LEN`](crate::MAX_COMMAND_LEN) bytes. Fails
     /// unless this member is the leader.
     Proposal {
@@ -319,6 +322,8 @@ pub struct Status {
 pub struct Stats {
     /// Accepted messages.
     pub received: u64,
+    /// Signs that a slow message to or from this member was moving; see [`Input::PartialMessage`].
+    pub partial_messages: u64,
     /// Inputs that could not be decoded.
     pub malformed: u64,
     /// Messages that were decoded and rejected; see [`InputError`](crate::InputError).

@@ -50,6 +50,8 @@ pub(crate) enum Content {
     Join(Bytes),
     /// A wrapped message on its way to or from a relay.
     Relayed(Bytes),
+    /// A long message from the receiver is arriving at the sender.
+    Receiving,
 }
 
 /// The header common to all messages.
@@ -108,6 +110,25 @@ impl Content {
 }
 
 impl Header {
+    #[cfg(feature = "tokio")]
+    pub(crate) const LEN: usize = 26;
+
+    /// Returns the kind of the message, and its header.
+    pub(crate) fn decode(input: &mut Bytes) -> Result<(u8, Self), DecodeError> {
+        match input.take_u8()? {
+            VERSION => {}
+            other => return Err(DecodeError::Version(other)),
+        }
+
+        let kind = input.take_u8()?;
+        let header = Self {
+            to: input.take_member()?,
+            from: input.take_member()?,
+            cluster: input.take_u64()?,
+        };
+        Ok((kind, header))
+    }
+
     fn encode(self, kind: u8) -> Vec<u8> {
         let mut out = vec![VERSION, kind];
         for number in [self.to.get(), self.from.get(), self.cluster] {
@@ -129,6 +150,10 @@ pub(crate) fn traffic_of(message: &eraftpb::Message) -> Traffic {
     } else {
         Traffic::Other
     }
+}
+
+pub(crate) fn encode_receiving(header: Header) -> Bytes {
+    header.encode(KIND_RECEIVING).into()
 }
 
 pub(crate) fn encode_removed(header: Header) -> Bytes {
@@ -257,17 +282,11 @@ pub(crate) fn encode(
 
 /// Decodes a message, and checks everything that can be checked without the log.
 pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
-    match input.take_u8()? {
-        VERSION => {}
-        other => return Err(DecodeError::Version(other)),
-    }
-    let kind = input.take_u8()?;
-    let to = input.take_member()?;
-    let from = input.take_member()?;
-    let cluster = input.take_u64()?;
+    let (kind, Header { to, from, cluster }) = Header::decode(&mut input)?;
 
     let content = match kind {
         KIND_REMOVED => Content::Removed,
+        KIND_RECEIVING => Content::Receiving,
         KIND_FORWARD | KIND_FORWARDED_JOIN => Content::Forward(take_forward(kind, &mut input)?),
         KIND_REFUSAL => Content::Refusal {
             term: input.take_index()?,
@@ -445,6 +464,7 @@ const KIND_APPEND: u8 = 1;
 const KIND_SNAPSHOT: u8 = 5;
 const KIND_READ: u8 = 13;
 const KIND_READ_RESPONSE: u8 = 14;
+const KIND_RECEIVING: u8 = 249;
 const KIND_FORWARDED_JOIN: u8 = 250;
 const KIND_FORWARD: u8 = 251;
 const KIND_REFUSAL: u8 = 252;

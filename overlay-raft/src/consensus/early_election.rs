@@ -56,17 +56,20 @@ impl Consensus {
             MessageType::MsgAppend,
             MessageType::MsgSnapshot,
         ];
-        if !kinds.contains(&message.get_msg_type()) {
-            return;
+        if kinds.contains(&message.get_msg_type()) {
+            self.record_leader_contact(message.term);
         }
+    }
 
+    /// Records a sign of life from the leader of `term`.
+    pub(crate) fn record_leader_contact(&mut self, term: u64) {
         // A gap of more than two election timeouts is an outage rather than a delay, so do not learn from it.
         let max_delay = u64::from(self.config.election_ticks) * 2;
         let contact = &mut self.leader_contact;
         let last = [contact.last, contact.replaced]
             .into_iter()
             .flatten()
-            .find(|last| last.term == message.term);
+            .find(|last| last.term == term);
         let gap = last.map_or(0, |last| self.ticks - last.at);
         if gap <= max_delay && gap >= contact.recent_gap(self.ticks) {
             contact.longest_gap = gap;
@@ -74,15 +77,15 @@ impl Consensus {
         }
 
         let heard = Some(Heard {
-            term: message.term,
+            term,
             at: self.ticks,
         });
 
         // A message from an older term comes from the replaced leader. Its gap was recorded above and must only be
         // counted once.
         match contact.last {
-            Some(last) if last.term > message.term => contact.replaced = None,
-            Some(last) if last.term < message.term => {
+            Some(last) if last.term > term => contact.replaced = None,
+            Some(last) if last.term < term => {
                 contact.replaced = Some(last);
                 contact.last = heard;
             }

@@ -11,6 +11,7 @@ mod propose;
 mod ready;
 mod receive;
 mod relay;
+mod slow_links;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -261,6 +262,7 @@ impl Consensus {
         match input {
             Input::Message(bytes) => return self.handle_message(bytes, false),
             Input::FormerMemberMessage(bytes) => return self.handle_message(bytes, true),
+            Input::PartialMessage(start) => self.handle_partial_message(start),
             Input::Proposal { id, command } => self.queue_proposal(id, Proposal::Command(command)),
             Input::ChangeMembers { id, change } => {
                 self.queue_proposal(id, Proposal::Change(change))
@@ -286,8 +288,9 @@ impl Consensus {
                 self.engine.report_unreachable(member.get());
 
                 // The snapshot may have been the lost message, and the engine pauses replication until it learns the
-                // outcome.
-                if self.snapshots_sent.remove(&member).is_some() {
+                // outcome. One that is moving has its own connection, which may not be the one that failed.
+                let is_moving = self.has_moved(member, self.config.snapshot_resend_ticks.into());
+                if !is_moving && self.snapshots_sent.remove(&member).is_some() {
                     self.engine
                         .report_snapshot(member.get(), SnapshotStatus::Failure);
                 }
@@ -348,6 +351,7 @@ impl Consensus {
 
         let has_leader = self.engine.raft.leader_id != raft::INVALID_ID;
         let read_timeout = u64::from(self.config.election_ticks) * 5 + self.slow_disk_ticks();
+        let read_timeout = self.patience(read_timeout);
         for id in self.reads.tick(self.ticks, has_leader, read_timeout) {
             self.fail_proposal(id, ProposeError::Timeout);
         }
@@ -541,6 +545,7 @@ impl Consensus {
             }
             Input::FormerMemberMessage(_) => return Err(InputError::Removed),
             Input::TransferLeadership { .. }
+            | Input::PartialMessage(_)
             | Input::Unreachable { .. }
             | Input::Ended { .. }
             | Input::Join { .. }
@@ -607,14 +612,21 @@ impl Consensus {
             .collect();
         self.snapshots_sent.retain(|id, _| receivers.contains(id));
 
-        // Scale the timeout with the size, since a duplicate would only slow down a large transfer.
         let latest = self.engine.store().snapshot();
         let mebibytes = latest.map_or(0, |snapshot| snapshot.data.len() >> 20);
-        let timeout = u64::from(self.config.snapshot_resend_ticks) * (1 + mebibytes as u64);
+        let timeout = u64::from(self.config.snapshot_resend_ticks);
 
         for id in receivers {
             let sent = *self.snapshots_sent.entry(id).or_insert(self.ticks);
-            if self.ticks - sent >= timeout {
+            let age = self.ticks - sent;
+
+            // Without reports of its progress, only its size tells how long a snapshot may take.
+            let is_lost = if self.has_moved(id, age + 1) {
+                !self.has_moved(id, timeout + self.delays_of(id).disk)
+            } else {
+                age >= timeout * (1 + mebibytes as u64)
+            };
+            if is_lost {
                 self.snapshots_sent.remove(&id);
                 self.engine
                     .report_snapshot(id.get(), SnapshotStatus::Failure);

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Consensus;
 use super::relay::Paths;
+use super::slow_links::LongMessages;
 use crate::MemberId;
 use crate::log::Payload;
 use crate::output::Event;
@@ -13,17 +14,18 @@ use crate::wire::Delays;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peer {
     /// When we last heard from it.
-    heard: u64,
+    pub(crate) heard: u64,
     /// The context from its latest messages, or `None` if the one in the log is newer.
     context: Option<Bytes>,
     /// The last index it acknowledged. Only tracked by the leader.
     acknowledged: u64,
-    /// When it last acknowledged an entry or was fully caught up.
-    progressed: u64,
+    /// When it last acknowledged an entry, received a part of one, or was fully caught up.
+    pub(crate) progressed: u64,
     pub(crate) is_stalled: bool,
     /// The disk and state machine delays it last reported.
     pub(crate) delays: Delays,
     pub(crate) paths: Paths,
+    pub(crate) long_messages: LongMessages,
     /// The index that a learner must reach within the election timeout to be promoted.
     target: Option<Target>,
 }

@@ -425,7 +425,9 @@ impl Consensus {
                 .map_or(&[][..], Vec::as_slice);
 
             let cluster = self.membership.cluster;
-            if let Some(encoded) = encode(&message, cluster, own_context, self.delays()) {
+            if let Some(encoded) = encode(&message, cluster, own_context, self.delays())
+                && self.admit_probe(to, &message, encoded.len())
+            {
                 self.send(to, encoded, traffic_of(&message));
             }
         }

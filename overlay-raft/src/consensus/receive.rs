@@ -54,10 +54,7 @@ impl Consensus {
             return Err(InputError::WrongReceiver { to });
         }
 
-        // A joining member has cluster id 0 until it receives its first snapshot.
-        let own_cluster = self.membership.cluster;
-        let is_new_member = cluster == 0 || own_cluster == 0;
-        if cluster != own_cluster && !is_new_member {
+        if self.is_other_cluster(cluster) {
             return Err(InputError::OtherCluster { from });
         }
 
@@ -81,6 +78,7 @@ impl Consensus {
                 return self.handle_engine_message(from, *message, sender_context, delays, relay);
             }
             Content::Relayed(message) => return self.handle_relayed(from, message),
+            Content::Receiving => self.record_progress(from, relay),
             Content::Join(context) => self.handle_join(from, context.to_vec()),
             Content::Removed | Content::Forward(_) | Content::Refusal { .. }
                 if !self.membership.members.contains_key(&from) =>
@@ -96,6 +94,13 @@ impl Consensus {
             } => self.handle_refusal(term, origin, error),
         }
         Ok(())
+    }
+
+    pub(crate) fn is_other_cluster(&self, cluster: u64) -> bool {
+        // A joining member has cluster id 0 until it receives its first snapshot.
+        let own_cluster = self.membership.cluster;
+        let is_new_member = cluster == 0 || own_cluster == 0;
+        cluster != own_cluster && !is_new_member
     }
 
     fn handle_engine_message(

@@ -4,11 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ::tokio::sync::{mpsc, oneshot, watch};
-use ::tokio::time::timeout;
+use ::tokio::time::{Instant, timeout};
 use bytes::Bytes;
 
 use super::request::{Applied, FatalError, Reply, Request, Shared, lock};
 use crate::output::{Input, Role, Stats, Status};
+use crate::wire::Header;
 use crate::{
     Health, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, MemberId, ProposeError, Snapshot,
     StateMachine,
@@ -124,6 +125,22 @@ impl<S: StateMachine> Raft<S> {
     /// are dropped while more than 128 MiB are queued.
     pub fn receive(&self, message: Bytes) {
         self.queue_message(message, false);
+    }
+
+    /// Returns a callback for one incoming message. A transport calls it with the bytes so far whenever
+    /// more have arrived, so that neither member takes a slow link for silence.
+    pub fn progress_reporter(&self) -> impl FnMut(&[u8]) {
+        let mut last_report = None;
+        move |partial| {
+            // A message that arrives quickly is not reported at all.
+            let since = last_report.get_or_insert_with(Instant::now);
+            if since.elapsed() >= self.election_timeout / 20
+                && let Some(header) = partial.get(..Header::LEN)
+            {
+                *since = Instant::now();
+                self.send_input(Input::PartialMessage(Bytes::copy_from_slice(header)));
+            }
+        }
     }
 
     /// Queues a message from a peer that the transport no longer authorises as a member. Its only
@@ -311,6 +328,7 @@ impl<S: StateMachine> Raft<S> {
         let interval = self.election_timeout;
         let mut waited = Duration::ZERO;
         loop {
+            let partial_messages = self.stats().partial_messages;
             if let Ok(result) = timeout(interval, &mut result).await {
                 return result.unwrap_or(Err(ProposeError::Stopped));
             }
@@ -322,6 +340,10 @@ impl<S: StateMachine> Raft<S> {
             let hangs = health.disk_wait.max(health.apply_wait) >= interval * 10;
             if hangs && waited >= interval * 3 {
                 return Err(ProposeError::Hanging);
+            }
+
+            if !hangs && self.stats().partial_messages != partial_messages {
+                waited = Duration::ZERO;
             }
 
             // This is only a backstop. Let `Consensus` time out first, because it can tell whether

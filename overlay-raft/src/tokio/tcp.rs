@@ -283,10 +283,11 @@ async fn receive_messages<S: StateMachine>(
 
         // The length is untrusted, so grow the buffer as data arrives instead of preallocating.
         let mut message = Vec::new();
-        (&mut reader)
-            .take(len.into())
-            .read_to_end(&mut message)
-            .await?;
+        let mut rest = (&mut reader).take(len.into());
+        let mut report_progress = raft.progress_reporter();
+        while rest.read_buf(&mut message).await? > 0 && rest.limit() > 0 {
+            report_progress(&message);
+        }
         raft.receive(message.into()); // ignores truncated messages
     }
 }

@@ -22,6 +22,7 @@ mod half_failed;
 mod hostile;
 mod pair;
 mod sim;
+mod slow_links;
 mod stale_read;
 mod start;
 mod tcp;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::consensus::Consensus;
+use crate::consensus::slow_links::LONG_MESSAGE_LEN;
 use crate::log::{Entry, MemberChange, Origin, Payload};
 use crate::output::{Action, Output, ProposalId};
 use crate::wire::{Forward, Proposal, Traffic, encode_forward};
@@ -29,6 +30,15 @@ struct Pending {
     proposal: Proposal,
     since: u64,
     repeat_at: u64,
+}
+
+impl Pending {
+    /// Whether to send it again. A long command waits for `long_delay` more than others.
+    fn is_due(&self, now: u64, long_delay: u64) -> bool {
+        let is_long = matches!(&self.proposal, Proposal::Command(command) if command.len() >= LONG_MESSAGE_LEN);
+        let delay = if is_long { long_delay } else { 0 };
+        self.repeat_at.saturating_add(delay) <= now
+    }
 }
 
 impl Outbox {
@@ -105,7 +115,7 @@ impl Consensus {
 
     /// Expires old proposals and retransmits those that may have been lost. Called on every tick.
     pub(crate) fn repeat_forwards(&mut self) {
-        let timeout = self.config.proposal_ticks() + self.slow_disk_ticks();
+        let timeout = self.patience(self.config.proposal_ticks() + self.slow_disk_ticks());
         let now = self.ticks;
 
         // The errors differ because an unsent proposal has definitely not been applied, whereas a
@@ -120,11 +130,19 @@ impl Consensus {
         let Some(leader) = self.leader_for_forwards() else {
             return;
         };
+
+        // A long command that moves is probably ours, on its way to the leader or back in the log.
+        let election_ticks = self.config.election_ticks.into();
+        let long_delay = if self.has_moved(leader, election_ticks) {
+            u64::MAX
+        } else {
+            election_ticks
+        };
         let due = self
             .outbox
             .sent
             .iter()
-            .filter(|(_, pending)| pending.repeat_at <= now);
+            .filter(|(_, pending)| pending.is_due(now, long_delay));
         let numbers: Vec<u64> = due.map(|(number, _)| *number).collect();
         for number in numbers {
             self.send_forward(leader, number);

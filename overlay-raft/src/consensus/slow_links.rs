@@ -1,0 +1,108 @@
+//! Keeps a message that takes long to arrive from looking like silence.
+//!
+//! Heartbeats and responses wait behind such a message. The transport therefore reports its parts to
+//! the receiver, which tells the sender. Both then count the other as alive, postpone their timeouts,
+//! and send no copy of what is still on its way.
+
+use bytes::Bytes;
+use raft::ProgressState;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Consensus;
+use crate::MemberId;
+use crate::wire::{Header, Traffic, encode_receiving};
+
+/// The long messages to and from one member. All times are in ticks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LongMessages {
+    /// When a part of one last arrived, in either direction.
+    pub(crate) moved_at: Option<u64>,
+    /// When we last sent one to find the end of the member's log.
+    probed_at: Option<u64>,
+    /// The index that this probe followed.
+    probed_index: u64,
+}
+
+impl Consensus {
+    /// Handles the beginning of a message whose rest is still arriving.
+    pub(crate) fn handle_partial_message(&mut self, mut start: Bytes) {
+        if let Ok((_, header)) = Header::decode(&mut start)
+            && header.to == self.config.id
+            && !self.is_other_cluster(header.cluster)
+            && self.peers.contains_key(&header.from)
+        {
+            self.record_progress(header.from, None);
+            let notice = encode_receiving(self.header(header.from));
+            self.send(header.from, notice, Traffic::Other);
+        }
+    }
+
+    /// Records that a long message to or from `id` is moving. `relay` has passed that news on.
+    pub(crate) fn record_progress(&mut self, id: MemberId, relay: Option<MemberId>) {
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
+        self.stats.partial_messages += 1;
+        peer.long_messages.moved_at = Some(self.ticks);
+        peer.heard = self.ticks;
+        peer.progressed = self.ticks;
+        if relay.is_none() {
+            peer.paths.direct = self.ticks;
+        }
+
+        let engine = &mut self.engine.raft;
+        if engine.leader_id == id.get() {
+            engine.election_elapsed = 0;
+            let term = engine.term;
+            self.record_leader_contact(term);
+        } else if let Some(progress) = engine.mut_prs().get_mut(id.get()) {
+            progress.recent_active = true;
+        }
+    }
+
+    /// Returns the age at which a request expires. It may be waiting behind a long message, so none
+    /// expires until those have stood still for `timeout`.
+    pub(crate) fn patience(&self, timeout: u64) -> u64 {
+        if self.peers.keys().any(|id| self.has_moved(*id, timeout)) {
+            u64::MAX
+        } else {
+            timeout
+        }
+    }
+
+    /// Whether a long message to or from `id` has moved within the last `ticks`.
+    pub(crate) fn has_moved(&self, id: MemberId, ticks: u64) -> bool {
+        self.peers
+            .get(&id)
+            .and_then(|peer| peer.long_messages.moved_at)
+            .is_some_and(|at| self.ticks - at < ticks)
+    }
+
+    /// Returns false for a copy of a long append that is probably still on its way. Until the engine
+    /// knows where a member's log ends, it repeats its append for every heartbeat response.
+    pub(crate) fn admit_probe(&mut self, to: MemberId, message: &Message, len: usize) -> bool {
+        let progress = self.engine.raft.prs().get(to.get());
+        let is_long_probe = len >= LONG_MESSAGE_LEN
+            && message.get_msg_type() == MessageType::MsgAppend
+            && progress.is_some_and(|progress| progress.state == ProgressState::Probe);
+        let Some(peer) = self.peers.get_mut(&to).filter(|_| is_long_probe) else {
+            return true;
+        };
+
+        let long = &mut peer.long_messages;
+        let is_on_its_way = long
+            .probed_at
+            .max(long.moved_at)
+            .is_some_and(|at| self.ticks - at < self.config.election_ticks.into());
+        if is_on_its_way && long.probed_index == message.index {
+            return false;
+        }
+
+        long.probed_at = Some(self.ticks);
+        long.probed_index = message.index;
+        true
+    }
+}
+
+/// A needless copy of a shorter message costs little, and its parts may never be reported.
+pub(crate) const LONG_MESSAGE_LEN: usize = 64 << 10;
