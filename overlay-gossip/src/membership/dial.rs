@@ -82,8 +82,7 @@ impl Membership {
         if let Err(error) = result {
             self.stats.count(error);
             if let DialPurpose::PushPull { seed: Some(peer) } = purpose {
-                let error = DialError::Broken;
-                self.event(Event::JoinFailed { peer, error });
+                self.on_join_failed(peer, DialError::Broken);
             }
             return Err(error.into());
         }
@@ -102,12 +101,7 @@ impl Membership {
 
         match purpose {
             DialPurpose::Ping { seq } => self.on_tcp_ping_failed(now, seq, error),
-            DialPurpose::PushPull { seed: Some(peer) } => {
-                if let Some(seed) = self.seeds.get_mut(&peer) {
-                    seed.is_dialled = false;
-                }
-                self.event(Event::JoinFailed { peer, error });
-            }
+            DialPurpose::PushPull { seed: Some(peer) } => self.on_join_failed(peer, error),
             DialPurpose::Monitor => self.on_monitor_ended(now, id, error != DialError::TimedOut),
             DialPurpose::PushPull { seed: None }
             | DialPurpose::Reconnect { .. }
@@ -115,6 +109,22 @@ impl Membership {
         }
 
         Ok(())
+    }
+
+    fn on_join_failed(&mut self, peer: SocketAddr, error: DialError) {
+        let mut is_repeated = false;
+        if let Some(seed) = self.seeds.get_mut(&peer) {
+            seed.is_dialled = false;
+            is_repeated = std::mem::replace(&mut seed.has_failed, true);
+        }
+
+        // The application hears of every attempt, but only the first one is logged.
+        let event = Event::JoinFailed { peer, error };
+        if is_repeated {
+            self.outputs.push_back(Output::Event(event));
+        } else {
+            self.event(event);
+        }
     }
 
     fn on_reply_message(

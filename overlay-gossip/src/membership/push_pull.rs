@@ -21,6 +21,8 @@ pub(super) struct Seed {
     has_replied: bool,
     /// An exchange is under way.
     pub(super) is_dialled: bool,
+    /// The last exchange failed.
+    pub(super) has_failed: bool,
 }
 
 impl Membership {
@@ -167,6 +169,7 @@ impl Membership {
     pub(super) fn on_joined(&mut self, now: Instant, peer: SocketAddr, members: usize) {
         if let Some(seed) = self.seeds.get_mut(&peer) {
             seed.has_replied = true;
+            seed.has_failed = false;
         }
         self.event(Event::Joined { peer, members });
 
