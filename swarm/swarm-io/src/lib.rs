@@ -6,6 +6,8 @@
 //! | `block_in_place` | [`blocking`] | it panics in a `LocalSet` and in a current-thread runtime |
 //! | `std::fs` | [`files`] | a slow disk must not stall heartbeats, and a read error is not a missing file |
 //! | `sleep` in an endless loop | [`tick`], [`Pacer`] | an idle node should wake up rarely, and a busy one should batch its changes |
+//! | `timeout` around a transfer | [`Progress`] | a slow link is not a dead one |
+//! | a warning in a retry loop | [`is_new_failure`] | a failure that lasts for weeks must not fill the disk |
 //! | `TcpStream::connect` | [`addresses`] | peers must see the address that a node advertises, whichever the routing table prefers |
 //!
 //! The feature `engine` adds the module of that name, a client for the host's Docker or Podman, and `socket_paths`.
@@ -25,6 +27,8 @@ pub mod engine;
 pub mod files;
 mod own_thread;
 mod pace;
+mod progress;
+mod repeats;
 #[cfg(feature = "engine")]
 pub mod socket_paths;
 mod task_group;
@@ -33,6 +37,8 @@ pub use alarm::{Alarm, TaskFailure};
 pub use blocking::{blocking, blocking_in};
 pub use own_thread::OwnThread;
 pub use pace::{Pacer, tick};
+pub use progress::Progress;
+pub use repeats::is_new_failure;
 pub use task_group::{Spawner, Task, TaskGroup};
 
 #[cfg(doctest)]
