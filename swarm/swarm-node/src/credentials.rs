@@ -76,6 +76,7 @@ impl Credentials {
         match welcome.refusal {
             Some(Refusal::Version(error)) => Err(DialError::Version(error)),
             Some(Refusal::Duplicate) => Err(DialError::Duplicate { addr }),
+            Some(Refusal::OutOfDate) => Err(DialError::OutOfDate { addr }),
             None if welcome.statement.epoch() == self.epochs.own() => {
                 self.epochs.learn_age(welcome.statement.testimony.age);
                 Ok(connection)

@@ -50,13 +50,13 @@ fn certificate(der: &[u8]) {
 }
 
 fn signing_request(der: &[u8]) {
-    static CA: LazyLock<RootCa> =
-        LazyLock::new(|| RootCa::generate(UNIX_EPOCH + YEAR).expect("a valid time"));
+    static CA: LazyLock<RootCa> = LazyLock::new(|| RootCa::generate().expect("a valid time"));
 
     let node = NodeCertificate {
         node_id: NodeId::from_random([1; 16]),
         role: CertRole::Worker,
         cluster_id: ClusterId::from_random([2; 16]),
+        generation: 0,
     };
     let validity = Validity::for_node(UNIX_EPOCH + YEAR);
     let _ = CA.sign_csr(&pem("CERTIFICATE REQUEST", der), &node, validity);

@@ -1,12 +1,15 @@
 //! The startup context shared by `init`, `join`, restarts and role changes.
 
-use swarm_io::{Alarm, blocking};
+use std::time::Duration;
+
+use swarm_io::{Alarm, Spawner, blocking};
 use swarm_state::{Change, RequestError, object::HostNetworks, spec::Availability};
-use tokio::sync::broadcast;
+use tokio::{sync::broadcast, time::sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::NodeConfig,
-    errors::{host_error, invalid_argument},
+    errors::{host_error, invalid_argument, unavailable},
     worker::{HealthChanges, WorkerConfig, network::host_routes},
 };
 
@@ -22,7 +25,31 @@ pub(crate) struct Launch {
     pub(crate) health_changes: HealthChanges,
     /// Each attempt has its own alarm, so that tasks exiting during its teardown don't fail the whole node.
     pub(crate) alarm: Alarm,
+    /// Cancelled when the node is asked to stop or to leave, which has to wait for this attempt.
+    pub(crate) interruption: CancellationToken,
+    /// For work that outlasts the attempt.
+    pub(crate) tasks: Spawner,
 }
+
+impl Launch {
+    /// Waits for a transfer, which may take any time unless the node has to stop or to leave.
+    pub(crate) async fn unless_interrupted(
+        &self,
+        transfer: impl Future<Output = Result<(), RequestError>>,
+    ) -> Result<(), RequestError> {
+        let interrupted = async {
+            self.interruption.cancelled().await;
+            sleep(INTERRUPTION_GRACE).await;
+        };
+        tokio::select! {
+            result = transfer => result,
+            () = interrupted => Err(unavailable("the node was asked to stop or to leave before it had the managers' state")),
+        }
+    }
+}
+
+/// On an ordinary link, a join or a promotion still completes within this time.
+const INTERRUPTION_GRACE: Duration = Duration::from_secs(10);
 
 /// Why a stored membership cannot be resumed.
 pub(crate) enum ResumeError {

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::object::{
-    AttachmentReport, Cluster, Epoch, GossipKey, HostNetworks, JoinTokens, KeyBytes, StoredCa,
-    TaskState, TaskStatus, UpdateStatus,
+    AttachmentReport, Cluster, Epoch, GossipKey, HostNetworks, JoinTokens, KeyBytes, Renewal,
+    StoredCa, TaskState, TaskStatus, UpdateStatus,
 };
 use crate::spec::{
     Availability, ConfigSpec, IpamConfig, Labels, NetworkSpec, NodeDescription, NodeRole, NodeSpec,
@@ -214,6 +214,10 @@ pub enum Operation {
     JoinNode {
         node: NewNode,
     },
+    /// Removes a node, unless it is no longer [joining](crate::object::Node::is_joining).
+    AbandonJoin {
+        id: NodeId,
+    },
     /// Marks a node as ready after its worker has connected.
     RegisterNode {
         id: NodeId,
@@ -248,11 +252,10 @@ pub enum Operation {
         id: NodeId,
         force: bool,
     },
-    /// Records which certificate a node presented to request its next one, identified by the start of
-    /// its validity.
+    /// Records that a node has exchanged one certificate for another.
     RenewCertificate {
         node: NodeId,
-        valid_since: Timestamp,
+        renewal: Renewal,
     },
     /// The node has joined the Raft group.
     SetManager {

@@ -25,7 +25,7 @@ use axum::{
 };
 use futures_util::future::join_all;
 use swarm_dashboard::metrics;
-use swarm_io::{Alarm, TaskGroup, blocking};
+use swarm_io::{Alarm, TaskGroup, blocking, is_new_failure};
 use swarm_node::Node;
 use tokio::{
     net::{TcpListener, UnixListener},
@@ -250,7 +250,9 @@ async fn accept_connections(listener: Listener, mut server: HttpServer) {
             },
             // This usually means that we are out of file descriptors, so back off rather than spin.
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection to the Engine API");
+                if is_new_failure((), &error) {
+                    tracing::warn!(%error, "cannot accept a connection to the Engine API");
+                }
                 sleep(ACCEPT_RETRY_DELAY).await;
             }
         }

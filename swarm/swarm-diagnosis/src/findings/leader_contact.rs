@@ -45,6 +45,8 @@ struct Outage {
     since: Instant,
     /// The last failure at each manager.
     failures: BTreeMap<SocketAddr, SessionFailure>,
+    /// Why the node could not renew its certificate.
+    renewal_failure: Option<String>,
 }
 
 impl LeaderContact {
@@ -69,10 +71,18 @@ impl LeaderContact {
         let outage = guard.get_or_insert_with(|| Outage {
             since: clock::instant(),
             failures: BTreeMap::new(),
+            renewal_failure: None,
         });
 
         if outage.failures.len() < MAX_MANAGERS || outage.failures.contains_key(&manager) {
             outage.failures.insert(manager, failure);
+        }
+    }
+
+    /// Records why the last renewal of the certificate failed, or `None` if it succeeded.
+    pub fn set_renewal_failure(&self, reason: Option<String>) {
+        if let Some(outage) = self.outage().as_mut() {
+            outage.renewal_failure = reason;
         }
     }
 
@@ -85,7 +95,7 @@ impl LeaderContact {
         }
 
         let is_valid = validity.contains(&clock::system_now());
-        explain_return(&outage.failures).or_else(|| Some(explain(&outage.failures, is_valid)))
+        explain_return(&outage.failures).or_else(|| Some(explain(outage, is_valid)))
     }
 
     fn outage(&self) -> MutexGuard<'_, Option<Outage>> {
@@ -114,7 +124,8 @@ fn explain_return(failures: &BTreeMap<SocketAddr, SessionFailure>) -> Option<Fin
 }
 
 /// Selects the most specific cause that the failures show.
-fn explain(failures: &BTreeMap<SocketAddr, SessionFailure>, is_valid: bool) -> Finding {
+fn explain(outage: &Outage, is_valid: bool) -> Finding {
+    let failures = &outage.failures;
     let details = describe(failures);
     let reaches_manager = failures
         .values()
@@ -135,12 +146,13 @@ fn explain(failures: &BTreeMap<SocketAddr, SessionFailure>, is_valid: bool) -> F
     }
 
     if !is_valid {
+        let details = outage.renewal_failure.as_ref().unwrap_or(&details);
         return Finding::new(
             Cause::RejectedCertificate,
             format!(
-                "this node's certificate has expired or is not valid yet, and no manager has renewed it ({details})"
+                "this node's certificate has expired or is not valid yet by its clock, and no manager has renewed it ({details})"
             ),
-            "Check the clock of this host, and that the swarm has a leader",
+            wording().regain_trust(),
         );
     }
 

@@ -212,9 +212,9 @@ impl Cluster {
     /// As [`ticket`](Self::ticket).
     pub async fn expiring_ticket(&self, role: Role, lifetime: Duration) -> Result<Ticket, Error> {
         let mut ticket = self.ticket(role).await?;
-        ticket.token = ticket
-            .token
-            .expiring_at(clock::now().plus(lifetime).as_millis());
+        let now = self.node.raw.read(|state| state.time_at(clock::now()));
+        let now = now.map_err(Error::from_request)?;
+        ticket.token = ticket.token.expiring_at(now.plus(lifetime).as_millis());
         Ok(ticket)
     }
 

@@ -5,7 +5,7 @@
 
 use std::{error::Error, path::Path, time::Duration};
 
-use swarm_io::files;
+use swarm_io::{files, is_new_failure};
 use tokio::time::sleep;
 
 use super::Manager;
@@ -52,7 +52,9 @@ pub(crate) async fn maintain(config: &NodeConfig, worker: &Worker, manager: &Man
         let wanted = unlock_key(manager);
         if present != Some(wanted) {
             if let Err(error) = change_lock(config, worker, manager, wanted).await {
-                tracing::error!(%error, "cannot update this manager's autolock key; trying again");
+                if is_new_failure(manager.node, &error) {
+                    tracing::error!(%error, "cannot update this manager's autolock key; trying again");
+                }
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }

@@ -156,9 +156,10 @@ pub(crate) fn store_log(
 pub(crate) fn create_identity(
     cluster: &Cluster,
     node: NodeId,
+    generation: u64,
 ) -> Result<NodeIdentity, Box<dyn std::error::Error>> {
     let key = NodeKey::generate()?;
-    let issued = issue_certificate(cluster, node, CertRole::Manager, &key.csr()?)?;
+    let issued = issue_certificate(cluster, node, CertRole::Manager, generation, &key.csr()?)?;
     let identity = NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())?;
     Ok(identity)
 }

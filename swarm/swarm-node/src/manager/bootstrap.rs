@@ -119,7 +119,7 @@ pub(crate) fn stand_in(original: &Cluster) -> Result<Cluster, RequestError> {
         spec: original.spec.clone(),
         ..InitRequest::default()
     };
-    let root = RootCa::generate(clock::system_now()).map_err(internal)?;
+    let root = RootCa::generate().map_err(internal)?;
     Ok(cluster(
         &request,
         ClusterId::from_random(clock::random()),
@@ -166,13 +166,14 @@ fn create_certificates(
     lifetime: Duration,
 ) -> Result<(RootCa, NodeIdentity), Box<dyn std::error::Error>> {
     let now = clock::system_now();
-    let root = RootCa::generate(now)?;
+    let root = RootCa::generate()?;
 
     let key = NodeKey::generate()?;
     let subject = NodeCertificate {
         node_id,
         role: CertRole::Manager,
         cluster_id,
+        generation: 0,
     };
     let cert_pem = root.sign_csr(&key.csr()?, &subject, Validity::new(now, lifetime))?;
     let identity = NodeIdentity::new(root.cert_pem(), cert_pem, key.pem())?;

@@ -4,8 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use overlay_raft::Role;
 use swarm_diagnosis::wording::wording;
+use swarm_io::is_new_failure;
 use swarm_state::{
-    Operation, Reply, RequestError, RequestErrorKind, TaskId,
+    NodeId, Operation, Reply, RequestError, RequestErrorKind, TaskId,
     leader::{Input, Output},
 };
 use tokio::time::{sleep, sleep_until};
@@ -13,6 +14,7 @@ use tokio::time::{sleep, sleep_until};
 use super::{
     control,
     raft_member::{ManagerCore, propose_error},
+    state_machine::MemberContext,
 };
 use crate::{clock, kind::kind_of};
 
@@ -24,8 +26,11 @@ struct FailedCommand {
 }
 
 impl FailedCommand {
-    fn log(&self) {
+    fn log(&self, leader: NodeId) {
         let Self { command, error } = self;
+        if !is_new_failure((leader, command), error) {
+            return;
+        }
 
         // Any leader change can interrupt a command, and persistent causes are reported as findings.
         if matches!(
@@ -45,6 +50,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Runs the leader loop whenever this manager is the leader, until the manager stops.
 pub(super) async fn run(manager: Arc<ManagerCore>) {
     let mut status = manager.raft.status();
+    let mut logged_term = None;
     loop {
         let is_leader = status
             .wait_for(|status| status.role == Role::Leader)
@@ -53,9 +59,12 @@ pub(super) async fn run(manager: Arc<ManagerCore>) {
 
         // Apply everything that previous leaders committed first, or we would plan from stale state.
         if is_leader && manager.raft.read_barrier().await.is_ok() {
-            tracing::info!(node = %manager.node, "this manager is now the leader");
+            let term = status.borrow().term;
+            if logged_term.replace(term) != Some(term) {
+                tracing::info!(node = %manager.node, "this manager is now the leader");
+            }
             if let Err(failure) = lead(&manager).await {
-                failure.log();
+                failure.log(manager.node);
             }
         }
 
@@ -144,6 +153,7 @@ async fn execute(manager: &Arc<ManagerCore>, output: Output) -> Result<(), Faile
     let answer = match output {
         Output::Propose(operation) => Input::Applied(propose(manager, operation).await?.value),
         Output::ListAbsentMembers => {
+            report_raft_contacts(manager);
             let members = manager.members().into_iter().map(|member| member.node);
             let input = Input::RaftMembers(members.collect());
             manager.decide(|leader| leader.handle_input(clock::instant(), input));
@@ -170,6 +180,18 @@ async fn execute(manager: &Arc<ManagerCore>, output: Output) -> Result<(), Faile
     Ok(())
 }
 
+fn report_raft_contacts(manager: &ManagerCore) {
+    let status = manager.raft.status().borrow().clone();
+    for (id, context) in &status.members {
+        if status.reachable.get(id) == Some(&true)
+            && let Some(member) = MemberContext::from_bytes(context)
+        {
+            let input = Input::RaftContact(member.node);
+            manager.decide(|leader| leader.handle_input(clock::instant(), input));
+        }
+    }
+}
+
 async fn propose(manager: &ManagerCore, operation: Operation) -> Result<Reply, FailedCommand> {
     if let Operation::SetNodeStatus { nodes } = &operation {
         for node in nodes {
@@ -179,6 +201,10 @@ async fn propose(manager: &ManagerCore, operation: Operation) -> Result<Reply, F
                 tracing::warn!(node = %node.id, error = %node.message, "node is down");
             }
         }
+    }
+
+    if let Operation::AbandonJoin { id } = &operation {
+        tracing::info!(node = %id, "removing a node that went silent while it was joining");
     }
 
     // Never forward this to a new leader, which makes its own decisions from newer state.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
+use swarm_io::Progress;
 use swarm_state::TaskId;
 
 use super::{
@@ -31,6 +32,7 @@ impl ManagerCore {
         let source = Source {
             name: "the leader".to_owned(),
             tasks,
+            progress: Progress::default(),
             timeout: Duration::MAX,
         };
         TaskLogs::new(source.read(Some(remote)))

@@ -14,6 +14,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use serde::Serialize;
+use swarm_io::Progress;
 use swarm_state::{NodeId, TaskId, object::TaskState};
 use tokio::{sync::mpsc, time::timeout};
 
@@ -56,6 +57,7 @@ impl ManagerCore {
             let source = Source {
                 name: format!("node {node}"),
                 tasks,
+                progress: self.node_requests.progress(node),
                 timeout: if options.follow {
                     Duration::MAX
                 } else {
@@ -72,6 +74,7 @@ impl ManagerCore {
 pub(super) struct Source {
     pub(super) name: String,
     pub(super) tasks: Vec<TaskId>,
+    pub(super) progress: Progress,
     pub(super) timeout: Duration,
 }
 
@@ -96,7 +99,7 @@ impl Source {
 
     async fn next_batch(&self, remote: Option<&mut RemoteLogs>) -> Result<LogBatch, &'static str> {
         let remote = remote.ok_or("is not available")?;
-        let batch = timeout(self.timeout, remote.next()).await;
+        let batch = self.progress.timeout(self.timeout, remote.next()).await;
         batch
             .map_err(|_| "does not answer")?
             .ok_or("is not available")

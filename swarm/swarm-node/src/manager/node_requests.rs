@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use swarm_io::Progress;
 use swarm_state::{NodeId, leader::SessionId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -29,6 +30,7 @@ struct SessionRequests {
     session: SessionId,
     messages: mpsc::UnboundedSender<LeaderMessage>,
     logs: LogClient,
+    progress: Progress,
     questions: BTreeMap<u64, oneshot::Sender<Answer>>,
 }
 
@@ -44,6 +46,7 @@ impl NodeRequests {
             session,
             messages,
             logs,
+            progress: Progress::default(),
             questions: BTreeMap::new(),
         };
         self.by_node().insert(session.node(), requests);
@@ -66,6 +69,14 @@ impl NodeRequests {
     /// Returns the log client for a node, or `None` if the node has no session.
     pub(super) fn logs(&self, node: NodeId) -> Option<LogClient> {
         Some(self.by_node().get(&node)?.logs.clone())
+    }
+
+    /// Returns what moves while a long message from the node arrives.
+    pub(super) fn progress(&self, node: NodeId) -> Progress {
+        self.by_node()
+            .get(&node)
+            .map(|requests| requests.progress.clone())
+            .unwrap_or_default()
     }
 
     /// Sends a question to a node. Returns `None` if the node has no session.

@@ -7,7 +7,7 @@ use overlay_raft::{
     tokio::{FatalError, Start, StartError},
 };
 use swarm_diagnosis::wording::wording;
-use swarm_io::files;
+use swarm_io::{files, is_new_failure};
 use swarm_state::{
     NodeId, Operation, RequestError, RequestErrorKind, State, spec::NodeRole, worker::ManagerState,
 };
@@ -274,11 +274,13 @@ async fn announce_address(manager: Arc<ManagerCore>, member: RaftMember) {
 
     while !manager.read(|state| is_announced(state, manager.node, member)) {
         if let Err(error) = manager.propose(member.set_manager(manager.node)).await {
-            tracing::warn!(
-                addr = %member.addr,
-                error = %wording().message(&error),
-                "cannot store the new address of this manager; trying again"
-            );
+            if is_new_failure(manager.node, &error) {
+                tracing::warn!(
+                    addr = %member.addr,
+                    error = %wording().message(&error),
+                    "cannot store the new address of this manager; trying again"
+                );
+            }
             sleep(ANNOUNCE_INTERVAL).await;
         }
     }
@@ -377,7 +379,8 @@ async fn try_join(
         return Err(error);
     }
 
-    if let Err(error) = join_raft(&manager, credentials, peer, member).await {
+    let joined = join_raft(&manager, credentials, peer, member);
+    if let Err(error) = launch.unless_interrupted(joined).await {
         if withdraw(&manager, credentials, peer).await {
             manager.stop().await;
             return Err(error);
@@ -416,24 +419,28 @@ async fn join_raft(
 
     // Poll rather than sleep once, because the timeout grows with the measured disk latency.
     let time_is_up = async {
-        let start = clock::instant();
-        while start.elapsed() < manager.join_timeout() {
+        manager.catching_up.note();
+        while !manager.is_stranded() {
             sleep(REQUEST_INTERVAL).await;
         }
     };
     tokio::select! {
         result = become_voter(manager, member) => result,
         () = time_is_up => Err(unavailable(format!(
-            "no log from the other managers; can they reach this node at {}?",
+            "no more of the log arrives from the other managers; can they reach this node at {}?",
             member.addr
         ))),
     }
 }
 
 async fn become_voter(manager: &Manager, member: RaftMember) -> Result<(), RequestError> {
+    // A proposal could expire while the snapshot is installed. If Raft stops instead, the proposal says why.
+    let mut status = manager.raft.status();
+    let _ = status
+        .wait_for(|status| status.applied > 0 || status.role == Role::Removed)
+        .await;
     manager.propose(member.set_manager(manager.node)).await?;
 
-    let mut status = manager.raft.status();
     status
         .wait_for(|status| status.voters.contains(&status.id) || status.role == Role::Removed)
         .await

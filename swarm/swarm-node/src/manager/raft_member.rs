@@ -4,7 +4,7 @@ use std::{
     fmt,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use overlay_gossip::tokio::Agent;
@@ -14,9 +14,9 @@ use overlay_raft::{
 };
 use rustls::{ServerConfig, pki_types::CertificateDer};
 use swarm_diagnosis::{findings::duplicates::Duplicates, wording::request_error};
-use swarm_io::Spawner;
+use swarm_io::{Progress, Spawner};
 use swarm_state::{
-    Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
+    Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State, Timestamp,
     leader::{AddressBook, Leader},
     object::Epoch,
     succession::Outage,
@@ -97,7 +97,8 @@ pub(crate) struct ManagerCore {
     pub(super) absent: OnceLock<watch::Receiver<AbsentMembers>>,
     credentials: watch::Sender<Credentials>,
     listener: ListenerHandle,
-    started: Instant,
+    /// Moves while a manager without a vote receives or applies the log.
+    pub(super) catching_up: Progress,
     pub(super) tasks: Spawner,
 }
 
@@ -115,10 +116,12 @@ pub(crate) enum LeaderReply {
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to keep waiting for the old leader's reply after a new one has been elected.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a new manager to catch up with the log and become a voter.
+/// How long a new manager may make no progress on its way to becoming a voter.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of disk writes to allow for on top of `JOIN_TIMEOUT`, so that managers with slow disks can join.
 const JOIN_WRITES: u32 = 8;
+/// How long a new manager may take to save or load a snapshot, before we assume that it hangs.
+const MAX_INSTALL_TIME: Duration = Duration::from_secs(120);
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl fmt::Debug for ManagerCore {
@@ -172,7 +175,7 @@ impl ManagerCore {
             absent: OnceLock::new(),
             credentials: watch::Sender::new(config.credentials),
             listener: config.listener.handle(),
-            started: clock::instant(),
+            catching_up: Progress::default(),
             tasks,
         };
         Ok((Arc::new(manager), outgoing, config.listener))
@@ -186,6 +189,11 @@ impl ManagerCore {
 
     pub(crate) fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R {
         self.raft.with(|replicated| read(replicated.state()))
+    }
+
+    /// Returns the swarm's time, which unlike this manager's clock never goes backwards.
+    pub(super) fn time(&self) -> Timestamp {
+        self.read(|state| state.time_at(clock::now()))
     }
 
     /// Locks the leader state machine. The closure must not call [`read`](Self::read), because that would
@@ -258,7 +266,7 @@ impl ManagerCore {
             ManagerState::Excluded
         } else if self.is_leader() {
             ManagerState::Leader
-        } else if !self.has_vote() && self.started.elapsed() > self.join_timeout() {
+        } else if self.is_stranded() {
             ManagerState::Stranded
         } else {
             ManagerState::Follower
@@ -272,9 +280,17 @@ impl ManagerCore {
         status.voters.contains(&status.id)
     }
 
-    /// Returns the time allowed for catching up and becoming a voter, given the current disk latency.
-    pub(crate) fn join_timeout(&self) -> Duration {
-        JOIN_TIMEOUT + self.raft.health().write_time * JOIN_WRITES
+    /// Whether this manager has no vote, and has stopped getting closer to one.
+    pub(super) fn is_stranded(&self) -> bool {
+        let health = self.raft.health();
+        let mut limit = JOIN_TIMEOUT + health.write_time * JOIN_WRITES;
+        if !health.is_disk_full {
+            limit += health
+                .disk_wait
+                .max(health.apply_wait)
+                .min(MAX_INSTALL_TIME);
+        }
+        !self.has_vote() && self.catching_up.silence() > limit
     }
 
     /// Node ids and addresses of all managers, according to the Raft log.
@@ -395,7 +411,13 @@ impl ManagerCore {
     /// panicked.
     pub(super) async fn monitor_raft(self: Arc<Self>) {
         let mut status = self.raft.status();
-        while status.changed().await.is_ok() {}
+        let mut applied = 0;
+        while status.changed().await.is_ok() {
+            let latest = status.borrow().applied;
+            if std::mem::replace(&mut applied, latest) != latest {
+                self.catching_up.note();
+            }
+        }
 
         // Returning would raise the alarm and stop the whole node. A known reason is handled through
         // `failure` and `state` instead.

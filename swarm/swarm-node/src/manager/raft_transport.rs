@@ -76,7 +76,9 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut outgoing: UnboundedReceiv
                 manager.record_address(member.node, member.addr);
             }
 
-            let (queue, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
+            // Each new term brings another snapshot, and those must not pile up behind a slow one.
+            let capacity = if is_snapshot { 1 } else { MAX_QUEUED_MESSAGES };
+            let (queue, messages) = mpsc::channel(capacity);
             let sender = send_to_peer(Arc::clone(&manager), to, member, messages);
             manager.tasks.spawn("Raft sender", sender);
             peers.insert(route, Peer { context, queue });

@@ -31,7 +31,7 @@ pub(crate) async fn wait_for_new_role(worker: &Worker, manager: Option<&Manager>
         match pending_change(worker, manager) {
             Some(change @ (RoleChange::Promote | RoleChange::Demote)) => {
                 let node = worker.credentials().identity.subject().node_id;
-                tracing::info!(%node, ?change, "changing the node's role");
+                tracing::debug!(%node, ?change, "changing the node's role");
                 return;
             }
             Some(RoleChange::TransferLeadership) => {

@@ -15,6 +15,7 @@
 
 use std::{error::Error, sync::Arc, time::Duration};
 
+use swarm_io::is_new_failure;
 use swarm_state::{
     Operation, State,
     object::{Cluster, JoinTokens, StoredCa},
@@ -40,7 +41,9 @@ pub(super) async fn run(manager: Arc<ManagerCore>) {
         let has_work = manager.is_leader() && manager.read(is_pending);
         let is_ready = has_work && manager.raft.read_barrier().await.is_ok();
         if is_ready && let Err(error) = take_step(&manager).await {
-            tracing::warn!(%error, "cannot replace the certificate authority; trying again");
+            if is_new_failure(manager.node, &error) {
+                tracing::warn!(%error, "cannot replace the certificate authority; trying again");
+            }
             sleep(RETRY_INTERVAL).await;
         }
 
@@ -107,10 +110,8 @@ fn all_renewed(state: &State) -> bool {
 }
 
 fn create_successor(present: &StoredCa, forced_rotation: u64) -> Result<StoredCa, CaError> {
-    let now = clock::system_now();
-    let new = RootCa::generate(now)?;
-    let cross_signed =
-        RootCa::from_pem(&present.certificate, &present.key)?.cross_sign(&new, now)?;
+    let new = RootCa::generate()?;
+    let cross_signed = RootCa::from_pem(&present.certificate, &present.key)?.cross_sign(&new)?;
 
     // A node that was offline when the last rotation finished still trusts the previous root, so keep that
     // cross-signed certificate in the chain. Older ones can go, because every node holds a certificate from
@@ -143,8 +144,7 @@ mod tests {
 
     #[test]
     fn a_node_that_missed_the_end_of_a_replacement_accepts_the_next_authority() {
-        let now = clock::system_now();
-        let first = RootCa::generate(now).unwrap();
+        let first = RootCa::generate().unwrap();
         let first = StoredCa {
             certificate: first.cert_pem().into(),
             key: first.key_pem(),
@@ -169,6 +169,17 @@ mod tests {
         assert!(!trusts(&third, &second));
     }
 
+    #[test]
+    fn a_replacement_holds_whatever_the_clock_said_at_the_time() {
+        let [old, new] = [(); 2].map(|()| RootCa::generate().unwrap());
+        let cross_signed = old.cross_sign(&new).unwrap();
+        let (_, pem) = x509_parser::pem::parse_x509_pem(cross_signed.as_bytes()).unwrap();
+        let validity = pem.parse_x509().unwrap().validity().clone();
+
+        assert_eq!(validity.not_before.timestamp(), 0);
+        assert_eq!(validity.not_after.to_datetime().year(), 9999);
+    }
+
     /// Whether a node with the root certificate of `trusted` accepts a certificate of `issuer`.
     fn trusts(trusted: &StoredCa, issuer: &StoredCa) -> bool {
         let key = NodeKey::generate().unwrap();
@@ -176,6 +187,7 @@ mod tests {
             node_id: NodeId::from_random([1; 16]),
             role: CertRole::Manager,
             cluster_id: ClusterId::from_random([2; 16]),
+            generation: 0,
         };
         let validity = Validity::for_node(clock::system_now());
 

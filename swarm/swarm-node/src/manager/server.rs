@@ -4,16 +4,18 @@ use std::{
     collections::BTreeMap,
     future::pending,
     sync::{Arc, Weak},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use ipnet::IpNet;
 use overlay_dataplane::host::gateway_candidates;
 use ring::digest;
 use swarm_diagnosis::wording::wording;
+use swarm_io::is_new_failure;
 use swarm_state::{
-    NewNode, NodeId, Operation, RequestError, RequestErrorKind, State, Timestamp, Version,
-    object::Cluster, spec::NodeRole,
+    NewNode, NodeId, Operation, RequestError, RequestErrorKind, State, Version,
+    object::{Cluster, Renewal},
+    spec::NodeRole,
 };
 use tracing::Instrument;
 
@@ -25,11 +27,14 @@ use crate::{
     kind::kind_of,
     rpc::{
         Accepted, Connection, Listener,
-        messages::{Hello, IssueReply, IssueRequest, Issued, Location, RenewRequest, RootCaReply},
+        messages::{
+            Hello, IssueReply, IssueRequest, Issued, Location, RenewRequest, RootCaReply,
+            WITHDRAWAL_PERIOD,
+        },
     },
     security::{
         CaError, CertRole, IdentityError, JoinToken, NodeCertificate, NodeIdentity, NodeKey,
-        PeerIdentity, RootCa, Validity, ca::MAX_CLOCK_SKEW,
+        PeerIdentity, RootCa, Validity,
     },
 };
 
@@ -57,7 +62,9 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut listener: Listener) {
         {
             slot = workers.admit(peer.node_id);
             if slot.is_none() {
-                tracing::warn!(node = %peer.node_id, "rejected a connection: the node has too many");
+                if is_new_failure(manager.node, peer.node_id) {
+                    tracing::warn!(node = %peer.node_id, "rejected a connection: the node has too many");
+                }
                 continue;
             }
         }
@@ -122,6 +129,14 @@ async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hel
         return;
     }
 
+    // A clock that is behind has let this certificate through the listener. A renewal is told the reason.
+    let is_revived = connection
+        .peer()
+        .is_some_and(|peer| is_superseded(&manager, peer));
+    if is_revived && !matches!(hello, Hello::RenewCertificate(_)) {
+        return;
+    }
+
     // Raft connections are authorized per message instead, so that a removed member can be told of its removal.
     let is_raft = matches!(hello, Hello::Raft);
     if !is_raft && !is_allowed(&manager, peer, &hello) {
@@ -175,10 +190,12 @@ async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hel
         Hello::Return => {
             if let Some(node) = peer
                 && let Err(error) = returns::serve(&manager, connection, node).await
+                && is_new_failure(node, &error)
             {
                 tracing::info!(%node, %error, "a node's return was interrupted");
             }
         }
+        Hello::Withdraw => withdraw(&manager, connection).await,
         Hello::Greet => {}
         Hello::Duplicate => {
             if let (Some(node), Some(greeting)) = (peer, connection.greeting) {
@@ -208,6 +225,7 @@ fn locate(manager: &ManagerCore, connection: &Connection) -> Location {
         version: Version::current(),
         manager: addresses.manager_addr(),
         data_path: addresses.data_path.advertised,
+        time: clock::now(),
         client: connection.remote_addr().ip().to_canonical(),
         used_gateways,
         statement: credentials.epochs.statement(),
@@ -242,12 +260,19 @@ async fn loses_membership(manager: &ManagerCore, peer: &PeerIdentity) {
     tokio::time::sleep(FORMER_MEMBER_TIMEOUT).await;
 }
 
-async fn receive_raft_messages(
-    manager: &ManagerCore,
-    mut connection: Connection,
-    peer: &PeerIdentity,
-) {
-    while let Ok(message) = connection.recv_bytes(RAFT_IDLE_TIMEOUT).await {
+async fn receive_raft_messages(manager: &ManagerCore, connection: Connection, peer: &PeerIdentity) {
+    let (mut reader, _writer) = connection.split();
+    let is_member = is_raft_member(manager, peer);
+    loop {
+        let mut report_progress = manager.raft.progress_reporter();
+        let received = reader.assemble(Some(RAFT_IDLE_TIMEOUT), |partial| {
+            if is_member {
+                manager.catching_up.note();
+                report_progress(partial);
+            }
+        });
+        let Ok(message) = received.await else { break };
+
         if !is_raft_member(manager, peer) {
             manager.raft.receive_from_former_member(message);
             return;
@@ -292,12 +317,12 @@ async fn loses_control(manager: &ManagerCore, peer: Option<NodeId>) {
     }
 }
 
-/// Whether the peer's manager certificate is newer than the last entry we applied, so that our state cannot
+/// Whether the peer's manager certificate is newer than any that our state has recorded, so that it cannot
 /// know of its promotion. We have to accept such a peer: it may be the leader by now, and only its messages
 /// can bring us up to date.
 fn is_promotion_unknown(manager: &ManagerCore, peer: &PeerIdentity) -> bool {
-    let issued_at = clock::timestamp(peer.not_before + MAX_CLOCK_SKEW);
-    peer.role == CertRole::Manager && issued_at > manager.read(State::now)
+    peer.role == CertRole::Manager
+        && last_renewal(manager, peer.node_id).is_some_and(|last| peer.generation > last.issued)
 }
 
 /// Checks the peer against the cluster state, because it may have been removed or demoted since its
@@ -320,6 +345,7 @@ fn is_allowed(manager: &ManagerCore, peer: Option<NodeId>, hello: &Hello) -> boo
         | Hello::RenewCertificate(_)
         | Hello::Greet
         | Hello::Return
+        | Hello::Withdraw
         | Hello::IssueCertificate(_)
         | Hello::Duplicate => true,
         // A member's own vote may be needed to commit its removal.
@@ -327,7 +353,7 @@ fn is_allowed(manager: &ManagerCore, peer: Option<NodeId>, hello: &Hello) -> boo
         Hello::Control | Hello::Logs | Hello::SessionOf { .. } => !removed && !demoted,
         Hello::RootCa | Hello::Locate => !removed,
     };
-    if !allowed {
+    if !allowed && is_new_failure((manager.node, node), removed) {
         tracing::info!(
             %node,
             removed,
@@ -387,7 +413,9 @@ async fn issue(
         Err(error) => return refuse_because(error),
     };
 
-    let id = request.returning.unwrap_or_else(|| new_node_id(&request));
+    let id = request
+        .returning
+        .unwrap_or_else(|| manager.read(|state| new_node_id(state, &request)));
     if request.returning.is_some()
         && let Err(error) =
             manager.read(|state| returns::check_identity(state, connection, id, role))
@@ -412,7 +440,8 @@ async fn issue(
 
     // Sign before proposing, so that an invalid CSR does not leave a node behind in the cluster state.
     let cert_role = CertRole::from(role);
-    let issued = match sign(manager, id, cert_role, &request.csr_pem) {
+    let generation = last_renewal(manager, id).unwrap_or_default().issued;
+    let issued = match sign(manager, id, cert_role, generation, &request.csr_pem) {
         Ok(issued) => issued,
         Err(reason) => return refuse(&reason),
     };
@@ -441,13 +470,44 @@ async fn issue(
 
 /// Derives the node id from the request, so that a node that retries after a lost reply doesn't join twice.
 /// The id is unique because the CSR contains a fresh key, and hashing the token ties it to a role.
-fn new_node_id(request: &IssueRequest) -> NodeId {
+fn new_node_id(state: &State, request: &IssueRequest) -> NodeId {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(request.token.as_bytes());
     hash.update(request.csr_pem.as_bytes());
 
-    let bytes = hash.finish().as_ref().first_chunk().copied();
-    NodeId::from_random(bytes.unwrap_or_else(clock::random))
+    // If the retry comes after the leader has abandoned the join, it needs the next id.
+    loop {
+        let bytes = hash.clone().finish().as_ref().first_chunk().copied();
+        let id = NodeId::from_random(bytes.unwrap_or_else(clock::random));
+        if !state.was_removed(id) {
+            return id;
+        }
+        hash.update(&[0]);
+    }
+}
+
+/// Removes a node whose join has failed. Only an operator can remove an established one.
+async fn withdraw(manager: &ManagerCore, mut connection: Connection) {
+    let Some(id) = connection.peer().map(|peer| peer.node_id) else {
+        return;
+    };
+    let now = manager.time();
+    let removal = manager.read(|state| {
+        let node = state.node(id)?;
+        if node.is_joining() {
+            return Some(Operation::AbandonJoin { id });
+        }
+        let is_new = now.since(node.meta.created_at) < WITHDRAWAL_PERIOD;
+        (is_new && node.manager.is_none()).then_some(Operation::RemoveNode { id, force: true })
+    });
+
+    if let Some(removal) = removal
+        && manager.propose_for(id, removal).await.is_ok()
+    {
+        tracing::info!(node = %id, "removed a node whose join has failed");
+    }
+    let is_removed = manager.read(|state| state.was_removed(id));
+    let _ = connection.send(&is_removed).await;
 }
 
 /// Returns the role that a token grants.
@@ -472,8 +532,9 @@ fn check_token(manager: &ManagerCore, token: &str) -> Result<NodeRole, RequestEr
         if let (Ok(lasting), Ok(token)) = (lasting.parse::<JoinToken>(), token.parse::<JoinToken>())
             && let Some(expiry_ms) = lasting.expiry_ms_of(&token)
         {
-            if expiry_ms <= clock::now().as_millis() {
-                let text = "the ticket has expired; get a new one from a manager";
+            if expiry_ms <= manager.time().as_millis() {
+                let text =
+                    "the ticket has expired by the managers' clocks; get a new one from a manager";
                 return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
             }
             return Ok(role);
@@ -536,17 +597,20 @@ async fn renew(
     if manager.read(|state| state.was_removed(node)) {
         return IssueReply::Removed;
     }
-    let Some(renewed) = manager.read(|state| Some(state.node(node)?.renewed_certificate)) else {
+    let Some(last) = last_renewal(manager, node) else {
         return refuse(UNKNOWN_NODE);
     };
-    if has_expired && clock::timestamp(peer.not_before) < renewed {
+    if is_superseded(manager, peer) {
         return refuse("the certificate has expired, and the node has had a newer one");
     }
 
     // Look up the standing again, because the barrier may have brought in a role change.
     let role = Standing::of(node, manager).role();
-    let valid_since = renewed_since(peer.not_before, clock::system_now());
-    let issued = match sign(manager, node, role, &request.csr_pem) {
+    let renewal = Renewal {
+        presented: peer.generation,
+        issued: last.issued.max(peer.generation).saturating_add(1),
+    };
+    let issued = match sign(manager, node, role, renewal.issued, &request.csr_pem) {
         Ok(issued) => issued,
         Err(reason) => return refuse(&reason),
     };
@@ -554,7 +618,7 @@ async fn renew(
     // Record the renewal in the background. If that fails, the next renewal makes up for it.
     let proposer = Arc::clone(manager);
     manager.tasks.spawn("certificate record", async move {
-        let record = Operation::RenewCertificate { node, valid_since };
+        let record = Operation::RenewCertificate { node, renewal };
         if let Err(error) = proposer.propose(record).await {
             tracing::debug!(%node, %error, "cannot record a renewal");
         }
@@ -562,11 +626,18 @@ async fn renew(
     IssueReply::Issued(issued)
 }
 
-/// Returns the `not_before` time to record for the old certificate. It is clamped so that a certificate from
-/// the future never looks newer than its replacement, which is backdated by `MAX_CLOCK_SKEW` and rounded down
-/// to whole seconds.
-fn renewed_since(not_before: SystemTime, now: SystemTime) -> Timestamp {
-    clock::timestamp(not_before.min(now - MAX_CLOCK_SKEW - Duration::from_secs(1)))
+/// Whether the certificate is out of date, and the node has used a later one. Setting the clock back does
+/// not undo that, because the state's time does not follow.
+fn is_superseded(manager: &ManagerCore, peer: &PeerIdentity) -> bool {
+    let is_out_of_date = !peer.is_valid_at(clock::system_now())
+        || clock::timestamp(peer.not_after) <= manager.time();
+    is_out_of_date
+        && last_renewal(manager, peer.node_id).is_some_and(|last| peer.generation < last.presented)
+}
+
+/// Returns `None` if the node is unknown.
+fn last_renewal(manager: &ManagerCore, node: NodeId) -> Option<Renewal> {
+    manager.read(|state| Some(state.node(node)?.renewal))
 }
 
 const UNKNOWN_NODE: &str = "the node is not part of this cluster";
@@ -583,7 +654,11 @@ pub(crate) fn renew_own_certificate(
     }
 
     let role = Standing::of(manager.node, manager).role();
-    let issued = sign(manager, manager.node, role, &key.csr()?).map_err(IssueError::Refused)?;
+
+    // No log records this certificate, so it stays in the generation of the one that it replaces.
+    let generation = manager.credentials().identity.subject().generation;
+    let issued =
+        sign(manager, manager.node, role, generation, &key.csr()?).map_err(IssueError::Refused)?;
     let identity = NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())?;
     Ok(identity)
 }
@@ -603,12 +678,13 @@ fn sign(
     manager: &ManagerCore,
     node_id: NodeId,
     role: CertRole,
+    generation: u64,
     csr_pem: &str,
 ) -> Result<Issued, String> {
     let cluster = manager
         .read(|state| state.cluster().cloned())
         .ok_or(NO_CLUSTER)?;
-    issue_certificate(&cluster, node_id, role, csr_pem)
+    issue_certificate(&cluster, node_id, role, generation, csr_pem)
 }
 
 /// Signs a node certificate with the cluster's issuing CA.
@@ -616,6 +692,7 @@ pub(crate) fn issue_certificate(
     cluster: &Cluster,
     node_id: NodeId,
     role: CertRole,
+    generation: u64,
     csr_pem: &str,
 ) -> Result<Issued, String> {
     let cluster_id = cluster.id;
@@ -628,6 +705,7 @@ pub(crate) fn issue_certificate(
         node_id,
         role,
         cluster_id,
+        generation,
     };
     let validity = Validity::new(clock::system_now(), cluster.spec.certificate_lifetime());
     let certificate = ca
@@ -646,8 +724,6 @@ pub(crate) fn issue_certificate(
 
 #[cfg(test)]
 mod tests {
-    use std::time::UNIX_EPOCH;
-
     use super::*;
 
     #[test]
@@ -661,19 +737,5 @@ mod tests {
 
         slots.pop();
         assert!(workers.admit(greedy).is_some());
-    }
-
-    #[test]
-    fn a_certificate_from_the_future_is_not_newer_than_its_successor() {
-        let now = UNIX_EPOCH + Duration::from_millis(1_790_000_000_900);
-        let day = Duration::from_secs(24 * 3600);
-        let next = Validity::new(now, day)
-            .not_before
-            .duration_since(UNIX_EPOCH)
-            .unwrap()
-            .as_secs();
-        let next = clock::timestamp(UNIX_EPOCH + Duration::from_secs(next));
-        assert!(renewed_since(now + day, now) <= next);
-        assert_eq!(renewed_since(now - day, now), clock::timestamp(now - day));
     }
 }

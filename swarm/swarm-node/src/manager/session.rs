@@ -11,9 +11,9 @@ use overlay_raft::Role;
 use swarm_diagnosis::{
     findings::status_message::MAX_MESSAGE_LEN, untrusted_text::printable, wording::wording,
 };
-use swarm_io::Pacer;
+use swarm_io::{Pacer, is_new_failure};
 use swarm_state::{
-    NodeId, NodeStatusUpdate, Operation, RequestError, RequestErrorKind, State,
+    NodeId, NodeStatusUpdate, Operation, RequestError, RequestErrorKind,
     leader::{
         Admission, AssignmentUpdate, CHANGE_DEBOUNCE, Claim, Input, SessionId, SessionOutput,
     },
@@ -70,6 +70,9 @@ impl SessionEnd {
                 | Self::Receive(FrameError::TooLong { .. } | FrameError::Malformed(_))
                 | Self::Send(FrameError::Malformed(_))
         );
+        if needs_attention && !is_new_failure(node, self) {
+            return;
+        }
         if needs_attention {
             tracing::warn!(%node, reason = %self, "session ended");
         } else {
@@ -100,7 +103,9 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         routes,
     } = first
     else {
-        tracing::warn!(%node, "a session did not begin with a registration");
+        if is_new_failure(manager.node, node) {
+            tracing::warn!(%node, "a session did not begin with a registration");
+        }
         return;
     };
 
@@ -108,7 +113,9 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         return;
     }
     if let Err(error) = clean_description(&mut description) {
-        tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
+        if is_new_failure(node, &error) {
+            tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
+        }
         return;
     }
 
@@ -158,7 +165,9 @@ async fn run(
         error = keep_alive(&mut connection) => Err(RequestError::new(RequestErrorKind::Unavailable, error.to_string())),
     };
     if let Err(error) = registered {
-        tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
+        if is_new_failure(node, &error) {
+            tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
+        }
         return;
     }
 
@@ -253,13 +262,17 @@ async fn read_loop(
     catalog: &watch::Sender<Option<u64>>,
 ) -> Result<Infallible, SessionEnd> {
     let node = session.node();
+    let progress = manager.node_requests.progress(node);
     let mut last_route_report = clock::instant();
     let mut last_finding_report = last_route_report;
 
     loop {
         let nodes = manager.read(|state| state.nodes().len());
-        let received = reader.recv(session_timeout(nodes)).await;
-        let message = received.map_err(SessionEnd::Receive)?;
+        let received = reader.recv_with_progress(Some(session_timeout(nodes)), || {
+            progress.note();
+            report(manager, Input::Message(session));
+        });
+        let message = received.await.map_err(SessionEnd::Receive)?;
 
         report(manager, Input::Message(session));
         match message {
@@ -389,8 +402,7 @@ async fn write_loop(
     mut logs: LogOutbox,
     feed: &StoreFeed,
 ) -> Result<Infallible, SessionEnd> {
-    // The state's time never goes backwards, so it can be ahead of this manager's clock.
-    let time = manager.read(State::now).max(clock::now());
+    let time = manager.time();
     writer.send(&LeaderMessage::Registered { time }).await?;
 
     let mut status = manager.raft.status();

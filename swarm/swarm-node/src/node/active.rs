@@ -44,7 +44,7 @@ pub(crate) struct ActiveNode {
 }
 
 impl ActiveNode {
-    /// Starts a node that has just joined, and persists its membership once it is ready. On error, everything
+    /// Starts a node that has just joined, persists its membership and waits until it is ready. On error, everything
     /// is stopped again.
     pub(super) async fn start_new(
         launch: &Launch,
@@ -60,12 +60,21 @@ impl ActiveNode {
             &credentials.identity,
         )
         .await;
-        let node = Self::start(launch, credentials, state, manager).await?;
 
+        let started = Self::start_worker(launch, credentials, state, manager.clone()).await;
+        if started.is_err()
+            && let Some(manager) = &manager
+        {
+            leave_group(manager).await;
+            manager.stop().await;
+        }
+        let node = started?;
+
+        // The managers keep a node that has registered, so after a crash it has to carry on with its join.
         let stored = async {
             saved.map_err(host_error)?;
-            node.ready().await?;
-            state.save(&config.data_dir).await
+            state.save(&config.data_dir).await?;
+            launch.unless_interrupted(node.ready()).await
         };
         if let Err(error) = stored.await {
             node.remove().await;
@@ -76,6 +85,21 @@ impl ActiveNode {
 
     /// Starts the worker. `manager` is already running.
     pub(super) async fn start(
+        launch: &Launch,
+        credentials: Credentials,
+        state: &StateFile,
+        manager: Option<Arc<Manager>>,
+    ) -> Result<Self, RequestError> {
+        let started = Self::start_worker(launch, credentials, state, manager.clone()).await;
+        if started.is_err()
+            && let Some(manager) = &manager
+        {
+            manager.stop().await;
+        }
+        started
+    }
+
+    async fn start_worker(
         launch: &Launch,
         credentials: Credentials,
         state: &StateFile,
@@ -97,15 +121,7 @@ impl ActiveNode {
             health_changes,
             &launch.alarm,
         );
-        let worker = match started.await {
-            Ok(worker) => worker,
-            Err(error) => {
-                if let Some(manager) = &manager {
-                    manager.stop().await;
-                }
-                return Err(host_error(error));
-            }
-        };
+        let worker = started.await.map_err(host_error)?;
 
         let upkeep = TaskGroup::new(&launch.alarm, launch.config.span());
         let work = maintain(launch.config.clone(), Arc::clone(&worker), manager.clone());
@@ -133,7 +149,8 @@ impl ActiveNode {
             self.worker.wait_for_gossip().await;
             self.worker.data_plane().sync().await;
         };
-        if timeout(READY_TIMEOUT, started).await.is_err() {
+        let progress = self.worker.leader().progress;
+        if progress.timeout(READY_TIMEOUT, started).await.is_err() {
             return Err(host_problem(NOT_READY));
         }
 
@@ -225,18 +242,23 @@ impl ActiveNode {
         // Detaching and leaving the Raft group both need the leader, so they happen while the worker and the
         // manager are still running.
         worker::attachments::detach_all(&self.worker.attachments()).await;
-        if let Some(manager) = &self.manager
-            && timeout(LEAVE_RAFT_TIMEOUT, manager.leave_group())
-                .await
-                .is_err()
-        {
-            tracing::warn!("no leader has confirmed that this manager left the Raft group");
+        if let Some(manager) = &self.manager {
+            leave_group(manager).await;
         }
         let failures = self.worker.remove().await;
         if let Some(manager) = &self.manager {
             manager.stop().await;
         }
         failures
+    }
+}
+
+async fn leave_group(manager: &Manager) {
+    if timeout(LEAVE_RAFT_TIMEOUT, manager.leave_group())
+        .await
+        .is_err()
+    {
+        tracing::warn!("no leader has confirmed that this manager left the Raft group");
     }
 }
 
@@ -257,8 +279,8 @@ async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<M
     );
 }
 
-/// Timeout for receiving the first assignment and applying it. It is generous because data plane changes
-/// can take 10 s on a busy host.
+/// How long the first assignment may stand still, or take to be applied. It is generous because data plane
+/// changes can take 10 s on a busy host.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for leaving the Raft group. Without a quorum, the node leaves the swarm anyway.
 const LEAVE_RAFT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -267,7 +267,12 @@ impl RawNode {
         let answer = self.on_worker(move |worker| {
             let leader = worker.leader();
             let request = request.clone();
-            timeout(LEADER_TIMEOUT, async move { leader.read(request).await })
+            async move {
+                leader
+                    .progress
+                    .timeout(LEADER_TIMEOUT, leader.read(request))
+                    .await
+            }
         });
 
         answer.await?.unwrap_or_else(|_| {

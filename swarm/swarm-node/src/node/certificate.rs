@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 50% to 80% of its lifetime has passed | request a new certificate |
 //! | it expired while the node was off | the same, except that a manager signs its own |
-//! | it is not valid yet, because the clock was ahead | as for an expired one |
+//! | it is not valid yet, because a clock was or is wrong | as for an expired one |
 //! | a root rotation has started | request a certificate from the new CA |
 //! | a root rotation has finished | trust the new root certificate |
 
@@ -14,6 +14,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use swarm_io::{is_new_failure, tick};
 use swarm_state::{Assignment, object::Epoch};
 use tokio::{sync::watch, time::sleep};
 
@@ -31,8 +32,8 @@ use crate::{
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay before retrying after a failure, or after reaching a manager that hasn't seen the rotation yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Bounds how late a renewal can be after the machine resumes from suspend.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Bounds how late a renewal can be after the machine resumes from suspend, or its clock is corrected.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// During a root rotation, requests are spread over this duration times the number of nodes.
 const TIME_PER_NODE: Duration = Duration::from_millis(2);
 
@@ -54,12 +55,8 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
     let epoch = worker.credentials().epochs.own();
     loop {
         let identity = worker.credentials().identity;
-        let is_old = async {
-            sleep(pause).await;
-            sleep_until_renewal(identity.subject()).await;
-        };
         let step = tokio::select! {
-            () = is_old => Step::Renew,
+            () = sleep_until_renewal(identity.subject(), pause) => Step::Renew,
             step = wait_for_step(&mut assignments, epoch, &identity) => match step {
                 Some(step) => step,
                 None => return,
@@ -87,11 +84,13 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
                 return;
             }
             Err(error) => {
-                tracing::warn!(
-                    %error,
-                    reason = ?step,
-                    "cannot change this node's certificates; trying again"
-                );
+                if is_new_failure(&config.data_dir, &error) {
+                    tracing::warn!(
+                        %error,
+                        reason = ?step,
+                        "cannot change this node's certificates; trying again"
+                    );
+                }
                 sleep(RETRY_INTERVAL).await;
             }
         }
@@ -200,10 +199,19 @@ fn next_step(identity: &NodeIdentity, assignment: Option<&Assignment>) -> Option
 }
 
 /// Polls the wall clock rather than sleeping once, because timers stop during suspend and the clock may be stepped.
-async fn sleep_until_renewal(certificate: &PeerIdentity) {
+async fn sleep_until_renewal(certificate: &PeerIdentity, pause: Duration) {
     let renewal_time = certificate.renewal_time(u32::from_be_bytes(clock::random()));
-    while let Some(left) = time_until_renewal(certificate, renewal_time, clock::system_now()) {
-        sleep(left.clamp(Duration::from_secs(1), CLOCK_CHECK_INTERVAL)).await;
+    let start = clock::instant();
+    let was_valid = certificate.is_valid_at(clock::system_now());
+
+    loop {
+        // A step of the clock that makes the certificate useless ends the pause.
+        let now = clock::system_now();
+        let may_renew = start.elapsed() >= pause || (was_valid && !certificate.is_valid_at(now));
+        if may_renew && time_until_renewal(certificate, renewal_time, now).is_none() {
+            return;
+        }
+        tick(CLOCK_CHECK_INTERVAL).await;
     }
 }
 

@@ -4,7 +4,7 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use swarm_diagnosis::wording::wording;
-use swarm_io::{TaskFailure, files};
+use swarm_io::{TaskFailure, files, is_new_failure};
 use swarm_state::RequestError;
 use tokio::time::sleep;
 
@@ -13,7 +13,7 @@ use crate::{
     epoch::Successor,
     launch::Launch,
     manager,
-    state_file::{raft_dir, record_removal},
+    state_file::{delete_membership, raft_dir, record_removal},
 };
 
 /// An event that requires a transition.
@@ -85,6 +85,12 @@ impl RawNode {
         let data_dir = &self.inner.config.data_dir;
 
         match occasion {
+            // The managers have given up a join that a crash interrupted, so the host is free to join again.
+            Occasion::Removed if node.assignment().is_none() => {
+                node.remove().await;
+                delete_membership(data_dir).await;
+                self.set_membership(Membership::Inactive);
+            }
             Occasion::Removed => {
                 self.set_membership(Membership::Removed);
                 node.remove().await;
@@ -94,7 +100,9 @@ impl RawNode {
                 Ok(changed) => self.activate(changed),
                 Err(error) => {
                     let error = wording().message(&error);
-                    tracing::warn!(node = %node.node_id, error, "cannot change the node's role");
+                    if is_new_failure(node.node_id, &error) {
+                        tracing::warn!(node = %node.node_id, error, "cannot change the node's role");
+                    }
                     *lock(&node.role_failure) = Some(error);
 
                     // If the node has stopped, the new role was persisted but failed to start.
@@ -105,7 +113,9 @@ impl RawNode {
             },
             Occasion::Superseded(successor) => {
                 let identity = node.credentials().identity;
-                if let Err(error) = self.enter_epoch(node, successor, identity).await {
+                if let Err(error) = self.enter_epoch(node, successor, identity).await
+                    && is_new_failure(node.node_id, &error)
+                {
                     tracing::warn!(%error, "cannot follow the recovered managers");
                 }
             }

@@ -9,7 +9,7 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net};
 use swarm_diagnosis::wording::{Setting, wording};
-use swarm_io::addresses::NodeAddresses;
+use swarm_io::{addresses::NodeAddresses, is_new_failure};
 use swarm_state::{RequestError, RequestErrorKind, Version, spec::Availability};
 use tokio::{net::lookup_host, time::sleep};
 
@@ -21,14 +21,17 @@ use super::{
 use crate::{
     clock,
     config::{JoinRequest, NodeConfig},
+    credentials::Credentials,
     errors::{internal, invalid_argument, unavailable},
     launch::{Launch, parse_availability, read_networks},
     manager,
     rpc::{
         DialError, DialTarget, EnrollmentError, FrameError, enrollment,
-        messages::{IssueRequest, Location},
+        messages::{Hello, IssueRequest, Location, WITHDRAWAL_PERIOD},
     },
-    security::{CertRole, JoinToken, NodeIdentity, NodeKey},
+    security::{
+        CertRole, JoinToken, NodeIdentity, NodeKey, identity::MAX_CLOCK_SKEW, tls::rough_duration,
+    },
     state_file::{StateFile, delete_incomplete, delete_membership},
     untrusted_text::check_hostname,
 };
@@ -45,7 +48,7 @@ pub(super) enum JoinError {
     /// caller waits and then in the background.
     Busy,
     Rejected(RequestError),
-    /// The node was issued a certificate but failed to start. Retrying would add a second node to the swarm.
+    /// The node was issued a certificate but failed to start. Each retry would add and remove a node.
     Failed(RequestError),
 }
 
@@ -64,7 +67,7 @@ impl From<JoinError> for RequestError {
             }
             JoinError::Rejected(error) => error,
             JoinError::Failed(mut error) => {
-                // A program that retried automatically would add a node to the swarm each time.
+                // A program that retried automatically would add and remove a node each time, which rotates all keys.
                 if matches!(
                     error.kind,
                     RequestErrorKind::Unavailable | RequestErrorKind::OutcomeUnknown
@@ -208,10 +211,11 @@ async fn join(
         availability,
         key,
     };
-    let enrolled = enrollment.with_any_of(&managers).await?;
 
     // An interrupted attempt may have left a certificate or a Raft log, which the new node must not pick up.
     delete_incomplete(&config.data_dir).await?;
+    let enrolled = enrollment.with_any_of(&managers).await?;
+
     let node = start_node(launch, enrolled).await;
     if node.is_err() {
         delete_membership(&config.data_dir).await;
@@ -288,6 +292,7 @@ impl Enrollment<'_> {
         Version::current()
             .check_member(location.version)
             .map_err(|error| RequestError::rpc(RequestErrorKind::FailedPrecondition, error))?;
+        check_clock(&location)?;
 
         let state = self.select_addresses(addr, &location, &ca_pem).await?;
 
@@ -381,6 +386,19 @@ const fn target(addresses: &NodeAddresses, location: &Location) -> DialTarget {
     }
 }
 
+/// Checks that a certificate which the manager issues now would be valid by our clock.
+fn check_clock(location: &Location) -> Result<(), RequestError> {
+    let lag = location.time.since(clock::now());
+    if lag >= MAX_CLOCK_SKEW {
+        return Err(unavailable(format!(
+            "the clocks differ: this host's is {} behind that of the manager at {}",
+            rough_duration(lag),
+            location.manager
+        )));
+    }
+    Ok(())
+}
+
 /// Checks that our addresses match the swarm's IP versions, because neither gossip nor the tunnels can mix them.
 fn check_ip_versions(addresses: &NodeAddresses, location: &Location) -> Result<(), RequestError> {
     let pairs = [
@@ -433,10 +451,14 @@ const DEFAULT_GATEWAY: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 0
 /// Maps an enrollment failure to the error kind that Docker uses.
 pub(super) fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> JoinError {
     if error.is_overload() {
-        tracing::info!(%manager, %error, "the manager is busy");
+        if is_new_failure((local, manager), &error) {
+            tracing::info!(%manager, %error, "the manager is busy");
+        }
         return JoinError::Busy;
     }
-    tracing::warn!(%manager, %error, "cannot get a certificate");
+    if is_new_failure((local, manager), &error) {
+        tracing::warn!(%manager, %error, "cannot get a certificate");
+    }
 
     match error {
         EnrollmentError::Dial(DialError::Timeout { .. }) => JoinError::Unreachable { local },
@@ -492,10 +514,35 @@ async fn start_node(launch: &Launch, enrolled: Enrolled) -> Result<ActiveNode, R
     tracing::debug!(node = %identity.subject().node_id, %role, "received a certificate");
     let credentials = state.credentials(&launch.config, identity).await?;
 
-    let manager = match role {
-        CertRole::Manager => Some(manager::join(launch, &credentials, peer, &mut state).await?),
-        CertRole::Worker => None,
+    let started = async {
+        let manager = match role {
+            CertRole::Manager => Some(manager::join(launch, &credentials, peer, &mut state).await?),
+            CertRole::Worker => None,
+        };
+        ActiveNode::start_new(launch, credentials.clone(), &state, manager).await
     };
 
-    ActiveNode::start_new(launch, credentials, &state, manager).await
+    let node = started.await;
+    if node.is_err() && !withdraw(&credentials, peer).await {
+        launch
+            .tasks
+            .spawn("withdrawal", withdraw_later(credentials, peer));
+    }
+    node
+}
+
+/// Asks a manager to remove this node again, and returns whether it has.
+async fn withdraw(credentials: &Credentials, manager: SocketAddr) -> bool {
+    let Ok(mut connection) = credentials.dial(manager, &Hello::Withdraw).await else {
+        return false;
+    };
+    connection.recv(PATIENCE).await.unwrap_or(false)
+}
+
+/// The outage that has ended a join usually keeps the node from withdrawing too.
+async fn withdraw_later(credentials: Credentials, manager: SocketAddr) {
+    let start = clock::instant();
+    while start.elapsed() < WITHDRAWAL_PERIOD && !withdraw(&credentials, manager).await {
+        sleep(REJOIN_INTERVAL).await;
+    }
 }

@@ -19,6 +19,8 @@ impl RawNode {
     /// Fails with Docker's message if the node is not in a swarm, or is a manager and `force` is not set.
     /// Also fails, after leaving, if some of the networking state could not be removed.
     pub async fn leave(&self, force: bool) -> Result<(), RequestError> {
+        self.interrupt_launch();
+
         // A manager that has just been demoted may leave without `force`, once the demotion has taken effect.
         let role = (!force).then_some(NodeRole::Worker);
         self.transition_as(role, async move |node| node.leave_now(force).await)

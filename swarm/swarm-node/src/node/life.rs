@@ -72,6 +72,7 @@ impl RawNode {
                 stage,
                 membership: watch::Sender::new(Membership::Inactive),
                 transition: Arc::default(),
+                interruption: Mutex::default(),
                 calls: CallOrder::default(),
                 attachment_calls: CallOrder::default(),
                 store_writes: WriteQueue::default(),
@@ -133,6 +134,7 @@ impl RawNode {
     #[cfg(feature = "tasks")]
     pub(crate) async fn evacuate(&self) {
         let shutdown = Shutdown::begin();
+        self.interrupt_launch();
 
         // As a transition, because a change of role would replace the worker halfway through.
         let evacuated = self.transition(async move |node| {
@@ -185,6 +187,7 @@ impl Supervisor {
         }
 
         // Wait for the running transition to finish, and keep the lock so that no other one starts.
+        super::lock(&inner.interruption).cancel();
         let _transition = inner.transition.lock().await;
 
         // Stop the node in a task of the group, so that a panic while stopping is reported like any other.

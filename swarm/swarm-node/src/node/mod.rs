@@ -66,6 +66,7 @@ use swarm_diagnosis::findings::Finding;
 use swarm_io::{Alarm, Spawner};
 use swarm_state::{Change, RequestError, RequestErrorKind};
 use tokio::sync::{self, broadcast, watch};
+use tokio_util::sync::CancellationToken;
 
 pub use self::data_dir::StartError;
 #[cfg(feature = "manager")]
@@ -113,6 +114,8 @@ struct Inner {
     membership: watch::Sender<Membership>,
     /// Held during a transition.
     transition: Arc<sync::Mutex<()>>,
+    /// See [`Launch::interruption`].
+    interruption: Mutex<CancellationToken>,
     /// Serializes the caller's transitions, and separately its changes to networks, services and peers.
     calls: CallOrder,
     /// Serializes attachment calls per owner.
@@ -162,7 +165,14 @@ impl RawNode {
             changes: self.inner.changes.clone(),
             health_changes: self.inner.health_changes.clone(),
             alarm: Alarm::default(),
+            tasks: self.inner.tasks.clone(),
+            interruption: lock(&self.inner.interruption).clone(),
         }
+    }
+
+    /// Cuts short a slow join or promotion that is under way.
+    fn interrupt_launch(&self) {
+        std::mem::take(&mut *lock(&self.inner.interruption)).cancel();
     }
 
     pub(crate) fn membership(&self) -> Membership {

@@ -81,8 +81,8 @@ impl RawNode {
         };
 
         match self.membership() {
-            Membership::Inactive | Membership::Removed => inactive,
-            Membership::Pending(_) => LocalStatus {
+            Membership::Inactive | Membership::Removed if !self.is_entering_swarm() => inactive,
+            Membership::Inactive | Membership::Removed | Membership::Pending(_) => LocalStatus {
                 state: LocalState::Pending,
                 ..inactive
             },

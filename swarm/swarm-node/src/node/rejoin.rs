@@ -160,8 +160,10 @@ impl RawNode {
 
     async fn wait_for_return(&self) -> Result<(), RequestError> {
         let start = clock::instant();
-        while start.elapsed() < RETURN_TIMEOUT {
+        let mut silence = Duration::ZERO;
+        while silence < RETURN_TIMEOUT {
             let worker = &self.require_active()?.worker;
+            silence = worker.leader().progress.silence().min(start.elapsed());
             if worker.has_returned() && worker.leader().has_session() {
                 return Ok(());
             }

@@ -151,7 +151,11 @@ impl RawNode {
         };
         let cluster = stand_in.as_ref().unwrap_or(&backup.cluster);
         let node = predecessor.unwrap_or_else(|| NodeId::from_random(clock::random()));
-        let identity = backup::create_identity(cluster, node).map_err(internal)?;
+        let generation = backup
+            .state
+            .node(node)
+            .map_or(0, |node| node.renewal.issued);
+        let identity = backup::create_identity(cluster, node, generation).map_err(internal)?;
 
         let replaced = self
             .epochs_replaced_by(&backup.state, &state, identity.clone(), mode)

@@ -21,7 +21,7 @@ use crate::{
     clock,
     security::{
         CertRole, PeerIdentity,
-        tls::{ALPN, SERVER_NAME, client_config_without_verification, identity_of},
+        tls::{ALPN, SERVER_NAME, client_config_without_verification, clock_problem, identity_of},
     },
 };
 
@@ -245,7 +245,7 @@ pub enum DialError {
     #[error("dial tcp {addr}: i/o timeout")]
     Timeout { addr: SocketAddr, after: Duration },
     /// The handshake failed; `source` contains a [`rustls::Error`] if TLS is the reason.
-    #[error("authentication handshake with {addr} failed: {source}")]
+    #[error("authentication handshake with {addr} failed: {}", tls_text(source))]
     Tls { addr: SocketAddr, source: io::Error },
     /// The server speaks TLS, but a different application protocol.
     #[error("{addr} is not a manager: it does not support the application protocol overlay-mgr/1")]
@@ -262,6 +262,9 @@ pub enum DialError {
     /// This node looks like a clone: the server can reach a manager with our identity at another address.
     #[error("{addr} knows another manager with the identity of this one")]
     Duplicate { addr: SocketAddr },
+    /// The server accepts this node's certificate only for a renewal.
+    #[error("by the clock of {addr}, this node's certificate has expired or is not valid yet")]
+    OutOfDate { addr: SocketAddr },
     /// The server does not accept this node's version.
     #[error(transparent)]
     Version(swarm_state::VersionError),
@@ -298,6 +301,13 @@ async fn handshake(
         .map_err(|_| DialError::Stalled { addr })?
         .map_err(|source| DialError::Tls { addr, source })?;
     Ok(stream.into())
+}
+
+fn tls_text(error: &io::Error) -> String {
+    error
+        .get_ref()
+        .and_then(|error| clock_problem(error.downcast_ref()?))
+        .unwrap_or_else(|| error.to_string())
 }
 
 /// Formats common errors as Go's `net` package does.

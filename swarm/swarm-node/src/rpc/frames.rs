@@ -7,9 +7,11 @@
 //!   └────────┴─────────────────┴──────────────────────────┘
 //! ```
 //!
-//! `more` is 1 if the message continues in the next frame, and 0 in its last frame. Timeouts apply
-//! to each frame, so a long message is not mistaken for a silent peer. The receiver allocates memory
-//! only for bytes that have arrived, and decides how long a message from this peer may be.
+//! `more` is 1 if the message continues in the next frame, and 0 in its last frame. The receiver
+//! allocates memory only as bytes arrive, and decides how long a message from this peer may be.
+//!
+//! Only silence ends a transfer. A read's timeout starts again whenever bytes arrive. A write has none of
+//! its own, because only the kernel sees whether a full socket is draining; it fails the connection if not.
 
 use std::{fmt, io, pin::pin, time::Duration};
 
@@ -72,7 +74,7 @@ pub enum FrameError {
     /// The bytes are not the expected message, or the message cannot be written as JSON.
     #[error("malformed message: {0}")]
     Malformed(#[source] serde_json::Error),
-    /// No frame arrived, or none could be sent, within the timeout.
+    /// Nothing arrived within the timeout.
     #[error("no progress within {after:?}")]
     Timeout {
         /// The timeout.
@@ -139,7 +141,7 @@ impl<S: AsyncRead> FrameReader<S> {
         timeout: Option<Duration>,
         mut progress: impl FnMut(),
     ) -> Result<T, FrameError> {
-        let message = self.assemble(timeout, &mut progress).await?;
+        let message = self.assemble(timeout, |_| progress()).await?;
         if message.len() <= MAX_FRAME_LEN {
             return decode(&message);
         }
@@ -165,13 +167,14 @@ impl<S: AsyncRead> FrameReader<S> {
         &mut self,
         timeout: impl Into<Option<Duration>>,
     ) -> Result<Bytes, FrameError> {
-        self.assemble(timeout.into(), || {}).await
+        self.assemble(timeout.into(), |_| {}).await
     }
 
-    async fn assemble(
+    /// Receives a message, and passes `progress` what it has so far whenever that has grown.
+    pub(crate) async fn assemble(
         &mut self,
         timeout: Option<Duration>,
-        mut progress: impl FnMut(),
+        mut progress: impl FnMut(&[u8]),
     ) -> Result<Bytes, FrameError> {
         // An earlier call was cancelled while it was decoding this message.
         if let Some(message) = self.complete.take() {
@@ -193,7 +196,7 @@ impl<S: AsyncRead> FrameReader<S> {
             if !frame.has_more {
                 return Ok(std::mem::take(&mut self.partial).freeze());
             }
-            progress();
+            progress(&self.partial);
         }
     }
 
@@ -228,7 +231,7 @@ impl<S: AsyncWrite> FrameWriter<S> {
     /// Sends a message as JSON.
     ///
     /// # Errors
-    /// The connection is closed, or the peer has not accepted a frame for 10 s.
+    /// The connection is closed, or the peer has stopped accepting data.
     pub async fn send<T: Serialize + ?Sized>(&mut self, message: &T) -> Result<(), FrameError> {
         self.send_bytes(encode(message)?).await
     }
@@ -282,11 +285,7 @@ impl<S: AsyncWrite> FrameWriter<S> {
             self.stream.flush().await
         };
 
-        let after = WRITE_TIMEOUT;
-        let written = match time::timeout(after, write).await {
-            Ok(written) => written.map_err(FrameError::from),
-            Err(_) => Err(FrameError::Timeout { after }),
-        };
+        let written = write.await.map_err(FrameError::from);
 
         // Whoever sends the last message of a connection has no use for the error, so it is logged here.
         written.inspect_err(|error| tracing::debug!(%error, "cannot send a frame"))
@@ -294,7 +293,8 @@ impl<S: AsyncWrite> FrameWriter<S> {
 }
 
 impl Frame {
-    /// Removes the first frame from `buffer`, if it is complete.
+    /// Removes the first frame from `buffer`. An incomplete one is split into two, so that its first
+    /// bytes count as progress, also behind a relay.
     fn parse(buffer: &mut BytesMut) -> Result<Option<Self>, FrameError> {
         let Some((&[more, a, b, c], rest)) = buffer.split_first_chunk::<HEADER_LEN>() else {
             return Ok(None);
@@ -307,14 +307,22 @@ impl Frame {
             let limit = MAX_FRAME_LEN;
             return Err(FrameError::TooLong { limit });
         }
-        if rest.len() < len {
+        let missing = len.saturating_sub(rest.len());
+        if missing > 0 && rest.is_empty() {
             return Ok(None);
         }
 
         buffer.advance(HEADER_LEN);
+        let payload = buffer.split_to(len - missing).freeze();
+        if missing > 0 {
+            buffer.reserve(HEADER_LEN + missing);
+            buffer.put_u8(more);
+            buffer.put_uint(missing as u64, HEADER_LEN - 1);
+        }
+
         Ok(Some(Self {
-            payload: buffer.split_to(len).freeze(),
-            has_more: more == 1,
+            payload,
+            has_more: more == 1 || missing > 0,
         }))
     }
 
@@ -372,8 +380,6 @@ fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, FrameError> {
 const HEADER_LEN: usize = 4;
 const MAX_FRAME_LEN: usize = 64 << 10;
 const MIN_READ_LEN: usize = 4 << 10;
-/// The timeout for sending one frame.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Progress reports stand in for session heartbeats, so they use the same interval.
 const PROGRESS_INTERVAL: Duration = HEARTBEAT_INTERVAL;
 
@@ -424,6 +430,23 @@ mod tests {
         sent.unwrap();
         assert_eq!(received.unwrap(), 7);
         assert!(signs_of_life > 0);
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    async fn a_frame_that_trickles_in_is_not_silence() {
+        let (mut link, end) = tokio::io::duplex(64);
+        let mut reader = Frames::new(end).reader;
+        let trickle = async {
+            link.write_all(&[0, 0, 0, 9]).await.unwrap();
+            for digit in b"123456789" {
+                time::sleep(Duration::from_secs(2)).await;
+                link.write_u8(*digit).await.unwrap();
+            }
+        };
+
+        let ((), received) = tokio::join!(trickle, reader.recv::<u32>(Duration::from_secs(3)));
+        assert_eq!(received.unwrap(), 123_456_789);
     }
 
     fn pipe() -> (FrameWriter<DuplexStream>, FrameReader<DuplexStream>) {

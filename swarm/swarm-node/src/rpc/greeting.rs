@@ -33,7 +33,7 @@ pub(crate) struct Greeting {
     pub(crate) version: Version,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Welcome {
     pub(crate) statement: Statement,
     pub(crate) has_leader: bool,
@@ -52,6 +52,8 @@ pub(crate) enum Refusal {
     Replaced,
     /// A manager with the client's identity answers at another address.
     Duplicate,
+    /// By the manager's clock, the client's certificate has expired or is not valid yet.
+    OutOfDate,
     /// The client is too old or too new for this swarm.
     Version(VersionError),
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustls::ServerConfig;
+use swarm_io::is_new_failure;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
@@ -17,7 +18,7 @@ use tracing::Instrument;
 
 use super::connection::{Connection, set_tcp_options};
 use super::frames::FrameError;
-use super::greeting::Opening;
+use super::greeting::{Opening, Refusal, Welcome};
 use super::messages::Hello;
 use crate::clock;
 use crate::security::RoleError;
@@ -113,7 +114,7 @@ impl Listener {
                         Ok((stream, remote)) => self.start_handshake(stream, remote),
                         Err(error) => {
                             self.handle.counters.accept_failed.add();
-                            tracing::warn!(%error, "cannot accept a connection");
+                            if is_new_failure(self.tcp.local_addr().ok(), &error) { tracing::warn!(%error, "cannot accept a connection"); }
 
                             // We are probably out of file descriptors, so back off rather than spin.
                             sleep(ACCEPT_RETRY_INTERVAL).await;
@@ -211,7 +212,7 @@ impl Listener {
         let is_too_soon = self
             .last_warning
             .is_some_and(|last| now.duration_since(last) < MIN_WARNING_INTERVAL);
-        if is_too_soon {
+        if is_too_soon || !is_new_failure(remote.ip(), error) {
             self.unreported += 1;
             return;
         }
@@ -294,7 +295,7 @@ enum AcceptError {
     Handshake(#[source] io::Error),
     #[error("unsupported ALPN protocol")]
     Protocol,
-    #[error("the client's certificate has expired or is not yet valid")]
+    #[error("by this host's clock, the client's certificate has expired or is not yet valid")]
     NotValid,
     #[error("no complete handshake within {:?}", Listener::HANDSHAKE_TIMEOUT)]
     Timeout,
@@ -353,6 +354,13 @@ async fn handshake(
         .peer()
         .is_some_and(|peer| !peer.is_valid_at(clock::system_now()));
     if is_invalid && !matches!(hello, Hello::RenewCertificate(_) | Hello::Greet) {
+        if connection.greeting.is_some() {
+            let welcome = Welcome {
+                refusal: Some(Refusal::OutOfDate),
+                ..Welcome::default()
+            };
+            let _ = connection.send(&welcome).await;
+        }
         return Err(AcceptError::NotValid);
     }
 

@@ -3,11 +3,14 @@
 use std::{
     fmt,
     net::{IpAddr, SocketAddr},
+    time::Duration,
 };
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use swarm_state::{ClusterId, NodeId, Version, object::HostNetworks, spec::Availability};
+use swarm_state::{
+    ClusterId, NodeId, Timestamp, Version, object::HostNetworks, spec::Availability,
+};
 
 use crate::epoch::Statement;
 #[cfg(feature = "manager")]
@@ -49,6 +52,8 @@ pub enum Hello {
     Greet,
     /// Reports that the sender is a clone and has stopped, then closes.
     Duplicate,
+    /// Takes back a join that has failed. Answered by whether the node is now removed.
+    Withdraw,
 }
 
 impl Hello {
@@ -62,6 +67,7 @@ impl Hello {
             | Self::RelayedSession
             | Self::Greet
             | Self::Return
+            | Self::Withdraw
             | Self::Duplicate => Some(CertRole::Worker),
             Self::Raft | Self::Control | Self::Logs | Self::SessionOf { .. } => {
                 Some(CertRole::Manager)
@@ -145,6 +151,9 @@ pub struct Location {
     pub client: IpAddr,
     /// The candidate gateway bridge subnets that overlap a swarm network or a node's address.
     pub used_gateways: Vec<IpNet>,
+    /// The manager's clock.
+    #[serde(default)]
+    pub time: Timestamp,
     /// The manager's epoch. Like the next field it is optional, so that a distant version is refused as such.
     #[serde(default)]
     pub(crate) statement: Statement,
@@ -181,3 +190,6 @@ pub struct Issued {
     /// The root certificate; several during a rotation.
     pub ca_pem: String,
 }
+
+/// How long a node that has registered may still take back its join.
+pub(crate) const WITHDRAWAL_PERIOD: Duration = Duration::from_secs(3600);

@@ -13,7 +13,7 @@ use rcgen::{
 use swarm_state::{ClusterId, NodeId};
 
 use super::{
-    identity::{self, CertRole},
+    identity::{self, CertRole, MAX_CLOCK_SKEW},
     node_key::{CaError, generate_key},
     token::CaDigest,
 };
@@ -27,12 +27,13 @@ use super::{
 /// use swarm_node::unstable::security::{CertRole, NodeCertificate, NodeIdentity, NodeKey, RootCa, Validity};
 ///
 /// let now = SystemTime::now();
-/// let root = RootCa::generate(now)?;
+/// let root = RootCa::generate()?;
 /// let key = NodeKey::generate()?;
 /// let node = NodeCertificate {
 ///     node_id: NodeId::from_random([1; 16]),
 ///     role: CertRole::Manager,
 ///     cluster_id: ClusterId::from_random([2; 16]),
+///     generation: 0,
 /// };
 /// let cert_pem = root.sign_csr(&key.csr()?, &node, Validity::for_node(now))?;
 /// let identity = NodeIdentity::new(root.cert_pem(), cert_pem, key.pem())?;
@@ -45,13 +46,13 @@ pub struct RootCa {
 }
 
 impl RootCa {
-    /// Generates a root that is valid for 20 years.
+    /// Generates a root that is valid until it is replaced.
     ///
     /// # Errors
-    /// The system's random number generator failed, or `now` is outside the years 1970 to 9999.
-    pub fn generate(now: SystemTime) -> Result<Self, CaError> {
+    /// The system's random number generator failed.
+    pub fn generate() -> Result<Self, CaError> {
         let key = generate_key()?;
-        let params = root_params(now)?;
+        let params = root_params()?;
         let certificate = params.self_signed(&key).map_err(CaError::Sign)?;
         Ok(Self {
             cert_pem: certificate.pem(),
@@ -103,9 +104,9 @@ impl RootCa {
     /// Cross-signs `successor`, so that nodes that trust only this CA accept the certificates it issues.
     ///
     /// # Errors
-    /// `now` is not in the years 1970 to 9999, or the cryptographic library failed.
-    pub fn cross_sign(&self, successor: &Self, now: SystemTime) -> Result<String, CaError> {
-        let mut params = root_params(now)?;
+    /// The cryptographic library failed.
+    pub fn cross_sign(&self, successor: &Self) -> Result<String, CaError> {
+        let mut params = root_params()?;
         params.use_authority_key_identifier_extension = true;
         let certificate = params
             .signed_by(successor.issuer.key(), &self.issuer)
@@ -168,6 +169,8 @@ pub struct NodeCertificate {
     pub role: CertRole,
     /// Organization.
     pub cluster_id: ClusterId,
+    /// See [`PeerIdentity::generation`](super::PeerIdentity::generation).
+    pub generation: u64,
 }
 
 impl NodeCertificate {
@@ -200,7 +203,7 @@ impl NodeCertificate {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
 
-        params.serial_number = Some(random_serial());
+        params.serial_number = Some(serial_number(self.generation));
         params.use_authority_key_identifier_extension = true;
         validity.apply(&mut params)?;
         Ok(params)
@@ -219,7 +222,7 @@ pub struct Validity {
 impl Validity {
     /// Returns a period that ends `lifetime` after `now`. It is backdated by an hour to allow for clock skew.
     pub fn new(now: SystemTime, lifetime: Duration) -> Self {
-        let not_before = now.checked_sub(MAX_CLOCK_SKEW).unwrap_or(UNIX_EPOCH);
+        let not_before = now.max(UNIX_EPOCH + MAX_CLOCK_SKEW) - MAX_CLOCK_SKEW;
         let not_after = now.checked_add(lifetime).unwrap_or(now);
         Self {
             not_before,
@@ -250,21 +253,29 @@ impl Validity {
 }
 
 /// The contents of a certificate authority's certificate.
-fn root_params(now: SystemTime) -> Result<CertificateParams, CaError> {
+fn root_params() -> Result<CertificateParams, CaError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, CA_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.serial_number = Some(random_serial());
-    Validity::new(now, ROOT_LIFETIME).apply(&mut params)?;
+    params.serial_number = Some(serial_number(0));
+
+    // Nothing renews this certificate, so a date from a wrong clock would lock nodes out for good.
+    let always = Validity {
+        not_before: UNIX_EPOCH,
+        not_after: UNIX_EPOCH + Duration::from_secs(MAX_TIMESTAMP),
+    };
+    always.apply(&mut params)?;
     Ok(params)
 }
 
-/// A positive serial number of 127 bits.
-fn random_serial() -> SerialNumber {
-    let number = rand::random::<u128>() >> 1;
-    SerialNumber::from_slice(&number.max(1).to_be_bytes())
+/// The byte 1, which fixes the length and the sign, then the generation and 64 random bits.
+fn serial_number(generation: u64) -> SerialNumber {
+    let mut bytes = vec![1];
+    bytes.extend(generation.to_be_bytes());
+    bytes.extend(rand::random::<[u8; 8]>());
+    bytes.into()
 }
 
 fn is_authority(certificate: &[u8]) -> bool {
@@ -273,10 +284,6 @@ fn is_authority(certificate: &[u8]) -> bool {
 }
 
 const CA_NAME: &str = "swarm-ca";
-/// How far certificates are backdated so that nodes with slow clocks accept them, as in SwarmKit.
-pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
-/// 20 years, as in SwarmKit.
-const ROOT_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 /// 90 days, as in SwarmKit.
 #[cfg(feature = "unstable")]
 const NODE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);

@@ -67,6 +67,8 @@ pub struct PeerIdentity {
     pub role: CertRole,
     /// The organization.
     pub cluster_id: ClusterId,
+    /// From the serial number: 0 in a node's first certificate, and greater after each renewal.
+    pub generation: u64,
     /// Start of the certificate's validity.
     pub not_before: SystemTime,
     /// End of the certificate's validity.
@@ -100,6 +102,7 @@ impl PeerIdentity {
             node_id,
             role,
             cluster_id,
+            generation: generation_in(certificate.raw_serial()).unwrap_or(0),
             not_before,
             not_after,
         })
@@ -163,6 +166,7 @@ impl PeerIdentity {
             node_id: NodeId::from_random([1; 16]),
             role: CertRole::Worker,
             cluster_id: ClusterId::from_random([2; 16]),
+            generation: 0,
             not_before: Self::at_hour(first_hour),
             not_after: Self::at_hour(last_hour),
         }
@@ -371,3 +375,11 @@ fn system_time(timestamp: i64) -> SystemTime {
         .checked_add(Duration::from_secs(seconds))
         .unwrap_or(UNIX_EPOCH)
 }
+
+fn generation_in(serial_number: &[u8]) -> Option<u64> {
+    let (generation, random) = serial_number.strip_prefix(&[1])?.split_first_chunk()?;
+    (random.len() == 8).then_some(u64::from_be_bytes(*generation))
+}
+
+/// How far certificates are backdated so that nodes with slow clocks accept them, as in SwarmKit.
+pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);

@@ -259,13 +259,14 @@ pub(crate) mod tests {
     #[expect(clippy::disallowed_methods, reason = "certificates are made for now")]
     pub(crate) fn two_identities() -> [NodeIdentity; 2] {
         let now = SystemTime::now();
-        let root = RootCa::generate(now).unwrap();
+        let root = RootCa::generate().unwrap();
         [1, 2].map(|seed| {
             let key = NodeKey::generate().unwrap();
             let node = NodeCertificate {
                 node_id: NodeId::from_random([seed; 16]),
                 role: CertRole::Worker,
                 cluster_id: ClusterId::from_random([9; 16]),
+                generation: 0,
             };
             let cert = root
                 .sign_csr(&key.csr().unwrap(), &node, Validity::for_node(now))

@@ -120,8 +120,36 @@ pub enum TlsError {
     #[error("the node's certificate or key cannot be used")]
     Node,
     /// The TLS library rejects the certificate or key.
-    #[error("TLS: {0}")]
+    #[error("TLS: {}", clock_problem(.0).unwrap_or_else(|| .0.to_string()))]
     Tls(#[from] rustls::Error),
+}
+
+/// Explains an error about a certificate's dates. Managers keep their certificates valid by their own
+/// clocks, so it means that the clocks differ.
+pub(crate) fn clock_problem(error: &rustls::Error) -> Option<String> {
+    let rustls::Error::InvalidCertificate(error) = error else {
+        return None;
+    };
+
+    let (state, now, limit) = if let CertificateError::ExpiredContext { time, not_after } = error {
+        ("has been expired for", time, not_after)
+    } else if let CertificateError::NotValidYetContext { time, not_before } = error {
+        ("is not valid yet for another", time, not_before)
+    } else {
+        return None;
+    };
+    let distance = rough_duration(Duration::from_secs(now.as_secs().abs_diff(limit.as_secs())));
+    Some(format!(
+        "the clocks differ: by this host's, the certificate {state} {distance}"
+    ))
+}
+
+/// Rounds to hours or days, so that the text of a repeated error stays the same.
+pub(crate) fn rough_duration(duration: Duration) -> String {
+    match duration.as_secs().saturating_add(1800) / 3600 {
+        hours @ ..48 => format!("{} h", hours.max(1)),
+        hours => format!("{} days", (hours + 12) / 24),
+    }
 }
 
 /// Checks that the root has signed the identity's certificate and that it is valid now.

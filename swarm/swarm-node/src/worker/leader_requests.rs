@@ -1,5 +1,6 @@
 //! Sends requests to the leader over the session, one at a time.
 
+use swarm_io::Progress;
 use swarm_state::RequestError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::Span;
@@ -11,7 +12,11 @@ use crate::{
 
 /// The current session's request queue.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LeaderRequests(watch::Sender<Option<LeaderSession>>);
+pub(crate) struct LeaderRequests {
+    current: watch::Sender<Option<LeaderSession>>,
+    /// Moves while a long message from the leader arrives, behind which everything else has to wait.
+    pub(crate) progress: Progress,
+}
 
 /// A handle to one session with the leader. The session may already have closed.
 #[derive(Clone, Debug)]
@@ -30,7 +35,7 @@ struct Queued {
 impl LeaderRequests {
     /// Waits for a session, without a timeout.
     pub(crate) async fn session(&self) -> LeaderSession {
-        let mut sessions = self.0.subscribe();
+        let mut sessions = self.current.subscribe();
         loop {
             let present = sessions.borrow_and_update().clone();
             if let Some(session) = present.filter(LeaderSession::is_open) {
@@ -51,7 +56,7 @@ impl LeaderRequests {
 
     /// Waits until a session has begun or ended after this call.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
-        let mut sessions = self.0.subscribe();
+        let mut sessions = self.current.subscribe();
         let open = sessions.borrow().clone().filter(LeaderSession::is_open);
         async move {
             match open {
@@ -62,7 +67,10 @@ impl LeaderRequests {
     }
 
     pub(crate) fn has_session(&self) -> bool {
-        self.0.borrow().as_ref().is_some_and(LeaderSession::is_open)
+        self.current
+            .borrow()
+            .as_ref()
+            .is_some_and(LeaderSession::is_open)
     }
 
     /// Forwards queued requests until the session ends. Responses carry no id, so each is awaited before the
@@ -73,7 +81,8 @@ impl LeaderRequests {
         mut responses: mpsc::Receiver<Result<Response, RequestError>>,
     ) {
         let (sender, mut queue) = mpsc::channel(MAX_QUEUED);
-        self.0.send_replace(Some(LeaderSession { queue: sender }));
+        self.current
+            .send_replace(Some(LeaderSession { queue: sender }));
 
         let mut waiting = Vec::new();
         loop {

@@ -11,6 +11,7 @@ use std::{
 
 use nix::{errno::Errno, unistd::truncate};
 use swarm_io::files::{self, LoadError};
+use swarm_io::is_new_failure;
 use swarm_state::{Assignment, NodeId, Timestamp, worker::batch_interval};
 use tokio::time::timeout;
 
@@ -87,7 +88,9 @@ pub(super) async fn save(data_dir: &Path, cluster: &ClusterWatch) -> bool {
             .inspect_err(|_| invalidate_if_outdated(file, &content))
     })
     .await;
-    if let Err(error) = &written {
+    if let Err(error) = &written
+        && is_new_failure(&file, error)
+    {
         tracing::warn!(file = %file.display(), %error, "cannot save the assignment for the next start");
     }
 
@@ -107,7 +110,9 @@ fn invalidate_if_outdated(file: &Path, current: &Assignment) {
     match truncate(file, 0) {
         Ok(()) | Err(Errno::ENOENT) => {}
         Err(error) => {
-            tracing::warn!(file = %file.display(), %error, "cannot empty the outdated assignment");
+            if is_new_failure(file, &error) {
+                tracing::warn!(file = %file.display(), %error, "cannot empty the outdated assignment");
+            }
         }
     }
 }

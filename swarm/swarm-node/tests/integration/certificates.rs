@@ -180,6 +180,38 @@ fn a_swarm_continues_after_all_certificates_have_expired() {
     });
 }
 
+#[test(slow, namespaces)]
+fn the_latest_certificate_is_renewed_and_a_superseded_one_is_not_whatever_their_dates() {
+    let mut cluster = Cluster::with_workers(1);
+    let root = cluster.read(0, |state| state.cluster().unwrap().root_ca.clone());
+    let now = SystemTime::now();
+    let years = 700 * 24 * HOUR;
+
+    let mut latest = identity(&cluster, 1);
+    let mut used = Vec::new();
+    for clock in [now + years, now - years, SystemTime::UNIX_EPOCH, now] {
+        let dated = redate(&latest, &root, clock);
+        latest = renew(&cluster, &dated).unwrap();
+        used.push(dated);
+    }
+    for superseded in &used[..3] {
+        wait_until("the certificate is refused", TIMEOUT, || {
+            renew(&cluster, superseded).is_err_and(|error| error.contains("has had a newer one"))
+        });
+    }
+
+    cluster.stop_daemon(1);
+    expire(&cluster, 1, &root);
+    cluster.restart_daemon(1);
+    wait_until("the node shows the manager's reason", TIMEOUT * 2, || {
+        cluster.nodes[1]
+            .handle
+            .findings()
+            .iter()
+            .any(|finding| finding.problem.contains("has had a newer one"))
+    });
+}
+
 /// Time until the certificate on disk expires. The daemon may be replacing it.
 fn remaining(cluster: &Cluster, node: usize) -> Duration {
     let file = cluster.nodes[node]
@@ -194,18 +226,26 @@ fn remaining(cluster: &Cluster, node: usize) -> Duration {
 
 /// Replaces the certificate on disk by one that expired 100 days ago.
 fn expire(cluster: &Cluster, node: usize, root: &StoredCa) -> NodeIdentity {
-    let present = identity(cluster, node);
-    let subject = present.subject();
+    let issued_at = SystemTime::now() - 190 * 24 * HOUR;
+    let expired = redate(&identity(cluster, node), root, issued_at);
+    store::save(
+        &cluster.nodes[node].dir.path().join("certificates"),
+        &expired,
+    )
+    .unwrap();
+    expired
+}
+
+/// Returns the certificate as a manager with this time on its clock would have issued it.
+fn redate(identity: &NodeIdentity, root: &StoredCa, clock: SystemTime) -> NodeIdentity {
+    let subject = identity.subject();
     let subject = NodeCertificate {
         node_id: subject.node_id,
         role: subject.role,
         cluster_id: subject.cluster_id,
+        generation: subject.generation,
     };
-    let days = |days: u32| SystemTime::now() - 24 * HOUR * days;
-    let validity = Validity {
-        not_before: days(190),
-        not_after: days(100),
-    };
+    let validity = Validity::for_node(clock);
     let (key, root) = (
         NodeKey::generate().unwrap(),
         RootCa::from_pem(&root.certificate, &root.key).unwrap(),
@@ -213,13 +253,7 @@ fn expire(cluster: &Cluster, node: usize, root: &StoredCa) -> NodeIdentity {
     let certificate = root
         .sign_csr(&key.csr().unwrap(), &subject, validity)
         .unwrap();
-    let expired = NodeIdentity::new(root.cert_pem(), certificate, key.pem()).unwrap();
-    store::save(
-        &cluster.nodes[node].dir.path().join("certificates"),
-        &expired,
-    )
-    .unwrap();
-    expired
+    NodeIdentity::new(root.cert_pem(), certificate, key.pem()).unwrap()
 }
 
 /// Requests the next certificate from the first manager.
@@ -455,6 +489,7 @@ fn forge(cluster: &Cluster, copied: &StoredCa) -> NodeIdentity {
         node_id,
         role: CertRole::Manager,
         cluster_id,
+        generation: 0,
     };
     let root = RootCa::from_pem(&copied.certificate, &copied.key).unwrap();
     let key = NodeKey::generate().unwrap();

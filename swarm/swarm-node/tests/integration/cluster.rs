@@ -126,6 +126,10 @@ impl Cluster {
     }
 
     pub fn join(&self, node: usize, as_manager: bool) {
+        self.try_join(node, as_manager).unwrap();
+    }
+
+    pub fn try_join(&self, node: usize, as_manager: bool) -> Result<(), String> {
         let tokens = self.read(0, |state| state.cluster().unwrap().tokens.clone());
         let token = if as_manager {
             tokens.manager
@@ -138,7 +142,7 @@ impl Cluster {
             ..JoinRequest::default()
         };
         self.run(node, self.nodes[node].handle.join_with(request))
-            .unwrap();
+            .map_err(|error| error.message)
     }
 
     pub fn leave(&self, node: usize) {

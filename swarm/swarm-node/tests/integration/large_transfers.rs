@@ -1,15 +1,22 @@
-//! Assignments and logs that are larger than any buffer on their way.
+//! Assignments, snapshots and logs that are larger than any buffer on their way, or cross a slow link.
 
-use std::{thread::sleep, time::Duration};
+use std::{
+    thread::{self, sleep},
+    time::Duration,
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::json;
-use swarm_node::unstable::{LogItem, LogOptions};
-use swarm_state::{ConfigId, Operation, spec::NodeState};
+use swarm_node::unstable::{LocalState, LogItem, LogOptions};
+use swarm_state::{
+    ConfigId, Operation,
+    spec::{NodeRole, NodeState},
+};
 use test_harness::{scaled, wait_until};
 
 use crate::{
     cluster::{Cluster, TIMEOUT, unique},
+    failures::set_role,
     specs::script_service,
 };
 
@@ -90,4 +97,52 @@ fn the_log_requests_of_a_follower_share_a_connection_and_wait_for_their_reader()
             assert_eq!(line.line, format!("{number}\n").as_bytes());
         }
     });
+}
+
+#[test(slow, namespaces, programs("tc"))]
+fn a_promotion_lasts_as_long_as_its_snapshot_keeps_arriving() {
+    let cluster = Cluster::with_workers(1);
+    slow_down_snapshots(&cluster);
+
+    set_role(&cluster, 1, NodeRole::Manager);
+    wait_until("the worker is a manager", TIMEOUT * 6, || {
+        cluster.nodes[1].handle.local_status().is_manager
+    });
+    cluster.create_network_at(1, "afterwards");
+}
+
+#[test(slow, namespaces, programs("tc"))]
+fn a_shutdown_ends_a_slow_join_which_leaves_no_node_behind() {
+    let cluster = Cluster::new(2);
+    cluster.init();
+    slow_down_snapshots(&cluster);
+    let count_nodes = || cluster.read(0, |state| state.nodes().len());
+
+    thread::scope(|scope| {
+        let join = scope.spawn(|| cluster.try_join(1, true));
+        wait_until("the join has begun", TIMEOUT, || count_nodes() == 2);
+        let joining = &cluster.nodes[1].handle;
+        assert_eq!(joining.local_status().state, LocalState::Pending);
+
+        cluster.run(1, joining.shutdown());
+        assert!(join.join().unwrap().is_err());
+    });
+    assert_eq!(count_nodes(), 1);
+    assert_eq!(cluster.nodes[0].handle.managers().len(), 1);
+}
+
+/// Makes a snapshot from the first node take more than 20 s.
+fn slow_down_snapshots(cluster: &Cluster) {
+    let mut noise = vec![0; 900_000];
+    rand::fill::<[u8]>(&mut noise);
+    let spec = json!({"Name": "noise", "Data": STANDARD.encode(noise)});
+    let create = Operation::CreateConfig {
+        id: ConfigId::from_random(unique()),
+        spec: serde_json::from_value(spec).unwrap(),
+    };
+    cluster.propose(0, create).unwrap();
+    cluster.output(
+        0,
+        "tc qdisc replace dev eth1 root tbf rate 480kbit burst 16k latency 200ms",
+    );
 }

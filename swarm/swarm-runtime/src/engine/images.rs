@@ -8,6 +8,7 @@ use std::{
 };
 
 use swarm_api::Image;
+use swarm_io::is_new_failure;
 use swarm_io::{
     engine::{Client, EngineError},
     files::{self, LoadError},
@@ -204,7 +205,9 @@ impl Images {
 
         lock(&self.failed).remove(image);
         if let Err(PullError::Failed(reason)) = &result {
-            tracing::warn!(image, reason, "cannot pull an image");
+            if is_new_failure(image, reason) {
+                tracing::warn!(image, reason, "cannot pull an image");
+            }
             let pause = if request.has_stand_in {
                 STAND_IN_PAUSE
             } else {

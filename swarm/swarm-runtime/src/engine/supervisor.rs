@@ -4,6 +4,7 @@ use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use swarm_api::ContainerDetails;
 use swarm_io::engine::{Client, EngineError};
+use swarm_io::is_new_failure;
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -160,7 +161,9 @@ async fn adopt(task: &Task, details: &ContainerDetails) {
 async fn fence(task: &Task) {
     let fenced = task.dir.access(|dir| EtcDir::new(dir.path()).fence());
     if let Err(error) = fenced.await {
-        tracing::warn!(task = task.id, %error, "cannot keep a container from starting");
+        if is_new_failure(&task.id, &error) {
+            tracing::warn!(task = task.id, %error, "cannot keep a container from starting");
+        }
         return wait(task, LONG_INTERVAL).await;
     }
     task.state.send_modify(|state| state.facts.is_fenced = true);

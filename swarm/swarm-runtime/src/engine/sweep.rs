@@ -14,6 +14,7 @@ use futures_util::{
 use serde_json::json;
 use swarm_api::ContainerSummary;
 use swarm_io::engine::{Client, EngineError};
+use swarm_io::is_new_failure;
 use swarm_state::TaskId;
 use tokio::{
     sync::Semaphore,
@@ -273,7 +274,9 @@ async fn clean_up(client: Client, permits: &Semaphore, mut chores: Vec<(Chore, S
         if let Some(Err(error)) = answer.take_output()
             && !error.is_not_found()
         {
-            tracing::info!(container = id, ?chore, %error, "cannot clean up after a task");
+            if is_new_failure(&id, &error) {
+                tracing::info!(container = id, ?chore, %error, "cannot clean up after a task");
+            }
             is_done = false;
         }
     }

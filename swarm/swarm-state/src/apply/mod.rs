@@ -52,8 +52,7 @@ impl State {
         // The index and the clock advance first, because a rejected command occupies a log entry too.
         let previous_index = self.index;
         self.index = previous_index.max(index);
-        self.now = self.time_at(command.at);
-        self.leader_clock = Some(command.at);
+        self.advance_time(command.at);
 
         let needs_cluster = !matches!(
             command.operation,
@@ -117,6 +116,7 @@ impl State {
             } => self.finish_root_rotation(changes, certificate, tokens),
 
             JoinNode { node } => self.join_node(changes, node),
+            AbandonJoin { id } => self.abandon_join(changes, *id),
             RegisterNode {
                 id,
                 description,
@@ -128,7 +128,7 @@ impl State {
             ReportRoutes { node, networks } => self.report_routes(*node, networks),
             AckAddresses { acks } => Ok(self.ack_addresses(acks)),
             RemoveNode { id, force } => self.remove_node(changes, *id, *force),
-            RenewCertificate { node, valid_since } => self.renew_certificate(*node, *valid_since),
+            RenewCertificate { node, renewal } => self.renew_certificate(*node, *renewal),
             SetManager {
                 node,
                 raft_id,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::address::{node_owner, task_owner};
 use super::{check_version, failed_precondition, not_found};
-use crate::object::{HostNetworks, ManagerStatus, Meta, Node, NodeStatus, TaskState};
+use crate::object::{HostNetworks, ManagerStatus, Meta, Node, NodeStatus, Renewal, TaskState};
 use crate::spec::{Availability, NodeDescription, NodeRole, NodeSpec, NodeState};
 use crate::{
     Change, NewNode, NodeId, NodeStatusUpdate, ObjectKind, Operation, ReplyValue, RequestError,
@@ -76,7 +76,7 @@ impl State {
             manager: None,
             attachments: BTreeMap::new(),
             data_path_addr: node.addr,
-            renewed_certificate: Timestamp::default(),
+            renewal: Renewal::default(),
         };
         self.nodes.insert(node.id, joined);
 
@@ -92,8 +92,39 @@ impl State {
         }
 
         self.set_host_networks(node.id, &node.networks);
+        if let Some(earlier) = self.earlier_join(node) {
+            self.abandon_join(changes, earlier)?;
+        }
+
         changes.push(Change::created(ObjectKind::Node, node.id, &node.hostname));
         Ok(ReplyValue::Done)
+    }
+
+    /// Finds the node that a failed attempt of the same host has left behind.
+    fn earlier_join(&self, new: &NewNode) -> Option<NodeId> {
+        let addresses = &self.host_networks(new.id)?.addresses;
+        self.nodes
+            .values()
+            .filter(|node| node.is_joining() && node.id != new.id && node.status.addr == new.addr)
+            .map(|node| node.id)
+            .find(|id| {
+                self.host_networks(*id)
+                    .is_some_and(|host| host.addresses == *addresses)
+            })
+    }
+
+    pub(super) fn abandon_join(
+        &mut self,
+        changes: &mut Vec<Change>,
+        id: NodeId,
+    ) -> Result<ReplyValue, RequestError> {
+        if !self.node(id).is_some_and(Node::is_joining) {
+            return Ok(ReplyValue::Done);
+        }
+
+        // The leader removes a member from the Raft group once its node is gone.
+        self.unset_manager(changes, id)?;
+        self.remove_node(changes, id, true)
     }
 
     /// Rejects a second host behind the public address of a running node, because packets to that
@@ -285,13 +316,14 @@ impl State {
     pub(super) fn renew_certificate(
         &mut self,
         id: NodeId,
-        valid_since: Timestamp,
+        renewal: Renewal,
     ) -> Result<ReplyValue, RequestError> {
         let node = self
             .nodes
             .get_mut(&id)
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
-        node.renewed_certificate = node.renewed_certificate.max(valid_since);
+        node.renewal.presented = node.renewal.presented.max(renewal.presented);
+        node.renewal.issued = node.renewal.issued.max(renewal.issued);
         Ok(ReplyValue::Done)
     }
 

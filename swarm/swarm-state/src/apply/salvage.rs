@@ -429,7 +429,7 @@ impl Salvage<'_> {
             .state
             .cluster()
             .and_then(|cluster| cluster.recovered_at);
-        recovered_at.is_some_and(|time| self.state.now < time.plus(TRUST_TIME))
+        recovered_at.is_some_and(|time| self.state.now < self.state.expiry(time, TRUST_TIME))
     }
 }
 

@@ -22,7 +22,7 @@ pub(super) fn nodes(state: &State) -> Vec<AssignedNode> {
         addr: node.status.addr,
         data_path_addr: node.data_path_addr,
         ingress: ingress.and_then(|network| node.address(network)),
-        down: node.status.state == NodeState::Down,
+        down: node.status.state == NodeState::Down || node.is_joining(),
         labels: node.spec.labels.clone(),
     });
     nodes.collect()

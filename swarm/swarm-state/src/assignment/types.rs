@@ -384,7 +384,7 @@ pub struct AssignedNode {
     pub data_path_addr: Option<IpAddr>,
     /// The node's address in the ingress network.
     pub ingress: Option<IpNet>,
-    /// Whether the node is down.
+    /// Whether the node is down, or still joining.
     pub down: bool,
     /// The node's labels.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -21,6 +21,7 @@
 
 mod address_book;
 mod admission;
+mod failed_joins;
 mod failed_nodes;
 mod session;
 mod skipped_steps;
@@ -58,6 +59,8 @@ pub struct Leader {
     last_session: u64,
     /// When each node was last reported as [`Input::Awaited`].
     awaited: BTreeMap<NodeId, Instant>,
+    /// The last sign of life from each node that is joining.
+    joining: BTreeMap<NodeId, Instant>,
     shared_parts: SharedParts,
     holders: BTreeMap<NodeId, Holder>,
     /// The highest release sequence that each node has acknowledged.
@@ -94,6 +97,8 @@ pub enum Input {
     RemovalFinished,
     /// The daemon of a node that has not returned since a recovery is running, and so are its tasks.
     Awaited(NodeId),
+    /// A member of the Raft group answers the leader, which is all that a joining manager does for a while.
+    RaftContact(NodeId),
     /// A message has arrived in a session.
     Message(SessionId),
     /// The node's daemon is about to restart, leaving its tasks running.
@@ -140,6 +145,7 @@ impl Leader {
             sessions: BTreeMap::new(),
             last_session: 0,
             awaited: BTreeMap::new(),
+            joining: BTreeMap::new(),
             shared_parts: SharedParts::default(),
             holders: BTreeMap::new(),
             release_acks: BTreeMap::new(),
@@ -198,6 +204,9 @@ impl Leader {
             Input::RemovalFinished => self.awaits_answer = false,
             Input::Awaited(node) => {
                 self.awaited.insert(node, now);
+            }
+            Input::RaftContact(node) => {
+                self.joining.entry(node).and_modify(|seen| *seen = now);
             }
             Input::Message(id) => {
                 if let Some(session) = self.session_mut(id) {
@@ -283,6 +292,9 @@ impl Leader {
             if !nodes.is_empty() {
                 return Some(Output::Propose(Operation::SetNodeStatus { nodes }));
             }
+            if let Some(id) = self.failed_join(now, state) {
+                return Some(Output::Propose(Operation::AbandonJoin { id }));
+            }
         }
         if let Some(node) = self.lost_connections.pop_front() {
             return Some(Output::ReportLostConnection(node));
@@ -305,10 +317,7 @@ impl Leader {
             }
         }
 
-        // After the clock is set back, the state's time stands still until a log entry carries the new
-        // time. Propose one, or restarts and updates would stall.
-        let clock_step = state.leader_clock.map(|last| last.since(date));
-        if clock_step.is_some_and(|step| step > MAX_CLOCK_STEP) {
+        if state.needs_tick(date) {
             return Some(Output::Propose(Operation::Tick {}));
         }
 
@@ -392,8 +401,6 @@ fn plan_len(plan: &[PlanStep]) -> usize {
 const MAX_STEPS: usize = 2000;
 /// Maximum number of acknowledgements per log entry (about 0.5 MiB). The others follow later.
 const MAX_ACKS: usize = 10_000;
-/// A larger step backwards means that the clock was set. Gradual corrections stay below it.
-const MAX_CLOCK_STEP: Duration = Duration::from_secs(1);
 
 /// Interval in which the leader checks nodes, and the longest pause between two plans.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -31,11 +31,28 @@ pub struct Node {
     pub attachments: BTreeMap<NetworkId, Vec<IpNet>>,
     /// The node's VXLAN tunnel endpoint.
     pub data_path_addr: Option<IpAddr>,
-    /// The `not_before` time of the newest certificate that the node has presented for a renewal.
-    pub renewed_certificate: Timestamp,
+    /// The node's latest certificate renewal.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub renewal: Renewal,
+}
+
+/// The generations of the two certificates in a renewal. A node's certificates are numbered in the order of
+/// their issue, which their dates do not tell if a clock was wrong.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Renewal {
+    /// The certificate that the node presented. It supersedes all earlier ones.
+    pub presented: u64,
+    /// The certificate that was sent to the node, which may not have received it.
+    pub issued: u64,
 }
 
 impl Node {
+    /// Whether the node has been given a certificate, but has never registered.
+    pub fn is_joining(&self) -> bool {
+        let status = &self.status;
+        status.state == NodeState::Unknown && !status.is_unconfirmed && !status.is_returning
+    }
+
     /// Whether the scheduler can assign tasks to it.
     pub fn is_schedulable(&self) -> bool {
         self.status.state == NodeState::Ready

@@ -38,7 +38,8 @@ impl<'a> KeptTask<'a> {
         let node = state.node(task.node_id?)?;
 
         let has_started = matches!(task.status.state, TaskState::Starting | TaskState::Running);
-        let may_return = state.is_absent(task) && !node.status.has_left && now < orphaned_at(node);
+        let may_return =
+            state.is_absent(task) && !node.status.has_left && now < orphaned_at(state, node);
         if !has_started || !may_return || is_unwanted_on(node, service, task) {
             return None;
         }
@@ -113,7 +114,7 @@ pub(super) fn deadlines(
 ) {
     for task in service_tasks.tasks().filter(|task| state.is_absent(task)) {
         if let Some(node) = task.node_id.and_then(|node| state.node(node)) {
-            deadlines.extend([grace_end(node, task), orphaned_at(node)]);
+            deadlines.extend([grace_end(node, task), orphaned_at(state, node)]);
         }
     }
 }

@@ -104,7 +104,7 @@ pub(super) fn plan_without_service(plan: &mut PlanBuilder<'_>, service: ServiceI
 pub(super) fn plan_orphans(plan: &mut PlanBuilder<'_>) {
     let state = plan.state;
     for node in state.nodes().values() {
-        if !is_down(node) || plan.now < orphaned_at(node) {
+        if !is_down(node) || plan.now < orphaned_at(state, node) {
             continue;
         }
 
@@ -131,15 +131,15 @@ pub(super) fn plan_orphans(plan: &mut PlanBuilder<'_>) {
 
 pub(super) fn deadlines(state: &State, deadlines: &mut Vec<Timestamp>) {
     let down = state.nodes().values().filter(|node| is_down(node));
-    deadlines.extend(down.map(orphaned_at));
+    deadlines.extend(down.map(|node| orphaned_at(state, node)));
 }
 
 fn is_down(node: &Node) -> bool {
     node.status.state == NodeState::Down
 }
 
-pub(super) fn orphaned_at(node: &Node) -> Timestamp {
-    node.status.since.plus(ORPHAN_DELAY)
+pub(super) fn orphaned_at(state: &State, node: &Node) -> Timestamp {
+    state.expiry(node.status.since, ORPHAN_DELAY)
 }
 
 fn was_never_assigned(task: &Task) -> bool {

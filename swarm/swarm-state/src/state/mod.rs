@@ -1,5 +1,6 @@
 //! The replicated state and the caches derived from it.
 
+mod clock;
 mod detachment;
 mod former_attachments;
 pub(crate) mod loads;
@@ -47,6 +48,9 @@ pub struct State {
     pub(crate) now: Timestamp,
     /// The leader's clock when it proposed the last entry.
     pub(crate) leader_clock: Option<Timestamp>,
+    /// The latest spans of time that no leader has seen pass, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) time_jumps: Vec<std::ops::Range<Timestamp>>,
     /// The index of the last applied plan. A plan that was made before it may not create tasks.
     pub(crate) last_plan: u64,
     pub(crate) cluster: Option<Cluster>,
@@ -105,6 +109,7 @@ impl State {
             index: 0,
             now: Timestamp::default(),
             leader_clock: None,
+            time_jumps: Vec::new(),
             last_plan: 0,
             cluster: None,
             gossip_rotation: KeyRotation::default(),
@@ -137,6 +142,7 @@ impl State {
     #[must_use]
     pub fn to_snapshot(&self) -> Self {
         Self {
+            time_jumps: self.time_jumps.clone(),
             cluster: self.cluster.clone(),
             nodes: self.nodes.without_index(),
             networks: self.networks.without_index(),
@@ -194,17 +200,6 @@ impl State {
     /// Time of the last entry that was applied.
     pub const fn now(&self) -> Timestamp {
         self.now
-    }
-
-    /// Converts a reading of the leader's clock into the state's own time.
-    ///
-    /// The two are normally equal, but the state's time never goes backwards. If the leader's clock is
-    /// set back, or a new leader's clock is behind, the state's time keeps advancing at a slightly
-    /// slower rate until the clock catches up. That way a wrong clock cannot stall restarts, key
-    /// rotations or quarantines.
-    pub fn time_at(&self, clock: Timestamp) -> Timestamp {
-        let elapsed = clock.since(self.leader_clock.unwrap_or(clock));
-        clock.max(self.now.plus(elapsed - elapsed / SLOWDOWN))
     }
 
     /// The cluster; `None` before [`crate::Operation::InitCluster`].
@@ -283,9 +278,6 @@ impl Default for State {
         Self::new()
     }
 }
-
-/// While the state's time is ahead of the leader's clock, it runs slower by one part in this many.
-const SLOWDOWN: u32 = 16;
 
 /// VNIs start at 4096, as in Docker.
 const FIRST_VNI: u32 = 4096;

@@ -10,12 +10,12 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
 use crate::object::{AttachmentGrant, Reservation};
-use crate::{Assignment, AttachRequest, NetworkId, TaskId, Timestamp};
+use crate::{Assignment, AttachRequest, NetworkId, TaskId};
 
 /// A node's decisions about its grants.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +23,8 @@ pub struct Grants {
     void: VoidGrants,
     /// Who has used a spare since the leader was lost, so that a restart keeps its address.
     spare_users: BTreeMap<TaskId, String>,
+    /// When we first saw each version of an idle grant. Its own timestamp is from another host's clock.
+    idle_since: BTreeMap<(TaskId, u64), Instant>,
     is_leaving: bool,
 }
 
@@ -131,7 +133,7 @@ impl Grants {
     /// there is a leader to send them to, because it declares grants void.
     pub fn plan(
         &mut self,
-        now: Timestamp,
+        now: Instant,
         assignment: &Assignment,
         workloads: &[AttachRequest],
     ) -> Vec<GrantChange> {
@@ -174,7 +176,7 @@ impl Grants {
 
     fn plan_idle(
         &mut self,
-        now: Timestamp,
+        now: Instant,
         assignment: &Assignment,
         workloads: &[AttachRequest],
     ) -> Vec<GrantChange> {
@@ -201,6 +203,7 @@ impl Grants {
         let mut spares: BTreeMap<NetworkId, usize> =
             running.iter().map(|(network, _)| (*network, 0)).collect();
 
+        let idle_since = std::mem::take(&mut self.idle_since);
         let mut dormant = 0;
         let mut namesakes: BTreeMap<(NetworkId, &str), usize> = BTreeMap::new();
         let mut changes = Vec::new();
@@ -210,13 +213,16 @@ impl Grants {
                 Some(Reservation::Recalled) => false,
                 Some(Reservation::Spare) => spares.contains_key(&network),
                 Some(Reservation::Dormant) | None => {
-                    let age = now.since(grant.meta.updated_at);
+                    let key = (grant.id, grant.meta.version);
+                    let since = idle_since.get(&key).copied().unwrap_or(now);
+                    self.idle_since.insert(key, since);
+
                     let namesakes = namesakes.entry((network, &grant.name)).or_default();
                     *namesakes += 1;
 
                     dormant < MAX_DORMANT
                         && *namesakes <= MAX_DORMANT_PER_NAME
-                        && (grant.is_active() || age < DORMANT_TIME)
+                        && (grant.is_active() || now < since + DORMANT_TIME)
                         && !running.contains(&(network, grant.owner.as_str()))
                 }
             };

@@ -119,6 +119,11 @@ fn a_lost_service_runs_until_an_operator_decides() {
 
     recover(&mut too_late);
     too_late.now = too_late.now.plus(Duration::from_secs(8 * 24 * 3600));
+    assert!(
+        salvage(&mut too_late.clone(), survivor.clone()),
+        "the clock has only jumped"
+    );
+    too_late.run_for(Duration::from_secs(8 * 24 * 3600));
     assert!(!salvage(&mut too_late, survivor));
     assert!(too_late.state.network(network).is_none());
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use swarm_state::spec::{NodeRole, NodeSpec, NodeState};
-use swarm_state::{Assignment, NodeId, Operation, PlanStep, ReplyValue, TaskId, Timestamp};
+use swarm_state::{
+    Assignment, NewNode, NodeId, Operation, PlanStep, ReplyValue, TaskId, Timestamp,
+};
 use swarm_state::{
     leader::{Admission, Claim, Input, Leader, Output, SessionId, SessionOutput},
     worker::AbsentMembers,
@@ -324,6 +326,49 @@ fn demoted_managers_are_removed_in_turn() {
         test.removals,
         [first, second, first, second],
         "one of them may have to wait for the other"
+    );
+}
+
+#[test]
+fn a_join_is_abandoned_after_a_minute_of_silence() {
+    let mut test = LeaderTest::new(2);
+    let worker = test.world.begin_join(NodeRole::Worker);
+    let manager = test.world.begin_join(NodeRole::Manager);
+
+    for is_removed in [false, true] {
+        test.run(40_000);
+        test.handle(Input::RaftContact(manager));
+        assert_eq!(test.world.state.was_removed(worker), is_removed);
+        assert!(!test.world.state.was_removed(manager));
+    }
+
+    test.run(61_000);
+    let id = test.world.nodes[1];
+    test.world.ok(Operation::AbandonJoin { id });
+    assert!(test.world.state.was_removed(manager));
+    assert_eq!(test.world.state.nodes().len(), 2, "members stay");
+}
+
+#[test]
+fn the_next_join_of_a_host_replaces_its_failed_one() {
+    let mut world = World::new(1);
+    let attempts = [7, 8, 7].map(|host| {
+        let id = NodeId::from_random(world.bits());
+        let mut node = NewNode {
+            id,
+            role: NodeRole::Worker,
+            availability: Default::default(),
+            hostname: String::new(),
+            addr: Some([192, 0, 2, 1].into()),
+            networks: Box::default(),
+        };
+        node.networks.addresses.push([192, 168, 0, host].into());
+        world.ok(Operation::JoinNode { node });
+        id
+    });
+    assert_eq!(
+        attempts.map(|id| world.state.was_removed(id)),
+        [true, false, false]
     );
 }
 

@@ -21,6 +21,7 @@ mod admission;
 mod assignments;
 mod attachments;
 mod audit;
+mod clocks;
 mod cluster_keys;
 mod cluster_version;
 mod dual;

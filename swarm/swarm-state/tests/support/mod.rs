@@ -353,8 +353,15 @@ impl World {
         let end = self.now.plus(duration);
         loop {
             self.settle();
+
+            // As a leader does, because a longer gap between two entries is a jump of the clock.
+            let tick = self.now.plus(Duration::from_secs(1800));
             match reconcile::next_deadline(&self.state, self.now) {
-                Some(deadline) if deadline <= end => self.now = deadline,
+                Some(deadline) if deadline <= end.min(tick) => self.now = deadline,
+                _ if tick <= end => {
+                    self.now = tick;
+                    self.ok(Operation::Tick {});
+                }
                 _ => break,
             }
         }

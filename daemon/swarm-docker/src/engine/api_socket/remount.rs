@@ -11,7 +11,7 @@ use axum::extract::Request;
 use futures_util::StreamExt as _;
 use overlay_linux::mount::replace_socket;
 use swarm_api::{ContainerDetails, Event, MountPoint};
-use swarm_io::blocking;
+use swarm_io::{blocking, is_new_failure};
 use tokio::time::sleep;
 
 use crate::api::app::AppState;
@@ -38,7 +38,9 @@ async fn follow(app: &AppState, engine: &Engine) -> Option<()> {
     let sockets = Arc::clone(&app.sockets);
     let original = engine.socket().to_owned();
     if let Err(error) = blocking(move || sockets.open(Some(&original))).await {
-        tracing::warn!(%error, "cannot open the Docker sockets of containers");
+        if is_new_failure(engine.socket(), &error) {
+            tracing::warn!(%error, "cannot open the Docker sockets of containers");
+        }
         return None;
     }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use overlay_dataplane::NetNs;
-use swarm_io::{blocking, files};
+use swarm_io::{blocking, files, is_new_failure};
 use swarm_state::{AttachRequest, NetworkId, RequestError, RequestErrorKind, TaskId};
 use tokio::time::sleep;
 
@@ -70,7 +70,9 @@ pub(crate) fn remove_all(data_dir: &Path) {
 pub(super) async fn restore(attachments: Arc<Attachments>) {
     let mut pause = FIRST_RETRY;
     while let Err(error) = restore_missing(&attachments).await {
-        tracing::warn!(%error, "cannot expose a network to the host; trying again");
+        if is_new_failure(data_dir(&attachments), &error) {
+            tracing::warn!(%error, "cannot expose a network to the host; trying again");
+        }
         sleep(pause).await;
         pause = (pause * 2).min(LAST_RETRY);
     }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use swarm_diagnosis::wording::wording;
+use swarm_io::is_new_failure;
 use swarm_state::{
     Assignment, AttachRequest, Id, RequestError, RequestErrorKind, TaskId,
     worker::{GrantChange, VoidGrants},
@@ -99,7 +100,7 @@ fn plan(attachments: &Attachments, assignment: &Assignment) -> Vec<GrantChange> 
         .map(|entry| entry.request())
         .collect();
     let mut grants = attachments.grants();
-    grants.plan(clock::now(), assignment, &workloads)
+    grants.plan(clock::instant(), assignment, &workloads)
 }
 
 /// Persists the void grants if any change requires that. On failure those changes must not be sent, so they
@@ -118,7 +119,9 @@ async fn save(
     if void != *saved
         && let Err(error) = attachments.records.save_void_grants(&void).await
     {
-        tracing::warn!(%error, "cannot release addresses until the data directory is writable");
+        if is_new_failure(&attachments.network.config.node.data_dir, &error) {
+            tracing::warn!(%error, "cannot release addresses until the data directory is writable");
+        }
         let (unsaved, others) = std::mem::take(changes).into_iter().partition(needs_saving);
         *changes = others;
         return unsaved;

@@ -7,6 +7,7 @@ use overlay_dataplane::{
     Algorithm, Forwarding, Host, HostId, Interface, KeyError, Keyring, NamedPort, Network,
     NetworkId, NetworkKind, PortKey, Protocol, PublishOn, Service, State,
 };
+use swarm_io::is_new_failure;
 use swarm_state::{
     AssignedNetwork, AssignedService, Assignment,
     object::{self, Cipher, DataPlaneMode, NetworkAttachment},
@@ -92,7 +93,9 @@ pub(super) fn set_networks(state: &mut State, assignment: &Assignment) {
                 .map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        if let Err(error) = result {
+        if let Err(error) = result
+            && is_new_failure((assignment.node, assigned.id), &error)
+        {
             tracing::warn!(network = %assigned.id, error, "the data plane rejected a network");
         }
     }

@@ -14,7 +14,7 @@ use overlay_gossip::{
     tokio::{Agent, Events},
 };
 use swarm_diagnosis::{checks::port_probes, findings::duplicates::Duplicates};
-use swarm_io::Pacer;
+use swarm_io::{Pacer, is_new_failure};
 use swarm_state::{
     Assignment, NodeId, TaskId,
     worker::{EndpointPhase, batch_interval},
@@ -58,15 +58,13 @@ pub(in crate::worker) async fn run(
         .map(|assignment| assignment.clone());
     let Ok(Some(first)) = first else { return };
 
-    let mut logged_error = String::new();
     let (agent, events) = loop {
         match start(&network, &first).await {
             Ok(started) => break started,
             Err(error) => {
                 let port = config.node.gossip_port;
-                if logged_error != error.to_string() {
+                if is_new_failure(first.node, &error) {
                     tracing::warn!(port, %error, "cannot start the gossip agent; trying again every second");
-                    logged_error = error.to_string();
                 }
                 sleep(START_RETRY_INTERVAL).await;
             }

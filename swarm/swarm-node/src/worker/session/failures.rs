@@ -5,12 +5,18 @@ use std::io;
 use rustls::AlertDescription;
 use swarm_diagnosis::findings::leader_contact::SessionFailure;
 
-use crate::rpc::{DialError, FrameError};
+use crate::{
+    rpc::{DialError, FrameError},
+    security::tls::clock_problem,
+};
 
 impl From<&DialError> for SessionFailure {
     fn from(error: &DialError) -> Self {
         if let DialError::Version(error) = error {
             return Self::Version(error.to_string());
+        }
+        if let DialError::OutOfDate { .. } = error {
+            return Self::Certificate(error.to_string());
         }
         if let DialError::Unanswered { source, .. } = error {
             return source.into();
@@ -41,6 +47,7 @@ fn certificate_problem(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
 
     if let rustls::Error::InvalidCertificate(reason) = error {
+        let reason = clock_problem(error).unwrap_or_else(|| reason.to_string());
         return Some(format!("this node rejects its certificate: {reason}"));
     }
     if let rustls::Error::AlertReceived(alert) = error

@@ -40,6 +40,18 @@ pub(crate) enum RenewError {
     },
 }
 
+impl RenewError {
+    const fn is_refusal(&self) -> bool {
+        matches!(
+            self,
+            Self::Manager {
+                source: EnrollmentError::Refused { .. },
+                ..
+            }
+        )
+    }
+}
+
 impl ManagerAccess {
     pub(in crate::worker) fn new(addresses: Vec<SocketAddr>, credentials: Credentials) -> Self {
         Self {
@@ -100,6 +112,13 @@ impl ManagerAccess {
     /// Requests a certificate for a new key from each manager in turn. Returns it with the address
     /// of the manager that issued it.
     pub(crate) async fn renew_certificate(&self) -> Result<(NodeIdentity, SocketAddr), RenewError> {
+        let renewed = self.request_certificate().await;
+        let failure = renewed.as_ref().err().map(ToString::to_string);
+        self.contact.set_renewal_failure(failure);
+        renewed
+    }
+
+    async fn request_certificate(&self) -> Result<(NodeIdentity, SocketAddr), RenewError> {
         let present = self.credentials();
         let mut last_error = RenewError::NoManager;
 
@@ -114,6 +133,8 @@ impl ManagerAccess {
             match renewed.await {
                 Ok(identity) => return Ok((identity, addr)),
                 Err(EnrollmentError::Removed) => return Err(RenewError::Removed),
+                // One manager's reason says more than another one's silence.
+                Err(EnrollmentError::Dial(_)) if last_error.is_refusal() => {}
                 Err(source) => last_error = RenewError::Manager { addr, source },
             }
         }

@@ -192,7 +192,10 @@ impl Session {
         let dialed = self.dial(&credentials, manager, &hello).await;
 
         // A completed handshake shows that this is a manager, even if we only dialled it on a guess.
-        if matches!(dialed, Ok(_) | Err(DialError::Unanswered { .. })) {
+        if matches!(
+            dialed,
+            Ok(_) | Err(DialError::Unanswered { .. } | DialError::OutOfDate { .. })
+        ) {
             self.managers.add_address(manager);
         }
 
@@ -303,6 +306,7 @@ impl Session {
             // Partial frames count as a sign of life too, because a large assignment can take long to arrive.
             let limit = self.machine().read_timeout();
             let received = reader.recv_with_progress(Some(limit), || {
+                self.leader.progress.note();
                 self.machine()
                     .handle_input(clock::instant(), WorkerInput::Received);
             });

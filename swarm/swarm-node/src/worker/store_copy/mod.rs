@@ -93,12 +93,15 @@ impl StoreCopy {
 
     /// Catches up with all acknowledged writes, and returns the revision.
     pub(crate) async fn sync(&self) -> Result<u64, RequestError> {
-        let answer = timeout(LEADER_TIMEOUT, self.leader.read(Request::SyncStore)).await;
+        let progress = &self.leader.progress;
+        let answer = progress
+            .timeout(LEADER_TIMEOUT, self.leader.read(Request::SyncStore))
+            .await;
         let latest = revision_in(answer.map_err(|_| no_leader())??)?;
 
         let mut content = self.subscribe();
         let arrived = content.wait_for(|content| content.revision() >= Some(latest));
-        match timeout(LEADER_TIMEOUT, arrived).await {
+        match progress.timeout(LEADER_TIMEOUT, arrived).await {
             Ok(_) => Ok(latest),
             Err(_) => Err(unavailable(
                 "this node is still receiving the store; try again",

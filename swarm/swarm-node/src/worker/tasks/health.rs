@@ -7,6 +7,7 @@ use std::{
     time::Instant,
 };
 
+use swarm_io::is_new_failure;
 use swarm_state::{
     TaskId, Timestamp,
     spec::{HealthCheck, Labels},
@@ -219,7 +220,11 @@ impl HealthMonitor {
             let limit = self.health.check.timeout();
             match self.tasks.runtime.exec(task, &command, limit).await {
                 Ok(output) => self.record(start, output, counts),
-                Err(error) => tracing::warn!(task, %error, "cannot run a health check"),
+                Err(error) => {
+                    if is_new_failure(task, &error) {
+                        tracing::warn!(task, %error, "cannot run a health check");
+                    }
+                }
             }
         }
 

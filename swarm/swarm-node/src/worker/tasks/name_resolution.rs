@@ -4,7 +4,7 @@ use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 
 use overlay_dataplane::dns;
 use overlay_linux::resolv_conf::Setting;
-use swarm_io::{blocking, tick};
+use swarm_io::{blocking, is_new_failure, tick};
 use swarm_state::TaskId;
 
 use crate::{
@@ -65,7 +65,11 @@ pub(super) async fn follow_host_servers(runtime: Arc<dyn TaskRuntime>, task: Tas
                 .await
             {
                 Ok(()) => applied = servers,
-                Err(error) => tracing::warn!(%task, %error, "cannot update the task's resolv.conf"),
+                Err(error) => {
+                    if is_new_failure(task, &error) {
+                        tracing::warn!(%task, %error, "cannot update the task's resolv.conf");
+                    }
+                }
             }
         }
         tick(HOST_CHECK_INTERVAL).await;

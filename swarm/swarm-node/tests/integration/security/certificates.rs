@@ -24,7 +24,7 @@ fn a_root_can_be_stored_and_loaded() {
     );
     assert_eq!(node.subject().role, CertRole::Worker);
 
-    let other = RootCa::generate(SystemTime::now()).unwrap();
+    let other = RootCa::generate().unwrap();
     assert_eq!(
         RootCa::from_pem(root.cert_pem(), &other.key_pem()).unwrap_err(),
         CaError::KeyMismatch

@@ -86,7 +86,7 @@ async fn a_worker_cannot_act_as_a_manager() {
 #[tokio::main(flavor = "current_thread")]
 async fn peers_of_another_cluster_are_rejected_on_both_sides() {
     let now = SystemTime::now();
-    let other_root = RootCa::generate(now).unwrap();
+    let other_root = RootCa::generate().unwrap();
     let stranger = issue(
         &other_root,
         "m9",
@@ -169,6 +169,7 @@ async fn expired_and_future_certificates_are_rejected_on_both_sides_except_for_r
             .await
             .unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
+        assert!(error.to_string().contains("the clocks differ"), "{error}");
     }
 }
 

@@ -17,7 +17,7 @@ pub const HOUR: Duration = Duration::from_secs(3600);
 pub fn root() -> RootCa {
     static PEMS: std::sync::OnceLock<(String, String)> = std::sync::OnceLock::new();
     let (cert, key) = PEMS.get_or_init(|| {
-        let root = RootCa::generate(SystemTime::now()).unwrap();
+        let root = RootCa::generate().unwrap();
         (root.cert_pem().to_owned(), root.key_pem())
     });
     RootCa::from_pem(cert, key).unwrap()
@@ -33,6 +33,7 @@ pub fn certificate(node_id: &str, role: CertRole, cluster_id: &str) -> NodeCerti
         node_id: id(node_id),
         role,
         cluster_id: id(cluster_id),
+        generation: 0,
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod simulation;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use swarm_state::object::{AttachmentGrant, Reservation};
@@ -137,8 +137,14 @@ fn reservations_end_with_their_node_their_network_or_their_time() {
         },
         &|world| drop(world.ok(Operation::RemoveNetwork { id: app })),
         &|world| {
-            world.now = world.now.plus(Duration::from_secs(25 * 3600));
-            sync(world, 1, &[]);
+            let mut grants = Grants::default();
+            for hours in [0, 23, 25] {
+                assert_eq!(world.state.reservations().len(), 5);
+                let now = Instant::now() + Duration::from_secs(hours * 3600);
+                for change in grants.plan(now, &known(world, 1), &[]) {
+                    send(world, 1, change);
+                }
+            }
         },
     ];
     for end in endings {
@@ -242,7 +248,7 @@ fn known(world: &World, node: usize) -> Assignment {
 
 /// Carries out what a node with these workloads asks for.
 fn sync(world: &mut World, node: usize, workloads: &[AttachRequest]) {
-    for change in Grants::default().plan(world.now, &known(world, node), workloads) {
+    for change in Grants::default().plan(Instant::now(), &known(world, node), workloads) {
         send(world, node, change);
     }
 }

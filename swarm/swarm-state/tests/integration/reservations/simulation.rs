@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Instant;
 
 use swarm_state::worker::{GrantChange, Grants, VoidGrants};
 use swarm_state::{Assignment, AttachRequest};
@@ -141,7 +142,7 @@ impl Simulation {
 
         for change in host
             .grants
-            .plan(self.world.now, &host.assignment, &workloads)
+            .plan(Instant::now(), &host.assignment, &workloads)
         {
             if self.saves_void_grants && host.grants.needs_saving(&change) {
                 host.saved_void = host.grants.void().clone();
