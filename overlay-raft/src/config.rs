@@ -42,8 +42,9 @@ pub struct Config {
     /// The leader's heartbeat interval, which must be less than `election_ticks`. Defaults to 1, as
     /// in SwarmKit.
     pub heartbeat_ticks: u32,
-    /// How long an unacknowledged snapshot may stand still before it is sent again. If the transport reports
-    /// no [progress](crate::Input::PartialMessage), the same amount is added for each MiB. Defaults to 50.
+    /// How long to wait before resending an unacknowledged snapshot or long command. The same amount is added
+    /// for each MiB of a snapshot. Once the transport reports [progress](crate::Input::PartialMessage), a message is
+    /// instead resent when it has stood still for twice this time. Defaults to 50.
     pub snapshot_resend_ticks: u32,
     /// The number of log entries between snapshots. Defaults to 10,000, as in SwarmKit.
     ///

@@ -286,10 +286,13 @@ impl Consensus {
             Input::StateMachineBacklog { is_full } => self.is_apply_backlog_full = is_full,
             Input::Unreachable { member } => {
                 self.engine.report_unreachable(member.get());
+                if let Some(peer) = self.peers.get_mut(&member) {
+                    peer.long_messages.append = None;
+                }
 
                 // The snapshot may have been the lost message, and the engine pauses replication until it learns the
                 // outcome. One that is moving has its own connection, which may not be the one that failed.
-                let is_moving = self.has_moved(member, self.config.snapshot_resend_ticks.into());
+                let is_moving = self.has_moved(member, self.stall_ticks());
                 if !is_moving && self.snapshots_sent.remove(&member).is_some() {
                     self.engine
                         .report_snapshot(member.get(), SnapshotStatus::Failure);
@@ -622,7 +625,7 @@ impl Consensus {
 
             // Without reports of its progress, only its size tells how long a snapshot may take.
             let is_lost = if self.has_moved(id, age + 1) {
-                !self.has_moved(id, timeout + self.delays_of(id).disk)
+                !self.has_moved(id, self.stall_ticks() + self.delays_of(id).disk)
             } else {
                 age >= timeout * (1 + mebibytes as u64)
             };

@@ -161,6 +161,7 @@ impl Consensus {
         }
 
         let commit = self.engine.raft.raft_log.committed;
+        let stall_ticks = self.stall_ticks();
         let others: Vec<MemberId> = self
             .membership
             .members
@@ -185,8 +186,7 @@ impl Consensus {
                 peer.progressed = self.ticks;
             }
 
-            let is_stalled =
-                self.ticks - peer.progressed >= u64::from(self.config.snapshot_resend_ticks) * 2;
+            let is_stalled = self.ticks - peer.progressed >= stall_ticks;
             if is_stalled && !peer.is_stalled {
                 peer.is_stalled = true;
                 self.report(Event::MemberStalled {

@@ -426,7 +426,7 @@ impl Consensus {
 
             let cluster = self.membership.cluster;
             if let Some(encoded) = encode(&message, cluster, own_context, self.delays())
-                && self.admit_probe(to, &message, encoded.len())
+                && self.admit_append(to, &message, encoded.len())
             {
                 self.send(to, encoded, traffic_of(&message));
             }

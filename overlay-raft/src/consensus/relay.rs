@@ -85,7 +85,11 @@ impl Consensus {
 
     fn has_direct_path(&self, to: MemberId) -> bool {
         let peer = self.peers.get(&to);
-        peer.is_some_and(|peer| self.is_recent(peer.paths.direct))
+        peer.is_some_and(|peer| {
+            // Relayed messages would overtake a slow one, and make it look lost.
+            let is_busy = peer.long_messages.is_direct && self.has_moved(to, self.stall_ticks());
+            is_busy || self.is_recent(peer.paths.direct)
+        })
     }
 
     fn working_relay(&self, to: MemberId) -> Option<MemberId> {

@@ -17,10 +17,17 @@ use crate::wire::{Header, Traffic, encode_receiving};
 pub(crate) struct LongMessages {
     /// When a part of one last arrived, in either direction.
     pub(crate) moved_at: Option<u64>,
-    /// When we last sent one to find the end of the member's log.
-    probed_at: Option<u64>,
-    /// The index that this probe followed.
-    probed_index: u64,
+    /// Whether that news came without a relay.
+    pub(crate) is_direct: bool,
+    /// The oldest long append that may still be on its way.
+    pub(crate) append: Option<LongAppend>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LongAppend {
+    /// The index that its entries follow.
+    index: u64,
+    sent_at: u64,
 }
 
 impl Consensus {
@@ -44,11 +51,9 @@ impl Consensus {
         };
         self.stats.partial_messages += 1;
         peer.long_messages.moved_at = Some(self.ticks);
+        peer.long_messages.is_direct = relay.is_none();
         peer.heard = self.ticks;
         peer.progressed = self.ticks;
-        if relay.is_none() {
-            peer.paths.direct = self.ticks;
-        }
 
         let engine = &mut self.engine.raft;
         if engine.leader_id == id.get() {
@@ -70,6 +75,12 @@ impl Consensus {
         }
     }
 
+    /// How long a transfer may stand still before it counts as lost. On a congested link, TCP can take
+    /// seconds to repair a loss.
+    pub(crate) fn stall_ticks(&self) -> u64 {
+        u64::from(self.config.snapshot_resend_ticks) * 2
+    }
+
     /// Whether a long message to or from `id` has moved within the last `ticks`.
     pub(crate) fn has_moved(&self, id: MemberId, ticks: u64) -> bool {
         self.peers
@@ -80,26 +91,27 @@ impl Consensus {
 
     /// Returns false for a copy of a long append that is probably still on its way. Until the engine
     /// knows where a member's log ends, it repeats its append for every heartbeat response.
-    pub(crate) fn admit_probe(&mut self, to: MemberId, message: &Message, len: usize) -> bool {
+    pub(crate) fn admit_append(&mut self, to: MemberId, message: &Message, len: usize) -> bool {
+        if len < LONG_MESSAGE_LEN || message.get_msg_type() != MessageType::MsgAppend {
+            return true;
+        }
+        let is_moving = self.has_moved(to, self.stall_ticks());
         let progress = self.engine.raft.prs().get(to.get());
-        let is_long_probe = len >= LONG_MESSAGE_LEN
-            && message.get_msg_type() == MessageType::MsgAppend
-            && progress.is_some_and(|progress| progress.state == ProgressState::Probe);
-        let Some(peer) = self.peers.get_mut(&to).filter(|_| is_long_probe) else {
+        let (Some(progress), Some(peer)) = (progress, self.peers.get_mut(&to)) else {
             return true;
         };
 
-        let long = &mut peer.long_messages;
-        let is_on_its_way = long
-            .probed_at
-            .max(long.moved_at)
-            .is_some_and(|at| self.ticks - at < self.config.election_ticks.into());
-        if is_on_its_way && long.probed_index == message.index {
-            return false;
+        if let Some(earlier) = peer.long_messages.append
+            && (progress.matched..=message.index).contains(&earlier.index)
+            && (is_moving || self.ticks - earlier.sent_at < self.config.election_ticks.into())
+        {
+            return progress.state != ProgressState::Probe || earlier.index != message.index;
         }
 
-        long.probed_at = Some(self.ticks);
-        long.probed_index = message.index;
+        peer.long_messages.append = Some(LongAppend {
+            index: message.index,
+            sent_at: self.ticks,
+        });
         true
     }
 }

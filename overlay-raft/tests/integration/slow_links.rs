@@ -27,7 +27,7 @@ fn a_snapshot_that_stands_still_is_sent_again() {
     let mut link = SlowLink::new(LEN);
     link.run(100);
     link.queues = Default::default();
-    link.run(450);
+    link.run(500);
     assert_eq!(link.members[1].status().voters.len(), 2);
     assert_eq!(link.long_messages, 2);
 }

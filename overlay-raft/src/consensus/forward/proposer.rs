@@ -132,11 +132,10 @@ impl Consensus {
         };
 
         // A long command that moves is probably ours, on its way to the leader or back in the log.
-        let election_ticks = self.config.election_ticks.into();
-        let long_delay = if self.has_moved(leader, election_ticks) {
+        let long_delay = if self.has_moved(leader, self.stall_ticks()) {
             u64::MAX
         } else {
-            election_ticks
+            self.config.snapshot_resend_ticks.into()
         };
         let due = self
             .outbox
@@ -151,12 +150,19 @@ impl Consensus {
 
     /// Matches an applied entry against our outstanding proposals and returns the one it completes.
     pub(crate) fn take_forward(&mut self, entry: &Entry) -> Option<ProposalId> {
-        let outbox = &mut self.outbox;
-        if entry.term > outbox.term {
+        if entry.term > self.outbox.term {
+            // A command that is so slow that it costs the leader its quorum must not do so over and over.
+            let timeout = self.config.proposal_ticks() + self.slow_disk_ticks();
+            while let Some(pending) = pop_expired(&mut self.outbox.sent, self.ticks, timeout) {
+                self.fail_forward(&pending, ProposeError::Timeout);
+            }
+
             // Terms never decrease along the log, so whatever we sent to the old leader can no
             // longer be committed and is safe to resend.
-            outbox.unsent.append(&mut outbox.sent);
+            self.outbox.unsent.append(&mut self.outbox.sent);
         }
+
+        let outbox = &mut self.outbox;
         if entry.term != outbox.term {
             return None;
         }
