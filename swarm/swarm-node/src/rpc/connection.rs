@@ -33,6 +33,8 @@ use crate::{
 )]
 pub struct Connection {
     frames: Frames,
+    /// A second handle to the socket of a verified outbound connection, for changing its options.
+    socket: Option<socket2::Socket>,
     peer: Option<PeerIdentity>,
     /// The peer's certificate chain, leaf first.
     certificates: Vec<CertificateDer<'static>>,
@@ -63,7 +65,11 @@ impl Connection {
         let target = target.into();
         let addr = target.addr;
         let stream = handshake(target, config, server_name, timeout).await?;
+        let socket = socket2::SockRef::from(stream.get_ref().0)
+            .try_clone()
+            .map_err(|source| DialError::Connect { addr, source })?;
         let mut connection = Self::from_stream(stream, addr).ok_or(DialError::Protocol { addr })?;
+        connection.socket = Some(socket);
 
         if connection
             .peer()
@@ -95,6 +101,7 @@ impl Connection {
 
         Ok(Self {
             frames: Frames::new(stream),
+            socket: None,
             peer: None,
             certificates: Vec::new(),
             remote: addr,
@@ -151,6 +158,15 @@ impl Connection {
         self.set_limit(usize::MAX);
     }
 
+    /// Replaces [`TCP_USER_TIMEOUT`] on an outbound connection. `None` restores it.
+    #[cfg(feature = "manager")]
+    pub(crate) fn set_ack_timeout(&self, timeout: Option<Duration>) {
+        if let Some(socket) = &self.socket {
+            // This cannot fail, because it has succeeded before the handshake.
+            let _ = socket.set_tcp_user_timeout(timeout.or(Some(TCP_USER_TIMEOUT)));
+        }
+    }
+
     /// Sends raw bytes as one message.
     ///
     /// # Errors
@@ -189,6 +205,7 @@ impl Connection {
         let certificates = state.peer_certificates().unwrap_or_default().to_vec();
         Some(Self {
             frames: Frames::new(stream),
+            socket: None,
             peer,
             certificates,
             remote,
@@ -223,8 +240,10 @@ pub(super) fn set_tcp_options(tcp: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))
 }
 
-/// The connection fails when sent bytes stay unacknowledged for this long.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The connection fails when sent bytes stay unacknowledged for this long. Linux counts from the start of
+/// a loss recovery, so a short timeout would end transfers that are moving on a congested link. Silent peers
+/// are noticed sooner, by the timeouts of reads.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a connection could not be established. The messages follow Go's `net` package, so that they look
 /// familiar to Docker users.
