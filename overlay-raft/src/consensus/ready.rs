@@ -418,7 +418,9 @@ impl Consensus {
 
             let own_context = self.own_context_for(&message);
             let cluster = self.membership.cluster;
-            if let Some(encoded) = encode(&message, cluster, own_context, self.delays()) {
+            if let Some(encoded) = encode(&message, cluster, own_context, self.delays())
+                && self.admit_append(to, &message, encoded.len())
+            {
                 self.send(to, encoded, traffic_of(&message));
             }
         }

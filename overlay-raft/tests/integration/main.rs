@@ -23,6 +23,7 @@ mod heartbeats;
 mod hostile;
 mod pair;
 mod sim;
+mod slow_links;
 mod stale_read;
 mod start;
 mod tcp;

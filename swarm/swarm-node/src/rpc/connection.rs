@@ -21,7 +21,7 @@ use crate::{
     clock,
     security::{
         CertRole, PeerIdentity,
-        tls::{ALPN, SERVER_NAME, client_config_without_verification, identity_of},
+        tls::{ALPN, SERVER_NAME, client_config_without_verification, clock_problem, identity_of},
     },
 };
 
@@ -33,6 +33,8 @@ use crate::{
 )]
 pub struct Connection {
     frames: Frames,
+    /// A second handle to the socket of a verified outbound connection, for changing its options.
+    socket: Option<socket2::Socket>,
     peer: Option<PeerIdentity>,
     /// The peer's certificate chain, leaf first.
     certificates: Vec<CertificateDer<'static>>,
@@ -63,7 +65,11 @@ impl Connection {
         let target = target.into();
         let addr = target.addr;
         let stream = handshake(target, config, server_name, timeout).await?;
+        let socket = socket2::SockRef::from(stream.get_ref().0)
+            .try_clone()
+            .map_err(|source| DialError::Connect { addr, source })?;
         let mut connection = Self::from_stream(stream, addr).ok_or(DialError::Protocol { addr })?;
+        connection.socket = Some(socket);
 
         if connection
             .peer()
@@ -95,6 +101,7 @@ impl Connection {
 
         Ok(Self {
             frames: Frames::new(stream),
+            socket: None,
             peer: None,
             certificates: Vec::new(),
             remote: addr,
@@ -151,6 +158,15 @@ impl Connection {
         self.set_limit(usize::MAX);
     }
 
+    /// Replaces [`TCP_USER_TIMEOUT`] on an outbound connection. `None` restores it.
+    #[cfg(feature = "manager")]
+    pub(crate) fn set_ack_timeout(&self, timeout: Option<Duration>) {
+        if let Some(socket) = &self.socket {
+            // This cannot fail, because it has succeeded before the handshake.
+            let _ = socket.set_tcp_user_timeout(timeout.or(Some(TCP_USER_TIMEOUT)));
+        }
+    }
+
     /// Sends raw bytes as one message.
     ///
     /// # Errors
@@ -189,6 +205,7 @@ impl Connection {
         let certificates = state.peer_certificates().unwrap_or_default().to_vec();
         Some(Self {
             frames: Frames::new(stream),
+            socket: None,
             peer,
             certificates,
             remote,
@@ -223,8 +240,10 @@ pub(super) fn set_tcp_options(tcp: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))
 }
 
-/// The connection fails when sent bytes stay unacknowledged for this long.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The connection fails when sent bytes stay unacknowledged for this long. Linux counts from the start of
+/// a loss recovery, so a short timeout would end transfers that are moving on a congested link. Silent peers
+/// are noticed sooner, by the timeouts of reads.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a connection could not be established. The messages follow Go's `net` package, so that they look
 /// familiar to Docker users.
@@ -245,7 +264,7 @@ pub enum DialError {
     #[error("dial tcp {addr}: i/o timeout")]
     Timeout { addr: SocketAddr, after: Duration },
     /// The handshake failed; `source` contains a [`rustls::Error`] if TLS is the reason.
-    #[error("authentication handshake with {addr} failed: {source}")]
+    #[error("authentication handshake with {addr} failed: {}", tls_text(source))]
     Tls { addr: SocketAddr, source: io::Error },
     /// The server speaks TLS, but a different application protocol.
     #[error("{addr} is not a manager: it does not support the application protocol overlay-mgr/1")]
@@ -262,6 +281,9 @@ pub enum DialError {
     /// This node looks like a clone: the server can reach a manager with our identity at another address.
     #[error("{addr} knows another manager with the identity of this one")]
     Duplicate { addr: SocketAddr },
+    /// The server accepts this node's certificate only for a renewal.
+    #[error("by the clock of {addr}, this node's certificate has expired or is not valid yet")]
+    OutOfDate { addr: SocketAddr },
     /// The server does not accept this node's version.
     #[error(transparent)]
     Version(swarm_state::VersionError),
@@ -300,6 +322,13 @@ async fn handshake(
         .map_err(|_| DialError::Stalled { addr })?
         .map_err(|source| DialError::Tls { addr, source })?;
     Ok(stream.into())
+}
+
+fn tls_text(error: &io::Error) -> String {
+    error
+        .get_ref()
+        .and_then(|error| clock_problem(error.downcast_ref()?))
+        .unwrap_or_else(|| error.to_string())
 }
 
 /// Formats common errors as Go's `net` package does.

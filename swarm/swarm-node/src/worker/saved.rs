@@ -11,6 +11,7 @@ use std::{
 
 use nix::{errno::Errno, unistd::truncate};
 use swarm_io::files::{self, LoadError};
+use swarm_io::is_new_failure;
 use swarm_state::{
     Assignment, AssignmentChanges, ListChanges, NodeId, Timestamp, worker::batch_interval,
 };
@@ -89,7 +90,9 @@ pub(super) async fn save(file: &mut IncrementalFile<Assignment>, cluster: &Clust
     let written = file.save(Arc::clone(&assignment)).await;
     if let Err(error) = &written {
         invalidate_if_outdated(file, &assignment).await;
-        tracing::warn!(file = %file.path.display(), %error, "cannot save the assignment for the next start");
+        if is_new_failure(&file.path, &error) {
+            tracing::warn!(file = %file.path.display(), %error, "cannot save the assignment for the next start");
+        }
     }
 
     cluster.saved_assignment.send_replace(Some(assignment));
@@ -108,7 +111,9 @@ async fn invalidate_if_outdated(file: &IncrementalFile<Assignment>, current: &As
     match files::with(&file.path, |path| truncate(path, 0)).await {
         Ok(()) | Err(Errno::ENOENT) => {}
         Err(error) => {
-            tracing::warn!(file = %file.path.display(), %error, "cannot empty the outdated assignment");
+            if is_new_failure(&file.path, &error) {
+                tracing::warn!(file = %file.path.display(), %error, "cannot empty the outdated assignment");
+            }
         }
     }
 }

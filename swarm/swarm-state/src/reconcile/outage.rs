@@ -45,7 +45,7 @@ impl<'a> KeptTask<'a> {
             // A second run of a job, or a second writer of a volume, could not be undone.
             service.spec.replicas().is_some() && !task.holds_data()
         } else {
-            state.is_absent(task) && !node.status.has_left && now < orphaned_at(node)
+            state.is_absent(task) && !node.status.has_left && now < orphaned_at(state, node)
         };
         if !has_started || !may_return || is_unwanted_on(node, service, task) {
             return None;
@@ -121,7 +121,7 @@ pub(super) fn deadlines(
 ) {
     for task in service_tasks.tasks().filter(|task| state.is_absent(task)) {
         if let Some(node) = task.node_id.and_then(|node| state.node(node)) {
-            deadlines.extend([grace_end(node, task), orphaned_at(node)]);
+            deadlines.extend([grace_end(node, task), orphaned_at(state, node)]);
         }
     }
 }

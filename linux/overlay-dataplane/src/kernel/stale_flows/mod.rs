@@ -43,6 +43,7 @@ struct Pending {
     /// What the kernel contains; `None` before the first pass.
     state: Option<DesiredState>,
     suspects: Suspects,
+    last_error: Option<String>,
 }
 
 impl StaleFlows {
@@ -117,7 +118,9 @@ impl StaleFlows {
 
             for error in errors {
                 failed.extend(&again);
-                tracing::warn!(error, "cannot delete stale conntrack entries");
+                if self.pending().last_error.replace(error.clone()).as_ref() != Some(&error) {
+                    tracing::warn!(error, "cannot delete stale conntrack entries");
+                }
             }
 
             // The suspects that were new in this round still need their second search. The older
