@@ -59,7 +59,7 @@ pub struct Endpoint {
     #[cfg_attr(feature = "serde", serde(default))]
     pub is_service_removed: bool,
     /// Whether the task's node may have failed. The task then only serves the names, VIPs and ports
-    /// for which there is no other.
+    /// for which no other task is ready.
     #[cfg_attr(feature = "serde", serde(default))]
     pub is_suspected: bool,
 }
@@ -200,7 +200,7 @@ impl NamedPort {
     }
 }
 
-/// Leaves out the suspected candidates, unless that would leave none.
+/// Leaves out the suspected candidates, if a ready one remains.
 pub(super) fn avoid_suspects<'v>(
     tasks: &[&'v Endpoint],
     is_candidate: impl Fn(&Endpoint) -> bool,
@@ -208,7 +208,10 @@ pub(super) fn avoid_suspects<'v>(
     let mut candidates = tasks.to_vec();
     candidates.retain(|task| is_candidate(task));
 
-    if candidates.iter().any(|task| !task.is_suspected) {
+    if candidates
+        .iter()
+        .any(|task| task.takes_new_flows() && !task.is_suspected)
+    {
         candidates.retain(|task| !task.is_suspected);
     }
     candidates

@@ -24,6 +24,8 @@ fn the_last_ready_tasks_serve_although_they_are_suspected() {
             task(1, Phase::Ready, is_suspected),
             task(2, Phase::Ready, is_suspected),
             task(3, Phase::Starting, false),
+            task(4, Phase::Discoverable, false),
+            task(5, Phase::Draining, false),
         ])
     });
     assert_same_backends(&suspected, &trusted);

@@ -15,7 +15,7 @@
 //! | anything else | [`Answer::Forward`] |
 //!
 //! An alias works wherever `SERVICE` does. A task is discoverable in [`Phase::Discoverable`] and
-//! [`Phase::Ready`]. A [suspected](Endpoint::is_suspected) task is left out where another one can answer,
+//! [`Phase::Ready`]. A [suspected](Endpoint::is_suspected) task is left out where a ready one can answer,
 //! except from `all-tasks`.
 //!
 //! Names are case-insensitive. If several stacks use the same alias, the client's own stack wins.
