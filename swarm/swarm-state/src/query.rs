@@ -340,8 +340,15 @@ impl State {
                 other.slot == task.slot
                     && other.meta.created_at > task.meta.created_at
                     && other.is_serving()
+                    && !self.is_suspected(other)
             });
         task.should_run() && (node.status.state == NodeState::Down || is_replaced)
+    }
+
+    /// Whether the leader suspects the task's node, so that its last status may no longer be true.
+    pub(crate) fn is_suspected(&self, task: &Task) -> bool {
+        let node = task.node_id.and_then(|node| self.node(node));
+        node.is_some_and(|node| node.status.is_suspected)
     }
 
     /// Whether the task should run and is not [absent](Self::is_absent).

@@ -91,6 +91,8 @@ impl Manager {
                 .handle_input(time.now, Input::Restarting(session)),
             WorkerMessage::Closed => self.close(time.now, node, number),
             WorkerMessage::Statuses(updates) => {
+                self.leader
+                    .handle_input(time.now, Input::TasksReported(session));
                 let operation = Operation::UpdateTaskStatuses { node, updates };
                 self.propose(time, operation, Purpose::Statuses(node, number));
             }

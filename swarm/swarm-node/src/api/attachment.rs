@@ -217,7 +217,8 @@ impl Attachment {
     ///
     /// A host keeps forwarding packets while its node is stopped, so the call waits for such hosts too, even if
     /// the managers have declared them down. It skips only hosts whose kernels do not answer, and needs about a
-    /// second to establish that.
+    /// second to establish that. A host whose link has just become slower by several seconds can be mistaken for
+    /// one of them, until its first answer arrives.
     ///
     /// - **Repeating:** safe, and waits again.
     /// - **Cancelling:** the workload still becomes not ready.

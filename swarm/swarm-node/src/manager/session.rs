@@ -287,6 +287,7 @@ async fn read_loop(
             }
             WorkerMessage::Restarting => report(manager, Input::Restarting(session)),
             WorkerMessage::Statuses(mut updates) => {
+                report(manager, Input::TasksReported(session));
                 for update in &mut updates {
                     clean_task_status(&mut update.status);
                 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use ipnet::IpNet;
 use overlay_dataplane::Phase;
 use serde::{Deserialize, Serialize};
-use swarm_state::{Assignment, State, TaskId, object};
+use swarm_state::{Assignment, NetworkId, State, TaskId, object};
 
 use super::Id;
 
@@ -31,9 +31,9 @@ pub struct Workload {
     /// Whether the workload should get new connections: it is ready, and its node is not down.
     ///
     /// In a network that this node has [exposed](crate::Node::expose) or has workloads in, this follows the
-    /// node's own load balancer, so it is also false while this node cannot reach the workload's host. Elsewhere
-    /// it is the managers' view, which lags by a moment and takes a new attachment for ready until its node has
-    /// reported.
+    /// node's own load balancer, so it is also false while this node cannot reach the workload's host and
+    /// the service has other members to use. Elsewhere it is the managers' view, which lags by a moment and takes a
+    /// new attachment for ready until its node has reported.
     pub is_ready: bool,
 }
 
@@ -84,7 +84,7 @@ impl Workload {
                 && !grant.is_for_host()
                 && let Some(&network) = names.get(&grant.interface.network_id)
             {
-                let is_ready = is_in_rotation(plane, grant.id, &grant.interface);
+                let is_ready = is_in_rotation(plane, grant.id, grant.interface.network_id);
                 all.push(Self::of_attachment(grant, network.to_owned(), is_ready));
             }
         }
@@ -100,12 +100,21 @@ impl Workload {
                         node: Id(task.node.into()),
                         addresses: interface.addresses.iter().map(IpNet::addr).collect(),
                         service: (!service.is_removed).then(|| service.name.clone()),
-                        is_ready: is_in_rotation(plane, task.id, interface),
+                        is_ready: is_in_rotation(plane, task.id, interface.network_id),
                     })
                 }));
             }
         }
         all
+    }
+
+    /// Takes the readiness from this node's load balancer.
+    pub(crate) fn refresh_readiness(
+        &mut self,
+        plane: &overlay_dataplane::State,
+        network: NetworkId,
+    ) {
+        self.is_ready = is_in_rotation(plane, TaskId::new(self.id.0), network);
     }
 
     fn of_attachment(
@@ -168,12 +177,8 @@ fn phase(
 }
 
 /// Whether the load balancer uses the workload. It avoids a silent host, except for the last members of a service.
-fn is_in_rotation(
-    plane: &overlay_dataplane::State,
-    id: TaskId,
-    interface: &object::NetworkAttachment,
-) -> bool {
-    let endpoint = plane.endpoint(id.as_str(), interface.network_id.as_str());
+fn is_in_rotation(plane: &overlay_dataplane::State, id: TaskId, network: NetworkId) -> bool {
+    let endpoint = plane.endpoint(id.as_str(), network.as_str());
     let Some(endpoint) = endpoint.filter(|endpoint| endpoint.phase == Phase::Ready) else {
         return false;
     };

@@ -13,7 +13,7 @@ use swarm_diagnosis::{
 };
 #[cfg(feature = "tasks")]
 use swarm_state::AssignedTask;
-use swarm_state::{Assignment, TaskId};
+use swarm_state::Assignment;
 #[cfg(feature = "manager")]
 use swarm_state::{object::HostNetworks, worker::AbsentMembers};
 use tokio::sync::watch;
@@ -159,12 +159,13 @@ impl Worker {
         };
 
         for workload in workloads {
-            if assignment
+            if let Some(network) = assignment
                 .networks
                 .iter()
-                .any(|network| network.name == workload.network)
+                .find(|network| network.name == workload.network)
             {
-                workload.is_ready = self.network.is_ready(TaskId::new(workload.id.0));
+                self.data_plane()
+                    .read(|plane| workload.refresh_readiness(plane, network.id));
             }
         }
     }

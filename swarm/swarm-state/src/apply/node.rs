@@ -413,8 +413,11 @@ pub(super) fn set_state(
 
     node.status.message = message.to_owned();
     if node.status.state != state {
+        // The outage of a suspected node began with the suspicion.
+        if !node.status.is_suspected {
+            node.status.since = now;
+        }
         node.status.state = state;
-        node.status.since = now;
         node.status.is_suspected = false;
     }
 

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   ready ──(its host is silent)──▶ suspected: replacements start ──(still silent)──▶ down: its tasks are given up
-//!     ▲──────(it answers: the replacements are cancelled)──┘
+//!     ▲──────(it reports: the replacements are cancelled)──┘
 //! ```
 
 use std::time::{Duration, Instant};
 
 use super::Leader;
-use crate::object::Node;
+use crate::object::{Node, Task};
 use crate::spec::{Dispatcher, NodeState};
 use crate::worker::{AbsentMembers, MAX_ROUND_TRIP, queueing_time, session_timeout};
 use crate::{NodeId, NodeStatusUpdate, Operation, State};
@@ -20,6 +20,8 @@ pub(super) struct Contact {
     is_silent: bool,
     /// When that last changed.
     since: Instant,
+    /// When the node first reported back after its last silence.
+    returned: Option<Instant>,
     /// The longest round-trip time since the node's session last worked.
     round_trip: Duration,
 }
@@ -95,7 +97,7 @@ impl Leader {
 
         self.contacts.iter().find_map(|(&node, contact)| {
             let is_due = if state.node(node)?.status.is_suspected {
-                !contact.is_silent && now >= contact.since + RETURN_GRACE
+                contact.returned.is_some_and(|at| now >= at + RETURN_GRACE)
             } else {
                 contact.is_silent && !is_isolated
             };
@@ -120,12 +122,14 @@ impl Leader {
         let mut contact = Contact {
             is_silent: trusts_gossip && is_overdue && members.dead.contains(&node),
             since: now,
+            returned: None,
             round_trip: members.round_trip(node),
         };
 
         if let Some(former) = self.contacts.get(&node) {
             if former.is_silent == contact.is_silent {
                 contact.since = former.since;
+                contact.returned = former.returned;
             }
 
             // When the link recovers, the timeout must not shrink below the time that has already passed.
@@ -134,8 +138,24 @@ impl Leader {
             }
         }
 
+        if contact.returned.is_none() && self.has_reported_back(now, state, node) {
+            contact.returned = Some(now);
+        }
+
         self.contacts.insert(node, contact);
         contact
+    }
+
+    /// Whether a node has just sent a message, and has said what became of its tasks. It is not enough that
+    /// it no longer counts as silent, because no node does right after an election or a pause of this process.
+    fn has_reported_back(&self, now: Instant, state: &State, node: NodeId) -> bool {
+        let Some(session) = self.sessions.get(&node) else {
+            return false;
+        };
+
+        let owes_report = session.report_deadline.is_some_and(|at| now < at)
+            && state.tasks_on(node).any(Task::is_serving);
+        now <= session.last_message + CRASH_GRACE && !owes_report
     }
 
     fn is_awaited(&self, now: Instant, node: NodeId) -> bool {

@@ -98,6 +98,8 @@ pub enum Input {
     Awaited(NodeId),
     /// A message has arrived in a session.
     Message(SessionId),
+    /// That message contains task statuses.
+    TasksReported(SessionId),
     /// The node's daemon is about to restart, leaving its tasks running.
     Restarting(SessionId),
     /// The node no longer uses any address that was released up to this release sequence.
@@ -206,6 +208,11 @@ impl Leader {
             Input::Message(id) => {
                 if let Some(session) = self.session_mut(id) {
                     session.last_message = now;
+                }
+            }
+            Input::TasksReported(id) => {
+                if let Some(session) = self.session_mut(id) {
+                    session.report_deadline = None;
                 }
             }
             Input::Restarting(id) => {

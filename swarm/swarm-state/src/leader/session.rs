@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::Leader;
 use crate::assignment::{SentAssignment, SharedParts};
+use crate::reconcile::REPORT_TIMEOUT;
 use crate::spec::NodeState;
 use crate::worker::{HEARTBEAT_INTERVAL, batch_interval};
 use crate::{Assignment, AssignmentChanges, NodeId, State};
@@ -59,6 +60,8 @@ impl AssignmentUpdate {
 pub(super) struct Session {
     number: u64,
     pub(super) last_message: Instant,
+    /// Until when we wait for the first task statuses. `None` once they have arrived.
+    pub(super) report_deadline: Option<Instant>,
     pub(super) is_connected: bool,
     /// The node has announced a restart of its daemon.
     pub(super) is_restarting: bool,
@@ -123,6 +126,7 @@ impl Leader {
         let session = Session {
             number,
             last_message: now,
+            report_deadline: Some(now + REPORT_TIMEOUT),
             is_connected: true,
             is_restarting: false,
             is_loss_reported: false,

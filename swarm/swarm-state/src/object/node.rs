@@ -136,7 +136,7 @@ pub struct NodeStatus {
     pub message: String,
     /// The node's address.
     pub addr: Option<IpAddr>,
-    /// When the state or `is_suspected` last changed.
+    /// When the state or `is_suspected` last changed. A suspected node that goes down keeps the earlier time.
     pub since: Timestamp,
     /// Whether the node's host is silent, but could still turn out to be slow. Replacements for its
     /// stateless replicas start already, and are cancelled if it answers.

@@ -35,6 +35,7 @@ use crate::object::Service;
 use crate::state::loads;
 use crate::{PlanStep, ServiceId, State, TaskId, Timestamp};
 use builder::PlanBuilder;
+pub(crate) use outage::REPORT_TIMEOUT;
 use service_tasks::ServiceWithTasks;
 
 /// The next steps towards the desired state; empty if there is nothing to do now.

@@ -138,4 +138,4 @@ fn grace_end(node: &Node, task: &Task) -> Timestamp {
 /// How long Docker takes to declare a node down.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a rebooted node may take to report its lost tasks. Its engine can start much later than it does.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -47,5 +47,6 @@ pub(super) fn predecessor<'s>(state: &'s State, task: &Task) -> Option<&'s Task>
 /// predecessor's address.
 pub(super) fn is_predecessor_due(state: &State, task: &Task) -> bool {
     let lacks_address = task.status.state == TaskState::New && !task.status.err.is_empty();
-    (task.status.state == TaskState::Ready || lacks_address) && predecessor(state, task).is_some()
+    let can_start = task.status.state == TaskState::Ready && !state.is_suspected(task);
+    (can_start || lacks_address) && predecessor(state, task).is_some()
 }

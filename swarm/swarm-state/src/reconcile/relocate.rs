@@ -76,7 +76,8 @@ fn hand_over(
     let has_no_node = successor.is_unassigned() && !successor.status.err.is_empty();
     let has_failed = successor.has_ended() || successor.is_overdue();
     let is_late = plan.now >= successor_deadline(successor);
-    if successor.is_serving() || has_no_node || has_failed || is_late {
+    let has_taken_over = successor.is_serving() && !plan.state.is_suspected(successor);
+    if has_taken_over || has_no_node || has_failed || is_late {
         plan.set_desired(leaving, TaskState::Shutdown);
     }
 }
@@ -91,10 +92,7 @@ fn stop_duplicates(plan: &mut PlanBuilder<'_>, service: &Service, tasks: &[&Task
 
     let current = live
         .filter(|task| !must_move(state, service, task) && !is_dirty(state, service, task))
-        .skip_while(|task| {
-            let node = task.node_id.and_then(|node| state.node(node));
-            node.is_some_and(|node| node.status.is_suspected)
-        });
+        .skip_while(|task| state.is_suspected(task));
 
     // In the history, a cancelled task would count as the slot's last run and as a restart attempt.
     for task in current.skip(1) {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_ipam::{AddressRequest, IpamError};
 
 use super::builder::PlanBuilder;
+use super::dirty::is_dirty;
 use super::loads::{Load, Loads, host_ports};
 use super::pull_first::predecessor;
 use super::service_tasks::ServiceWithTasks;
@@ -15,6 +16,7 @@ use crate::apply::{network_key, node_owner, task_and_node_requests};
 use crate::constraint::{label, meets_constraints};
 use crate::object::{Node, Task, TaskState};
 use crate::spec::NodeState;
+use crate::table::Key;
 use crate::{NodeId, PlanStep, State, Timestamp};
 
 /// Plans for these unassigned tasks.
@@ -108,7 +110,7 @@ pub(super) fn deadlines(
 /// The nodes that are suitable for a series of tasks with the same specification. Keeping them ranked
 /// avoids checking every node for every task.
 ///
-/// The best node is the one with, in this order:
+/// Suspected nodes come last. Otherwise, the best node is the one with, in this order:
 ///
 /// 1. the fewest recent failures of the service;
 /// 2. the fewest tasks of the service on nodes with the same values for the labels of the placement
@@ -139,6 +141,8 @@ struct Demand<'a> {
     needs_engine: bool,
     /// The name of the only host that has the data of a migrated replica.
     data_host: Option<&'a str>,
+    /// The suspected node whose task this one stands in for.
+    suspect: Option<NodeId>,
 }
 
 /// Nodes that agree in all labels of the placement preferences.
@@ -152,6 +156,7 @@ struct NodeGroup {
 /// The order of the nodes of a group, the best one first.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct Rank {
+    is_suspected: bool,
     failures: usize,
     service_tasks: u64,
     tasks: u64,
@@ -168,6 +173,7 @@ impl<'a> Demand<'a> {
             data_host: state
                 .service(task.service_id)
                 .and_then(|service| service.spec.data_hosts().remove(&task.slot)),
+            suspect: replaced_suspect(state, task),
         }
     }
 
@@ -213,7 +219,7 @@ impl<'a> Candidates<'a> {
             }
 
             // Tasks on unsuitable nodes count for their branch too, unless they are being replaced.
-            if node.status.state != NodeState::Down {
+            if node.status.state != NodeState::Down && demand.suspect != Some(node.id) {
                 let service_tasks = demand.load_on(loads, node).of(task.service_id);
                 add_tasks(&mut branch_tasks, &branches, service_tasks);
             }
@@ -246,6 +252,7 @@ impl<'a> Candidates<'a> {
             && first.spec_version == demand.task.spec_version
             && first.node_id == demand.task.node_id
             && self.demand.data_host == demand.data_host
+            && self.demand.suspect == demand.suspect
             && self.demand.predecessor.or(demand.predecessor).is_none()
     }
 
@@ -292,6 +299,7 @@ impl Rank {
         let task = demand.task;
         let load = demand.load_on(loads, node);
         Self {
+            is_suspected: node.status.is_suspected,
             failures: loads.recent_failures(node.id, task),
             service_tasks: load.of(task.service_id),
             tasks: load.tasks,
@@ -299,6 +307,20 @@ impl Rank {
             id: node.id,
         }
     }
+}
+
+/// The node whose suspicion is the reason for this task. The successor in an update has another reason.
+fn replaced_suspect(state: &State, task: &Task) -> Option<NodeId> {
+    let service = state.service(task.service_id)?;
+    if service.spec.mode.is_global() {
+        return None;
+    }
+
+    state
+        .tasks
+        .find(&Key::Slot(service.id, task.slot))
+        .find(|old| old.is_live() && state.is_suspected(old) && !is_dirty(state, service, old))?
+        .node_id
 }
 
 /// The node of a task of a global service, or all nodes.
@@ -324,13 +346,14 @@ fn best_group<'g>(groups: &'g mut [NodeGroup], branch_tasks: &[u64]) -> Option<&
         .iter_mut()
         .filter_map(|group| Some((*group.nodes.first()?, group)));
 
-    // Recent failures take precedence over placement preferences, and those over the rest of the rank.
+    // Suspicion and recent failures take precedence over placement preferences, and those over the rest of the rank.
     let best = candidates.min_by(|(rank_a, group_a), (rank_b, group_b)| {
         let tasks_a = group_a.tasks_per_branch(branch_tasks);
         let tasks_b = group_b.tasks_per_branch(branch_tasks);
         rank_a
-            .failures
-            .cmp(&rank_b.failures)
+            .is_suspected
+            .cmp(&rank_b.is_suspected)
+            .then(rank_a.failures.cmp(&rank_b.failures))
             .then_with(|| tasks_a.cmp(tasks_b))
             .then_with(|| rank_a.cmp(rank_b))
     });
@@ -386,12 +409,9 @@ fn unfit_reason(
     let max_replicas = placement.map_or(0, |placement| placement.max_replicas);
     let platform = &node.description.platform;
 
-    // A suspected node is still ready, but must not be given the replacements for its own tasks.
-    let is_being_replaced = node.status.is_suspected && load.of(task.service_id) > 0;
-
     if node.description.has_no_runtime {
         Some(UnfitReason::NoRuntime)
-    } else if !node.is_schedulable() || is_being_replaced {
+    } else if !node.is_schedulable() || demand.suspect == Some(node.id) {
         Some(UnfitReason::Unschedulable)
     } else if !has_resources(&load, task, node) {
         Some(UnfitReason::Resources)

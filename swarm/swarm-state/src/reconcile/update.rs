@@ -267,7 +267,7 @@ fn count_superseded(state: &State, service: &Service, slots: &mut [SlotState<'_>
 }
 
 fn can_take_over(state: &State, service: &Service, task: &Task) -> bool {
-    is_running(task) && !must_move(state, service, task)
+    is_running(task) && !must_move(state, service, task) && !state.is_suspected(task)
 }
 
 /// Whether the task can take over, and has run for the monitoring period.

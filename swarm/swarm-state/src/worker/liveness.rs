@@ -121,6 +121,8 @@ struct Peer {
     reported: Option<Instant>,
     /// Zero unless the link is slow.
     round_trip: Duration,
+    /// Whether a further check has found the link slow too. A single echo may only have waited for ARP.
+    is_delay_confirmed: bool,
     next_check: Instant,
 }
 
@@ -143,6 +145,12 @@ impl HostCheck {
     /// The pause after each attempt. A whole check takes half a second, or three round trips on a slow link.
     pub fn interval(&self) -> Duration {
         MIN_ATTEMPT_INTERVAL.max(self.round_trip * 3 / Self::ATTEMPTS)
+    }
+}
+
+impl HostAnswer {
+    fn is_quick(self) -> bool {
+        matches!(self, Self::Echo(time) | Self::Connection(time) if time < SLOW_ROUND_TRIP)
     }
 }
 
@@ -250,11 +258,13 @@ impl Liveness {
             return;
         }
 
-        self.peer(now, node).record(answer);
-        self.plan_next_check(now, node);
+        let peer = self.peer(now, node);
+        peer.is_delay_confirmed |= !peer.round_trip.is_zero() && !answer.is_quick();
+        peer.record(answer);
+        self.plan_next_check(now, node, answer);
     }
 
-    fn plan_next_check(&mut self, now: Instant, node: NodeId) {
+    fn plan_next_check(&mut self, now: Instant, node: NodeId, answer: HostAnswer) {
         let spacing = CHECK_SPACING * u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
@@ -262,7 +272,15 @@ impl Liveness {
 
         // A slow link is measured until it is fast again.
         if peer.daemon == Daemon::Alive {
-            peer.next_check = now + CHECK_INTERVAL.max(spacing) * MEASUREMENT_FACTOR;
+            let interval = if !peer.is_delay_confirmed {
+                CHECK_INTERVAL
+            } else if answer.is_quick() {
+                CHECK_INTERVAL * MEASUREMENT_FACTOR
+            } else {
+                CHECK_INTERVAL.max(spacing) * MEASUREMENT_FACTOR
+            };
+            peer.next_check = now + interval.max(spacing);
+
             if peer.round_trip.is_zero() {
                 self.peers.remove(&node);
             }
@@ -296,7 +314,7 @@ impl Liveness {
     }
 
     /// Handles an answer that has arrived after its check had failed. A connection must only be reported
-    /// for a check without [`HostCheck::was_silent`], where it shows that the host was never gone.
+    /// if it was accepted, and for a check without [`HostCheck::was_silent`], where it shows that the host was never gone.
     pub fn handle_late_answer(&mut self, now: Instant, node: NodeId, answer: HostAnswer) {
         if let Some(has_answered) = self.checking.get_mut(&node) {
             *has_answered = true;
@@ -304,6 +322,7 @@ impl Liveness {
 
         let peer = self.peer(now, node);
         peer.is_silent = false;
+        peer.next_check = peer.next_check.min(now);
         peer.record(answer);
     }
 
@@ -407,6 +426,7 @@ impl Peer {
             lacks_rules: false,
             reported: None,
             round_trip: Duration::ZERO,
+            is_delay_confirmed: false,
             next_check,
         }
     }
@@ -416,6 +436,7 @@ impl Peer {
         if self.daemon == Daemon::Alive && daemon != Daemon::Alive {
             *self = Self {
                 round_trip: self.round_trip,
+                is_delay_confirmed: self.is_delay_confirmed,
                 ..Self::new(now, daemon)
             };
         }
@@ -439,6 +460,7 @@ impl Peer {
             self.round_trip = sample.max(self.round_trip / 2).min(MAX_ROUND_TRIP);
             if self.round_trip < SLOW_ROUND_TRIP {
                 self.round_trip = Duration::ZERO;
+                self.is_delay_confirmed = false;
             }
         }
     }

@@ -66,6 +66,34 @@ fn the_heartbeat_period_determines_when_a_silent_node_is_down() {
 }
 
 #[test]
+fn a_suspicion_ends_only_when_the_node_has_reported_its_tasks() {
+    let mut test = LeaderTest::new(2);
+    let node = test.world.nodes[1];
+    test.world.create_service(web("web", 2, 8080, &[]));
+    test.world.settle();
+    let session = test.open_session(node);
+    test.handle(Input::TasksReported(session));
+    test.absent.dead.insert(node);
+    test.run(2000);
+
+    // A new leader knows nothing against the node.
+    test.absent.dead.clear();
+    test.leader.lead(test.now, 2);
+    test.run(3000);
+    assert!(test.world.state.node(node).unwrap().status.is_suspected);
+
+    let session = test.open_session(node);
+    test.run(3000);
+    assert!(test.world.state.node(node).unwrap().status.is_suspected);
+
+    test.handle(Input::Message(session));
+    test.handle(Input::TasksReported(session));
+    test.run(2200);
+    assert!(!test.world.state.node(node).unwrap().status.is_suspected);
+    assert_eq!(test.down(), []);
+}
+
+#[test]
 fn a_slow_node_keeps_its_time_to_reconnect_when_its_link_recovers() {
     let mut test = LeaderTest::new(2);
     let node = test.world.nodes[1];

@@ -148,6 +148,27 @@ fn a_link_is_measured_only_until_it_is_fast_again() {
 }
 
 #[test]
+fn a_single_late_echo_is_forgotten_sooner_than_a_queue_that_has_drained() {
+    let (_, peer) = two_nodes();
+    let slow = HostAnswer::Echo(Duration::from_secs(2));
+
+    for (is_repeated, millis) in [(false, 400), (true, 6000)] {
+        let (mut liveness, start) = (Liveness::default(), Instant::now());
+        liveness.handle_late_answer(start, peer, slow);
+        if is_repeated {
+            liveness.handle_answer(start, peer, slow);
+        }
+
+        let mut now = start;
+        while let Some(next) = liveness.poll_timeout() {
+            now = next;
+            liveness.handle_answer(now, peer, HostAnswer::Echo(Duration::ZERO));
+        }
+        assert_eq!((now - start).as_millis(), millis);
+    }
+}
+
+#[test]
 fn at_most_256_hosts_are_checked_at_once() {
     let (mut assignment, _) = two_nodes();
     let template = assignment.nodes[0].clone();

@@ -87,10 +87,7 @@ fn a_suspicion_starts_only_stateless_replacements_and_can_be_undone() {
 fn a_suspected_node_gets_new_services_but_not_its_own_replacements() {
     let (mut world, service, _) = outage(pinned());
     come_back(&mut world);
-    world.ok(Operation::SetNodeSuspected {
-        node: world.nodes[0],
-        is_suspected: true,
-    });
+    suspect(&mut world, 0);
 
     let mut spec = pinned();
     spec["Name"] = "new".into();
@@ -99,6 +96,67 @@ fn a_suspected_node_gets_new_services_but_not_its_own_replacements() {
     world.run_for(SECOND * 3);
 
     assert_eq!([service, new].map(|id| world.running(id).len()), [1, 1]);
+}
+
+#[test]
+fn a_successor_on_a_suspected_node_does_not_take_over() {
+    for is_update in [true, false] {
+        let (mut world, service, task) = outage(json!({"UpdateConfig": {"Order": "start-first"}}));
+        come_back(&mut world);
+        if is_update {
+            world.update_service(service, |spec| image(spec, "v2"));
+        } else {
+            world.set_availability(world.nodes[0], Availability::Drain);
+        }
+
+        world.plan();
+        let successor = world.state.tasks_on(world.nodes[1]).next().unwrap().id;
+        world.report(successor, TaskState::Running);
+        suspect(&mut world, 1);
+        world.run_for(SECOND * 40);
+        assert!(world.state.task(task).unwrap().should_run(), "{is_update}");
+    }
+}
+
+#[test]
+fn a_suspected_node_still_gets_updates_and_further_replicas() {
+    let mut spec = pinned();
+    spec["UpdateConfig"] = json!({"Order": "start-first"});
+    let (mut world, service, _) = outage(spec);
+    come_back(&mut world);
+    suspect(&mut world, 0);
+
+    world.update_service(service, |spec| image(spec, "v2"));
+    world.scale(service, 2);
+    world.settle();
+    assert_eq!(world.running(service).len(), 3);
+}
+
+#[test]
+fn a_suspected_node_is_the_last_choice() {
+    let (mut world, service, _) = outage(json!({}));
+    come_back(&mut world);
+    suspect(&mut world, 1);
+
+    world.scale(service, 3);
+    world.settle();
+    assert_eq!(world.state.tasks_on(world.nodes[1]).count(), 0);
+}
+
+#[test]
+fn the_wait_of_a_task_with_data_counts_from_the_suspicion() {
+    let volume = json!({"Mounts": [{"Type": "volume", "Source": "data"}]});
+    let (mut world, service, task) = outage(json!({"TaskTemplate": {"ContainerSpec": volume}}));
+    come_back(&mut world);
+    suspect(&mut world, 0);
+    world.run_for(SECOND * 4);
+
+    world.set_node(world.nodes[0], NodeState::Down);
+    world.run_for(SECOND * 15);
+    assert_eq!(ids(&world, service), [task]);
+
+    world.run_for(SECOND);
+    assert_ne!(world.running(service)[0].id, task);
 }
 
 #[test]
@@ -201,6 +259,13 @@ fn outage(mut spec: Value) -> (World, ServiceId, TaskId) {
     let task = world.state.tasks_on(world.nodes[0]).next().unwrap().id;
     world.set_node(world.nodes[0], NodeState::Down);
     (world, service, task)
+}
+
+fn suspect(world: &mut World, index: usize) {
+    world.ok(Operation::SetNodeSuspected {
+        node: world.nodes[index],
+        is_suspected: true,
+    });
 }
 
 fn come_back(world: &mut World) {

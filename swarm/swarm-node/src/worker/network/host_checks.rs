@@ -1,17 +1,13 @@
 //! Asks whether another host's kernel answers, whatever its daemon does.
 
-use std::{future::ready, io, net::SocketAddr, pin::pin, time::Duration};
+use std::{io, net::SocketAddr, pin::pin, time::Duration};
 
-use futures_util::{
-    StreamExt,
-    future::BoxFuture,
-    stream::{FuturesUnordered, select},
-};
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use swarm_state::{
     NodeId,
     worker::{HostAnswer, HostCheck},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Sleep, sleep};
 
 use super::NodeNetwork;
 use crate::{clock, worker::cluster::ClusterWatch};
@@ -20,8 +16,17 @@ use crate::{clock, worker::cluster::ClusterWatch};
 pub(super) struct Attempts<'a> {
     pub(super) check: HostCheck,
     echoes: FuturesUnordered<BoxFuture<'a, Option<Duration>>>,
-    connections: FuturesUnordered<BoxFuture<'a, Option<Duration>>>,
+    connections: FuturesUnordered<BoxFuture<'a, Option<Handshake>>>,
     can_echo: bool,
+    /// How late our own timers have fired. This process was not running then, which is not the link's fault.
+    stalled: Duration,
+}
+
+/// A host's response to a TCP connection.
+#[derive(Clone, Copy)]
+struct Handshake {
+    round_trip: Duration,
+    is_accepted: bool,
 }
 
 impl<'a> Attempts<'a> {
@@ -31,6 +36,7 @@ impl<'a> Attempts<'a> {
             echoes: FuturesUnordered::new(),
             connections: FuturesUnordered::new(),
             can_echo: true,
+            stalled: Duration::ZERO,
         }
     }
 
@@ -64,19 +70,20 @@ impl<'a> Attempts<'a> {
                 tokio::select! {
                     biased;
                     Some(echo) = self.echoes.next() => match echo {
-                        Some(round_trip) => return HostAnswer::Echo(round_trip),
+                        Some(round_trip) => return HostAnswer::Echo(self.link_delay(round_trip, &pause)),
                         None => self.can_echo = false,
                     },
                     Some(connection) = self.connections.next() => connected = connected.or(connection),
                     () = &mut pause => break,
                 }
 
-                if let Some(round_trip) = connected
+                if let Some(Handshake { round_trip, .. }) = connected
                     && !self.can_echo
                 {
-                    return HostAnswer::Connection(round_trip);
+                    return HostAnswer::Connection(self.link_delay(round_trip, &pause));
                 }
             }
+            self.stalled += pause.deadline().elapsed();
         }
 
         match connected {
@@ -92,18 +99,33 @@ impl<'a> Attempts<'a> {
             self.connections.clear();
         }
 
-        let echoes = self
-            .echoes
-            .filter_map(|echo| ready(echo.map(HostAnswer::Echo)));
-        let connections = self
-            .connections
-            .filter_map(|time| ready(time.map(HostAnswer::Connection)));
-        let mut answers = select(echoes, connections);
+        let deadline = clock::instant() + HostCheck::LATE_ANSWER_TIMEOUT;
+        while clock::instant() < deadline {
+            let mut pause = pin!(sleep(STALL_CHECK_INTERVAL));
+            let answer = tokio::select! {
+                biased;
+                Some(echo) = self.echoes.next() => {
+                    echo.map(|round_trip| HostAnswer::Echo(self.link_delay(round_trip, &pause)))
+                }
+                // A refusal may be the reply of a rebooted host to a retransmitted SYN.
+                Some(handshake) = self.connections.next() => handshake
+                    .filter(|handshake| handshake.is_accepted)
+                    .map(|handshake| self.link_delay(handshake.round_trip, &pause))
+                    .map(HostAnswer::Connection),
+                () = &mut pause => None,
+            };
 
-        let answer = timeout(HostCheck::LATE_ANSWER_TIMEOUT, answers.next())
-            .await
-            .ok()??;
-        Some((self.check.node, answer))
+            if let Some(answer) = answer {
+                return Some((self.check.node, answer));
+            }
+            self.stalled += pause.deadline().elapsed();
+        }
+        None
+    }
+
+    /// Subtracts our own stalls from a round trip that has ended during `pause`.
+    fn link_delay(&self, round_trip: Duration, pause: &Sleep) -> Duration {
+        round_trip.saturating_sub(self.stalled + pause.deadline().elapsed())
     }
 }
 
@@ -119,6 +141,13 @@ pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetw
         };
 
         let answer = Attempts::new(check).run(cluster, network).await;
+
+        // A late answer to one of `Liveness`'s earlier checks shows that ours were too short.
+        if cluster.absent.borrow().round_trip(node) > check.round_trip {
+            silences = 0;
+            continue;
+        }
+
         match answer {
             HostAnswer::Silence | HostAnswer::NotForwarding => silences += 1,
             // A node that has left has removed its networks, but its host still refuses connections.
@@ -133,7 +162,7 @@ pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetw
 
 /// Returns how long the peer took to accept or refuse a TCP connection, either of which proves that its
 /// kernel is alive. The gossip port is used because firewalls between nodes have to allow it.
-async fn connect(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) -> Option<Duration> {
+async fn connect(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) -> Option<Handshake> {
     let ip = cluster
         .assignment()?
         .nodes
@@ -145,11 +174,16 @@ async fn connect(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) ->
     let started = clock::instant();
     match network.config.addresses.target(addr).connect().await {
         Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => None,
-        Ok(_) | Err(_) => Some(clock::instant() - started),
+        result => Some(Handshake {
+            round_trip: clock::instant() - started,
+            is_accepted: result.is_ok(),
+        }),
     }
 }
 
 /// A busy host can miss a single check.
 const SILENCES_IN_A_ROW: u32 = 2;
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A shorter stall goes unnoticed, but is not enough to make a link look slow.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const ECHOES_PER_CONNECTION: u32 = 3;
