@@ -51,7 +51,10 @@ pub(crate) enum Content {
     /// A wrapped message on its way to or from a relay.
     Relayed(Bytes),
     /// A long message from the receiver is arriving at the sender.
-    Receiving,
+    Receiving {
+        /// The term in which the sender leads, or 0 if it does not.
+        leader_term: u64,
+    },
 }
 
 /// The header common to all messages.
@@ -152,8 +155,10 @@ pub(crate) fn traffic_of(message: &eraftpb::Message) -> Traffic {
     }
 }
 
-pub(crate) fn encode_receiving(header: Header) -> Bytes {
-    header.encode(KIND_RECEIVING).into()
+pub(crate) fn encode_receiving(header: Header, leader_term: u64) -> Bytes {
+    let mut out = header.encode(KIND_RECEIVING);
+    out.put_u64(leader_term);
+    out.into()
 }
 
 pub(crate) fn encode_removed(header: Header) -> Bytes {
@@ -286,7 +291,9 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
 
     let content = match kind {
         KIND_REMOVED => Content::Removed,
-        KIND_RECEIVING => Content::Receiving,
+        KIND_RECEIVING => Content::Receiving {
+            leader_term: input.take_index()?,
+        },
         KIND_FORWARD | KIND_FORWARDED_JOIN => Content::Forward(take_forward(kind, &mut input)?),
         KIND_REFUSAL => Content::Refusal {
             term: input.take_index()?,
@@ -461,7 +468,7 @@ fn from_kind(kind: u8) -> Option<MessageType> {
 
 const VERSION: u8 = 3;
 const KIND_APPEND: u8 = 1;
-const KIND_SNAPSHOT: u8 = 5;
+pub(crate) const KIND_SNAPSHOT: u8 = 5;
 const KIND_READ: u8 = 13;
 const KIND_READ_RESPONSE: u8 = 14;
 const KIND_RECEIVING: u8 = 249;

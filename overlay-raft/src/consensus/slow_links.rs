@@ -10,7 +10,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
 use crate::MemberId;
-use crate::wire::{Header, Traffic, encode_receiving};
+use crate::wire::{Header, KIND_SNAPSHOT, Traffic, encode_receiving};
 
 /// The long messages to and from one member. All times are in ticks.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,13 +33,24 @@ pub(crate) struct LongAppend {
 impl Consensus {
     /// Handles the beginning of a message whose rest is still arriving.
     pub(crate) fn handle_partial_message(&mut self, mut start: Bytes) {
-        if let Ok((_, header)) = Header::decode(&mut start)
+        if let Ok((kind, header)) = Header::decode(&mut start)
             && header.to == self.config.id
             && !self.is_other_cluster(header.cluster)
             && self.peers.contains_key(&header.from)
         {
             self.record_progress(header.from, None);
-            let notice = encode_receiving(self.header(header.from));
+
+            // Heartbeats do not wait behind a snapshot, which may long outlast its sender's leadership.
+            if kind != KIND_SNAPSHOT {
+                self.renew_lease(header.from);
+            }
+
+            let leader_term = if self.is_leader() {
+                self.engine.raft.term
+            } else {
+                0
+            };
+            let notice = encode_receiving(self.header(header.from), leader_term);
             self.send(header.from, notice, Traffic::Other);
         }
     }
@@ -55,24 +66,32 @@ impl Consensus {
         peer.heard = self.ticks;
         peer.progressed = self.ticks;
 
+        if let Some(progress) = self.engine.raft.mut_prs().get_mut(id.get()) {
+            progress.recent_active = true;
+        }
+    }
+
+    /// Postpones the next election as a heartbeat would, if `id` is the leader.
+    pub(crate) fn renew_lease(&mut self, id: MemberId) {
         let engine = &mut self.engine.raft;
         if engine.leader_id == id.get() {
             engine.election_elapsed = 0;
             let term = engine.term;
             self.record_leader_contact(term);
-        } else if let Some(progress) = engine.mut_prs().get_mut(id.get()) {
-            progress.recent_active = true;
         }
     }
 
-    /// Returns the age at which a request expires. It may be waiting behind a long message, so none
-    /// expires until those have stood still for `timeout`.
+    /// Returns the age at which a request expires. It may be waiting behind a long message between the
+    /// leader and a voter, so none expires until those have stood still for `timeout`.
     pub(crate) fn patience(&self, timeout: u64) -> u64 {
-        if self.peers.keys().any(|id| self.has_moved(*id, timeout)) {
-            u64::MAX
+        let has_moved = |id| self.has_moved(id, timeout);
+        let is_delayed = if self.is_leader() {
+            self.membership.voters().any(has_moved)
         } else {
-            timeout
-        }
+            MemberId::from_engine(self.engine.raft.leader_id).is_some_and(has_moved)
+        };
+
+        if is_delayed { u64::MAX } else { timeout }
     }
 
     /// How long a transfer may stand still before it counts as lost. On a congested link, TCP can take

@@ -342,7 +342,8 @@ impl<S: StateMachine> Raft<S> {
                 return Err(ProposeError::Hanging);
             }
 
-            if !hangs && self.stats().partial_messages != partial_messages {
+            let has_leader = self.status().borrow().leader.is_some();
+            if has_leader && !hangs && self.stats().partial_messages != partial_messages {
                 waited = Duration::ZERO;
             }
 

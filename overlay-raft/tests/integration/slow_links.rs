@@ -58,6 +58,30 @@ fn a_follower_that_was_unreachable_gets_each_entry_once() {
     assert_eq!(link.long_messages, 1);
 }
 
+#[test]
+fn a_snapshot_without_heartbeats_postpones_neither_elections_nor_timeouts() {
+    let mut link = SlowLink::new(LEN);
+    link.run(100);
+    let (snapshot, _) = link.queues[1].front().unwrap().clone();
+    link.run(320);
+    link.input(1, Input::Read { id: ProposalId(2) });
+
+    let follower = &mut link.members[1];
+    assert_eq!(follower.status().leader, Some(id(1)));
+    let mut has_failed = false;
+    for _ in 0..200 {
+        link.now += Duration::from_millis(100);
+        let part = Input::PartialMessage(snapshot.slice(..26));
+        follower.handle_input(link.now, part).unwrap();
+        follower.handle_timeout(link.now);
+        while let Some(output) = follower.poll_output() {
+            has_failed |= matches!(output, Output::Event(Event::ProposalFailed { .. }));
+        }
+    }
+    assert_eq!(follower.status().leader, None);
+    assert!(has_failed);
+}
+
 /// A leader and a member that it has just added. A write takes one tick, and no request may fail.
 struct SlowLink {
     now: Instant,
