@@ -153,3 +153,42 @@ pub(super) fn dead(
         "member is dead"
     );
 }
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "a test needs some instant")]
+mod tests {
+    use std::{io, sync::Arc};
+
+    use super::*;
+    use crate::{Action, Config, DialError, Input, Membership, Output, Profile};
+
+    #[test]
+    fn a_join_that_keeps_failing_is_reported_each_time_but_logged_once() {
+        let (log, writer) = io::pipe().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(Arc::new(writer));
+        let logging = tracing::subscriber::set_default(subscriber.finish());
+
+        let now = Instant::now();
+        let config = Config::new(NodeName::new("a").unwrap(), Profile::Fast);
+        let mut membership = Membership::new(config, now, 1);
+        let mut failures = 0;
+        for _ in 0..3 {
+            membership.join(now, "192.0.2.1:7946".parse().unwrap());
+            while let Some(output) = membership.poll_output() {
+                if let Output::Action(Action::Dial { id, .. }) = output {
+                    let error = DialError::Refused;
+                    membership
+                        .handle_input(now, Input::DialFailed { id, error })
+                        .unwrap();
+                } else if let Output::Event(Event::JoinFailed { .. }) = output {
+                    failures += 1;
+                }
+            }
+        }
+
+        drop(logging);
+        let log = io::read_to_string(log).unwrap();
+        assert_eq!(failures, 3);
+        assert_eq!(log.matches("cannot join").count(), 1, "{log}");
+    }
+}
