@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_raft::{MemberId, ProposeError};
+use swarm_io::is_new_failure;
 use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind};
 use tokio::time::timeout;
 
@@ -100,7 +101,11 @@ async fn add_member(
         .add_member(raft_id, context.to_bytes())
         .await
         .map_err(|error| failed(&error))?;
-    tracing::info!(%node, %addr, "added a manager to the Raft group");
+
+    // A promotion that keeps failing adds and removes its learner each time.
+    if is_new_failure(node, addr) {
+        tracing::info!(%node, %addr, "added a manager to the Raft group");
+    }
     Ok(())
 }
 
@@ -129,12 +134,15 @@ fn raft_id_of(manager: &ManagerCore, node: NodeId) -> Option<MemberId> {
 /// remove itself, so that is left to its successor.
 pub(super) async fn remove_member(manager: &ManagerCore, node: NodeId) -> Result<(), ControlReply> {
     if let Some(raft_id) = raft_id_of(manager, node) {
+        let had_vote = manager.raft.status().borrow().voters.contains(&raft_id);
         manager
             .raft
             .remove_member(raft_id)
             .await
             .map_err(|error| failed(&error))?;
-        tracing::info!(%node, "removed a manager from the Raft group");
+        if had_vote || is_new_failure(node, "no vote") {
+            tracing::info!(%node, "removed a manager from the Raft group");
+        }
     }
 
     let is_unset = manager.read(|state| state.node(node).is_none_or(|node| node.manager.is_none()));

@@ -410,11 +410,17 @@ impl ManagerCore {
     /// panicked.
     pub(super) async fn monitor_raft(self: Arc<Self>) {
         let mut status = self.raft.status();
+        let id = status.borrow().id.get();
         let mut applied = 0;
+        let mut is_registered = false;
         while status.changed().await.is_ok() {
+            // Entries after its own registration bring a learner no closer to its vote.
             let latest = status.borrow().applied;
-            if std::mem::replace(&mut applied, latest) != latest {
+            if std::mem::replace(&mut applied, latest) != latest && !is_registered {
                 self.catching_up.note();
+                let listed =
+                    self.read(|state| Some(state.node(self.node)?.manager.as_ref()?.raft_id));
+                is_registered = listed == Some(id);
             }
         }
 

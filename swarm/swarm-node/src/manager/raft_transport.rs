@@ -1,18 +1,16 @@
 //! Sends Raft messages to the other managers, over one connection per peer, and another one for
 //! snapshots.
 
-use std::{
-    collections::BTreeMap,
-    io::ErrorKind,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, convert::Infallible, io::ErrorKind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use overlay_raft::{MemberId, Transmit};
 use swarm_state::NodeId;
 use tokio::{
-    sync::mpsc::{self, UnboundedReceiver, error::TrySendError},
+    sync::{
+        Notify,
+        mpsc::{self, UnboundedReceiver, error::TrySendError},
+    },
     time::{sleep, timeout},
 };
 
@@ -44,31 +42,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A message of this length may congest a slow link.
 const LONG_MESSAGE_LEN: usize = 64 << 10;
-
-/// Suspends [`ACK_TIMEOUT`] from the start of a long message until Raft no longer sees one move.
-#[derive(Default)]
-struct Transfer {
-    moved_at: Option<Instant>,
-    partial_messages: u64,
-}
-
-impl Transfer {
-    fn before_sending(&mut self, manager: &ManagerCore, connection: &Connection, len: usize) {
-        let count = manager.raft.stats().partial_messages;
-        let has_moved = std::mem::replace(&mut self.partial_messages, count) != count;
-
-        if len >= LONG_MESSAGE_LEN || (has_moved && self.moved_at.is_some()) {
-            self.moved_at = Some(clock::instant());
-            connection.set_ack_timeout(None);
-        } else if self
-            .moved_at
-            .is_some_and(|at| at.elapsed() > ACK_TIMEOUT * 2)
-        {
-            self.moved_at = None;
-            connection.set_ack_timeout(Some(ACK_TIMEOUT));
-        }
-    }
-}
 
 /// A connection to a peer.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -160,18 +133,18 @@ pub(super) async fn check_process(manager: &ManagerCore, node: NodeId) {
 /// If the connection fails on the first message after an idle period, that message is returned for a retry:
 /// the peer's host has probably rebooted, and we only found out by writing.
 async fn send_all(
-    manager: &ManagerCore,
     connection: &mut Connection,
+    long_messages: &Notify,
     first: Bytes,
     queue: &mut mpsc::Receiver<Bytes>,
 ) -> Option<Bytes> {
     let mut message = first;
     let mut was_idle = false;
-    let mut transfer = Transfer::default();
-    connection.set_ack_timeout(Some(ACK_TIMEOUT));
 
     loop {
-        transfer.before_sending(manager, connection, message.len());
+        if message.len() >= LONG_MESSAGE_LEN {
+            long_messages.notify_one();
+        }
         if let Err(error) = connection.send_bytes(message.clone()).await {
             tracing::debug!(%error, "cannot send a Raft message");
             return was_idle.then_some(message);
@@ -193,6 +166,29 @@ async fn send_all(
     }
 }
 
+/// Suspends [`ACK_TIMEOUT`] from the start of a long message until Raft no longer sees one move.
+async fn adjust_ack_timeout(
+    manager: &ManagerCore,
+    long_messages: &Notify,
+    set_timeout: impl Fn(Option<Duration>),
+) -> Infallible {
+    loop {
+        set_timeout(Some(ACK_TIMEOUT));
+        long_messages.notified().await;
+        set_timeout(None);
+
+        let mut seen = manager.raft.stats().partial_messages;
+        let mut moved_at = clock::instant();
+        while moved_at.elapsed() < ACK_TIMEOUT * 2 {
+            let next = timeout(ACK_TIMEOUT / 5, long_messages.notified()).await;
+            let count = manager.raft.stats().partial_messages;
+            if std::mem::replace(&mut seen, count) != count || next.is_ok() {
+                moved_at = clock::instant();
+            }
+        }
+    }
+}
+
 /// Connects and reconnects to one peer until its queue is dropped.
 async fn send_to_peer(
     manager: Arc<ManagerCore>,
@@ -210,8 +206,11 @@ async fn send_to_peer(
 
         if let Some(mut connection) = manager.dial(&member, &Hello::Raft).await {
             let certificates = connection.peer_certificates();
+            let set_timeout = connection.take_ack_timeout_setter();
+            let long_messages = Notify::new();
             tokio::select! {
-                message = send_all(&manager, &mut connection, first, &mut queue) => lost = message,
+                message = send_all(&mut connection, &long_messages, first, &mut queue) => lost = message,
+                never = adjust_ack_timeout(&manager, &long_messages, set_timeout) => match never {},
                 () = manager.distrusts(&certificates, None) => {
                     tracing::info!(
                         node = %member.node,

@@ -9,6 +9,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use swarm_io::is_new_failure;
 use swarm_state::{
     NodeId,
     worker::{MAX_ROUND_TRIP, session_timeout},
@@ -41,7 +42,9 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut worker: Connection, nod
         return;
     };
 
-    tracing::info!(%node, "relaying the session of a node that cannot reach the leader");
+    if is_new_failure((manager.node, node), "relayed") {
+        tracing::info!(%node, "relaying the session of a node that cannot reach the leader");
+    }
     let (from_worker, to_worker) = worker.split();
     let (from_leader, to_leader) = leader.split();
     let timeout = manager.read(|state| session_timeout(state.nodes().len(), MAX_ROUND_TRIP));
@@ -50,7 +53,9 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut worker: Connection, nod
         Err(error) = copy_frames(from_leader, to_worker, None) => error.to_string(),
         () = leader_changed => "the leader has changed".to_owned(),
     };
-    tracing::info!(%node, %reason, "stopped relaying a session");
+    if is_new_failure((manager.node, node), &reason) {
+        tracing::info!(%node, %reason, "stopped relaying a session");
+    }
 }
 
 async fn dial_leader(manager: &ManagerCore, node: NodeId) -> Option<Connection> {

@@ -73,14 +73,28 @@ impl ActiveNode {
         // The managers keep a node that has registered, so after a crash it has to carry on with its join.
         let stored = async {
             saved.map_err(host_error)?;
-            state.save(&config.data_dir).await?;
-            launch.unless_interrupted(node.ready()).await
+            state.save(&config.data_dir).await
         };
         if let Err(error) = stored.await {
             node.remove().await;
             return Err(error);
         }
-        Ok(node)
+
+        let Err(error) = launch.unless_interrupted(node.ready()).await else {
+            return Ok(node);
+        };
+
+        // The others may need this manager's vote, so it must not delete its log while it is in the group.
+        if let Some(manager) = &node.manager
+            && !leave_group(manager).await
+        {
+            tracing::warn!(%error, "the manager stays in the swarm, although it is not ready yet");
+            return Ok(node);
+        }
+
+        node.upkeep.stop().await;
+        node.remove_locally().await;
+        Err(error)
     }
 
     /// Starts the worker. `manager` is already running.
@@ -144,13 +158,16 @@ impl ActiveNode {
     /// Waits until the first assignment has arrived, gossip is running, the host's network is set up, and the
     /// local manager, if any, lists this node as ready.
     async fn ready(&self) -> Result<(), RequestError> {
-        // Both start after the first assignment.
+        let mut assignments = self.assignments();
+        let assigned = async { drop(assignments.wait_for(Option::is_some).await) };
         let started = async {
             self.worker.wait_for_gossip().await;
             self.worker.data_plane().sync().await;
         };
         let progress = self.worker.leader().progress;
-        if progress.timeout(READY_TIMEOUT, started).await.is_err() {
+        if progress.timeout(READY_TIMEOUT, assigned).await.is_err()
+            || timeout(READY_TIMEOUT, started).await.is_err()
+        {
             return Err(host_problem(NOT_READY));
         }
 
@@ -245,6 +262,10 @@ impl ActiveNode {
         if let Some(manager) = &self.manager {
             leave_group(manager).await;
         }
+        self.remove_locally().await
+    }
+
+    async fn remove_locally(&self) -> Vec<DataPlaneFailure> {
         let failures = self.worker.remove().await;
         if let Some(manager) = &self.manager {
             manager.stop().await;
@@ -253,13 +274,13 @@ impl ActiveNode {
     }
 }
 
-async fn leave_group(manager: &Manager) {
-    if timeout(LEAVE_RAFT_TIMEOUT, manager.leave_group())
-        .await
-        .is_err()
-    {
+/// Returns whether the group no longer counts on this manager.
+async fn leave_group(manager: &Manager) -> bool {
+    let left = timeout(LEAVE_RAFT_TIMEOUT, manager.leave_group()).await;
+    if left.is_err() {
         tracing::warn!("no leader has confirmed that this manager left the Raft group");
     }
+    left.is_ok()
 }
 
 /// The background work of an active node.

@@ -86,7 +86,7 @@ impl RawNode {
 
         match occasion {
             // The managers have given up a join that a crash interrupted, so the host is free to join again.
-            Occasion::Removed if node.assignment().is_none() => {
+            Occasion::Removed if node.worker.is_new_node && node.assignment().is_none() => {
                 node.remove().await;
                 delete_membership(data_dir).await;
                 self.set_membership(Membership::Inactive);

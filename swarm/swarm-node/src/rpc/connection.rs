@@ -158,12 +158,16 @@ impl Connection {
         self.set_limit(usize::MAX);
     }
 
-    /// Replaces [`TCP_USER_TIMEOUT`] on an outbound connection. `None` restores it.
+    /// Returns a function that replaces [`TCP_USER_TIMEOUT`] on an outbound connection, even during a
+    /// write. `None` restores it. There is only one such function, and it keeps the socket open.
     #[cfg(feature = "manager")]
-    pub(crate) fn set_ack_timeout(&self, timeout: Option<Duration>) {
-        if let Some(socket) = &self.socket {
-            // This cannot fail, because it has succeeded before the handshake.
-            let _ = socket.set_tcp_user_timeout(timeout.or(Some(TCP_USER_TIMEOUT)));
+    pub(crate) fn take_ack_timeout_setter(&mut self) -> impl Fn(Option<Duration>) + use<> {
+        let socket = self.socket.take();
+        move |timeout| {
+            if let Some(socket) = &socket {
+                // This cannot fail, because it has succeeded before the handshake.
+                let _ = socket.set_tcp_user_timeout(timeout.or(Some(TCP_USER_TIMEOUT)));
+            }
         }
     }
 

@@ -33,6 +33,8 @@ use super::identity::{NodeIdentity, PeerIdentity};
 
 /// The application protocol, which both ends must support.
 pub const ALPN: &[u8] = b"overlay-mgr/1";
+/// A record can only be read once it is complete, so on a slow link a long one looks like silence.
+const MAX_RECORD_LEN: usize = 4096;
 
 /// A DNS name that only manager certificates contain, so verifying it also checks the server's role.
 pub const SERVER_NAME: &str = "swarm-manager";
@@ -58,6 +60,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, TlsEr
         .with_single_cert(chain, key)?;
 
     config.alpn_protocols = vec![ALPN.to_vec()];
+    config.max_fragment_size = Some(MAX_RECORD_LEN);
     // Disable both kinds of session resumption; the module documentation explains why.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -324,6 +327,7 @@ fn check_cluster(certificate: &[u8], cluster_id: ClusterId) -> Result<(), rustls
 
 fn finish_client(mut config: ClientConfig) -> Arc<ClientConfig> {
     config.alpn_protocols = vec![ALPN.to_vec()];
+    config.max_fragment_size = Some(MAX_RECORD_LEN);
     config.resumption = Resumption::disabled();
     Arc::new(config)
 }

@@ -81,6 +81,8 @@ pub(crate) struct Worker {
     /// `None` if the node has no runtime.
     tasks: Option<Arc<tasks::Tasks>>,
     group: TaskGroup,
+    /// Whether the node had never saved an assignment when this worker started.
+    pub(crate) is_new_node: bool,
 }
 
 /// The last assignment of this node; `None` if there is none, or if it cannot be loaded.
@@ -148,6 +150,7 @@ pub(crate) async fn start(
         leader,
         store,
         recovered.network,
+        is_new_node,
         alarm,
     );
 
@@ -162,7 +165,7 @@ pub(crate) async fn start(
     }
 
     worker.spawn_network();
-    worker.spawn_session(is_new_node);
+    worker.spawn_session();
 
     Ok(Arc::new(worker))
 }
@@ -262,6 +265,7 @@ impl Worker {
         leader: LeaderRequests,
         store: StoreCopy,
         network: Arc<NodeNetwork>,
+        is_new_node: bool,
         alarm: &Alarm,
     ) -> Self {
         let group = TaskGroup::new(alarm, network.config.node.span());
@@ -289,6 +293,7 @@ impl Worker {
             store: Arc::new(store),
             tasks: None,
             group,
+            is_new_node,
         }
     }
 
@@ -351,7 +356,7 @@ impl Worker {
         });
     }
 
-    fn spawn_session(&self, is_new_node: bool) {
+    fn spawn_session(&self) {
         let session = Session {
             cluster: self.cluster.clone(),
             managers: Arc::clone(&self.managers),
@@ -364,7 +369,7 @@ impl Worker {
             spawner: self.group.spawner(),
             watches: Arc::default(),
             machine: session::machine(&self.cluster, &self.managers),
-            is_new_node,
+            is_new_node: self.is_new_node,
         };
         self.group.spawn("session", session.keep_up());
 

@@ -68,6 +68,7 @@ impl State {
         }
         if let Some(known) = self.nodes.get_mut(&node.id) {
             known.status.is_returning = true;
+            known.status.is_unconfirmed |= known.status.state == NodeState::Unknown;
         }
         Ok(ReplyValue::Done)
     }

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use serde_json::json;
 use swarm_state::object::{Epoch, TaskState};
-use swarm_state::spec::{Availability, NodeState};
-use swarm_state::{Operation, ReplyValue, ServiceId, Survivor, TaskId, Version, assignment};
+use swarm_state::spec::{Availability, NodeRole, NodeState};
+use swarm_state::{
+    NewNode, NodeId, Operation, ReplyValue, ServiceId, Survivor, TaskId, Version, assignment,
+};
 
 use crate::support::{World, image, images, web};
 
@@ -179,6 +181,29 @@ fn revisions_pass_those_of_a_returning_node_whatever_the_clock_says() {
         revision,
     });
     assert!(world.state.store().revision() < u64::MAX / 2);
+}
+
+#[test]
+fn a_readmitted_node_is_not_taken_for_a_failed_join() {
+    let mut world = World::new(1);
+    recover(&mut world);
+    let id = NodeId::from_random(world.bits());
+    let node = NewNode {
+        id,
+        role: NodeRole::Worker,
+        availability: Availability::Active,
+        hostname: String::new(),
+        addr: Some([192, 0, 2, 1].into()),
+        networks: Box::default(),
+    };
+
+    world.ok(Operation::ReadmitNode { node });
+    world.ok(Operation::FinishReturn {
+        node: id,
+        revision: 0,
+    });
+    world.ok(Operation::AbandonJoin { id });
+    assert!(world.state.node(id).is_some());
 }
 
 fn recover(world: &mut World) {

@@ -18,7 +18,7 @@ use swarm_diagnosis::{
     findings::{Finding, leader_contact::SessionFailure, status_message::StatusMessage},
     trace::runner::watch::Watches,
 };
-use swarm_io::{Spawner, blocking, tick};
+use swarm_io::{Spawner, blocking, is_new_failure, tick};
 use swarm_state::{
     Assignment, RequestError, Timestamp,
     spec::NodeDescription,
@@ -294,7 +294,9 @@ impl Session {
         tokio::select! {
             end = self.read_loop(manager, reader, messages) => end,
             written = self.write_loop(writer, outbox) => {
-                if let Err(error) = written {
+                if let Err(error) = written
+                    && is_new_failure((self.network.config.addresses.control.local, manager), &error)
+                {
                     tracing::info!(%error, "session with the leader ended: cannot send");
                 }
                 WorkerInput::Closed
