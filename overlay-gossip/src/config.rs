@@ -122,7 +122,8 @@ pub struct Config {
     /// How often to retry dead members and unresponsive seeds, so that partitions heal. An
     /// extension; defaults to 5 s, and zero disables it.
     pub reconnect_interval: Duration,
-    /// The timeout for a TCP exchange. Defaults to 10 s, as in memberlist.
+    /// The timeout for a TCP exchange, which the tokio driver grants again for every 16 KiB. Defaults to 10 s,
+    /// as in memberlist.
     pub tcp_timeout: Duration,
     /// The longest a leaving node keeps gossiping its departure. Defaults to 1 s.
     pub leave_timeout: Duration,

@@ -9,7 +9,7 @@ use crate::wire::message::Message;
 use crate::wire::stream::{self, StreamMessage};
 use crate::{Action, DialError, DialId, Event, InputError, Output};
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum DialPurpose {
     /// Part of the probe with this sequence number.
     Ping { seq: u32 },
@@ -20,8 +20,11 @@ pub(super) enum DialPurpose {
     /// An idle connection that breaks when the member's process exits.
     Monitor,
     /// A table message that is too long for a datagram.
-    TableMessage,
+    TableMessage { to: SocketAddr, len: usize },
 }
+
+/// A message of this many bytes takes a second at 0.5 Mbit/s.
+const LONG_MESSAGE_LEN: usize = 64 << 10;
 
 impl Membership {
     pub(super) fn dial(
@@ -37,7 +40,7 @@ impl Membership {
         self.dials.insert(id, purpose);
 
         let payload = self.envelope.wrap_stream(message, true, &mut self.rng);
-        let reply = !matches!(purpose, DialPurpose::TableMessage);
+        let reply = !matches!(purpose, DialPurpose::TableMessage { .. });
         self.outputs.push_back(Output::Action(Action::Dial {
             id,
             to,
@@ -50,13 +53,18 @@ impl Membership {
 
     /// Sends a table message over TCP because it is too long for a datagram.
     pub(super) fn dial_with_table_message(&mut self, to: SocketAddr, body: &[u8]) {
-        let message = stream::user_message(body);
-        self.dial(
+        // On a slow link, each sync asks again for the records that are still on their way. Should this be another
+        // message of the same length, the next sync makes up for it.
+        let purpose = DialPurpose::TableMessage {
             to,
-            &message,
-            DialPurpose::TableMessage,
-            self.config.tcp_timeout,
-        );
+            len: body.len(),
+        };
+        if body.len() > LONG_MESSAGE_LEN && self.dials.values().any(|running| *running == purpose) {
+            return;
+        }
+
+        let message = stream::user_message(body);
+        self.dial(to, &message, purpose, self.config.tcp_timeout);
     }
 
     pub(super) fn on_dial_replied(
@@ -68,7 +76,7 @@ impl Membership {
         let purpose = self.dials.remove(&id).ok_or(InputError::UnknownDial)?;
 
         let result = match purpose {
-            DialPurpose::TableMessage => Ok(()),
+            DialPurpose::TableMessage { .. } => Ok(()),
             DialPurpose::Monitor => {
                 self.on_monitor_ended(now, id, false);
                 Ok(())
@@ -105,7 +113,7 @@ impl Membership {
             DialPurpose::Monitor => self.on_monitor_ended(now, id, error != DialError::TimedOut),
             DialPurpose::PushPull { seed: None }
             | DialPurpose::Reconnect { .. }
-            | DialPurpose::TableMessage => {}
+            | DialPurpose::TableMessage { .. } => {}
         }
 
         Ok(())

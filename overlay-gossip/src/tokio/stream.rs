@@ -1,15 +1,17 @@
 //! TCP exchanges: a request and at most one reply, with a timeout and limits.
+//!
+//! A long message gets more time for every [`PROGRESS_LEN`] bytes, so that it can cross a slow link.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::tokio::io::{AsyncReadExt, AsyncWriteExt};
+use ::tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use ::tokio::net::TcpStream;
 use ::tokio::sync::mpsc::UnboundedSender;
 use ::tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use ::tokio::time::timeout;
+use ::tokio::time::{Instant, timeout, timeout_at};
 use bytes::Bytes;
 
 use super::sockets;
@@ -82,8 +84,8 @@ impl Streams {
         from: SocketAddr,
         _permit: OwnedSemaphorePermit,
     ) {
-        let received = timeout(self.timeout, self.read(&mut stream)).await;
-        let Ok(Ok(Received { payload, memory })) = received else {
+        let received = self.read(&mut stream, Instant::now() + self.timeout).await;
+        let Ok(Received { payload, memory }) = received else {
             return;
         };
 
@@ -115,7 +117,7 @@ impl Streams {
             stream.write_all(&reply).await?;
             stream.shutdown().await
         };
-        let _ = timeout(self.timeout, write).await; // the peer counts a missing reply
+        let _ = timeout(self.timeout + self.time_to_send(&reply), write).await; // the peer counts a missing reply
     }
 
     /// Connects, sends a message and, if `wants_reply` is set, receives one.
@@ -127,18 +129,15 @@ impl Streams {
         wants_reply: bool,
         dial_timeout: Duration,
     ) {
-        let result = match timeout(dial_timeout, self.exchange(to, &payload, wants_reply)).await {
-            Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                Err(DialError::Refused)
-            }
-            Ok(Err(_)) => Err(DialError::Broken),
-            Err(_) => Err(DialError::TimedOut),
-        };
-
-        let event = match result {
+        let deadline = Instant::now() + dial_timeout;
+        let failed = |error| StreamEvent::Failed { id, error };
+        let event = match self.exchange(to, &payload, wants_reply, deadline).await {
             Ok(payload) => StreamEvent::Replied { id, payload },
-            Err(error) => StreamEvent::Failed { id, error },
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                failed(DialError::Refused)
+            }
+            Err(_) if deadline <= Instant::now() => failed(DialError::TimedOut),
+            Err(_) => failed(DialError::Broken),
         };
         let _ = self.events.send(event);
     }
@@ -148,32 +147,48 @@ impl Streams {
         to: SocketAddr,
         payload: &[u8],
         wants_reply: bool,
+        deadline: Instant,
     ) -> io::Result<Vec<u8>> {
-        let mut stream = sockets::connect(self.source, to).await?;
+        let mut stream = timeout_at(deadline, sockets::connect(self.source, to)).await??;
         let _ = stream.set_nodelay(true); // only an optimisation
-        stream.write_all(payload).await?;
+
+        let deadline = deadline + self.time_to_send(payload);
+        timeout_at(deadline, stream.write_all(payload)).await??;
 
         if wants_reply {
-            let received = self.read(&mut stream).await?;
+            let received = self.read(&mut stream, deadline).await?;
             return Ok(received.payload);
         }
 
         // Wait for the peer to close, which shows that it has read the message. Closing first could lose it.
         stream.shutdown().await?;
         let mut buf = [0; 16];
-        while stream.read(&mut buf).await? > 0 {}
+        while timeout_at(deadline, stream.read(&mut buf)).await?? > 0 {}
         Ok(Vec::new())
     }
 
-    async fn read(&self, stream: &mut TcpStream) -> io::Result<Received> {
+    /// The socket's buffer hides the progress of a write, so allow for the slowest one that the reader accepts.
+    fn time_to_send(&self, payload: &[u8]) -> Duration {
+        self.timeout * u32::try_from(payload.len() / PROGRESS_LEN).unwrap_or(u32::MAX)
+    }
+
+    async fn read(
+        &self,
+        stream: &mut (impl AsyncRead + Unpin),
+        mut deadline: Instant,
+    ) -> io::Result<Received> {
         let mut scanner = FrameScanner::new(self.max_message_len);
         let mut payload = Vec::new();
         let mut memory: Option<OwnedSemaphorePermit> = None;
         let mut granted_len = FREE_LEN;
 
         loop {
-            if stream.read_buf(&mut payload).await? == 0 {
+            let progress = payload.len() / PROGRESS_LEN;
+            if timeout_at(deadline, stream.read_buf(&mut payload)).await?? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            if payload.len() / PROGRESS_LEN > progress {
+                deadline = deadline.max(Instant::now() + self.timeout);
             }
 
             // The sender is not authenticated yet, so all connections draw on one shared memory
@@ -208,5 +223,40 @@ const MAX_INCOMING: usize = 128;
 /// is exhausted.
 const FREE_LEN: usize = 16 << 10;
 const CHUNK_LEN: usize = 64 << 10;
+/// Smaller steps do not count as progress, because an unauthenticated sender could hold a connection with single bytes.
+const PROGRESS_LEN: usize = 16 << 10;
 /// 64 MiB for all connections.
 const MAX_CHUNKS: usize = 1024;
+
+#[cfg(test)]
+mod tests {
+    use ::tokio::{io::duplex, sync::mpsc::unbounded_channel, time::sleep};
+
+    use super::*;
+
+    #[test]
+    #[::tokio::main(flavor = "current_thread", start_paused = true, crate = "::tokio")]
+    async fn a_long_message_may_take_any_time_unless_it_only_trickles() {
+        let limit = Duration::from_secs(5);
+        let streams = Streams::new(unbounded_channel().0, [0; 4].into(), 1 << 20, limit);
+
+        // An encrypted message of 256 KiB.
+        let message = [vec![10, 0, 4, 0, 0], vec![0; 256 << 10]].concat();
+        for (bytes_per_second, expected) in [(8000, Some(message.len())), (100, None)] {
+            let (mut writer, mut reader) = duplex(1 << 20);
+            let write = async {
+                for part in message.chunks(bytes_per_second) {
+                    writer.write_all(part).await.unwrap();
+                    sleep(Duration::from_secs(1)).await;
+                }
+            };
+
+            let (received, ()) =
+                ::tokio::join!(streams.read(&mut reader, Instant::now() + limit), write);
+            assert_eq!(
+                received.ok().map(|received| received.payload.len()),
+                expected
+            );
+        }
+    }
+}
