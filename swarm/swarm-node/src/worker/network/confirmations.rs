@@ -3,26 +3,31 @@
 //! another task, and before it is stopped. Attachments are treated like tasks here.
 //!
 //! ```text
-//!   the task's node ── Query, again every 100 ms ──▶ other node: the task has the phase in its tables,
+//!   the task's node ── Query, until confirmed ─────▶ other node: the task has the phase in its tables,
 //!                   ◀───────────── Confirmation ──              and a later pass of its data plane has succeeded
 //! ```
 //!
 //! Both messages go through the gossip agent, so no manager is needed.
+//!
+//! When a global service starts or a large one stops, every node asks every other. A query that comes too early is therefore kept until it
+//! can be answered, and large swarms repeat it only every few seconds.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use overlay_gossip::{NodeName, tokio::Agent};
 use serde::{Deserialize, Serialize};
-use swarm_state::{NodeId, TaskId};
+use swarm_io::Pacer;
+use swarm_state::{NodeId, TaskId, worker::batch_interval};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
 use super::NodeNetwork;
+use crate::clock;
 
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 /// As many as fit in one datagram.
@@ -35,7 +40,8 @@ const MAX_PENDING_QUERIES: usize = 100_000;
 pub(in crate::worker) struct Confirmations {
     /// For each change that someone waits for, the nodes that have not confirmed it yet.
     missing: watch::Sender<BTreeMap<Change, BTreeSet<NodeId>>>,
-    queries: watch::Sender<BTreeSet<(NodeId, Change)>>,
+    /// Each with its time of arrival.
+    queries: watch::Sender<BTreeMap<(NodeId, Change), Instant>>,
 }
 
 /// A task and its new phase.
@@ -92,7 +98,7 @@ impl Confirmations {
         loop {
             let confirmed =
                 changes.wait_for(|missing| missing.get(&change).is_none_or(BTreeSet::is_empty));
-            if timeout(QUERY_INTERVAL, confirmed).await.is_ok() {
+            if timeout(poll_interval(nodes.len()), confirmed).await.is_ok() {
                 return;
             }
             for node in excused() {
@@ -126,7 +132,12 @@ impl Confirmations {
         match kind {
             MessageKind::Query => self.queries.send_modify(|queries| {
                 let room = MAX_PENDING_QUERIES.saturating_sub(queries.len());
-                queries.extend(tasks.into_iter().take(room).map(|task| (from, task)));
+                queries.extend(
+                    tasks
+                        .into_iter()
+                        .take(room)
+                        .map(|task| ((from, task), clock::instant())),
+                );
             }),
             MessageKind::Confirmation => self.confirm(from, &tasks),
         }
@@ -135,31 +146,80 @@ impl Confirmations {
     /// Asks the nodes whose confirmations are missing, until the worker stops.
     pub(in crate::worker) async fn send_queries(&self, agent: &Agent) {
         let mut changes = self.missing.subscribe();
+        let mut asked = BTreeMap::new();
         while changes
             .wait_for(|missing| !missing.is_empty())
             .await
             .is_ok()
         {
-            let mut queries = Vec::new();
-            for (change, nodes) in self.missing.borrow().iter() {
+            let size = agent.members().len();
+            let queries = self.due_queries(clock::instant(), size, &mut asked);
+            send(agent, MessageKind::Query, queries).await;
+            sleep(poll_interval(size)).await;
+        }
+    }
+
+    /// The queries to send now in a swarm of this size. `asked` remembers when each change was last asked about.
+    fn due_queries(
+        &self,
+        now: Instant,
+        size: usize,
+        asked: &mut BTreeMap<Change, Instant>,
+    ) -> Vec<(NodeId, Change)> {
+        asked.retain(|_, at| now < *at + repeat_interval(size));
+
+        let mut queries = Vec::new();
+        for (change, nodes) in self.missing.borrow().iter() {
+            if !asked.contains_key(change) {
+                asked.insert(*change, now);
                 queries.extend(nodes.iter().map(|node| (*node, *change)));
             }
-
-            send(agent, MessageKind::Query, queries).await;
-            sleep(QUERY_INTERVAL).await;
         }
+        queries
+    }
+
+    /// Removes and returns the queries that can be answered. Those that have not been repeated are dropped.
+    fn take_queries(
+        &self,
+        now: Instant,
+        size: usize,
+        is_applied: impl Fn(Change) -> bool,
+    ) -> Vec<(NodeId, Change)> {
+        let mut taken = Vec::new();
+        self.queries.send_if_modified(|queries| {
+            queries.retain(|&(node, change), arrival| {
+                if is_applied(change) {
+                    taken.push((node, change));
+                    return false;
+                }
+                now < *arrival + 2 * repeat_interval(size)
+            });
+            false
+        });
+        taken
     }
 
     /// Answers the queries of other nodes, until the worker stops.
     pub(in crate::worker) async fn answer_queries(&self, agent: &Agent, network: &NodeNetwork) {
-        let mut changes = self.queries.subscribe();
-        while changes
-            .wait_for(|queries| !queries.is_empty())
-            .await
-            .is_ok()
-        {
-            let mut queries = self.queries.send_replace(BTreeSet::new());
-            queries.retain(|(_, task)| is_applied(network, *task));
+        let mut arrivals = self.queries.subscribe();
+        let mut tables = network.changes();
+        let mut pacer = Pacer::default();
+
+        loop {
+            let has_queries = !self.queries.borrow().is_empty();
+            tokio::select! {
+                Ok(()) = arrivals.changed() => {}
+                Ok(()) = tables.changed(), if has_queries => {}
+                else => return,
+            }
+
+            let size = agent.members().len();
+            pacer.wait(batch_interval(size)).await;
+            arrivals.mark_unchanged();
+            tables.mark_unchanged();
+
+            let mut queries =
+                self.take_queries(clock::instant(), size, |change| is_applied(network, change));
             if queries.is_empty() {
                 continue;
             }
@@ -196,6 +256,15 @@ impl Drop for Waiting<'_> {
             missing.remove(&self.change);
         });
     }
+}
+
+fn poll_interval(nodes: usize) -> Duration {
+    QUERY_INTERVAL.max(batch_interval(nodes))
+}
+
+/// The time after which an unanswered query is sent again: 100 ms for up to 15 nodes, and 2 s for 110 or more.
+fn repeat_interval(nodes: usize) -> Duration {
+    QUERY_INTERVAL.max(4 * batch_interval(nodes))
 }
 
 /// Whether the tables of this node contain the change.
@@ -238,6 +307,37 @@ async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = 
 mod tests {
     use super::*;
     use crate::rpc::samples::assert_gossip_is_kept;
+
+    #[test]
+    fn a_large_swarm_repeats_a_query_rarely_and_keeps_one_that_came_early() {
+        let start = clock::instant();
+        let node = NodeId::from_random([1; _]);
+        let change = (TaskId::from_random([2; _]), PhaseChange::Ready);
+        let confirmations = Confirmations::default();
+        confirmations
+            .missing
+            .send_replace([(change, [node].into())].into());
+
+        for (size, expected) in [(3, 40), (200, 2)] {
+            let mut asked = BTreeMap::new();
+            let sent = (0..40).flat_map(|step| {
+                confirmations.due_queries(start + QUERY_INTERVAL * step, size, &mut asked)
+            });
+            assert_eq!(sent.count(), expected);
+        }
+
+        for (seconds, expected) in [(3, 1), (4, 0)] {
+            confirmations
+                .queries
+                .send_replace([((node, change), start)].into());
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(confirmations.take_queries(now, 200, |_| false), []);
+            assert_eq!(
+                confirmations.take_queries(now, 200, |_| true).len(),
+                expected
+            );
+        }
+    }
 
     #[test]
     fn the_messages_of_version_0_3_lose_no_field() {
