@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::Membership;
+use crate::hash::hash;
 use crate::wire::WireError;
 use crate::wire::message::Message;
 use crate::wire::stream::{self, StreamMessage};
@@ -20,11 +21,8 @@ pub(super) enum DialPurpose {
     /// An idle connection that breaks when the member's process exits.
     Monitor,
     /// A table message that is too long for a datagram.
-    TableMessage { to: SocketAddr, len: usize },
+    TableMessage { to: SocketAddr, hash: u64 },
 }
-
-/// A message of this many bytes takes a second at 0.5 Mbit/s.
-const LONG_MESSAGE_LEN: usize = 64 << 10;
 
 impl Membership {
     pub(super) fn dial(
@@ -53,13 +51,12 @@ impl Membership {
 
     /// Sends a table message over TCP because it is too long for a datagram.
     pub(super) fn dial_with_table_message(&mut self, to: SocketAddr, body: &[u8]) {
-        // On a slow link, each sync asks again for the records that are still on their way. Should this be another
-        // message of the same length, the next sync makes up for it.
+        // On a slow link, each sync asks again for the records that are still on their way.
         let purpose = DialPurpose::TableMessage {
             to,
-            len: body.len(),
+            hash: hash(&[body]),
         };
-        if body.len() > LONG_MESSAGE_LEN && self.dials.values().any(|running| *running == purpose) {
+        if self.dials.values().any(|running| *running == purpose) {
             return;
         }
 
