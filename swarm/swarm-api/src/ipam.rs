@@ -172,7 +172,7 @@ impl ExplanationView {
                     subnet,
                 );
                 Self {
-                    until: Some(timestamp(*free_at_ms)),
+                    until: Some(state.date_of(timestamp(*free_at_ms))),
                     ..view
                 }
             }
@@ -188,7 +188,7 @@ impl ExplanationView {
             ),
             AddressState::SubnetQuarantined { subnet, free_at_ms } => Self {
                 subnet: subnet.to_string(),
-                until: Some(timestamp(*free_at_ms)),
+                until: Some(state.date_of(timestamp(*free_at_ms))),
                 ..Self::empty(address, AddressStateView::Quarantined)
             },
             AddressState::Outside | _ => Self::empty(address, AddressStateView::Outside),
@@ -290,7 +290,7 @@ fn holder(state: &State, owner: &Owner) -> (String, Option<Timestamp>) {
             };
             (
                 format!("service {}", service.spec.name),
-                Some(service.meta.created_at),
+                Some(service.meta.created_date()),
             )
         }
         Owner::Node(id) => (node_name(state, id), None),
@@ -303,7 +303,7 @@ fn task_holder(state: &State, id: &OwnerKey) -> Option<(String, Option<Timestamp
     let id = id.to_string().parse().ok()?;
     if let Some(task) = state.task(id) {
         let name = task_name(state, &task.name, task.node_id);
-        return Some((name, Some(task.meta.created_at)));
+        return Some((name, Some(task.meta.created_date())));
     }
 
     if let Some(reserved) = state.reservations().get(&id) {
@@ -312,7 +312,7 @@ fn task_holder(state: &State, id: &OwnerKey) -> Option<(String, Option<Timestamp
             "" => format!("spare address on {node}"),
             name => format!("stopped attachment {name} on {node}"),
         };
-        return Some((name, Some(reserved.meta.created_at)));
+        return Some((name, Some(reserved.meta.created_date())));
     }
 
     let attachment = state.attachments().get(&id)?;
@@ -321,7 +321,7 @@ fn task_holder(state: &State, id: &OwnerKey) -> Option<(String, Option<Timestamp
         "attachment {} on {}",
         attachment.name, node.description.hostname
     );
-    Some((name, Some(attachment.meta.created_at)))
+    Some((name, Some(attachment.meta.created_date())))
 }
 
 fn task_name(state: &State, name: &str, node: Option<NodeId>) -> String {

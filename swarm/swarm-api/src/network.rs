@@ -77,7 +77,7 @@ impl NetworkView {
         Self {
             name: spec.name.clone(),
             id: network.id.to_string(),
-            created: network.meta.created_at.to_string(),
+            created: network.meta.created_date().to_string(),
             scope: "swarm".to_owned(),
             driver: spec.driver.clone(),
             enable_ipv4: Some(has_v4(&network.subnets)),
@@ -134,7 +134,12 @@ impl NetworkView {
             },
             options: spec.options.clone(),
             labels: spec.labels.clone(),
-            ..Self::local(&spec.name, &spec.driver, id.to_string(), meta.created_at)
+            ..Self::local(
+                &spec.name,
+                &spec.driver,
+                id.to_string(),
+                meta.created_date(),
+            )
         }
     }
 

@@ -36,8 +36,8 @@ impl SecretView {
         Self {
             id: secret.id.to_string(),
             version: secret.meta.version.into(),
-            created_at: secret.meta.created_at,
-            updated_at: secret.meta.updated_at,
+            created_at: secret.meta.created_date(),
+            updated_at: secret.meta.updated_date(),
             spec,
             ..Self::default()
         }
@@ -50,8 +50,8 @@ impl ConfigView {
         Self {
             id: config.id.to_string(),
             version: config.meta.version.into(),
-            created_at: config.meta.created_at,
-            updated_at: config.meta.updated_at,
+            created_at: config.meta.created_date(),
+            updated_at: config.meta.updated_date(),
             spec: config.spec.clone(),
             ..Self::default()
         }

@@ -1,6 +1,6 @@
 //! Services.
 
-use swarm_state::object::{Service, UpdateState, UpdateStatus};
+use swarm_state::object::{Meta, Service, UpdateState, UpdateStatus};
 use swarm_state::spec::{
     EndpointMode, EndpointSpec, FailureAction, Nanos, PortConfig, RestartCondition, ServiceSpec,
     UpdateConfig, UpdateOrder,
@@ -85,8 +85,8 @@ impl ServiceView {
         Self {
             id: service.id.to_string(),
             version: service.meta.version.into(),
-            created_at: service.meta.created_at,
-            updated_at: service.meta.updated_at,
+            created_at: service.meta.created_date(),
+            updated_at: service.meta.updated_date(),
             spec: with_fixed_values(&service.spec),
             previous_spec: service.previous_spec.as_ref().map(with_fixed_values),
             endpoint: EndpointView {
@@ -95,11 +95,14 @@ impl ServiceView {
                 virtual_ips: virtual_ips.collect(),
                 ..EndpointView::default()
             },
-            update_status: service.update_status.as_ref().map(update_status),
+            update_status: service
+                .update_status
+                .as_ref()
+                .map(|status| update_status(status, &service.meta)),
             service_status: None,
             job_status: service.job_status.as_ref().map(|status| JobStatusView {
                 job_iteration: status.iteration.into(),
-                last_execution: status.last_execution,
+                last_execution: service.meta.date_of(status.last_execution),
                 ..JobStatusView::default()
             }),
             ..Self::default()
@@ -238,11 +241,11 @@ pub fn without_fixed_values(mut spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
-fn update_status(status: &UpdateStatus) -> UpdateStatusView {
+fn update_status(status: &UpdateStatus, meta: &Meta) -> UpdateStatusView {
     UpdateStatusView {
         state: Some(status.state),
-        started_at: status.started_at,
-        completed_at: status.completed_at,
+        started_at: status.started_at.map(|time| meta.date_of(time)),
+        completed_at: status.completed_at.map(|time| meta.date_of(time)),
         message: status.message.clone(),
         ..UpdateStatusView::default()
     }

@@ -103,8 +103,8 @@ impl TaskView {
         Self {
             id: task.id.to_string(),
             version: task.meta.version.into(),
-            created_at: task.meta.created_at,
-            updated_at: task.meta.updated_at,
+            created_at: task.meta.created_date(),
+            updated_at: task.meta.updated_date(),
             labels: Labels::new(),
             spec,
             service_id: task.service_id.to_string(),
@@ -148,15 +148,15 @@ impl TaskView {
         Self {
             id: member.id.to_string(),
             version: member.meta.version.into(),
-            created_at: member.meta.created_at,
-            updated_at: member.meta.updated_at,
+            created_at: member.meta.created_date(),
+            updated_at: member.meta.updated_date(),
             labels: Labels::from([("attachment".to_owned(), member.name.clone())]),
             spec: task_spec,
             service_id: service.id.to_string(),
             slot: 0,
             node_id: member.node_id.to_string(),
             status: TaskStatusView {
-                timestamp: member.meta.created_at,
+                timestamp: member.meta.created_date(),
                 state: task_state,
                 message: "attached".to_owned(),
                 err: obstacle.unwrap_or_default().to_owned(),
@@ -181,12 +181,12 @@ impl TaskView {
         Self {
             id: attachment.id.to_string(),
             version: attachment.meta.version.into(),
-            created_at: attachment.meta.created_at,
-            updated_at: attachment.meta.updated_at,
+            created_at: attachment.meta.created_date(),
+            updated_at: attachment.meta.updated_date(),
             spec: task_spec,
             node_id: attachment.node_id.to_string(),
             status: TaskStatusView {
-                timestamp: attachment.meta.created_at,
+                timestamp: attachment.meta.created_date(),
                 state: TaskState::Running,
                 ..TaskStatusView::default()
             },
@@ -262,8 +262,8 @@ impl AttachedNetworkView {
         Self {
             id: network.id.to_string(),
             version: network.meta.version.into(),
-            created_at: network.meta.created_at,
-            updated_at: network.meta.updated_at,
+            created_at: network.meta.created_date(),
+            updated_at: network.meta.updated_date(),
             spec: AttachedNetworkSpec {
                 name: spec.name.clone(),
                 labels: spec.labels.clone(),

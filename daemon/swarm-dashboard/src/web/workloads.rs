@@ -118,7 +118,7 @@ impl Workload {
             node: Some(attachment.node_id),
             state: "attached",
             condition,
-            since: attachment.meta.created_at.as_millis(),
+            since: attachment.meta.created_date().as_millis(),
             addresses: addresses(attachment.networks()),
             error: obstacle.unwrap_or_default().to_owned(),
             network: Some(attachment.interface.network_id),

@@ -143,7 +143,7 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
     }
 
     let mut tasks: Vec<_> = state.tasks_of(service.id).collect();
-    tasks.sort_by_key(|task| std::cmp::Reverse(task.status.timestamp));
+    tasks.sort_by_key(|task| std::cmp::Reverse(task.ended_at.unwrap_or(task.meta.updated_at)));
     let last_failure = tasks
         .iter()
         .find(|task| task.has_ended() && !task.status.err.is_empty());

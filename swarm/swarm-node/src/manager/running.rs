@@ -91,7 +91,7 @@ impl Manager {
 
     /// Issues a certificate for this node without asking the leader.
     pub(crate) fn renew_own_identity(&self) -> Result<NodeIdentity, Box<dyn Error + Send + Sync>> {
-        Ok(renew_own_certificate(self, &NodeKey::generate()?)?)
+        Ok(renew_own_certificate(&self.core, &NodeKey::generate()?)?)
     }
 
     pub(crate) fn add_findings(&self, config: &NodeConfig, findings: &mut Vec<Finding>) {

@@ -128,11 +128,14 @@ async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hel
         return;
     }
 
-    // A clock that is behind has let this certificate through the listener. A renewal is told the reason.
+    // The listener checks only the dates, which a wrong clock can make valid again. A renewal is told the reason.
     let is_revived = connection
         .peer()
         .is_some_and(|peer| is_superseded(&manager, peer));
     if is_revived && !matches!(hello, Hello::RenewCertificate(_)) {
+        if is_new_failure((manager.node, peer), "superseded") {
+            tracing::warn!(node = ?peer, "rejected a connection: the node has had a newer certificate");
+        }
         return;
     }
 
@@ -437,7 +440,11 @@ async fn issue(
 
     // Sign before proposing, so that an invalid CSR does not leave a node behind in the cluster state.
     let cert_role = CertRole::from(role);
-    let generation = last_renewal(manager, id).unwrap_or_default().issued;
+    let last = last_renewal(manager, id).unwrap_or_default();
+    let generation = match request.returning {
+        Some(_) => last.generation_after_loss(clock::now()),
+        None => last.issued,
+    };
     let issued = match sign(manager, id, cert_role, generation, &request.csr_pem) {
         Ok(issued) => issued,
         Err(reason) => return refuse(&reason),
@@ -456,7 +463,19 @@ async fn issue(
         Some(_) => Operation::ReadmitNode { node },
         None => Operation::JoinNode { node },
     };
-    match manager.propose(operation).await {
+    let mut result = manager.propose(operation).await;
+    if result.is_ok() && request.returning.is_some() {
+        let renewal = Renewal {
+            presented: generation,
+            issued: generation,
+            outdated_below: 0,
+            date: clock::now(),
+        };
+        result = manager
+            .propose(Operation::RenewCertificate { node: id, renewal })
+            .await;
+    }
+    match result {
         Ok(_) => {
             tracing::info!(node = %id, %cert_role, %remote, "issued a certificate to a new node");
             IssueReply::Issued(issued)
@@ -606,16 +625,30 @@ async fn renew(
     let renewal = Renewal {
         presented: peer.generation,
         issued: last.issued.max(peer.generation).saturating_add(1),
+        outdated_below: if has_expired {
+            peer.generation.saturating_add(1)
+        } else {
+            0
+        },
+        date: clock::now(),
     };
     let issued = match sign(manager, node, role, renewal.issued, &request.csr_pem) {
         Ok(issued) => issued,
         Err(reason) => return refuse(&reason),
     };
 
-    // Record the renewal in the background. If that fails, the next renewal makes up for it.
+    // An unrecorded manager certificate would pass for a promotion, even after a demotion.
+    let record = Operation::RenewCertificate { node, renewal };
+    if role == CertRole::Manager {
+        return match manager.propose(record).await {
+            Ok(_) => IssueReply::Issued(issued),
+            Err(error) => refuse_because(error),
+        };
+    }
+
+    // A worker need not wait for the record. If that fails, the next renewal makes up for it.
     let proposer = Arc::clone(manager);
     manager.tasks.spawn("certificate record", async move {
-        let record = Operation::RenewCertificate { node, renewal };
         if let Err(error) = proposer.propose(record).await {
             tracing::debug!(%node, %error, "cannot record a renewal");
         }
@@ -623,13 +656,14 @@ async fn renew(
     IssueReply::Issued(issued)
 }
 
-/// Whether the certificate is out of date, and the node has used a later one. Setting the clock back does
-/// not undo that, because the state's time does not follow.
+/// Whether the certificate is or has been out of date, and the node has presented a later one.
 fn is_superseded(manager: &ManagerCore, peer: &PeerIdentity) -> bool {
-    let is_out_of_date = !peer.is_valid_at(clock::system_now())
-        || clock::timestamp(peer.not_after) <= manager.time();
-    is_out_of_date
-        && last_renewal(manager, peer.node_id).is_some_and(|last| peer.generation < last.presented)
+    let last = last_renewal(manager, peer.node_id).unwrap_or_default();
+    if peer.is_valid_at(clock::system_now()) {
+        last.revokes(peer.generation, clock::timestamp(peer.not_after))
+    } else {
+        peer.generation < last.presented
+    }
 }
 
 /// Returns `None` if the node is unknown.
@@ -643,7 +677,7 @@ const UNKNOWN_NODE: &str = "the node is not part of this cluster";
 /// grants no new rights: the manager already holds the CA key, and its peers check its role against the
 /// cluster state.
 pub(crate) fn renew_own_certificate(
-    manager: &ManagerCore,
+    manager: &Arc<ManagerCore>,
     key: &NodeKey,
 ) -> Result<NodeIdentity, IssueError> {
     if manager.read(|state| state.node(manager.node).is_none()) {
@@ -657,7 +691,26 @@ pub(crate) fn renew_own_certificate(
     let issued =
         sign(manager, manager.node, role, generation, &key.csr()?).map_err(IssueError::Refused)?;
     let identity = NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())?;
+
+    let record = record_outdated(Arc::clone(manager), generation);
+    manager.tasks.spawn("certificate record", record);
     Ok(identity)
+}
+
+/// Records that this manager's certificate was out of date, once there is a leader.
+async fn record_outdated(manager: Arc<ManagerCore>, generation: u64) {
+    let node = manager.node;
+    let renewal = Renewal {
+        outdated_below: generation.saturating_add(1),
+        ..Renewal::default()
+    };
+    while manager
+        .propose(Operation::RenewCertificate { node, renewal })
+        .await
+        .is_err()
+    {
+        tokio::time::sleep(REQUEST_TIMEOUT).await;
+    }
 }
 
 /// Why a manager could not renew its own certificate.

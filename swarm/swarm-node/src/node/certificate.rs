@@ -5,6 +5,7 @@
 //! | 50% to 80% of its lifetime has passed | request a new certificate |
 //! | it expired while the node was off | the same, except that a manager signs its own |
 //! | it is not valid yet, because a clock was or is wrong | as for an expired one |
+//! | it has replaced an invalid one | renew again, which supersedes that one |
 //! | a root rotation has started | request a certificate from the new CA |
 //! | a root rotation has finished | trust the new root certificate |
 
@@ -52,11 +53,12 @@ enum Step {
 pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Option<&Manager>) {
     let mut assignments = worker.watch_assignment();
     let mut pause = Duration::ZERO;
+    let mut to_supersede = None;
     let epoch = worker.credentials().epochs.own();
     loop {
         let identity = worker.credentials().identity;
         let step = tokio::select! {
-            () = sleep_until_renewal(identity.subject(), pause) => Step::Renew,
+            () = sleep_until_renewal(identity.subject(), pause, to_supersede.is_some()) => Step::Renew,
             step = wait_for_step(&mut assignments, epoch, &identity) => match step {
                 Some(step) => step,
                 None => return,
@@ -71,6 +73,10 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
         match result {
             Ok(credentials) => {
                 tracing::info!(reason = ?step, "this node has new certificates");
+                if step != Step::ChangeRoot {
+                    let replaced = identity.subject().generation;
+                    to_supersede = left_to_supersede(to_supersede, replaced, was_valid);
+                }
 
                 // The manager may not have known about the new issuer yet, so back off before asking again.
                 let is_unchanged =
@@ -94,6 +100,16 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
                 sleep(RETRY_INTERVAL).await;
             }
         }
+    }
+}
+
+/// Returns the generation that is still to be superseded after `replaced` has been renewed. That takes the
+/// renewal of a later generation, which a manager's self-signed certificate is not.
+fn left_to_supersede(pending: Option<u64>, replaced: u64, was_valid: bool) -> Option<u64> {
+    if was_valid {
+        pending.filter(|invalid| replaced <= *invalid)
+    } else {
+        Some(replaced)
     }
 }
 
@@ -199,7 +215,7 @@ fn next_step(identity: &NodeIdentity, assignment: Option<&Assignment>) -> Option
 }
 
 /// Polls the wall clock rather than sleeping once, because timers stop during suspend and the clock may be stepped.
-async fn sleep_until_renewal(certificate: &PeerIdentity, pause: Duration) {
+async fn sleep_until_renewal(certificate: &PeerIdentity, pause: Duration, is_due: bool) {
     let renewal_time = certificate.renewal_time(u32::from_be_bytes(clock::random()));
     let start = clock::instant();
     let was_valid = certificate.is_valid_at(clock::system_now());
@@ -208,7 +224,7 @@ async fn sleep_until_renewal(certificate: &PeerIdentity, pause: Duration) {
         // A step of the clock that makes the certificate useless ends the pause.
         let now = clock::system_now();
         let may_renew = start.elapsed() >= pause || (was_valid && !certificate.is_valid_at(now));
-        if may_renew && time_until_renewal(certificate, renewal_time, now).is_none() {
+        if may_renew && (is_due || time_until_renewal(certificate, renewal_time, now).is_none()) {
             return;
         }
         tick(CLOCK_CHECK_INTERVAL).await;
@@ -248,6 +264,15 @@ mod tests {
             let left = time_until_renewal(&certificate, renewal_time, PeerIdentity::at_hour(hour));
             assert_eq!(left.map(|left| left.as_secs() / 3600), hours_left, "{hour}");
         }
+    }
+
+    #[test]
+    fn renewals_continue_until_an_invalid_certificate_is_superseded() {
+        let self_signed = left_to_supersede(None, 5, false);
+        let renewed = left_to_supersede(self_signed, 5, true);
+        assert_eq!(renewed, Some(5));
+        assert_eq!(left_to_supersede(renewed, 6, true), None);
+        assert_eq!(left_to_supersede(None, 7, true), None);
     }
 
     #[test]

@@ -154,7 +154,7 @@ impl RawNode {
         let generation = backup
             .state
             .node(node)
-            .map_or(0, |node| node.renewal.issued);
+            .map_or(0, |node| node.renewal.generation_after_loss(clock::now()));
         let identity = backup::create_identity(cluster, node, generation).map_err(internal)?;
 
         let replaced = self

@@ -183,7 +183,10 @@ fn advance_generation(path: &Path, now: Timestamp) -> u64 {
         tracing::warn!(%error, "cannot load the gossip generation; falling back to the clock");
         None
     });
-    let generation = now.as_millis().max(last.unwrap_or(0).saturating_add(1));
+
+    // Peers take a leap beyond the year 2109 for a forgery, and we could never go back.
+    let by_clock = now.as_millis().min(1 << 42);
+    let generation = by_clock.max(last.unwrap_or(0).saturating_add(1));
 
     // Overwrite in place with a fixed width, so that this works on a full disk.
     let saved = File::options()
@@ -291,10 +294,13 @@ mod tests {
     #[test]
     fn generations_increase_although_the_clock_is_set_back() {
         let dir = tempfile::tempdir().unwrap();
-        let generations = [5000, 10, 10, 9000].map(|now| {
+        let generations = [5000, 10, 10, 9000, 1 << 43, 10].map(|now| {
             advance_generation(&dir.path().join("generation"), Timestamp::from_millis(now))
         });
-        assert_eq!(generations, [5000, 5001, 5002, 9000]);
+        assert_eq!(
+            generations,
+            [5000, 5001, 5002, 9000, 1 << 42, (1 << 42) + 1]
+        );
     }
 
     async fn sample() -> Assignment {

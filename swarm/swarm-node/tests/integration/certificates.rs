@@ -201,6 +201,11 @@ fn the_latest_certificate_is_renewed_and_a_superseded_one_is_not_whatever_their_
         });
     }
 
+    let come_of_age = redate(&used[0], &root, now);
+    assert!(
+        renew(&cluster, &come_of_age).is_err_and(|error| error.contains("has had a newer one"))
+    );
+
     cluster.stop_daemon(1);
     expire(&cluster, 1, &root);
     cluster.restart_daemon(1);

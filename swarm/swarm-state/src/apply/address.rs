@@ -187,7 +187,7 @@ impl State {
                     known.attachments.insert(*network, addresses);
                 }
             }
-            known.meta.update(self.index, self.now);
+            known.meta.update(self.index, self.now, self.leader_clock);
         });
 
         for network in networks {
@@ -228,7 +228,7 @@ impl State {
             self.record_detachment(node, *network, &[]);
             self.nodes.update(&node, |known| {
                 known.attachments.remove(network);
-                known.meta.update(self.index, self.now);
+                known.meta.update(self.index, self.now, self.leader_clock);
             });
         }
 

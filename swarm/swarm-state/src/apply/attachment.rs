@@ -176,7 +176,7 @@ impl State {
         let service = checked.service.and_then(|id| self.service(id));
         let attachment = AttachmentGrant {
             id,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             node_id: node,
             owner: request.owner.clone(),
             name: request.name.clone(),

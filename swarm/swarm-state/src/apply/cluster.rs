@@ -40,7 +40,7 @@ impl State {
             index: self.index,
             now: self.now,
             cluster: Some(Cluster {
-                meta: Meta::new(self.index, self.now),
+                meta: Meta::new(self.index, self.now, self.leader_clock),
                 spec: cluster.spec.clone().with_defaults(),
                 ..cluster.clone()
             }),
@@ -109,7 +109,7 @@ impl State {
         }
 
         cluster.unlock_key = Some(random.cloned().ok_or_else(no_random_bytes)?);
-        cluster.meta.update(self.index, self.now);
+        cluster.meta.update(self.index, self.now, self.leader_clock);
         changes.push(Change::updated(
             ObjectKind::Cluster,
             cluster.id,
@@ -135,7 +135,7 @@ impl State {
     ) -> ReplyValue {
         if let Some(cluster) = &mut self.cluster {
             cluster.root_ca.successor = Some(Box::new(successor.clone()));
-            cluster.meta.update(self.index, self.now);
+            cluster.meta.update(self.index, self.now, self.leader_clock);
             changes.push(Change::updated(
                 ObjectKind::Cluster,
                 cluster.id,
@@ -184,7 +184,9 @@ impl State {
         }
 
         edit(cluster);
-        cluster.meta.update_spec(self.index, self.now);
+        cluster
+            .meta
+            .update_spec(self.index, self.now, self.leader_clock);
         changes.push(Change::updated(
             ObjectKind::Cluster,
             cluster.id,

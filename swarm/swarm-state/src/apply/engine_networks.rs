@@ -62,7 +62,7 @@ impl State {
 
         self.engine_networks.push(Arc::new(EngineNetwork {
             id,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             spec: spec.clone(),
         }));
         changes.push(Change::created(ObjectKind::Network, id, &spec.name));

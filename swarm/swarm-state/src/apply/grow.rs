@@ -79,7 +79,7 @@ impl State {
             if is_added {
                 network.vnis.push(vni);
             }
-            network.meta.update(self.index, self.now);
+            network.meta.update(self.index, self.now, self.leader_clock);
             changes.push(Change::updated(ObjectKind::Network, id, &network.spec.name));
         }
         self.set_prefix_lengths(id, &subnets);

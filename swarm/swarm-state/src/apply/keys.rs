@@ -50,7 +50,7 @@ impl State {
         }
         keys.rotation.start(self.now, grace);
 
-        network.meta.update(self.index, self.now);
+        network.meta.update(self.index, self.now, self.leader_clock);
         changes.push(Change::updated(ObjectKind::Network, id, &name));
         Ok(ReplyValue::Done)
     }
@@ -93,7 +93,7 @@ impl State {
             keyring,
             rotation: keys.rotation.next(self.now),
         };
-        network.meta.update(self.index, self.now);
+        network.meta.update(self.index, self.now, self.leader_clock);
         changes.push(Change::updated(ObjectKind::Network, id, &network.spec.name));
         true
     }

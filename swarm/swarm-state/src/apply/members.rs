@@ -173,7 +173,9 @@ impl State {
         {
             self.release(ingress.network_id, task_owner(attachment.id));
         }
-        attachment.meta.update(self.index, self.now);
+        attachment
+            .meta
+            .update(self.index, self.now, self.leader_clock);
         self.attachments.insert(attachment.id, attachment);
     }
 

@@ -95,7 +95,7 @@ impl State {
         changes.push(Change::created(ObjectKind::Network, id, &spec.name));
         let network = Network {
             id,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             spec,
             vni,
             vnis,

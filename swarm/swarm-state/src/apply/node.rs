@@ -68,7 +68,7 @@ impl State {
         };
         let joined = Node {
             id: node.id,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             spec,
             role: node.role,
             description,
@@ -179,7 +179,7 @@ impl State {
             node.status.is_unconfirmed = false;
             node.status.is_returning = false;
             node.data_path_addr = data_path_addr.or(Some(addr));
-            node.meta.update(self.index, self.now);
+            node.meta.update(self.index, self.now, self.leader_clock);
             set_state(node, NodeState::Ready, "", self.now)
         });
 
@@ -216,7 +216,7 @@ impl State {
             };
             changes.push(set_state(node, update.state, message, self.now));
             node.status.has_left = update.has_left;
-            node.meta.update(self.index, self.now);
+            node.meta.update(self.index, self.now, self.leader_clock);
         }
 
         Ok(ReplyValue::Done)
@@ -233,7 +233,7 @@ impl State {
         {
             node.status.is_suspected = is_suspected;
             node.status.since = self.now;
-            node.meta.update(self.index, self.now);
+            node.meta.update(self.index, self.now, self.leader_clock);
             changes.push(Change::updated(
                 ObjectKind::Node,
                 id,
@@ -282,7 +282,8 @@ impl State {
         // Only the desired role changes here. The observed role follows with the Raft membership.
         if let Some(node) = self.nodes.get_mut(&id) {
             node.spec = spec.clone();
-            node.meta.update_spec(self.index, self.now);
+            node.meta
+                .update_spec(self.index, self.now, self.leader_clock);
         }
 
         Ok(ReplyValue::Done)
@@ -343,8 +344,7 @@ impl State {
             .nodes
             .get_mut(&id)
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
-        node.renewal.presented = node.renewal.presented.max(renewal.presented);
-        node.renewal.issued = node.renewal.issued.max(renewal.issued);
+        node.renewal.merge(renewal);
         Ok(ReplyValue::Done)
     }
 
@@ -391,7 +391,7 @@ impl State {
 
         node.role = role;
         node.manager = manager;
-        node.meta.update(self.index, self.now);
+        node.meta.update(self.index, self.now, self.leader_clock);
         changes.push(Change::updated(
             ObjectKind::Node,
             id,
@@ -415,11 +415,11 @@ impl State {
 
         self.tasks.update(&id, |task| {
             task.status.state = task.status.state.max(state);
-            task.status.timestamp = self.now;
+            task.status.timestamp = self.leader_clock.unwrap_or(self.now);
             task.status.message = message.to_owned();
             task.ended_at = Some(self.now);
             task.networks.clear();
-            task.meta.update(self.index, self.now);
+            task.meta.update(self.index, self.now, self.leader_clock);
         });
         self.release_all(task_owner(id));
     }

@@ -87,7 +87,7 @@ impl State {
         changes.push(change);
 
         service.update_status = status.cloned();
-        service.meta.update(self.index, self.now);
+        service.meta.update(self.index, self.now, self.leader_clock);
         true
     }
 }

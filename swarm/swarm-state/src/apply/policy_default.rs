@@ -50,7 +50,7 @@ impl State {
                 .spec
                 .labels
                 .insert(PolicyDefault::LABEL.to_owned(), default.to_string());
-            network.meta.update(self.index, self.now);
+            network.meta.update(self.index, self.now, self.leader_clock);
         });
 
         let ids: Vec<_> = members.iter().map(|(id, _)| *id).collect();

@@ -114,6 +114,11 @@ impl State {
             self.skip_ahead(network);
         }
 
+        let date = self.date();
+        for node in self.nodes.values_mut() {
+            node.renewal.issued = node.renewal.generation_after_loss(date);
+        }
+
         // What we know about the nodes may be as old as a backup, so each has to register again before it
         // counts as ready.
         for node in self.nodes.values_mut() {
@@ -121,7 +126,7 @@ impl State {
             if node.status.state == NodeState::Ready {
                 node.status.is_unconfirmed = true;
                 changes.push(set_state(node, NodeState::Unknown, UNCONFIRMED, self.now));
-                node.meta.update(self.index, self.now);
+                node.meta.update(self.index, self.now, self.leader_clock);
             }
         }
     }
@@ -146,7 +151,8 @@ impl State {
             && node.spec.role != role
         {
             node.spec.role = role;
-            node.meta.update_spec(self.index, self.now);
+            node.meta
+                .update_spec(self.index, self.now, self.leader_clock);
         }
     }
 }

@@ -78,7 +78,9 @@ impl State {
 
             changes.push(Change::removed(ObjectKind::Task, id, &attachment.name));
             attachment.reservation = Some(Reservation::Dormant);
-            attachment.meta.update(self.index, self.now);
+            attachment
+                .meta
+                .update(self.index, self.now, self.leader_clock);
             self.attachments.remove(&id);
             self.reservations.insert(id, attachment);
         }
@@ -105,7 +107,7 @@ impl State {
 
         let spare = AttachmentGrant {
             id,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             node_id: node,
             owner: String::new(),
             name: String::new(),
@@ -164,7 +166,7 @@ impl State {
 
         let mut attachment = AttachmentGrant {
             id,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             node_id: grant.node_id,
             owner: wanted.owner.clone(),
             name: wanted.name.clone(),

@@ -181,7 +181,7 @@ impl Salvage<'_> {
         networks: &BTreeMap<NetworkId, NetworkId>,
     ) -> Result<(), RequestError> {
         let mut task = Task {
-            meta: Meta::new(self.state.index, self.state.now),
+            meta: Meta::new(self.state.index, self.state.now, self.state.leader_clock),
             name: match claimed.slot {
                 0 => format!("{service_name}.{}", self.node),
                 slot => format!("{service_name}.{slot}"),
@@ -191,7 +191,7 @@ impl Salvage<'_> {
             spec_version: 0,
             status: TaskStatus {
                 state: TaskState::Running,
-                timestamp: self.state.now,
+                timestamp: self.state.date(),
                 ..TaskStatus::default()
             },
             desired_state: TaskState::Running,

@@ -24,7 +24,7 @@ impl State {
 
         let secret = Secret {
             id,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             spec: spec.clone(),
         };
         self.secrets.insert(id, secret);
@@ -46,7 +46,9 @@ impl State {
         check_version(version, secret.meta)?;
 
         secret.spec.labels = labels.clone();
-        secret.meta.update_spec(self.index, self.now);
+        secret
+            .meta
+            .update_spec(self.index, self.now, self.leader_clock);
         changes.push(Change::updated(ObjectKind::Secret, id, &secret.spec.name));
         Ok(ReplyValue::Done)
     }
@@ -83,7 +85,7 @@ impl State {
 
         let config = Config {
             id,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             spec: spec.clone(),
         };
         self.configs.insert(id, config);
@@ -105,7 +107,9 @@ impl State {
         check_version(version, config.meta)?;
 
         config.spec.labels = labels.clone();
-        config.meta.update_spec(self.index, self.now);
+        config
+            .meta
+            .update_spec(self.index, self.now, self.leader_clock);
         changes.push(Change::updated(ObjectKind::Config, id, &config.spec.name));
         Ok(ReplyValue::Done)
     }

@@ -33,7 +33,7 @@ impl State {
 
         let service = Service {
             id,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             spec: spec.clone(),
             spec_version: self.index,
             previous_spec: None,
@@ -185,7 +185,9 @@ impl State {
                 last_execution: self.now,
             };
         }
-        service.meta.update_spec(self.index, self.now);
+        service
+            .meta
+            .update_spec(self.index, self.now, self.leader_clock);
 
         let mut change = Change::updated(ObjectKind::Service, service.id, &service.spec.name);
         change.add_detail_if_changed("replicas", replicas(&service.spec), replicas(spec));

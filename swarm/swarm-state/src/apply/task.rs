@@ -74,7 +74,7 @@ impl State {
             if task.has_ended() {
                 task.ended_at = Some(self.now);
             }
-            task.meta.update(self.index, self.now);
+            task.meta.update(self.index, self.now, self.leader_clock);
             task.has_ended()
         });
         if has_ended == Some(true) {
@@ -123,7 +123,7 @@ impl State {
             return false;
         }
 
-        task.meta.update(self.index, self.now);
+        task.meta.update(self.index, self.now, self.leader_clock);
         changes.push(Change::updated(ObjectKind::Task, id, &task.name));
         self.tasks.insert(id, task);
         true
@@ -172,7 +172,7 @@ impl State {
             }
         }
 
-        let now = self.now;
+        let date = self.date();
         self.change_task(changes, id, |task| {
             debug_assert!(
                 task.status.state < TaskState::Assigned,
@@ -180,7 +180,7 @@ impl State {
             );
             task.node_id = Some(node);
             task.generic_resources = generic_resources;
-            task.status = status(now, TaskState::Assigned, "scheduler assigned task to node");
+            task.status = status(date, TaskState::Assigned, "scheduler assigned task to node");
         });
 
         // A host name template can refer to the node, so it can only be expanded now.
@@ -339,7 +339,7 @@ impl State {
     ) -> bool {
         let updated = self.tasks.update(&id, |task| {
             edit(task);
-            task.meta.update(self.index, self.now);
+            task.meta.update(self.index, self.now, self.leader_clock);
             changes.push(Change::updated(ObjectKind::Task, id, &task.name));
         });
         updated.is_some()
@@ -367,10 +367,10 @@ impl State {
                 for interface in &mut task.networks {
                     self.bind_mac(interface, service.id.as_str());
                 }
-                task.status = status(self.now, TaskState::Pending, "pending task scheduling");
+                task.status = status(self.date(), TaskState::Pending, "pending task scheduling");
             }
             Err(error) => {
-                task.status.timestamp = self.now;
+                task.status.timestamp = self.date();
                 "created".clone_into(&mut task.status.message);
                 task.status.err =
                     format!("could not find an available IP: {}", self.describe(&error));
@@ -444,7 +444,7 @@ impl State {
 
         Task {
             id: create.task,
-            meta: Meta::new(self.index, self.now),
+            meta: Meta::new(self.index, self.now, self.leader_clock),
             service_id: create.service,
             name: format!("{}.{suffix}", service.spec.name),
             slot: create.slot,

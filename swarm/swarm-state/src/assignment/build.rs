@@ -137,7 +137,7 @@ fn assigned_network(network: &Network) -> AssignedNetwork {
     AssignedNetwork {
         id: network.id,
         name: network.spec.name.clone(),
-        created_at: network.meta.created_at,
+        created_at: network.meta.created_date(),
         labels: network.spec.labels.clone(),
         vni: network.vni,
         subnets: network.subnets.clone(),

@@ -44,6 +44,38 @@ pub struct Renewal {
     pub presented: u64,
     /// The certificate that was sent to the node, which may not have received it.
     pub issued: u64,
+    /// Certificates below this generation have been out of date, whatever a clock says later.
+    pub outdated_below: u64,
+    /// The manager's clock when the certificate was presented.
+    pub date: Timestamp,
+}
+
+impl Renewal {
+    /// Whether a certificate is superseded even if it is valid by the clock.
+    ///
+    /// It is not enough that a later one has been presented. Otherwise anyone with a copy of a node's key
+    /// could lock the node out by renewing twice.
+    pub fn revokes(&self, generation: u64, not_after: Timestamp) -> bool {
+        generation < self.presented && (generation < self.outdated_below || not_after < self.date)
+    }
+
+    /// Returns a generation above those that lost managers may have issued since this renewal. The date
+    /// only serves to order several recoveries from the same backup.
+    pub fn generation_after_loss(&self, date: Timestamp) -> u64 {
+        self.issued
+            .saturating_add(1 << 20)
+            .max(date.as_millis() << 10)
+    }
+
+    /// Records can arrive late or twice.
+    pub(crate) fn merge(&mut self, other: Self) {
+        if other.presented > self.presented {
+            self.presented = other.presented;
+            self.date = other.date;
+        }
+        self.issued = self.issued.max(other.issued);
+        self.outdated_below = self.outdated_below.max(other.outdated_below);
+    }
 }
 
 impl Node {

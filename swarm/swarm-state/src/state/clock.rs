@@ -1,5 +1,9 @@
 //! The state's own time, which orders its objects and runs its timers whatever the leader's clock does.
 //!
+//! It is the leader's clock plus a *lead*, which is normally zero and grows when the clock is set back. It is
+//! therefore not a date: never show it, or compare it with a clock. Objects have their dates in
+//! [`Meta`](crate::object::Meta).
+//!
 //! A leader writes an entry at least every half hour. If two entries are much further apart, then either a
 //! clock was set or there was no leader. We cannot tell which, so nothing expires for good because of it.
 
@@ -11,18 +15,36 @@ use crate::Timestamp;
 impl State {
     /// Converts a reading of the leader's clock into the state's own time.
     ///
-    /// The two are normally equal, but the state's time never goes backwards. If the leader's clock is
-    /// set back, or a new leader's clock is behind, the state's time keeps advancing at a slightly
-    /// slower rate until the clock catches up. That way a wrong clock cannot stall restarts, key
-    /// rotations or quarantines.
+    /// If the clock has moved forward far enough to undo an earlier step back, we take that for its
+    /// correction rather than for time that has passed. The result is never before the last entry.
     pub fn time_at(&self, clock: Timestamp) -> Timestamp {
-        let elapsed = clock.since(self.leader_clock.unwrap_or(clock));
+        let last = self.date();
+        let mut times = std::iter::once(Duration::ZERO)
+            .chain(self.former_leads.iter().copied())
+            .chain([self.lead()])
+            .map(|lead| clock.plus(lead));
 
-        // The correction of a clock that was years behind must not put the state years ahead.
-        if elapsed > MAX_GAP {
-            return clock.max(self.now);
-        }
-        clock.max(self.now.plus(elapsed - elapsed / SLOWDOWN))
+        // A correction by years that falls a little short must not put the state years ahead.
+        let time = if clock.since(last) > MAX_GAP {
+            times.min_by_key(|time| time.as_nanos().abs_diff(self.now.as_nanos()))
+        } else {
+            times.find(|time| *time >= self.now)
+        };
+        time.unwrap_or(self.now).max(self.now)
+    }
+
+    /// Converts a present or future time of the state into a date on the leader's clock.
+    pub fn date_of(&self, time: Timestamp) -> Timestamp {
+        time.minus(self.lead())
+    }
+
+    /// The leader's clock at the last entry.
+    pub(crate) fn date(&self) -> Timestamp {
+        self.leader_clock.unwrap_or(self.now)
+    }
+
+    fn lead(&self) -> Duration {
+        self.now.since(self.date())
     }
 
     /// Whether the leader has to write its clock into the log before it plans. After a step of the clock, the
@@ -47,8 +69,15 @@ impl State {
     /// Advances to the time of an entry that the leader proposed at `clock`.
     pub(crate) fn advance_time(&mut self, clock: Timestamp) {
         let before = self.now;
+        let former_lead = self.lead();
         self.now = self.time_at(clock);
         let is_first_entry = self.leader_clock.replace(clock).is_none();
+
+        let lead = self.lead();
+        if !former_lead.is_zero() && self.former_leads.len() < MAX_JUMPS {
+            self.former_leads.push(former_lead);
+        }
+        self.former_leads.retain(|former| *former < lead);
 
         let gap = self.now.since(before);
         if gap <= MAX_GAP || is_first_entry {
@@ -84,8 +113,6 @@ impl State {
     }
 }
 
-/// While the state's time is ahead of the leader's clock, it runs slower by one part in this many.
-const SLOWDOWN: u32 = 16;
 /// A longer time between two entries is a jump.
 const MAX_GAP: Duration = Duration::from_secs(3600);
 /// A larger step backwards means that the clock was set. Gradual corrections stay below it.

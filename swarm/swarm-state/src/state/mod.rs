@@ -48,6 +48,9 @@ pub struct State {
     pub(crate) now: Timestamp,
     /// The leader's clock when it proposed the last entry.
     pub(crate) leader_clock: Option<Timestamp>,
+    /// How far `now` was ahead of the leader's clock before each step back that has not been undone, ascending.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former_leads: Vec<std::time::Duration>,
     /// The latest spans of time that no leader has seen pass, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) time_jumps: Vec<std::ops::Range<Timestamp>>,
@@ -109,6 +112,7 @@ impl State {
             index: 0,
             now: Timestamp::default(),
             leader_clock: None,
+            former_leads: Vec::new(),
             time_jumps: Vec::new(),
             last_plan: 0,
             cluster: None,
@@ -142,6 +146,7 @@ impl State {
     #[must_use]
     pub fn to_snapshot(&self) -> Self {
         Self {
+            former_leads: self.former_leads.clone(),
             time_jumps: self.time_jumps.clone(),
             cluster: self.cluster.clone(),
             nodes: self.nodes.without_index(),

@@ -129,6 +129,21 @@ fn a_lost_service_runs_until_an_operator_decides() {
 }
 
 #[test]
+fn each_recovery_from_a_backup_outranks_the_certificates_issued_since() {
+    let mut world = World::new(2);
+    let backup = world.state.clone();
+    let mut lost = 1000;
+    for _ in 0..2 {
+        world.state = backup.clone();
+        world.now = world.now.plus(Duration::from_secs(60));
+        recover(&mut world);
+        let issued = world.state.node(world.nodes[1]).unwrap().renewal.issued;
+        assert!(issued > lost);
+        lost = issued + 1000;
+    }
+}
+
+#[test]
 fn an_address_goes_to_its_later_holder_unless_the_earlier_one_has_returned() {
     let mut world = World::new(2);
     world.create_network(json!({"Name": "app", "Attachable": true}));

@@ -244,7 +244,8 @@ impl FollowedTasks {
         match item {
             LogItem::Line(line) => {
                 if let Some(followed) = self.tasks.get_mut(&line.task) {
-                    followed.read_until = followed.read_until.max(line.at_ns);
+                    // Not the maximum, or one line from a clock that was ahead would hide all later ones.
+                    followed.read_until = line.at_ns;
                 }
                 vec![line]
             }

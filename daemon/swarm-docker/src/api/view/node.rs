@@ -28,8 +28,8 @@ pub fn node_view(node: &Node, health: &BTreeMap<NodeId, ManagerHealth>) -> NodeV
     NodeView {
         id: node.id.to_string(),
         version: node.meta.version.into(),
-        created_at: node.meta.created_at,
-        updated_at: node.meta.updated_at,
+        created_at: node.meta.created_date(),
+        updated_at: node.meta.updated_date(),
         spec: node.spec.clone(),
         description: NodeDescription {
             installed: None, // only of interest to the managers

@@ -16,8 +16,8 @@ pub fn swarm_settings(cluster: &Cluster) -> SwarmView {
     SwarmView {
         id: cluster.id.to_string(),
         version: cluster.meta.version.into(),
-        created_at: cluster.meta.created_at,
-        updated_at: cluster.meta.updated_at,
+        created_at: cluster.meta.created_date(),
+        updated_at: cluster.meta.updated_date(),
         spec: cluster.spec.clone(),
         tls_info: tls_info(
             &cluster.root_ca.certificate,

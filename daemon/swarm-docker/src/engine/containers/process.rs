@@ -72,7 +72,7 @@ pub(super) fn summary(own: &OwnTask) -> ContainerSummary {
         names: vec![format!("/{}", own.task.container_name())],
         image: image(own).to_owned(),
         command: command(own).join(" "),
-        created: own.task.meta.created_at.as_nanos() / 1_000_000_000,
+        created: own.task.meta.created_date().as_nanos() / 1_000_000_000,
         labels: own.labels.clone(),
         state: state(own).to_owned(),
         status,
@@ -115,7 +115,7 @@ fn details(own: &OwnTask) -> ContainerDetails {
     ContainerDetails {
         id: own.container.id.clone(),
         name: format!("/{}", own.task.container_name()),
-        created: own.task.meta.created_at.to_string(),
+        created: own.task.meta.created_date().to_string(),
         path: command.next().unwrap_or_default(),
         args: command.collect(),
         platform: "linux".to_owned(),
@@ -204,7 +204,9 @@ fn network_mode(own: &OwnTask) -> &'static str {
 }
 
 fn started_at(own: &OwnTask) -> Timestamp {
-    own.task.running_since.unwrap_or(own.task.status.timestamp)
+    let task = &own.task;
+    task.running_since
+        .map_or(task.status.timestamp, |time| task.meta.date_of(time))
 }
 
 /// Formats a duration as in the STATUS column of `docker ps`.

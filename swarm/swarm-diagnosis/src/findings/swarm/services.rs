@@ -100,8 +100,8 @@ fn obstacle(state: &State, tasks: &[&Task], now: Timestamp) -> Option<Reason> {
     let failed = tasks
         .iter()
         .filter(|task| has_failed(task) && state.is_up_to_date(task));
-    let last = failed.max_by_key(|task| task.status.timestamp)?;
-    let is_final = now.since(last.status.timestamp) > MAX_WAIT;
+    let last = failed.max_by_key(|task| ended_at(task))?;
+    let is_final = now.since(ended_at(last)) > MAX_WAIT;
     let what = if last.was_failed_by_node() {
         "was interrupted by its node and is not restarted"
     } else {
@@ -124,10 +124,10 @@ fn restart_loop(
     ended.retain(|task| {
         (has_failed(task) || has_exited_as_server(task))
             && is_relevant(task)
-            && now.since(task.status.timestamp) < FAILURE_WINDOW
+            && now.since(ended_at(task)) < FAILURE_WINDOW
             && state.is_up_to_date(task)
     });
-    ended.sort_by_key(|task| task.status.timestamp);
+    ended.sort_by_key(|task| ended_at(task));
 
     // It takes at least two exits to make a loop.
     let [.., _, last] = ended.as_slice() else {
@@ -135,7 +135,7 @@ fn restart_loop(
     };
 
     // The loop is over once the current task has clearly outlived the previous one.
-    let lifetime = last.status.timestamp.since(last.meta.created_at);
+    let lifetime = ended_at(last).since(last.meta.created_at);
     let has_recovered = present.status.state == TaskState::Running
         && now.since(present.meta.created_at) > lifetime + MAX_WAIT;
     if has_recovered {
@@ -158,6 +158,11 @@ fn restart_loop(
 /// task is the step that it had reached.
 fn has_started(task: &Task) -> bool {
     task.status.state != TaskState::Rejected && task.status.message != "starting"
+}
+
+/// In the state's time, unlike the timestamp of the task's status.
+fn ended_at(task: &Task) -> Timestamp {
+    task.ended_at.unwrap_or(task.meta.updated_at)
 }
 
 fn has_failed(task: &Task) -> bool {
