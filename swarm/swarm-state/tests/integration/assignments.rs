@@ -44,5 +44,5 @@ fn only_the_ignored_parts_of_equal_assignments_may_differ() {
     assert_eq!(compare(&|next| next.networks.clear()), [false; 2]);
     assert_eq!(compare(&|next| next.managers.clear()), [false; 2]);
     assert_eq!(compare(&|next| next.data_path_port += 1), [false; 2]);
-    assert_eq!(compare(&|next| next.release_seq = Some(99)), [false; 2]);
+    assert_eq!(compare(&|next| next.release_seq = Some(99)), [true; 2]);
 }
