@@ -101,9 +101,11 @@ impl Reconciler {
             .as_ref()
             .map_or(0, |last| last.desired.topology.peers.len());
         let is_cheap = self.namespaces.are_few() && peers <= FEW_PEERS;
+        if is_cheap && pace.is_quick() {
+            return false;
+        }
 
-        !(is_cheap && pace.is_quick())
-            && !self.rules.has_firewall_failure()
+        !self.rules.has_firewall_failure()
             && self.rules.are_unchanged()
             && self.namespaces.are_unchanged(netlink)
     }

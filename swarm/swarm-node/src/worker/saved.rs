@@ -90,7 +90,7 @@ pub(super) async fn save(file: &mut IncrementalFile<Assignment>, cluster: &Clust
     let written = file.save(Arc::clone(&assignment)).await;
     if let Err(error) = &written {
         invalidate_if_outdated(file, &assignment).await;
-        if is_new_failure(&file.path, &error) {
+        if is_new_failure(&file.path, error) {
             tracing::warn!(file = %file.path.display(), %error, "cannot save the assignment for the next start");
         }
     }
@@ -111,7 +111,7 @@ async fn invalidate_if_outdated(file: &IncrementalFile<Assignment>, current: &As
     match files::with(&file.path, |path| truncate(path, 0)).await {
         Ok(()) | Err(Errno::ENOENT) => {}
         Err(error) => {
-            if is_new_failure(&file.path, &error) {
+            if is_new_failure(&file.path, error) {
                 tracing::warn!(file = %file.path.display(), %error, "cannot empty the outdated assignment");
             }
         }

@@ -357,10 +357,7 @@ impl Session {
                 }
                 LeaderMessage::AssignmentChanges(changes) => {
                     // A delta is only valid against an assignment from this session, never against a saved one.
-                    if !has_assignment {
-                        return WorkerInput::Closed;
-                    }
-                    let Some(present) = self.cluster.assignment() else {
+                    let (true, Some(present)) = (has_assignment, self.cluster.assignment()) else {
                         return WorkerInput::Closed;
                     };
 
