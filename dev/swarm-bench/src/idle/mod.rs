@@ -85,8 +85,7 @@ impl IdleArgs {
         if statfs(dir).is_ok_and(|stats| stats.filesystem_type() == TMPFS_MAGIC) {
             return Err(BenchError::Absent {
                 name: "a disk".to_owned(),
-                remedy: "the kernel does not count writes to a tmpfs; set TMPDIR=/var/tmp"
-                    .to_owned(),
+                remedy: "the kernel does not count writes to a tmpfs; set TMPDIR=/mnt".to_owned(),
             });
         }
 
