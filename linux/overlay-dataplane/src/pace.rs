@@ -59,7 +59,7 @@ impl Pace {
         Instant::now() < *self.quick_until.borrow()
     }
 
-    /// Whether a check should run in this round. If so, its `last_turn` becomes the present.
+    /// Whether a check should run in this round. If so, `last_turn` is set to the current time.
     pub fn take_turn(&self, last_turn: &mut std::time::Instant) -> bool {
         let now = Instant::now().into_std();
         let is_due = self.is_quick() || *last_turn + Self::SLOW <= now;
