@@ -14,7 +14,7 @@ pub enum Input {
     /// An untrusted message from a peer that the transport no longer authorises as a member. Its
     /// only effect is to notify the sender if it has been removed.
     FormerMemberMessage(Bytes),
-    /// The first 26 bytes or more of an untrusted message that takes long to arrive. Pass it about twice
+    /// The first 56 bytes or more of an untrusted message that takes long to arrive. Pass it about twice
     /// per tick for as long as further bytes come in, so that neither side takes a slow link for silence.
     PartialMessage(Bytes),
     /// Proposes a command of at most [`MAX_COMMAND_LEN`](crate::MAX_COMMAND_LEN) bytes. Fails

@@ -50,7 +50,8 @@ pub(crate) enum Content {
     Join(Bytes),
     /// A wrapped message on its way to or from a relay.
     Relayed(Bytes),
-    /// A long message from the receiver is arriving at the sender.
+    /// A long message from the receiver is arriving at the sender. A relay also says this in the sender's name,
+    /// while a long message holds up the path between the two.
     Receiving {
         /// The term in which the sender leads, or 0 if it does not.
         leader_term: u64,
@@ -283,6 +284,40 @@ pub(crate) fn encode(
         out.put_u16(u16::try_from(delay).unwrap_or(u16::MAX));
     }
     Some(out.into())
+}
+
+/// What the beginning of a message tells about it.
+pub(crate) struct MessageStart {
+    /// For a relayed message, the kind of the one inside.
+    pub(crate) kind: u8,
+    pub(crate) header: Header,
+    /// The header of the message inside.
+    pub(crate) relayed: Option<Header>,
+}
+
+impl MessageStart {
+    /// Two headers, and the length of the relayed message between them.
+    #[cfg(feature = "tokio")]
+    pub(crate) const LEN: usize = 2 * Header::LEN + 4;
+
+    pub(crate) fn decode(mut input: Bytes) -> Result<Self, DecodeError> {
+        let (kind, header) = Header::decode(&mut input)?;
+        if kind != KIND_RELAYED {
+            return Ok(Self {
+                kind,
+                header,
+                relayed: None,
+            });
+        }
+
+        input.take_u32()?;
+        let (kind, inner) = Header::decode(&mut input)?;
+        Ok(Self {
+            kind,
+            header,
+            relayed: Some(inner),
+        })
+    }
 }
 
 /// Decodes a message, and checks everything that can be checked without the log.

@@ -26,8 +26,10 @@ pub(crate) struct Peer {
     pub(crate) delays: Delays,
     pub(crate) paths: Paths,
     pub(crate) long_messages: LongMessages,
-    /// The index that a learner must reach within the election timeout to be promoted.
+    /// The index that a learner must reach next to be promoted.
     target: Option<Target>,
+    /// How long it took to reach the previous target.
+    last_lag: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +69,7 @@ impl Consensus {
                 context: known.context,
                 paths: Paths {
                     direct: self.ticks,
-                    relayed: None,
+                    ..Paths::default()
                 },
                 ..Peer::default()
             };
@@ -130,6 +132,7 @@ impl Consensus {
 
     /// Whether a learner is keeping up. Under constant load it never has every entry, so we note
     /// the current end of the log and check that it gets there within one election timeout.
+    /// A longer lag that stays the same is the delay of its link, which waiting would not shorten.
     fn has_caught_up(&mut self, id: MemberId) -> bool {
         let acknowledged = self.acknowledged_by(id);
         let end = Target {
@@ -137,6 +140,7 @@ impl Consensus {
             since: self.ticks,
         };
         let is_reachable = self.is_reachable(id);
+        let stall_ticks = self.stall_ticks();
 
         let Some(peer) = self.peers.get_mut(&id) else {
             return false;
@@ -151,7 +155,12 @@ impl Consensus {
 
         // Allow for two writes, since the entry may arrive just after a slow write has started.
         let limit = u64::from(self.config.election_ticks) + 2 * peer.delays.disk;
-        is_reachable && self.ticks - target.since <= limit
+        let lag = self.ticks - target.since;
+        let is_steady = peer
+            .last_lag
+            .replace(lag)
+            .is_some_and(|last| (lag..=lag + lag / 8).contains(&last));
+        is_reachable && (lag <= limit || (is_steady && lag <= stall_ticks))
     }
 
     /// Reports members that are behind and making no progress. Only the leader can tell.

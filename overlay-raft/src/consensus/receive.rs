@@ -86,12 +86,7 @@ impl Consensus {
                 return self.handle_engine_message(from, *message, sender_context, delays, relay);
             }
             Content::Relayed(message) => return self.handle_relayed(from, message),
-            Content::Receiving { leader_term } => {
-                self.record_progress(from, relay);
-                if leader_term == self.engine.raft.term {
-                    self.renew_lease(from);
-                }
-            }
+            Content::Receiving { leader_term } => self.handle_receiving(from, leader_term, relay),
             Content::Join(context) => self.handle_join(from, context.to_vec()),
             Content::Removed | Content::Forward(_) | Content::Refusal { .. }
                 if !self.membership.members.contains_key(&from) =>

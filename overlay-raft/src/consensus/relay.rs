@@ -4,6 +4,8 @@
 //! The leader drives this: when direct responses stop, it sends its heartbeats both directly and
 //! through a relay. The follower replies through the relay for as long as messages arrive that way.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::Consensus;
@@ -18,6 +20,8 @@ pub(crate) struct Paths {
     pub(crate) direct: u64,
     /// The relay and the time of the last relayed message.
     pub(crate) relayed: Option<(MemberId, u64)>,
+    /// The member that it reaches through us, and until when we assume so.
+    pub(crate) passed_on: Option<(MemberId, u64)>,
 }
 
 impl Consensus {
@@ -36,8 +40,7 @@ impl Consensus {
         }
 
         if let Some(relay) = relay {
-            let relayed = encode_relayed(self.header(relay), &message);
-            self.send_directly(relay, relayed, traffic);
+            self.send_wrapped(relay, &message, traffic);
         }
 
         // Keep probing the direct path with heartbeats. A follower only replies directly if it is
@@ -68,9 +71,35 @@ impl Consensus {
             return Err(InputError::WrongReceiver { to });
         }
 
-        let relayed = encode_relayed(self.header(to), &message);
-        self.send_directly(to, relayed, frame.content.traffic());
+        self.record_relay_client(from, to, self.path_ticks());
+        self.send_wrapped(to, &message, frame.content.traffic());
         Ok(())
+    }
+
+    pub(crate) fn record_relay_client(&mut self, client: MemberId, to: MemberId, lifetime: u64) {
+        if self.membership.members.contains_key(&client) {
+            self.peers.entry(client).or_default().paths.passed_on =
+                Some((to, self.ticks + lifetime));
+        }
+    }
+
+    /// The members that currently reach `id` through this one.
+    pub(crate) fn relay_clients(&self, id: MemberId) -> BTreeSet<MemberId> {
+        self.peers
+            .iter()
+            .filter(|(_, peer)| {
+                peer.paths
+                    .passed_on
+                    .is_some_and(|(to, until)| to == id && self.ticks <= until)
+            })
+            .map(|(client, _)| *client)
+            .collect()
+    }
+
+    /// Sends a message on its way to a relay, or from one.
+    pub(crate) fn send_wrapped(&mut self, to: MemberId, message: &[u8], traffic: Traffic) {
+        let relayed = encode_relayed(self.header(to), message);
+        self.send_directly(to, relayed, traffic);
     }
 
     fn send_directly(&mut self, to: MemberId, message: Bytes, traffic: Traffic) {
@@ -108,7 +137,11 @@ impl Consensus {
     }
 
     fn is_recent(&self, tick: u64) -> bool {
-        self.ticks - tick <= PATH_HEARTBEATS * u64::from(self.config.heartbeat_ticks)
+        self.ticks - tick <= self.path_ticks()
+    }
+
+    fn path_ticks(&self) -> u64 {
+        PATH_HEARTBEATS * u64::from(self.config.heartbeat_ticks)
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::request::{Applied, FatalError, Reply, Request, Shared, lock};
 use crate::output::{Input, Role, Stats, Status};
-use crate::wire::Header;
+use crate::wire::MessageStart;
 use crate::{
     Health, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, MemberId, ProposeError, Snapshot,
     StateMachine,
@@ -135,7 +135,7 @@ impl<S: StateMachine> Raft<S> {
             // A message that arrives quickly is not reported at all.
             let since = last_report.get_or_insert_with(Instant::now);
             if since.elapsed() >= self.election_timeout / 20
-                && let Some(header) = partial.get(..Header::LEN)
+                && let Some(header) = partial.get(..MessageStart::LEN)
             {
                 *since = Instant::now();
                 self.send_input(Input::PartialMessage(Bytes::copy_from_slice(header)));
