@@ -107,6 +107,9 @@ pub struct Config {
     pub max_health_factor: u32,
 
     /// The time between gossip rounds. Defaults to 200 ms, as in memberlist.
+    ///
+    /// While records keep changing or members keep joining, a large cluster waits up to four times as long, and an
+    /// overloaded member longer. News of failures never waits.
     pub gossip_interval: Duration,
     /// How many members each round is sent to. Defaults to 3, as in memberlist.
     pub gossip_nodes: usize,
@@ -149,6 +152,7 @@ pub struct Config {
     /// How often each network's tables are compared with a random member. Defaults to 2 s.
     ///
     /// Once no record or member has changed for 15 intervals, only every 15th comparison is made.
+    /// While members keep joining, one is skipped for every 25 members, up to four in a row.
     pub table_sync_interval: Duration,
     /// How long the tombstone of a withdrawn record is kept. Defaults to 10 minutes.
     pub tombstone_retention: Duration,

@@ -39,6 +39,7 @@ mod metadata;
 mod name;
 mod name_probe;
 mod output;
+mod pacer;
 #[cfg(feature = "serf")]
 pub mod serf;
 mod stats;

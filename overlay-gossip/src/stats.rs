@@ -48,7 +48,7 @@ pub struct Stats {
     /// The Lifeguard health score. It is 0 when healthy, and rises when this node seems to be the
     /// cause of failed probes.
     pub health_score: u32,
-    /// The factor, from 1 to 6, by which table replication is throttled because this node is short
+    /// The factor, from 1 to 6, by which gossip about records and joins is throttled because this node is short
     /// of CPU time. Only applies in large clusters.
     pub slowdown: u32,
     /// Members that are alive or suspect, including this node.

@@ -128,6 +128,17 @@ impl BroadcastQueue {
         self.total_len
     }
 
+    /// Whether no message reports a failure or refutes one.
+    pub(super) fn is_routine(&self) -> bool {
+        self.order
+            .values()
+            .filter_map(|id| self.items.get(to_usize(*id))?.as_ref())
+            .all(|item| {
+                item.rank.priority == Priority::Normal
+                    && matches!(item.update, MemberUpdate::Alive(_))
+            })
+    }
+
     /// Whether each message has been sent at least `transmits` times.
     pub(super) fn all_sent(&self, transmits: u32) -> bool {
         [Priority::Urgent, Priority::Normal]

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::Membership;
 use crate::member_list::log_scale;
+use crate::pacer::round_interval;
 use crate::wire::message::Message;
 use crate::wire::packet::{self, COMPOUND_OVERHEAD};
 use crate::{Event, Output, Transmit};
@@ -14,11 +15,16 @@ use crate::{Event, Output, Transmit};
 impl Membership {
     /// Sends queued messages to a few random members if a round is due.
     pub(super) fn run_gossip(&mut self, now: Instant) {
-        if now < self.next_gossip || !self.has_gossip() {
+        if self.gossip_due().is_none_or(|due| now < due) {
             return;
         }
         self.next_gossip = now + self.config.gossip_interval;
         self.last_gossip = now;
+
+        // Unlike records, this news also travels with pings and acks, so it can wait twice as long.
+        let interval = 2 * round_interval(self.members.up(), self.config.gossip_interval);
+        self.gossip_pacer
+            .start_round(now, interval * self.overload.factor());
 
         let dead_time = self.config.gossip_to_the_dead_time;
         let count = self.config.gossip_nodes;
@@ -45,17 +51,30 @@ impl Membership {
         }
     }
 
-    pub(super) fn has_gossip(&self) -> bool {
+    /// The time of the next round, or `None` if there is nothing to send.
+    pub(super) fn gossip_due(&self) -> Option<Instant> {
         #[cfg(feature = "serf")]
         if self
             .serf
             .as_ref()
             .is_some_and(|serf| !serf.queue.is_empty())
         {
-            return true;
+            return Some(self.next_gossip);
         }
 
-        !self.broadcasts.is_empty()
+        if self.broadcasts.is_empty() {
+            return None;
+        }
+
+        // While members keep joining, the news may wait until it fills a datagram.
+        let may_wait = self.config.anti_entropy
+            && self.broadcasts.total_len() < self.compound_room()
+            && self.broadcasts.is_routine();
+        Some(if may_wait {
+            self.gossip_pacer.allowed(self.next_gossip)
+        } else {
+            self.next_gossip
+        })
     }
 
     /// Brings the next gossip round forward for an urgent message.

@@ -304,7 +304,9 @@ impl Membership {
 
         if let Some(entry) = self.members.get(name.as_str()) {
             let update = MemberUpdate::Alive(Arc::clone(&entry.member));
-            let is_refutation = matches!(old_state, Some(MemberState::Suspect | MemberState::Dead));
+            // A refutation may overtake its suspicion, and then changes nothing but the incarnation.
+            let is_refutation = matches!(old_state, Some(MemberState::Suspect | MemberState::Dead))
+                || (old_state == Some(MemberState::Alive) && !is_updated);
             if self.config.breaks(ProtocolRule::ReplaceOlderBroadcasts) {
                 self.broadcasts.push_without_replacing(&name, update);
             } else if self.config.anti_entropy && is_refutation {

@@ -45,6 +45,7 @@ use self::suspicion::Suspicions;
 pub use self::user_message::SendError;
 use self::verdict::SuspicionReason;
 use crate::member_list::MemberList;
+use crate::pacer::Pacer;
 use crate::table::Tables;
 use crate::wire::packet::Envelope;
 use crate::wire::{Decoder, WireError};
@@ -77,7 +78,7 @@ pub struct Membership {
     envelope: Envelope,
     members: MemberList,
     health: LocalHealth,
-    /// Rises while timers fire late, and throttles table replication.
+    /// Rises while timers fire late, and throttles all gossip that is not about failures.
     overload: LocalHealth,
     connectivity: Connectivity,
     round_trips: BTreeMap<IpAddr, Duration>,
@@ -89,6 +90,7 @@ pub struct Membership {
     name_claims: NameClaims,
     next_gossip: Instant,
     last_gossip: Instant,
+    gossip_pacer: Pacer,
     next_push_pull: Option<Instant>,
     next_reconnect: Option<Instant>,
     /// Members to exchange the complete state with, over TCP.
@@ -165,6 +167,7 @@ impl Membership {
             probes: Probes::new(now + random_part(&mut rng, config.probe_interval)),
             next_gossip: now + random_part(&mut rng, config.gossip_interval),
             last_gossip: now,
+            gossip_pacer: Pacer::default(),
             next_push_pull: next_time(now, random_part(&mut rng, config.push_pull_interval)),
             next_reconnect: next_time(now, config.reconnect_interval),
             tables: Tables::new(&config, now, StdRng::from_rng(&mut rng)),
@@ -261,7 +264,7 @@ impl Membership {
 
         let deadlines = [
             leave,
-            self.has_gossip().then_some(self.next_gossip),
+            self.gossip_due(),
             self.probes.poll_timeout(self.members.len() > 1),
             self.suspicions.next().map(|(at, _)| *at),
             self.next_push_pull.map(|at| self.with_next_probe(at)),
@@ -477,5 +480,5 @@ impl Membership {
 
 /// The shortest timeout for a probe's UDP ping, and for its TCP fallback.
 const MIN_PROBE_TIMEOUT: Duration = Duration::from_millis(50);
-/// The maximum factor by which an overloaded node slows table replication.
+/// The maximum factor by which an overloaded node slows its gossip.
 const MAX_SLOWDOWN: u32 = 6;

@@ -1,7 +1,7 @@
 //! Pushes changed records to other nodes, promptly at first and then in a few more gossip rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use rand::seq::SliceRandom;
@@ -9,6 +9,7 @@ use rand::seq::SliceRandom;
 use super::message::RecordPacker;
 use super::{TableKey, Tables};
 use crate::member_list::{Entry, MemberList, log_scale};
+use crate::pacer::{MAX_DIRECT_RECEIVERS, Pacer, round_interval};
 use crate::{NetworkId, NodeName};
 
 /// The records waiting to be sent. Only their ids are queued, so each round sends the latest
@@ -19,10 +20,7 @@ pub(super) struct DistributionQueue {
     order: BTreeSet<(u32, RecordId)>,
     transmits: BTreeMap<RecordId, u32>,
     due: Option<Instant>,
-    /// Rounds are paced by a token bucket, which will be full again at this time.
-    refilled: Option<Instant>,
-    /// The earliest time at which the bucket allows another round.
-    not_before: Option<Instant>,
+    pacer: Pacer,
 }
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -35,20 +33,7 @@ pub(super) struct RecordId {
 impl DistributionQueue {
     /// Time at which records must be sent.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.due
-            .map(|due| self.not_before.map_or(due, |at| at.max(due)))
-    }
-
-    /// Takes a token for a round. After a short burst, rounds are spaced `interval` apart.
-    fn start_round(&mut self, now: Instant, interval: Duration) {
-        // Each round pushes the refill time back by one interval. The next round only has to wait once that debt
-        // exceeds the burst allowance.
-        let refilled = self.refilled.map_or(now, |at| at.max(now)) + interval;
-        let debt = refilled - now;
-
-        self.due = None;
-        self.refilled = Some(refilled);
-        self.not_before = Some(now + debt.saturating_sub(interval * ROUNDS_IN_BURST));
+        self.due.map(|due| self.pacer.allowed(due))
     }
 
     /// Queues a new version of a record, treating it as already sent `transmits` times.
@@ -77,14 +62,9 @@ impl DistributionQueue {
 impl Tables {
     /// Sends the least sent records, up to [`MAX_LEN_PER_ROUND`], to nodes of their networks.
     pub(super) fn distribute(&mut self, now: Instant, members: &MemberList, slowdown: u32) {
-        // Every node relays every record, so larger clusters space their rounds further apart to
-        // batch more records into each datagram.
-        let relaying = members.up().saturating_sub(MAX_DIRECT_RECEIVERS);
-        let interval = INTERVAL_PER_MEMBER * u32::try_from(relaying).unwrap_or(u32::MAX);
-        self.distribution.start_round(
-            now,
-            interval.min(self.settings.gossip_interval * 2) * slowdown,
-        );
+        let interval = round_interval(members.up(), self.settings.gossip_interval) * slowdown;
+        self.distribution.pacer.start_round(now, interval);
+        self.distribution.due = None;
 
         let mut by_network: BTreeMap<NetworkId, Vec<(u32, RecordId)>> = BTreeMap::new();
         let mut total_len = 0;
@@ -238,12 +218,6 @@ pub(super) fn has_tables(entry: &Entry) -> bool {
     entry.member.versions.has_extensions() && entry.member.state.is_up()
 }
 
-/// In networks with up to this many nodes, the owner of a new record sends it to all of them.
-const MAX_DIRECT_RECEIVERS: usize = 12;
-/// Under sustained changes, rounds are spaced this much further apart for each additional member.
-const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(3);
-/// Lets two consecutive changes complete their rounds without being throttled.
-const ROUNDS_IN_BURST: u32 = 8;
 /// Spreads a record over enough rounds to survive a brief outage.
 const MIN_ROUNDS: u32 = 3;
 /// The most datagrams sent to one node per round before switching to TCP.

@@ -67,6 +67,10 @@ pub(crate) struct Tables {
     last_hash: u64,
     /// The sync intervals since that hash last changed, or a peer's records differed from ours.
     quiet_intervals: u64,
+    /// The sync intervals in a row that were skipped because the cluster kept growing.
+    skipped_intervals: usize,
+    /// The number of members at the last sync interval.
+    last_size: usize,
     next_cleanup: Instant,
     /// Newly seen nodes to sync with, by network.
     new_peers: BTreeMap<NetworkId, BTreeSet<NodeName>>,
@@ -166,6 +170,8 @@ impl Tables {
             next_sync: now + settings.sync_interval,
             last_hash: 0,
             quiet_intervals: 0,
+            skipped_intervals: 0,
+            last_size: 0,
             next_cleanup: now + CLEANUP_INTERVAL,
             new_peers: BTreeMap::new(),
             new_peers_due: None,

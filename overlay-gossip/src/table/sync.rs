@@ -47,6 +47,14 @@ impl Tables {
             self.quiet_intervals = 0;
         }
 
+        // While members keep joining, the hashes differ anyway, and each comparison lists all owners.
+        let has_grown = std::mem::replace(&mut self.last_size, members.len()) < members.len();
+        if has_grown && self.skipped_intervals < (members.len() / MEMBERS_PER_SKIP).min(MAX_SKIPS) {
+            self.skipped_intervals += 1;
+            return false;
+        }
+        self.skipped_intervals = 0;
+
         self.quiet_intervals += 1;
         self.quiet_intervals < IDLE_INTERVALS || self.quiet_intervals.is_multiple_of(IDLE_INTERVALS)
     }
@@ -332,6 +340,9 @@ fn bucket_digest(records: &[(&TableKey, &StoredRecord)]) -> BucketDigest {
 
 /// After this many sync intervals without a change, a node syncs only once in as many.
 const IDLE_INTERVALS: u64 = 15;
+/// While the cluster grows, a node skips one sync interval for this many members.
+const MEMBERS_PER_SKIP: usize = 25;
+const MAX_SKIPS: usize = 4;
 /// Up to this many bytes, sending a bucket costs about as much as splitting it.
 const MAX_BUCKET_LEN: usize = 512;
 /// Keeps a reply at about 1 MiB. Any further buckets that differ are sent whole.

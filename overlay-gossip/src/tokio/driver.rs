@@ -286,7 +286,10 @@ impl Driver {
         snapshot.stats = self.membership.stats();
         snapshot.stats.streams_refused = self.streams_refused;
         if let Some((members, peers)) = members {
-            snapshot.members = Arc::new(members);
+            // Often only their networks have changed, which readers can then tell from the pointer.
+            if *snapshot.members != members {
+                snapshot.members = Arc::new(members);
+            }
             snapshot.peers = peers;
         }
         for ((network, table), records) in tables {

@@ -26,6 +26,32 @@ fn nodes_that_join_at_the_same_time_soon_know_each_other() {
     }
 }
 
+#[test(slow)]
+fn steady_joins_are_batched_but_a_failure_among_them_is_not_delayed() {
+    let mut world = World::connected(1, 100, Profile::Fast);
+    let join = |world: &mut World, count| {
+        for _ in 0..count {
+            let node = world.add_node();
+            world.join(node, 0);
+            world.run_for(ms(250));
+        }
+    };
+    join(&mut world, 24);
+
+    // Ten rounds per second would be 30 datagrams, without any probes.
+    let before = world.membership(1).stats().datagrams_out;
+    join(&mut world, 20);
+    let per_second = (world.membership(1).stats().datagrams_out - before) / 5;
+    assert!(per_second < 20, "{per_second} datagrams per second");
+
+    world.kill(99);
+    join(&mut world, 6);
+    for node in 0..99 {
+        assert_eq!(world.state(node, 99), Some(MemberState::Dead));
+    }
+    assert!(world.run_until(ms(5000), World::all_agree).is_some());
+}
+
 #[test]
 fn a_partition_heals() {
     for seed in 0..4 {
