@@ -106,11 +106,11 @@ pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanE
     let mut stages = Stages::default();
 
     for (table, set) in set_names(from).union(&set_names(to)) {
-        let current = elements_of(from, table, set)?
+        let current = changed_elements(from, to, table, set)?
             .into_iter()
             .map(|element| (element.key, element.data))
             .collect();
-        let mut elements = elements_of(to, table, set)?;
+        let mut elements = changed_elements(to, from, table, set)?;
         let keys = difference(&current, &mut elements);
 
         if !keys.is_empty() {
@@ -151,21 +151,30 @@ fn set_names(ruleset: &Ruleset) -> BTreeSet<(TableKey, String)> {
     names
 }
 
-/// The encoded elements of a set; none if the ruleset lacks it.
-fn elements_of(
+/// The encoded elements that a set has in `ruleset` but not in `other`.
+fn changed_elements(
     ruleset: &Ruleset,
+    other: &Ruleset,
     table: &TableKey,
     set: &str,
 ) -> Result<Vec<EncodedElement>, PlanError> {
-    let definition = ruleset
-        .tables
-        .get(table)
-        .and_then(|table| table.sets.get(set));
-    let Some(definition) = definition else {
+    let [Some(definition), other] =
+        [ruleset, other].map(|ruleset| ruleset.tables.get(table)?.sets.get(set))
+    else {
         return Ok(Vec::new());
     };
+    if other == Some(definition) {
+        return Ok(Vec::new());
+    }
 
-    encode_elements(definition).map_err(|source| PlanError::Set {
+    let mut changed = definition.clone();
+    if let Some(other) = other {
+        changed
+            .elements
+            .retain(|key, data| other.elements.get(key) != Some(data));
+    }
+
+    encode_elements(&changed).map_err(|source| PlanError::Set {
         table: table.clone(),
         set: set.to_owned(),
         source,
