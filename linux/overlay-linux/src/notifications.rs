@@ -223,11 +223,24 @@ impl SettingChanges {
     /// Whether any of these settings may have changed since the last call. Does not block.
     #[must_use]
     pub fn drain(&self) -> bool {
+        self.drain_matching(|_| true)
+    }
+
+    /// Like [`drain`](Self::drain), but ignores entries that were added or replaced, for a caller that has just added some.
+    #[must_use]
+    pub fn drain_except_new_entries(&self) -> bool {
+        self.drain_matching(|kind| kind != libc::RTM_NEWNEIGH)
+    }
+
+    fn drain_matching(&self, counts: fn(u16) -> bool) -> bool {
         let mut has_changed = false;
         let mut start = [0; 26];
         loop {
             match recv(self.0.as_raw_fd(), &mut start, MsgFlags::MSG_DONTWAIT) {
-                Ok(_) => has_changed |= !is_about_learned_entry(start),
+                Ok(_) => {
+                    let kind = u16::from_ne_bytes([start[4], start[5]]);
+                    has_changed |= counts(kind) && !is_about_learned_entry(kind, start);
+                }
                 Err(Errno::EAGAIN) => return has_changed,
                 Err(Errno::ENOBUFS | Errno::EINTR) => has_changed = true,
                 Err(_) => return true,
@@ -238,8 +251,7 @@ impl SettingChanges {
 
 /// Whether a notification is just about a dynamically learned entry. `start` holds a
 /// `struct nlmsghdr` followed by a `struct ndmsg` up to its state field.
-fn is_about_learned_entry(start: [u8; 26]) -> bool {
-    let kind = u16::from_ne_bytes([start[4], start[5]]);
+fn is_about_learned_entry(kind: u16, start: [u8; 26]) -> bool {
     let port = &start[12..16];
     let family = start[16];
     let state = u16::from_ne_bytes([start[24], start[25]]);

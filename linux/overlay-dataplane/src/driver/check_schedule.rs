@@ -16,38 +16,101 @@ use crate::pace::Pace;
 pub(crate) struct CheckSchedule {
     /// `None` if subscribing failed, in which case every check reads the kernel.
     settings: Option<SettingChanges>,
-    /// Whether a pass has changed something, or has failed to.
-    has_changes: bool,
     next_read: Instant,
+    /// When the time that the last read took will have been paid off.
+    affordable: Instant,
 }
 
 impl CheckSchedule {
     pub(crate) fn new() -> Self {
         Self {
             settings: SettingChanges::open().ok(),
-            has_changes: true,
             next_read: Instant::now(),
+            affordable: Instant::now(),
         }
     }
 
-    /// Returns whether the host's namespace is due to be read, and resets the recorded changes.
-    /// Workload namespaces are not considered.
-    pub(crate) fn take_is_due(&mut self) -> bool {
-        let has_new_settings = self.settings.as_ref().is_none_or(SettingChanges::drain);
-        let has_changes = std::mem::take(&mut self.has_changes);
-        has_new_settings || has_changes || self.next_read <= Instant::now()
+    /// Whether the host's namespace is due to be read. Workload namespaces are not considered.
+    pub(crate) fn is_due(&mut self) -> bool {
+        self.note_foreign_changes();
+        self.next_read <= Instant::now()
     }
 
-    pub(crate) const fn record_change(&mut self) {
-        self.has_changes = true;
+    /// Call this before a pass, so that earlier notifications are not taken for its own.
+    pub(crate) fn note_foreign_changes(&mut self) {
+        if self.settings.as_ref().is_none_or(SettingChanges::drain) {
+            self.read_soon();
+        }
+    }
+
+    /// Discards the notifications about entries that a pass has added. A foreign one can hide among them, but rarely does, and in a
+    /// large cluster entries are added all the time. So the read that would find it keeps to the budget.
+    pub(crate) fn ignore_own_changes(&mut self) {
+        if self
+            .settings
+            .as_ref()
+            .is_none_or(SettingChanges::drain_except_new_entries)
+        {
+            self.read_soon();
+        }
+        self.next_read = self.next_read.min(self.affordable);
+    }
+
+    /// Makes the next check read the host.
+    pub(crate) fn read_soon(&mut self) {
+        self.next_read = Instant::now();
     }
 
     /// Schedules the next unprompted read, given how long this one took.
-    pub(crate) fn record_read(&mut self, duration: Duration) {
-        self.next_read =
-            Instant::now() + (duration * PAUSE_FACTOR).clamp(Pace::SLOW, 2 * Pace::SLOW);
+    pub(crate) fn record_read(&mut self, duration: Duration, pace: &Pace) {
+        let now = Instant::now();
+        self.affordable = now + (duration * PAUSE_FACTOR).min(2 * Pace::SLOW * pace.slowdown());
+        self.next_read = self.affordable.max(now + Pace::SLOW);
     }
 }
 
 /// Limits unprompted reads to 0.05 % of the time.
 const PAUSE_FACTOR: u32 = 2000;
+
+#[cfg(test)]
+mod tests {
+    use overlay_linux::link::{Change, NeighbourKey, Netlink, Op};
+
+    use super::*;
+    use crate::{
+        MacAddr, NetNs,
+        driver::check::{create_netns, create_uplink, host_addr},
+        model::link_names::name,
+    };
+
+    #[test(namespaces)]
+    fn only_the_entries_that_a_pass_has_added_postpone_the_next_read() {
+        let neighbour = create_netns().unwrap();
+        create_uplink(&NetNs::current().unwrap(), &neighbour).unwrap();
+        let key = || NeighbourKey {
+            dev: name("eth1"),
+            ip: host_addr(2),
+        };
+        let add = || Change::SetNeighbour {
+            key: key(),
+            mac: MacAddr::from_ipv4([10, 0, 0, 2].into()),
+        };
+        let delete = Change::DeleteNeighbour { key: key() };
+
+        for (change, is_during_pass, is_due) in [
+            (add(), true, false),
+            (delete, true, true),
+            (add(), false, true),
+        ] {
+            let mut schedule = CheckSchedule::new();
+            schedule.record_read(Duration::from_secs(1), &Pace::new());
+
+            assert!(Netlink::open().unwrap().apply(&[Op::new(change)]).is_ok());
+            if !is_during_pass {
+                schedule.note_foreign_changes();
+            }
+            schedule.ignore_own_changes();
+            assert_eq!(schedule.is_due(), is_due);
+        }
+    }
+}

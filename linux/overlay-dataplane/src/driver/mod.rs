@@ -335,7 +335,8 @@ impl Driver<'_> {
                 // The task that panicked may have been a DNS server, so have those checked too.
                 self.dns_version = 0;
             } else if cause == Cause::Timer && self.can_skip_check().await {
-                self.next_check = Instant::now() + self.shared.config.check_interval;
+                self.next_check = Instant::now()
+                    + self.shared.config.check_interval * self.shared.pace.slowdown();
                 if self.waiting.is_empty() {
                     continue;
                 }
@@ -491,6 +492,7 @@ impl Driver<'_> {
             self.kernel.forget();
         }
 
+        self.schedule.note_foreign_changes();
         let start = Instant::now();
         let pass = self.run_in_background(move |passes, shared| passes.run(shared, cause));
         let mut report = pass.await.unwrap_or_else(|error| {
@@ -508,19 +510,22 @@ impl Driver<'_> {
                 let interval = self.shared.config.check_interval;
                 let pause = (elapsed * 20).clamp(interval, interval.saturating_mul(12));
                 self.next_check = Instant::now() + pause;
-                self.schedule.record_read(elapsed);
+                self.schedule.record_read(elapsed, &self.shared.pace);
             }
         }
 
-        if report.changes > 0 || !report.failures.is_empty() {
-            self.schedule.record_change();
+        // After a change of links, udev and network managers may go on to change sysctls, which is not announced.
+        if cause == Cause::Notification || !report.failures.is_empty() {
+            self.schedule.read_soon();
         }
         if report.changes > 0 && cause != Cause::Update {
             // Whoever has caused this drift may change more.
             self.shared.pace.hurry();
+            self.schedule.read_soon();
         }
         if report.changes > 0 {
             tracing::debug!(changes = report.changes, "data plane changed");
+            self.schedule.ignore_own_changes();
             let reconciler = self.passes.as_mut().map(|passes| &mut passes.reconciler);
             self.kernel
                 .ignore_own_changes(|| reconciler.is_some_and(Reconciler::rules_are_unchanged));
@@ -550,7 +555,7 @@ impl Driver<'_> {
     }
 
     async fn can_skip_check(&mut self) -> bool {
-        if self.schedule.take_is_due() {
+        if self.schedule.is_due() {
             return false;
         }
 
