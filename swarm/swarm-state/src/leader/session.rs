@@ -6,7 +6,7 @@ use super::Leader;
 use crate::assignment::{SentAssignment, SharedParts};
 use crate::reconcile::REPORT_TIMEOUT;
 use crate::spec::NodeState;
-use crate::worker::{HEARTBEAT_INTERVAL, batch_interval};
+use crate::worker::{HEARTBEAT_INTERVAL, join_batch_interval};
 use crate::{Assignment, AssignmentChanges, NodeId, State};
 
 /// Identifies a session. Each node has at most one at a time.
@@ -103,7 +103,7 @@ impl Session {
 
         // Every node has to update its rules for a newcomer, so consecutive joins are batched. Changed
         // workloads flush the batch, because they may be running on one of the new nodes.
-        let interval = batch_interval(state.nodes().len()) * NODE_BATCH_FACTOR;
+        let interval = join_batch_interval(state.nodes().len());
         let needs_nodes = !changes.services.is_empty() || !changes.attachments.is_empty();
         if needs_nodes || now + interval >= self.nodes_quiet_at {
             changes.nodes = sent.update_nodes(state, shared);
@@ -195,9 +195,6 @@ impl Leader {
             .filter(|session| session.number == id.number)
     }
 }
-
-/// While nodes keep joining a large swarm, the others learn of them every 3 s.
-const NODE_BATCH_FACTOR: u32 = 6;
 
 /// Changes of the state within this time are sent together.
 pub const CHANGE_DEBOUNCE: Duration = Duration::from_millis(5);

@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use super::batching::queueing_time;
 use crate::{Assignment, NodeId};
 
 /// A node as the gossip layer sees it.
@@ -49,6 +50,8 @@ pub struct Liveness {
     /// The hosts that the driver is currently checking, and whether a late answer has arrived meanwhile.
     checking: BTreeMap<NodeId, bool>,
     is_manager: bool,
+    /// Whether the nodes that were in the swarm at the start have been set.
+    knows_nodes: bool,
     /// The other managers; none if this node is a worker.
     managers: Vec<NodeId>,
     reports: VecDeque<HostReport>,
@@ -226,7 +229,13 @@ impl Liveness {
             };
 
             let known = former.remove(&node.id);
+            let is_newcomer = self.knows_nodes && known.is_none() && daemon == Daemon::Unseen;
             let mut peer = known.unwrap_or_else(|| Peer::new(now, daemon));
+            if is_newcomer {
+                // Gossip takes longer in a large swarm, where all nodes would otherwise check every newcomer.
+                peer.next_check += queueing_time(assignment.nodes.len());
+            }
+
             let has_returned = daemon == Daemon::Alive && peer.daemon != Daemon::Alive;
             if has_returned && peer.round_trip.is_zero() {
                 continue;
@@ -236,6 +245,7 @@ impl Liveness {
             peer.is_down = node.down;
             self.peers.insert(node.id, peer);
         }
+        self.knows_nodes = true;
     }
 
     /// The next node whose host has to be checked. Call it until it returns `None`.
@@ -439,6 +449,9 @@ impl Peer {
                 is_delay_confirmed: self.is_delay_confirmed,
                 ..Self::new(now, daemon)
             };
+        }
+        if self.daemon == Daemon::Unseen && daemon != Daemon::Unseen {
+            self.next_check = self.next_check.min(now);
         }
         self.daemon = daemon;
     }

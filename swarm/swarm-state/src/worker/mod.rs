@@ -11,6 +11,7 @@
 //! | [`Liveness`] | which other nodes have failed |
 //! | [`RoleChange`] | the next step of a promotion or demotion |
 
+mod batching;
 mod endpoint_supervisor;
 mod grants;
 mod liveness;
@@ -21,6 +22,8 @@ mod session;
 mod socket_readiness;
 mod task_supervisor;
 
+pub(crate) use batching::queueing_time;
+pub use batching::{batch_interval, join_batch_interval};
 pub use endpoint_supervisor::{
     Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NetworkConditions,
 };
@@ -30,10 +33,8 @@ pub use liveness::{
 };
 pub use local_tasks::{AssignmentSource, EarlierTasks, LocalTasks};
 pub use role_change::{ManagerState, RoleChange};
-pub(crate) use session::queueing_time;
 pub use session::{
-    HEARTBEAT_INTERVAL, Report, Reports, WorkerInput, WorkerSession, batch_interval,
-    session_timeout,
+    HEARTBEAT_INTERVAL, Report, Reports, WorkerInput, WorkerSession, session_timeout,
 };
 pub use socket_readiness::{OtherMembers, SocketReadiness};
 pub use task_supervisor::{TaskAction, TaskHistory, TaskInput, TaskOutput, TaskSupervisor};

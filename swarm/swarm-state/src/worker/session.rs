@@ -20,6 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use super::GossipMember;
+use super::batching::queueing_time;
 use crate::object::{HostNetworks, TaskStatus};
 use crate::{Assignment, NodeId, TaskId, TaskStatusUpdate};
 
@@ -615,29 +616,11 @@ fn node_addresses(assignment: &Assignment) -> Vec<IpAddr> {
         .collect()
 }
 
-/// How long a swarm of this size batches changes while they keep coming.
-///
-/// Every node processes every change, so the total work is nodes times changes. To bound it, the
-/// interval grows from zero at 10 nodes to half a second at 110.
-#[must_use]
-pub fn batch_interval(nodes: usize) -> Duration {
-    let nodes = u32::try_from(nodes.saturating_sub(10)).unwrap_or(u32::MAX);
-    (Duration::from_millis(5) * nodes).min(HEARTBEAT_INTERVAL / 2)
-}
-
 /// A session in which nothing arrives for this long is closed, on both sides: 3 s for up to 10 nodes,
 /// and 8 s for 110 and more, plus several [round trips](super::AbsentMembers::round_trip) on a slow link.
 #[must_use]
 pub fn session_timeout(nodes: usize, round_trip: Duration) -> Duration {
     MIN_SESSION_TIMEOUT + queueing_time(nodes) + round_trip * PATIENT_ROUND_TRIPS
-}
-
-/// The extra time that timeouts allow for a leader that is busy with this many nodes.
-///
-/// A node that gives up on a busy leader comes back with a TLS handshake, a log entry and a complete
-/// assignment, which makes the leader busier. The gossip finds a failed leader without these timeouts.
-pub(crate) fn queueing_time(nodes: usize) -> Duration {
-    batch_interval(nodes) * 10
 }
 
 /// Interval of heartbeats in both directions. 1 s, a fifth of Docker's.

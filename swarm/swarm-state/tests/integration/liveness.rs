@@ -188,6 +188,39 @@ fn at_most_256_hosts_are_checked_at_once() {
     assert_eq!(liveness.poll_timeout(), None);
 }
 
+#[test]
+fn a_large_swarm_waits_for_gossip_about_a_newcomer_but_not_about_a_host_that_may_be_dead() {
+    let world = World::new(60);
+    let assignment = assignment(&world.state, world.nodes[0]).unwrap();
+    let unseen = world.nodes[1];
+    let mut members = Vec::from_iter(world.nodes[2..].iter().map(|node| GossipMember {
+        is_up: true,
+        ..dead(*node)
+    }));
+    let now = Instant::now();
+    let soon = now + Duration::from_secs(1);
+
+    let mut restarted = Liveness::default();
+    restarted.set_nodes(now, &assignment, &members);
+    assert_eq!(restarted.poll_check(soon).unwrap().node, unseen);
+
+    let mut before_join = assignment.clone();
+    before_join.nodes = assignment
+        .nodes
+        .iter()
+        .filter(|node| node.id != unseen)
+        .cloned()
+        .collect();
+    let mut running = Liveness::default();
+    running.set_nodes(now, &before_join, &members);
+    running.set_nodes(now, &assignment, &members);
+    assert!(running.poll_timeout().unwrap() > soon);
+
+    members.push(dead(unseen));
+    running.set_nodes(now, &assignment, &members);
+    assert_eq!(running.poll_check(now).unwrap().node, unseen);
+}
+
 /// The assignment of one node, and the other node.
 fn two_nodes() -> (Assignment, NodeId) {
     let world = World::new(2);
