@@ -12,7 +12,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use swarm_state::{Command, NodeId, RequestError, State, Timestamp, object::Cluster};
 
-use super::{Manager, ReplicatedState, raft_group::open_log, server::issue_certificate};
+use super::{Manager, ReplicatedState, certificates::issue_certificate, raft_group::open_log};
 use crate::{
     clock,
     errors::{host_error, internal, invalid_argument},

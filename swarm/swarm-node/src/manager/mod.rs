@@ -10,6 +10,7 @@
 //! | to | see |
 //! |---|---|
 //! | become a manager, or stop being one | `bootstrap`, `raft_group`, `role` |
+//! | decide who may join and connect | `joins`, `certificates`, `standing` |
 //! | serve the node that it runs on | `running`, `temporary_states` |
 //! | protect its files | `autolock`, `unlock` |
 //! | recover from a disaster | `backup`, `sole_member`, `forced_options`, `fence`, `returns`, `stored_log` |
@@ -21,10 +22,12 @@ pub(crate) mod backup;
 pub(crate) mod bootstrap;
 mod catalog_cache;
 mod catalog_feed;
+mod certificates;
 mod control;
 mod diagnosis;
 mod fence;
 pub(crate) mod forced_options;
+mod joins;
 mod leader;
 #[cfg(feature = "unstable")]
 mod log_reader;
@@ -47,6 +50,7 @@ mod running;
 mod server;
 mod session;
 pub(crate) mod sole_member;
+mod standing;
 mod state_machine;
 mod store;
 mod store_feed;
@@ -66,10 +70,10 @@ use swarm_io::{Alarm, TaskGroup, blocking_in};
 use tracing::Span;
 
 pub(crate) use autolock::open_data_key;
+pub(crate) use certificates::renew_own_certificate;
 pub(crate) use raft_group::{join, resume};
 pub(crate) use raft_member::{LeaderReply, ManagerConfig, ManagerCore};
 pub(crate) use role::{prepare_new_role, wait_for_new_role};
-pub(crate) use server::renew_own_certificate;
 pub(crate) use state_machine::{MemberContext, ReplicatedState};
 pub(crate) use temporary_states::wait_for_role_change;
 

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use overlay_dataplane::health::Pace;
 use swarm_io::files;
 use swarm_state::{
     Assignment, RequestError,
@@ -19,9 +20,6 @@ use crate::{
     worker::Worker,
 };
 
-/// How often a manager rechecks its role without a new assignment. Some causes, such as a lost Raft log,
-/// don't produce one.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for a leadership transfer to take effect before it is retried.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -40,7 +38,8 @@ pub(crate) async fn wait_for_new_role(worker: &Worker, manager: Option<&Manager>
                 sleep(TRANSFER_INTERVAL).await;
             }
             None if manager.is_none() => drop(assignments.changed().await),
-            None => drop(timeout(CHECK_INTERVAL, assignments.changed()).await),
+            // Some causes, such as a lost Raft log, produce no assignment.
+            None => drop(timeout(Pace::LONG_ROUND, assignments.changed()).await),
         }
     }
 }
