@@ -173,7 +173,7 @@ impl Prober<'_> {
         let mut answered = BTreeSet::new();
 
         // An overloaded swarm answers late, and more probes would make that worse.
-        let end = tick(Pace::ROUND * self.agent.stats().slowdown.max(1));
+        let end = tick(Pace::ROUND * self.node.data_plane.pace().slowdown());
         tokio::pin!(end);
 
         loop {

@@ -15,6 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use overlay_dataplane::health::Pace;
 use swarm_io::{is_new_failure, tick};
 use swarm_state::{Assignment, object::Epoch};
 use tokio::{sync::watch, time::sleep};
@@ -33,8 +34,6 @@ use crate::{
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay before retrying after a failure, or after reaching a manager that hasn't seen the rotation yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Bounds how late a renewal can be after the machine resumes from suspend, or its clock is corrected.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// During a root rotation, requests are spread over this duration times the number of nodes.
 const TIME_PER_NODE: Duration = Duration::from_millis(2);
 
@@ -227,7 +226,8 @@ async fn sleep_until_renewal(certificate: &PeerIdentity, pause: Duration, is_due
         if may_renew && (is_due || time_until_renewal(certificate, renewal_time, now).is_none()) {
             return;
         }
-        tick(CLOCK_CHECK_INTERVAL).await;
+        // The machine may resume from suspend, or have its clock corrected.
+        tick(Pace::LONG_ROUND).await;
     }
 }
 

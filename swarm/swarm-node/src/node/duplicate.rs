@@ -18,7 +18,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use overlay_dataplane::wait_for_presence;
+use overlay_dataplane::{health::Pace, wait_for_presence};
 use overlay_gossip::{Config, NameProbe, NodeName, Profile};
 use swarm_diagnosis::{
     findings::{Cause, Finding},
@@ -49,8 +49,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retransmission interval for the gossip ping.
 const RESEND_INTERVAL: Duration = Duration::from_millis(150);
-/// Interval between probes of the old address, and between a clone's reports.
-const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 impl RawNode {
     /// Fails if this host is a clone. Must be called before any part of the node starts.
@@ -123,7 +121,7 @@ impl RawNode {
                 let probe = runs_at(original, config, &credentials, &saved);
                 tokio::join!(join_all(reports), probe);
             }
-            sleep(PROBE_INTERVAL).await;
+            sleep(Pace::ROUND).await;
         }
     }
 }
@@ -189,7 +187,7 @@ async fn watch_former_address(config: &NodeConfig, node: &ActiveNode) -> Option<
         {
             return Some(former);
         }
-        sleep(PROBE_INTERVAL).await;
+        sleep(Pace::ROUND).await;
     }
 }
 

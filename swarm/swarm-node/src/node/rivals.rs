@@ -4,10 +4,10 @@ use std::{
     collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
-    time::Duration,
 };
 
 use futures_util::{StreamExt as _, stream};
+use overlay_dataplane::health::Pace;
 use overlay_gossip::{Config, NameProbe, NodeName, Profile};
 use swarm_io::tick;
 use swarm_state::{NodeId, State};
@@ -44,7 +44,7 @@ pub(super) async fn watch(worker: &Worker, manager: Option<&Manager>) {
         }
 
         // Hosts that are lost take long to time out, and then there has been pause enough.
-        tokio::join!(meet(worker, manager, addrs), tick(INTERVAL));
+        tokio::join!(meet(worker, manager, addrs), tick(Pace::ROUND));
     }
 }
 
@@ -112,7 +112,7 @@ pub(super) async fn call_missing_nodes(
     );
 
     loop {
-        tick(INTERVAL).await;
+        tick(Pace::ROUND).await;
         let missing = manager.read(missing_nodes);
         if let Err(error) = call(source, &missing, config.gossip_port).await {
             tracing::debug!(%error, "cannot call the nodes that have not returned");
@@ -130,7 +130,10 @@ pub(super) async fn call_missing_nodes(
 }
 
 pub(super) async fn is_listening(addr: SocketAddr) -> bool {
-    matches!(timeout(INTERVAL, TcpStream::connect(addr)).await, Ok(Ok(_)))
+    matches!(
+        timeout(Pace::ROUND, TcpStream::connect(addr)).await,
+        Ok(Ok(_))
+    )
 }
 
 /// Leaves out the nodes whose address now belongs to another one.
@@ -167,7 +170,6 @@ async fn call(source: SocketAddr, nodes: &[(NodeId, IpAddr)], port: u16) -> io::
     Ok(())
 }
 
-const INTERVAL: Duration = Duration::from_secs(2);
 /// Each takes a socket.
 const MAX_CHECKS: usize = 128;
 const LABEL: &str = "recovery";

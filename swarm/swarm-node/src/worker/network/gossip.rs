@@ -9,12 +9,13 @@ use std::{
     time::Duration,
 };
 
+use overlay_dataplane::health::Pace;
 use overlay_gossip::{
     Config, Event, NetworkId, NodeName, Profile,
     tokio::{Agent, Events},
 };
 use swarm_diagnosis::{checks::port_probes, findings::duplicates::Duplicates};
-use swarm_io::{Pacer, is_new_failure};
+use swarm_io::{Pacer, is_new_failure, tick};
 use swarm_state::{
     Assignment, NodeId, TaskId,
     worker::{EndpointPhase, batch_interval},
@@ -84,6 +85,8 @@ pub(in crate::worker) async fn run(
         Err(error) = agent.stopped() => tracing::error!(%error, "the gossip agent has failed"),
         () = follow_assignment(&network, &agent, assignments) => {}
         () = handle_events(&network, &first, events, report_sender, probes, &duplicates) => {}
+        () = network.follow_profiles() => {}
+        () = share_slowdown(&network, &agent) => {}
         () = seeds::run(&cluster, &agent) => {}
         () = liveness::run(&cluster, &network, &agent, reports) => {}
         () = network.confirmations.send_queries(&agent) => {}
@@ -156,6 +159,7 @@ async fn follow_assignment(
     let mut reports = network.data_plane.reports();
     let mut joined = BTreeSet::new();
     let mut pacer = Pacer::default();
+    let mut applied_keys = Vec::new();
 
     loop {
         let Some(assignment) = assignments.borrow_and_update().clone() else {
@@ -164,8 +168,12 @@ async fn follow_assignment(
         records.mark_unchanged();
         reports.mark_unchanged();
 
+        if applied_keys != assignment.gossip_keys {
+            applied_keys.clone_from(&assignment.gossip_keys);
+            agent.set_keys(keys(&assignment));
+        }
+
         // All of these are idempotent, so they simply run again whichever input has changed.
-        agent.set_keys(keys(&assignment));
         if network.config.owns(&assignment) {
             join_networks(agent, &assignment, &mut joined);
             network.publish_profile(agent, &assignment);
@@ -180,6 +188,17 @@ async fn follow_assignment(
 
         sleep(CHANGE_DEBOUNCE).await;
         pacer.wait(batch_interval(assignment.nodes.len())).await;
+    }
+}
+
+/// Gossip notices when a node of a large swarm is short of CPU time. The host's other checks back off with it.
+async fn share_slowdown(network: &NodeNetwork, agent: &Agent) {
+    loop {
+        tick(Pace::ROUND).await;
+        network
+            .data_plane
+            .pace()
+            .set_slowdown(agent.stats().slowdown);
     }
 }
 

@@ -6,11 +6,10 @@ use std::{
     net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use ipnet::{IpNet, Ipv4Net};
-use overlay_dataplane::{dns, host};
+use overlay_dataplane::{dns, health::Pace, host};
 use overlay_linux::notifications::Notifications;
 use swarm_io::{blocking, files, tick};
 use swarm_state::{Assignment, object::HostNetworks};
@@ -19,10 +18,9 @@ use tokio::sync::watch;
 use super::NodeNetwork;
 use crate::{clock, worker::config::WorkerConfig};
 
-/// The host's DNS servers have to be polled, so the kernel's notifications are read at the same time.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Reads the routes again after changes, until the worker stops.
+///
+/// The host's DNS servers have to be polled, so the kernel's notifications are read at the same time.
 pub(in crate::worker) async fn run(
     network: Arc<NodeNetwork>,
     report: watch::Sender<Option<HostNetworks>>,
@@ -47,7 +45,7 @@ pub(in crate::worker) async fn run(
         }
 
         // Back off so that reading takes at most 1% of the time, even with a huge routing table.
-        tick(POLL_INTERVAL.max(start.elapsed() * 100)).await;
+        tick(Pace::LONG_ROUND.max(start.elapsed() * 100)).await;
     }
 }
 

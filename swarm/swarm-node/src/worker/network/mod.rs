@@ -26,6 +26,7 @@ mod workloads;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -38,17 +39,24 @@ use overlay_dataplane::{
 use overlay_dataplane::{DataPlaneFailure, FailedObject};
 use overlay_gossip::tokio::Agent;
 use swarm_io::{OwnThread, blocking};
-use swarm_state::{Assignment, NetworkId, NodeId, TaskId, worker::AbsentMembers};
-use tokio::sync::watch;
+use swarm_state::{
+    Assignment, NetworkId, NodeId, TaskId,
+    worker::{AbsentMembers, join_batch_interval},
+};
+use tokio::{
+    sync::{Notify, watch},
+    time::sleep_until,
+};
 
 use self::{
     confirmations::Confirmations,
     endpoints::{EndpointIndex, SavedEndpoint},
-    profiles::Profiles,
+    profiles::{ProfileChange, Profiles},
     traffic::TrafficMeter,
     workloads::{port_limit, published_port},
 };
 use super::config::WorkerConfig;
+use crate::clock;
 use crate::model::{HostPort, Workload};
 
 pub(super) use self::{
@@ -70,6 +78,7 @@ pub(crate) struct NodeNetwork {
     workload_change: Arc<tokio::sync::Mutex<()>>,
     /// Changes whenever endpoints or the assignment have changed.
     changes: watch::Sender<()>,
+    new_profiles: Notify,
     /// Whether the data plane may change the kernel.
     is_enabled: watch::Sender<bool>,
 }
@@ -88,6 +97,8 @@ struct Described {
     assignment: Option<Arc<Assignment>>,
     endpoints: EndpointIndex,
     profiles: Profiles,
+    /// Whether the data plane lacks some of them.
+    has_new_profiles: bool,
     workloads: BTreeMap<TaskId, LocalWorkload>,
     /// The workloads whose latest description the data plane has rejected.
     rejected: BTreeSet<TaskId>,
@@ -137,6 +148,7 @@ impl NodeNetwork {
             gossip_thread: OwnThread::start("gossip")?,
             described: Mutex::default(),
             changes: watch::Sender::default(),
+            new_profiles: Notify::new(),
             is_enabled: watch::Sender::new(false),
         })
     }
@@ -195,7 +207,8 @@ impl NodeNetwork {
         self.changes.send_replace(());
     }
 
-    /// Applies the gossip records that have changed since the last call.
+    /// Applies the gossip records that have changed since the last call. The profiles of new nodes are left to
+    /// [`follow_profiles`](Self::follow_profiles), unless something else has changed too.
     pub(super) fn read_gossip(&self, agent: &Agent) {
         let mut described = self.described();
         let Some(assignment) = described.assignment.clone() else {
@@ -203,18 +216,44 @@ impl NodeNetwork {
         };
 
         let records = described.endpoints.read(agent);
-        let has_new_profiles = described.profiles.read(agent, &assignment);
-        if records.is_empty() && !has_new_profiles {
+        let profiles = described.profiles.read(agent, &assignment);
+        if profiles.is_some() {
+            described.has_new_profiles = true;
+            self.new_profiles.notify_one();
+        }
+        if records.is_empty() && profiles != Some(ProfileChange::Replaced) {
             return;
         }
 
         self.data_plane.update(|state| {
-            if has_new_profiles {
-                describe::set_hosts(state, &assignment, &described.profiles, &self.config);
-            }
+            // These endpoints may be on a host whose profile is still waiting.
+            described.apply_profiles(state, &self.config);
             described.endpoints.apply(state, records);
         });
         self.changes.send_replace(());
+    }
+
+    /// Applies new host profiles until the worker stops. While nodes keep joining, their profiles are batched.
+    async fn follow_profiles(&self) {
+        let mut next_batch = clock::instant();
+        loop {
+            self.new_profiles.notified().await;
+            sleep_until(next_batch.into()).await;
+
+            let mut described = self.described();
+            if described.has_new_profiles {
+                self.data_plane
+                    .update(|state| described.apply_profiles(state, &self.config));
+                self.changes.send_replace(());
+            }
+
+            let nodes = described
+                .assignment
+                .as_ref()
+                .map_or(0, |assignment| assignment.nodes.len());
+            next_batch =
+                clock::instant() + join_batch_interval(nodes) * self.data_plane.pace().slowdown();
+        }
     }
 
     /// Sets which nodes get no new connections.
@@ -531,6 +570,14 @@ impl NodeNetwork {
 }
 
 impl Described {
+    fn apply_profiles(&mut self, state: &mut State, config: &WorkerConfig) {
+        if let Some(assignment) = &self.assignment
+            && mem::take(&mut self.has_new_profiles)
+        {
+            describe::set_hosts(state, assignment, &self.profiles, config);
+        }
+    }
+
     fn set_assignment(
         &mut self,
         state: &mut State,
@@ -551,6 +598,7 @@ impl Described {
         // Endpoints and workloads refer to hosts and networks, so these come first.
         describe::set_ports(state, assignment, config);
         describe::set_hosts(state, assignment, &self.profiles, config);
+        self.has_new_profiles = false;
         describe::set_networks(state, assignment);
 
         self.endpoints.set_networks(assignment);

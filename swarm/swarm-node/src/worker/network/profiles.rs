@@ -18,12 +18,19 @@ pub(super) struct Profiles {
     without_record: BTreeSet<NodeId>,
 }
 
+/// How the profiles of the assigned nodes have changed, in the order of urgency.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum ProfileChange {
+    Added,
+    Replaced,
+}
+
 impl Profiles {
-    /// Reads the records. Returns whether the profile of an assigned node has changed since the last
-    /// call.
-    pub(super) fn read(&mut self, agent: &Agent, assignment: &Assignment) -> bool {
+    /// Reads the records. Returns the most urgent change since the last call.
+    pub(super) fn read(&mut self, agent: &Agent, assignment: &Assignment) -> Option<ProfileChange> {
         let Some(network) = ingress_network(assignment) else {
-            return !std::mem::take(self).by_node.is_empty();
+            let former = std::mem::take(self).by_node;
+            return (!former.is_empty()).then_some(ProfileChange::Replaced);
         };
 
         // The ingress network has been replaced. Keep the known profiles until records arrive in the new one.
@@ -33,7 +40,7 @@ impl Profiles {
             self.without_record.extend(self.by_node.keys());
         }
 
-        let mut has_changed = false;
+        let mut most_urgent = None;
         let diff = self
             .records
             .get_or_insert_with(|| TableDiff::new(&network, TABLE));
@@ -52,7 +59,10 @@ impl Profiles {
             if let Some(profile) = profile {
                 self.without_record.remove(&node);
                 let former = self.by_node.insert(node, profile.clone());
-                has_changed |= is_assigned(assignment, node) && former != Some(profile);
+                if is_assigned(assignment, node) && former != Some(profile) {
+                    let change = former.map_or(ProfileChange::Added, |_| ProfileChange::Replaced);
+                    most_urgent = most_urgent.max(Some(change));
+                }
             } else {
                 self.without_record.insert(node);
             }
@@ -67,7 +77,7 @@ impl Profiles {
             is_kept
         });
 
-        has_changed
+        most_urgent
     }
 
     /// Adds the profiles saved by the previous daemon, without overwriting live ones.

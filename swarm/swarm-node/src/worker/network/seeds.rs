@@ -8,7 +8,10 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use overlay_gossip::tokio::Agent;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
-use swarm_state::{Assignment, worker::GossipMember};
+use swarm_state::{
+    Assignment,
+    worker::{GossipMember, join_batch_interval},
+};
 use tokio::time::sleep;
 
 use crate::{clock, gossip::members, worker::cluster::ClusterWatch};
@@ -31,6 +34,7 @@ pub(super) async fn run(cluster: &ClusterWatch, agent: &Agent) {
         agent.join(addrs.choose_multiple(&mut rng, MAX_DOWN_SEEDS));
     }
 
+    let mut waited_for = BTreeMap::new();
     loop {
         gossip.mark_unchanged();
         let Some(assignment) = assignments.borrow_and_update().clone() else {
@@ -38,8 +42,9 @@ pub(super) async fn run(cluster: &ClusterWatch, agent: &Agent) {
         };
 
         let members = members(agent);
-        let missing = missing_nodes(&assignment, &members, port);
+        let mut missing = missing_nodes(&assignment, &members, port);
         if missing.is_empty() {
+            waited_for.clear();
             tokio::select! {
                 Ok(()) = assignments.changed() => {}
                 Ok(()) = gossip.changed() => {}
@@ -47,6 +52,15 @@ pub(super) async fn run(cluster: &ClusterWatch, agent: &Agent) {
             }
         } else {
             let up = members.iter().filter(|member| member.is_up).count();
+            // A node that is in touch with most of a large swarm first gives the news time to arrive.
+            let mut patience = Duration::ZERO;
+            if up > missing.len() {
+                patience = join_batch_interval(up) * agent.stats().slowdown;
+            }
+
+            let now = clock::instant();
+            waited_for.retain(|addr, _| missing.contains(addr));
+            missing.retain(|addr| *waited_for.entry(*addr).or_insert(now) + patience <= now);
             agent.join(select(missing, up, &mut rng));
         }
 
@@ -85,7 +99,7 @@ fn select(missing: Vec<SocketAddr>, up: usize, rng: &mut impl Rng) -> Vec<Socket
     selected.into_iter().choose_multiple(rng, CONTACTS)
 }
 
-/// Interval between rounds, which is usually enough for gossip to find a new node.
+/// Interval between rounds, which in a small swarm is enough for gossip to find a new node.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The most nodes that one node contacts in a round.
 const CONTACTS: usize = 3;

@@ -1,8 +1,8 @@
 //! Applies the engine's defaults to the `/etc/resolv.conf` and `/etc/hosts` of a task.
 
-use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, net::IpAddr, sync::Arc};
 
-use overlay_dataplane::dns;
+use overlay_dataplane::{dns, health::Pace};
 use overlay_linux::resolv_conf::Setting;
 use swarm_io::{blocking, is_new_failure, tick};
 use swarm_state::TaskId;
@@ -72,11 +72,9 @@ pub(super) async fn follow_host_servers(runtime: Arc<dyn TaskRuntime>, task: Tas
                 }
             }
         }
-        tick(HOST_CHECK_INTERVAL).await;
+        tick(Pace::LONG_ROUND).await;
     }
 }
-
-const HOST_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 fn own_or(own: Vec<String>, default: Vec<String>) -> Vec<String> {
     if own.is_empty() { default } else { own }
