@@ -30,7 +30,7 @@ Rows:
   join/all                    until the last worker has joined; they join one at a time
   join/cpu/quarter, …/full    CPU time of all daemons per join, when the swarm has a quarter of its size, and all of it
   idle/small/…, idle/large/…  CPU and traffic of each of the first workers, among a tenth of the nodes and among all
-  tasks/running               from `service create` until two tasks per node run, with a published port
+  tasks/running               from `service create` until all tasks run, with a published port
   nodes/declared_down         how often the leader has declared a healthy node down
   restart/all                 from `kill -9` of all daemons until each has a session again (--faults)
   partition/all               from the end of a partition that cut off the manager, until all is well (--faults)
@@ -39,6 +39,7 @@ Rows:
 Examples:
   swarm-bench nodes
   swarm-bench nodes --at-once --faults --flows 0
+  swarm-bench nodes --nodes 200 --tasks 0 --idle 60 --flows 0
   swarm-bench nodes --nodes 40 --swarm-bin ./older-swarm-bin")]
 pub(crate) struct NodesArgs {
     /// Number of nodes
@@ -48,6 +49,10 @@ pub(crate) struct NodesArgs {
     /// Seconds for which an idle swarm is observed, after as many to settle
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     idle: u16,
+
+    /// Tasks to start per node; with 0, the swarm only forms and idles
+    #[arg(long, default_value_t = 2)]
+    tasks: u8,
 
     /// Lets all workers join at the same time
     #[arg(long)]
@@ -87,7 +92,10 @@ impl NodesArgs {
         } else {
             self.join_in_turn(&mut swarm).await?
         };
-        rows.push(swarm.start_tasks().await?);
+        swarm.wait_until_ready().await?;
+        if self.tasks > 0 {
+            rows.push(swarm.start_tasks().await?);
+        }
         if self.faults {
             rows.push(swarm.restart_all().await?);
         }
@@ -120,6 +128,7 @@ impl NodesArgs {
             waiting: workers,
             workers: Vec::new(),
             join_time: Duration::ZERO,
+            replicas: usize::from(self.tasks) * usize::from(self.nodes),
         })
     }
 
@@ -161,6 +170,7 @@ struct Swarm {
     /// Their daemons run, but have not joined.
     waiting: Vec<ManagerHost>,
     join_time: Duration,
+    replicas: usize,
 }
 
 /// The load of an idle swarm, in percent of a core and in kB/s. The lists have a value per worker.
@@ -217,13 +227,13 @@ impl Swarm {
         Ok(vec![seconds_since("join/at_once", start)])
     }
 
-    /// Starts two tasks per node, in a network of their own and with a published port.
+    /// Starts the tasks, in a network of their own and with a published port.
     async fn start_tasks(&self) -> Result<Option<Row>, BenchError> {
         let api = self.manager.client();
         create_network(&api, "app").await?;
 
         let start = clock::now();
-        run_service(&api, "web", "app", self.replicas(), Some(8080)).await?;
+        run_service(&api, "web", "app", self.replicas, Some(8080)).await?;
         Ok(seconds_since("tasks/running", start))
     }
 
@@ -263,7 +273,9 @@ impl Swarm {
 
         let start = clock::now();
         self.wait_until_ready().await?;
-        wait_for_tasks(&self.manager.client(), "web", self.replicas()).await?;
+        if self.replicas > 0 {
+            wait_for_tasks(&self.manager.client(), "web", self.replicas).await?;
+        }
         Ok(seconds_since("partition/all", start))
     }
 
@@ -282,10 +294,6 @@ impl Swarm {
         })
         .await?;
         Ok(())
-    }
-
-    fn replicas(&self) -> usize {
-        2 * (self.workers.len() + 1)
     }
 
     async fn measure_idle(&self, time: Duration) -> IdleLoad {
