@@ -223,23 +223,26 @@ impl SettingChanges {
     /// Whether any of these settings may have changed since the last call. Does not block.
     #[must_use]
     pub fn drain(&self) -> bool {
-        self.drain_matching(|_| true)
+        self.drain_matching(|_, _| true)
     }
 
     /// Like [`drain`](Self::drain), but ignores entries that were added or replaced, for a caller that has just added some.
     #[must_use]
     pub fn drain_except_new_entries(&self) -> bool {
-        self.drain_matching(|kind| kind != libc::RTM_NEWNEIGH)
+        // The kernel announces a deleted neighbour as a new one in the state "failed".
+        self.drain_matching(|kind, state| kind != libc::RTM_NEWNEIGH || state == libc::NUD_FAILED)
     }
 
-    fn drain_matching(&self, counts: fn(u16) -> bool) -> bool {
+    fn drain_matching(&self, counts: fn(u16, u16) -> bool) -> bool {
         let mut has_changed = false;
         let mut start = [0; 26];
         loop {
             match recv(self.0.as_raw_fd(), &mut start, MsgFlags::MSG_DONTWAIT) {
                 Ok(_) => {
                     let kind = u16::from_ne_bytes([start[4], start[5]]);
-                    has_changed |= counts(kind) && !is_about_learned_entry(kind, start);
+                    let state = u16::from_ne_bytes([start[24], start[25]]);
+                    has_changed |=
+                        counts(kind, state) && !is_about_learned_entry(kind, state, start);
                 }
                 Err(Errno::EAGAIN) => return has_changed,
                 Err(Errno::ENOBUFS | Errno::EINTR) => has_changed = true,
@@ -251,10 +254,9 @@ impl SettingChanges {
 
 /// Whether a notification is just about a dynamically learned entry. `start` holds a
 /// `struct nlmsghdr` followed by a `struct ndmsg` up to its state field.
-fn is_about_learned_entry(kind: u16, start: [u8; 26]) -> bool {
+fn is_about_learned_entry(kind: u16, state: u16, start: [u8; 26]) -> bool {
     let port = &start[12..16];
     let family = start[16];
-    let state = u16::from_ne_bytes([start[24], start[25]]);
 
     // A deleted neighbour has lost its state, but a non-zero port id shows that a process requested
     // the change.
