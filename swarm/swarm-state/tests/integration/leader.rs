@@ -461,14 +461,15 @@ fn no_node_is_given_up_while_a_crowd_is_still_returning() {
 
 #[test]
 fn a_large_swarm_learns_of_a_series_of_joins_in_batches() {
-    let mut test = LeaderTest::new(110);
+    // From this size on, the interval is a constant 6 s.
+    let mut test = LeaderTest::new(210);
     let session = test.open_session(test.world.nodes[1]);
     test.sent(session);
 
     // The ingress network also grows on the way, which is an update without new nodes.
-    let mut known = 110;
+    let mut known = 210;
     let mut updates = Vec::new();
-    for number in 115..145 {
+    for number in 215..245 {
         test.world.add_node(number);
         let count = test
             .sent(session)
@@ -476,13 +477,13 @@ fn a_large_swarm_learns_of_a_series_of_joins_in_batches() {
             .map_or(known, |assignment| assignment.nodes.len());
         updates.push(count > known);
         known = count;
-        test.run(100);
+        test.run(200);
     }
     assert_eq!(updates[..2], [true, true], "a single join is not delayed");
     assert_eq!(updates.iter().filter(|is_sent| **is_sent).count(), 2);
 
-    test.run(100);
-    assert_eq!(test.sent(session).0.unwrap().nodes.len(), 140);
+    test.run(200);
+    assert_eq!(test.sent(session).0.unwrap().nodes.len(), 240);
 }
 
 #[test]

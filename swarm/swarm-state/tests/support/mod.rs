@@ -79,7 +79,7 @@ impl World {
         hostname: String,
         cluster: Option<Box<Cluster>>,
     ) -> NodeId {
-        let addr = IpAddr::from([192, 168, 99, 100 + number]);
+        let addr = IpAddr::from([192, 168, 99, number.wrapping_add(100)]);
         let role = if number == 0 {
             NodeRole::Manager
         } else {
