@@ -1,6 +1,7 @@
-//! A new node has the address of a former one, which is still in the list of nodes.
+//! A new node has the address or the data directory of a former one.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use test_harness::wait_until;
@@ -24,6 +25,31 @@ fn a_failed_join_names_the_command_that_moves_a_manager_off_loopback() {
     let remedy = error.split('"').nth(1).expect(&error);
     manager.sh(&remedy.replace("ADDRESS", &manager.addr));
     worker.eventually(&join);
+}
+
+#[test(programs("nsenter"))]
+fn a_host_remembers_its_removal_until_it_is_a_member_again() {
+    let cluster = Cluster::start(User::current(), 2);
+    let run = |node, line| cluster.swarm_bin(node, line).expect_success();
+    let init = "swarm init --advertise-addr eth1";
+    run(0, init);
+    let token = run(0, "swarm join-token -q worker");
+    let manager = &cluster.nodes[0].addr;
+    let join = format!("swarm join --token {} {manager}", token.trim());
+    run(1, &join);
+
+    let marker = Path::new(&cluster.data_dir(1)).join("removed");
+    for enter in [&join, init] {
+        run(0, "node rm --force node01");
+        wait_until("the removal is recorded", TIMEOUT, || marker.exists());
+
+        let failing = "swarm init --advertise-addr missing0";
+        cluster.swarm_bin(1, failing).expect_error();
+        assert!(marker.exists());
+
+        run(1, enter);
+        wait_until("the removal is forgotten", TIMEOUT, || !marker.exists());
+    }
 }
 
 #[test(slow, programs("docker", "nsenter", "curl", "ip"))]

@@ -13,7 +13,7 @@ use crate::{
     epoch::Successor,
     launch::Launch,
     manager,
-    state_file::{delete_membership, raft_dir, record_removal},
+    state_file::{delete_membership, forget_removal, raft_dir, record_removal},
 };
 
 /// An event that requires a transition.
@@ -45,8 +45,13 @@ impl RawNode {
 
     async fn follow(self, node: Arc<ActiveNode>) {
         let config = &self.inner.config;
-        let mut role_pause = Duration::ZERO;
 
+        // Only now is an earlier removal over: a failed attempt to enter a swarm must not undo it.
+        if let Err(error) = forget_removal(&config.data_dir).await {
+            tracing::warn!(%error, "cannot forget the node's earlier removal");
+        }
+
+        let mut role_pause = Duration::ZERO;
         loop {
             let new_role = async {
                 sleep(role_pause).await;
