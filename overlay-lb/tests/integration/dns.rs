@@ -385,6 +385,25 @@ fn a_name_means_the_service_of_the_own_stack() {
 }
 
 #[test]
+fn a_container_shares_an_alias_except_for_clients_in_the_stack() {
+    let mut service = task("web", 1);
+    service.stack = Some("shop".into());
+    let mut container = without_vip("", 2);
+    container.container_name = "alias-of-web".into();
+    let view = View::new([service, container]);
+
+    assert_eq!(
+        ask(&view, "alias-of-web"),
+        addresses(&["10.0.1.2", "10.0.1.102"], TASK_TTL_S)
+    );
+    let question = Question::new("alias-of-web", Kind::A).with_stack("shop");
+    assert_eq!(
+        answer(&[&view], question),
+        addresses(&["10.0.1.2"], VIP_TTL_S)
+    );
+}
+
+#[test]
 fn a_slot_has_a_name() {
     let view = View::new([task("web", 1), task("web", 2)]);
     for name in ["2.web", "2.ALIAS-of-web."] {

@@ -343,7 +343,14 @@ fn lookup(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
             view, service, stack,
         )?));
     }
-    if let Some(tasks) = tasks_of_service(view, name, stack) {
+    if let Some(mut tasks) = tasks_of_service(view, name, stack) {
+        // A container's name may be an alias of others, but it never shares a service's real name.
+        if !tasks
+            .iter()
+            .any(|task| task.service_name.eq_ignore_ascii_case(name))
+        {
+            tasks.extend(in_stack(view.with_container_name(name), stack));
+        }
         return Some(virtual_ips_or_tasks(&tasks));
     }
 

@@ -236,8 +236,8 @@ impl State {
     /// Whether an attachment of `network` with this name could get the traffic of the service.
     ///
     /// A client that is in two networks takes the first answer, so the service's name is reserved in
-    /// all networks. Its aliases are not unique: many stacks have a `db`. They are reserved in their
-    /// own network, and everywhere with that network's name as a suffix.
+    /// all networks. Its aliases can be shared, because many stacks and Compose projects have a `db`.
+    /// Only the names that DNS derives from them are reserved, such as `tasks.db` and `db.NETWORK`.
     pub(super) fn is_name_of(&self, service: &Service, network: NetworkId, name: &str) -> bool {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         if is_form_of(&service.spec.name, &name) {
@@ -255,7 +255,9 @@ impl State {
             std::iter::once(&service.spec.name)
                 .chain(&target.aliases)
                 .any(|own_name| {
-                    (own.id == network && is_form_of(own_name, &name))
+                    let is_derived =
+                        is_form_of(own_name, &name) && !own_name.eq_ignore_ascii_case(&name);
+                    (own.id == network && is_derived)
                         || qualified.is_some_and(|(short, _)| is_form_of(own_name, short))
                 })
         })

@@ -249,15 +249,33 @@ fn an_attachment_keeps_the_names_that_it_had_first() {
         request.aliases = vec!["DB".into()]
     });
 
-    let mut with_alias: ServiceSpec = serde_json::from_str(&web("store", 0, 0, &["app"])).unwrap();
-    with_alias.task_template.networks[0].aliases = vec!["db".to_owned()];
-    for spec in [web("db", 0, 0, &["back"]), json!(with_alias).to_string()] {
-        let error = refused_service(&mut world, &spec);
-        assert!(error.contains("ledger (network app, node n2)"), "{error}");
-    }
+    let error = refused_service(&mut world, &web("db", 0, 0, &["back"]));
+    assert!(error.contains("ledger (network app, node n2)"), "{error}");
 
     world.detach(ledger.id);
     world.create_service(web("db", 0, 0, &["back"]));
+}
+
+#[test]
+fn an_alias_is_shared_in_either_order_and_gives_no_membership() {
+    let (mut world, _) = swarm();
+    let before = attach(&mut world, 1, "blog", |request| {
+        request.aliases = vec!["db".into()]
+    });
+
+    let mut spec: ServiceSpec = serde_json::from_str(&web("shop_db", 0, 0, &["app"])).unwrap();
+    spec.labels.insert("attachable".into(), "true".into());
+    spec.task_template.networks[0].aliases = vec!["db".to_owned()];
+    world.create_service(json!(spec));
+    let after = attach(&mut world, 1, "wiki", |request| {
+        request.aliases = vec!["db".into()]
+    });
+
+    for id in [before.id, after.id] {
+        let attachment = &world.state.attachments()[&id];
+        assert_eq!(attachment.interface.aliases[1..], ["db"]);
+        assert_eq!(attachment.service_id, None);
+    }
 }
 
 #[test]
