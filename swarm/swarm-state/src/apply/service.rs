@@ -9,7 +9,7 @@ use super::names::check_dns_name;
 use super::{check_version, failed_precondition, invalid_argument, not_found};
 use crate::constraint::parse_constraint;
 use crate::object::{JobStatus, Meta, Service, ServiceEndpoint, UpdateState, UpdateStatus};
-use crate::spec::{EndpointMode, LbPolicy, NetworkTarget, PublishOn, ServiceSpec};
+use crate::spec::{EndpointMode, LbPolicy, NetworkTarget, PublishMode, PublishOn, ServiceSpec};
 use crate::table::Key;
 use crate::{
     Change, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, ServiceId, State,
@@ -335,10 +335,16 @@ impl State {
     /// The specification with ids of networks instead of names.
     fn with_network_ids(&self, spec: &ServiceSpec) -> Result<ServiceSpec, RequestError> {
         let mut spec = spec.clone();
-        let on_host = spec.uses_host_network();
-        if on_host && (spec.task_networks().len() > 1 || !spec.endpoint().ports.is_empty()) {
+
+        // In the network `host`, a port in host mode only tells the scheduler that the task occupies it.
+        let uses_mesh = spec
+            .endpoint()
+            .ports
+            .iter()
+            .any(|port| port.mode() != PublishMode::Host);
+        if spec.uses_host_network() && (spec.task_networks().len() > 1 || uses_mesh) {
             return Err(invalid_argument(
-                "a service on the host network can have no other network and publish no ports: its programs listen on the node itself",
+                "a service on the host network can have no other network and publish no ports in the routing mesh: its programs listen on the node itself",
             ));
         }
 

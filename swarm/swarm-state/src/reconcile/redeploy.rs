@@ -1,5 +1,7 @@
 //! Lets a stack file that was written for a former swarm be deployed over a migrated service.
 
+use std::collections::BTreeSet;
+
 use super::dirty::normalized;
 use crate::spec::migrated::{FINISHED, MIGRATED, NODE_IDS, NODES, PORTS};
 use crate::spec::{PublishMode, ServiceSpec};
@@ -23,8 +25,10 @@ pub fn keep_migrated(current: &ServiceSpec, next: &mut ServiceSpec) {
             }
         }
         keep_ports(current, next);
-        replace_node_ids(current, next);
     }
+
+    // Platforms store node IDs, and add them to the current specification in each deployment.
+    replace_node_ids(current, next);
 
     if current.replicas() != next.replicas()
         || normalized(&current.task_template) != normalized(&next.task_template)
@@ -66,4 +70,9 @@ fn replace_node_ids(current: &ServiceSpec, next: &mut ServiceSpec) {
             }
         }
     }
+
+    let mut seen = BTreeSet::new();
+    placement
+        .constraints
+        .retain(|constraint| seen.insert(constraint.clone()));
 }

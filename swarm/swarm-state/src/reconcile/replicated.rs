@@ -83,12 +83,14 @@ fn surplus_slots(
     slots: &[u64],
     replicas: u64,
 ) -> Vec<u64> {
+    let with_data = service_tasks.service.spec.data_hosts();
     let mut ranks = Vec::new();
     for &slot in slots {
         let tasks = service_tasks.tasks_in(TaskSlot::Replica(slot));
         let task = tasks.iter().rev().find(|task| state.is_expected(task));
         let node = task.and_then(|task| task.node_id);
         ranks.push(SlotRank {
+            has_no_data: !with_data.contains_key(&slot),
             has_no_node: node.is_none(),
             position_on_node: 0,
             is_not_running: task.is_none_or(|task| task.status.state != TaskState::Running),
@@ -116,6 +118,7 @@ fn surplus_slots(
 /// first.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct SlotRank {
+    has_no_data: bool,
     has_no_node: bool,
     position_on_node: u64,
     is_not_running: bool,

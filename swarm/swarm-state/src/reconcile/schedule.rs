@@ -15,7 +15,7 @@ use super::service_tasks::ServiceWithTasks;
 use crate::apply::{network_key, node_owner, task_and_node_requests};
 use crate::constraint::{label, meets_constraints};
 use crate::object::{Node, Task, TaskState};
-use crate::spec::NodeState;
+use crate::spec::{NodeState, Storage};
 use crate::table::Key;
 use crate::{NodeId, PlanStep, State, Timestamp};
 
@@ -170,9 +170,7 @@ impl<'a> Demand<'a> {
             task,
             predecessor: predecessor(state, task),
             needs_engine: state.has_container_engine() && task.spec.needs_engine(),
-            data_host: state
-                .service(task.service_id)
-                .and_then(|service| service.spec.data_hosts().remove(&task.slot)),
+            data_host: data_host(state, task),
             suspect: replaced_suspect(state, task),
         }
     }
@@ -307,6 +305,18 @@ impl Rank {
             id: node.id,
         }
     }
+}
+
+/// Returns the hostname of the node that has the data of the task's slot, if the task needs that data.
+fn data_host<'s>(state: &'s State, task: &Task) -> Option<&'s str> {
+    // The label stays when the mounts are removed, because a rollback can bring them back.
+    let mut storage = task.spec.mounts().iter().map(Storage::of);
+    if !storage.any(Storage::is_tied_to_host) {
+        return None;
+    }
+
+    let service = state.service(task.service_id)?;
+    service.spec.data_hosts().remove(&task.slot)
 }
 
 /// The node whose suspicion is the reason for this task. The successor in an update has another reason.

@@ -9,9 +9,9 @@ use super::{Mount, MountKind};
 pub enum Storage {
     /// A tmpfs or an image, of which nothing outlives the task.
     Ephemeral,
-    /// A socket, or something else that every host has for itself, such as `/proc` or `/etc/localtime`.
+    /// An engine's socket, or something else that every host has for itself, such as `/proc` or `/etc/localtime`.
     System,
-    /// Other files of the host that the task only reads, such as its configuration.
+    /// Other files of the host that the task only reads, such as its configuration, or the socket of a server there.
     ReadOnlyPath,
     /// A path or a device of the host that the task can write to.
     WritablePath,
@@ -70,9 +70,12 @@ impl Storage {
     }
 
     fn of_path(path: &str, is_read_only: bool) -> Self {
+        let is_socket = Path::new(path)
+            .extension()
+            .is_some_and(|extension| extension == "sock" || extension == "socket");
         if is_system_path(Path::new(path), is_read_only) {
             Self::System
-        } else if is_read_only {
+        } else if is_read_only || is_socket {
             Self::ReadOnlyPath
         } else {
             Self::WritablePath
@@ -81,9 +84,9 @@ impl Storage {
 }
 
 fn is_system_path(path: &Path, is_read_only: bool) -> bool {
-    if path
-        .extension()
-        .is_some_and(|extension| extension == "sock" || extension == "socket")
+    if path.ends_with("docker.sock")
+        || path.ends_with("podman.sock")
+        || path.ends_with("swarm-bin.sock")
     {
         return true;
     }
@@ -163,7 +166,7 @@ mod tests {
     fn a_bind_mount_is_classified_by_its_path_and_access() {
         for (source, if_writable, if_read_only) in [
             ("/var/run/docker.sock", System, System),
-            ("/srv/php.socket", System, System),
+            ("/srv/php.socket", ReadOnlyPath, ReadOnlyPath),
             ("/var/run/", System, System),
             ("/var/run/dbus/system_bus_socket", System, System),
             ("/etc//localtime", System, System),

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use swarm_state::ServiceId;
 use swarm_state::reconcile::keep_migrated;
+use swarm_state::spec::ServiceMode;
 
 use crate::support::World;
 
@@ -57,11 +58,67 @@ fn finished_tasks_run_again_only_after_a_change() {
     }
 }
 
+#[test]
+fn scaling_down_keeps_the_replica_with_data_even_while_it_waits() {
+    let mut world = World::new(2);
+    let mode = json!({"Replicated": {"Replicas": 2}});
+    let service = create(&mut world, &mode, "migrated.nodes", "2=absent");
+
+    world.update_service(service, |spec| spec.mode = ServiceMode::replicated(1));
+    world.settle();
+    let slots = Vec::from_iter(world.state.tasks_of(service).map(|task| task.slot));
+    assert_eq!(slots, [2]);
+}
+
+#[test]
+fn a_replica_whose_volume_is_removed_runs_anywhere() {
+    let mut world = World::new(2);
+    let service = create(
+        &mut world,
+        &json!({"Replicated": {"Replicas": 1}}),
+        "migrated.nodes",
+        "1=absent",
+    );
+    assert!(world.running(service).is_empty());
+
+    world.update_service(service, |spec| {
+        spec.task_template
+            .container_spec
+            .as_mut()
+            .unwrap()
+            .mounts
+            .clear()
+    });
+    world.run_for(std::time::Duration::from_secs(30));
+    assert_eq!(world.running(service).len(), 1);
+}
+
+#[test]
+fn a_platform_can_add_a_former_node_id_in_every_deployment() {
+    let mut world = World::new(2);
+    let service = create(
+        &mut world,
+        &json!({"Global": {}}),
+        "migrated.node-ids",
+        "old=n2",
+    );
+
+    for _ in 0..2 {
+        world.update_service(service, |spec| {
+            let current = spec.clone();
+            let placement = spec.task_template.placement.get_or_insert_default();
+            placement.constraints.push("node.id == old".into());
+            keep_migrated(&current, spec);
+            assert_eq!(spec.task_template.constraints(), ["node.hostname==n2"]);
+        });
+    }
+}
+
 fn create(world: &mut World, mode: &Value, label: &str, value: &str) -> ServiceId {
     let service = world.create_service(json!({
         "Name": "app",
         "Labels": {"migrated": "true", label: value},
-        "TaskTemplate": {"ContainerSpec": {"Image": "sleep"}},
+        "TaskTemplate": {"ContainerSpec": {"Image": "sleep", "Mounts": [{"Type": "volume", "Source": "db", "Target": "/db"}]}},
         "Mode": mode,
     }));
     world.settle();
