@@ -168,7 +168,9 @@ impl Remedies for Docker {
     }
 
     fn compare_constraints(&self, name: &str) -> String {
-        format!("Compare \"docker service inspect {name}\" with the labels of the nodes")
+        format!(
+            "Compare \"docker service inspect {name}\" with the labels and resources of the nodes"
+        )
     }
 
     fn return_to_volume(&self, name: &str, host: &str) -> String {

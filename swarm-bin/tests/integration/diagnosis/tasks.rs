@@ -82,7 +82,7 @@ fn tasks_that_do_not_listen_are_named_with_their_sockets() {
 }
 
 #[test(slow, programs("docker", "nsenter", "curl", "busybox"))]
-fn a_published_port_that_another_program_holds_is_named() {
+fn a_port_that_another_program_holds_and_an_update_without_a_node_are_named() {
     let cluster = healthy_swarm(User::current(), 1, 1);
     let server = shell(&cluster, 1, "busybox httpd -f -p 86 & echo $!");
     expect_page(&cluster, 86);
@@ -94,6 +94,15 @@ fn a_published_port_that_another_program_holds_is_named() {
     shell(&cluster, 1, &format!("kill {server}"));
     expect_healthy(&cluster);
     expect_page(&cluster, 86);
+
+    // The old task keeps serving, so the service is not short of replicas.
+    let update = "service update -d --constraint-add node.id==gone taken";
+    cluster.docker(0, update).expect_success();
+    expect_finding(
+        &cluster,
+        0,
+        &["taken still runs its old version", "no suitable node"],
+    );
 }
 
 #[test(slow, programs("docker", "nsenter", "curl"))]

@@ -39,6 +39,8 @@ pub struct Unreachable {
     listeners: Vec<ListeningSocket>,
     /// The ports that clients could use, and that are not the target of a published port.
     unused: BTreeSet<TaskPort>,
+    /// Whether another published port works.
+    is_serving: bool,
 }
 
 /// Returns `None` if the task listens on the target of every published port. A task without published ports
@@ -60,6 +62,7 @@ pub(crate) fn examine(
             .iter()
             .any(|listener| listener.protocol == Protocol::Tcp && !is_ephemeral(listener.port()));
 
+    let is_serving = published.iter().any(|port| unused.contains(&target(port)));
     closed.retain(|port| !unused.contains(&target(port)));
     if closed.is_empty() && !(published.is_empty() && is_loopback_only) {
         return None;
@@ -76,6 +79,7 @@ pub(crate) fn examine(
         closed,
         listeners,
         unused,
+        is_serving,
     })
 }
 
@@ -107,6 +111,17 @@ impl Unreachable {
 
     /// The finding of a service whose `tasks` on this node have this problem.
     pub(crate) fn finding(&self, service: &str, tasks: &[&str]) -> Finding {
+        // Proxies often publish ports that their configuration does not use, such as 443/udp for HTTP/3.
+        if self.is_serving && self.target_on_loopback().is_none() {
+            let text = format!(
+                "service {service} does not use all its ports in {}: {self}",
+                list_names(tasks)
+            );
+            return Finding::new(Cause::ClosedTargetPort, text, self.remedy(service))
+                .about(service)
+                .into_note();
+        }
+
         let problem = format!(
             "clients cannot reach service {service} in {}: {self}",
             list_names(tasks)
@@ -216,6 +231,7 @@ const LISTEN_EVERYWHERE: &str =
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::findings::Severity;
 
     #[test]
     fn only_tasks_that_clients_cannot_reach_are_reported() {
@@ -280,6 +296,19 @@ mod tests {
                 may_be_starting,
                 "{sockets}"
             );
+        }
+    }
+
+    #[test]
+    fn an_unused_port_beside_a_working_one_is_only_a_note() {
+        for (sockets, expected) in [
+            ("[::]:80/tcp", Severity::Note),
+            ("[::]:81/tcp", Severity::Problem),
+            ("[::]:80/tcp [::1]:443/tcp", Severity::Problem),
+        ] {
+            let listeners = sockets.split_whitespace().map(listener).collect();
+            let problem = examine(&[80, 443].map(published), listeners).unwrap();
+            assert_eq!(problem.finding("web", &["web.1"]).severity, expected);
         }
     }
 

@@ -55,7 +55,7 @@ pub enum Cause {
     QuorumAtRisk,
     /// Tasks of a service cannot start, or keep failing.
     MissingReplicas,
-    /// The update or rollback of a service has stopped after a failure.
+    /// The update or rollback of a service has stopped after a failure, or finds no node for its new task.
     PausedUpdate,
     /// A replica has moved to another node, and left the content of a local volume behind.
     EmptyVolume,

@@ -176,7 +176,7 @@ pub trait Remedies {
 
     /// No node meets the constraints of a global service.
     fn compare_constraints(&self, name: &str) -> String {
-        format!("Compare the constraints of {name} with the labels of the nodes")
+        format!("Compare the requirements of {name} with the labels and resources of the nodes")
     }
 
     /// A replica has left the content of a volume behind on `host`.

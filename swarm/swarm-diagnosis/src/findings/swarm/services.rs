@@ -1,6 +1,9 @@
-//! Reports services that are persistently short of replicas, and paused updates.
+//! Reports services that are persistently short of replicas, and updates that do not proceed.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use swarm_state::{
     State, Timestamp,
@@ -34,7 +37,7 @@ pub(super) fn examine(state: &State, now: Timestamp) -> Vec<Finding> {
     for service in state.services().values() {
         findings.extend(missing_replicas(state, service, now));
         findings.extend(no_matching_node(state, service, now));
-        findings.extend(paused_update(service));
+        findings.extend(paused_update(service).or_else(|| unplaced_update(state, service, now)));
     }
     findings
 }
@@ -232,6 +235,37 @@ fn paused_update(service: &Service) -> Option<Finding> {
         Cause::PausedUpdate,
         format!("service {name} is only partly updated: {}", status.message),
         wording().resume_update(name),
+    );
+    Some(finding.about(name))
+}
+
+/// An old task serves until its successor has a node, so the number of replicas looks right.
+fn unplaced_update(state: &State, service: &Service, now: Timestamp) -> Option<Finding> {
+    let outdated: BTreeSet<&String> = state
+        .tasks_of(service.id)
+        .filter(|task| {
+            task.status.state == TaskState::Running
+                && state.is_expected(task)
+                && !state.is_up_to_date(task)
+        })
+        .map(|task| &task.name)
+        .collect();
+    let successor = state.tasks_of(service.id).find(|task| {
+        outdated.contains(&task.name)
+            && task.status.state == TaskState::Pending
+            && state.is_expected(task)
+            && !task.status.err.is_empty()
+            && now.since(task.meta.created_at) > MAX_WAIT
+    })?;
+
+    let name = &service.spec.name;
+    let finding = Finding::new(
+        Cause::PausedUpdate,
+        format!(
+            "service {name} still runs its old version, because the new {} is waiting: {}",
+            successor.name, successor.status.err
+        ),
+        wording().compare_constraints(name),
     );
     Some(finding.about(name))
 }
