@@ -10,6 +10,9 @@ api_objects! {
     pub struct SystemInfo {
         name: String = "Name" or Zero,
         server_version: String = "ServerVersion" or Zero,
+        /// The OCI runtime of containers that name none, such as `runc`.
+        default_runtime: String = "DefaultRuntime",
+        has_live_restore: bool = "LiveRestoreEnabled" or Zero,
         operating_system: String = "OperatingSystem" or Zero,
         kernel_version: String = "KernelVersion" or Zero,
         cpus: i64 = "NCPU" or Zero,

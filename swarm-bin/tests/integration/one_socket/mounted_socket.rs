@@ -55,6 +55,22 @@ fn containers_that_mount_dockers_socket_see_the_swarm() {
     expect_swarm(&node, "installer", TARGETS);
 }
 
+/// Coolify mounts root's `config.json` into the container that runs `docker`.
+#[test(slow, root)]
+fn the_handbooks_wrapper_needs_no_context() {
+    let page = include_str!("../../../../docs/handbook/platforms.md");
+    let (_, rest) = page.split_once("```sh\n").unwrap();
+    let (commands, _) = rest.split_once("```").unwrap();
+
+    let node = Site::new().add_machine("manager", &["docker"]);
+    node.start_engine();
+    node.start_daemon();
+    node.sh(&commands.replace("sudo ", ""));
+    let version = node.sh("env -i /bin/sh -c 'docker version -f {{.Server.Version}}'");
+    assert!(version.contains("+swarm"), "{version}");
+    node.sh("! grep -s currentContext .docker/config.json");
+}
+
 /// The part that also applies to Podman.
 pub(super) fn survives_a_daemon_restart(node: &Machine) {
     node.sh(&format!(

@@ -192,8 +192,6 @@ fn fields_without_engine() -> SystemInfo {
         "HttpsProxy": "",
         "NoProxy": "",
         "Runtimes": {"process": {"path": "process"}},
-        "DefaultRuntime": "process",
-        "LiveRestoreEnabled": true,
         "InitBinary": "",
         "ContainerdCommit": {"ID": ""},
         "RuncCommit": {"ID": ""},
@@ -203,6 +201,8 @@ fn fields_without_engine() -> SystemInfo {
     unread.extend(LIMITS.map(|name| (name.to_owned(), Value::Bool(false))));
 
     let mut info = SystemInfo {
+        default_runtime: "process".to_owned(),
+        has_live_restore: true,
         rest: unread.into(),
         ..SystemInfo::default()
     };

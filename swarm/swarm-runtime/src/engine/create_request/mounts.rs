@@ -295,58 +295,48 @@ async fn create_volume(
     }
 }
 
-/// Checks the volume against the service's driver and options. Leaving either unspecified
-/// accepts anything.
-fn check_volume(volume: Volume, name: &str, wanted: &Driver) -> Result<(), RuntimeError> {
+/// Fails unless the service can use this existing volume.
+fn check_volume(mut volume: Volume, name: &str, wanted: &Driver) -> Result<(), RuntimeError> {
     // Podman duplicates parts of the `o` option under its own keys.
-    let mut options = volume.options;
-    options
+    volume
+        .options
         .retain(|key, _| wanted.options.contains_key(key) || !PODMAN_KEYS.contains(&key.as_str()));
 
-    let driver = short_name(&volume.driver);
-    let wanted_driver = match short_name(&wanted.name) {
-        "" => driver,
-        other => other,
-    };
-
-    // A plugin's volume may be shared by all nodes, but only the engine that created it has its
-    // options. Just warn, so that whether a task starts does not depend on the node that it
-    // lands on.
-    let has_other_options = !wanted.options.is_empty() && wanted.options != options;
-    if driver == wanted_driver && driver != "local" {
-        if has_other_options && !options.is_empty() {
-            // Log only the keys, since any value could be a credential.
-            tracing::warn!(
-                volume = name,
-                existing = ?options.keys(),
-                specified = ?wanted.options.keys(),
-                "the volume already exists with different options, which stay in effect"
-            );
-        }
-        return Ok(());
+    let options = &volume.options;
+    if volume.suits(wanted)
+        && !options.is_empty()
+        && !wanted.options.is_empty()
+        && wanted.options != *options
+    {
+        // Log only the keys, since any value could be a credential.
+        tracing::warn!(
+            volume = name,
+            existing = ?options.keys(),
+            specified = ?wanted.options.keys(),
+            "the volume already exists with different options, which stay in effect"
+        );
     }
+
+    let wanted_driver = if wanted.name.is_empty() {
+        &volume.driver
+    } else {
+        &wanted.name
+    };
 
     // We cannot know who else needs the volume's data, so the message never suggests removing it.
     require(
-        driver == wanted_driver && !has_other_options,
+        volume.suits(wanted),
         format!(
             "volume {name} exists on this node with {}, but the service specifies {}; \
                  specify the same driver and options to keep using its data, or use another name \
                  for a new volume",
-            describe(driver, &options),
+            describe(&volume.driver, options),
             describe(wanted_driver, &wanted.options),
         ),
     )
 }
 
 const PODMAN_KEYS: [&str; 5] = ["UID", "GID", "SIZE", "INODES", "NOQUOTA"];
-
-/// The name of a driver without the default registry and tag.
-fn short_name(driver: &str) -> &str {
-    driver
-        .trim_start_matches("docker.io/")
-        .trim_end_matches(":latest")
-}
 
 /// Formats a driver and its options, redacting the passwords that CIFS volumes have in `o`.
 fn describe(driver: &str, options: &BTreeMap<String, String>) -> String {
