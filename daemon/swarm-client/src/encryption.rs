@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use age::{DecryptError, scrypt};
 
+use crate::out;
 use crate::prompt::read_secret;
 
 /// Why a file could not be encrypted or decrypted.
@@ -69,6 +70,8 @@ pub(crate) async fn read(
 ) -> Result<Vec<u8>, EncryptionError> {
     let bytes = fs::read(path).map_err(file_error(path))?;
     if !is_encrypted(&bytes) && passphrase_file.is_none() {
+        // A passphrase may be waiting on standard input, from a user who expects an encrypted file.
+        out::stderr_line(format_args!("{} is not encrypted", path.display()));
         return Ok(bytes);
     }
     decrypt(&bytes, &passphrase(passphrase_file, "Passphrase:").await?)
@@ -90,6 +93,10 @@ pub(crate) fn decrypt(bytes: &[u8], passphrase: &str) -> Result<Vec<u8>, Encrypt
         return Err(EncryptionError::NotEncrypted);
     }
 
+    if bytes.starts_with(ARMOUR) {
+        return Err(EncryptionError::OtherEncryption);
+    }
+
     let mut identity = scrypt::Identity::new(passphrase.into());
     identity.set_max_work_factor(MAX_WORK_FACTOR);
     match age::decrypt(&identity, bytes) {
@@ -102,8 +109,8 @@ pub(crate) fn decrypt(bytes: &[u8], passphrase: &str) -> Result<Vec<u8>, Encrypt
     }
 }
 
-fn is_encrypted(bytes: &[u8]) -> bool {
-    bytes.starts_with(b"age-encryption.org/")
+pub(crate) fn is_encrypted(bytes: &[u8]) -> bool {
+    bytes.starts_with(b"age-encryption.org/") || bytes.starts_with(ARMOUR)
 }
 
 async fn passphrase(file: Option<&Path>, prompt: &str) -> Result<String, EncryptionError> {
@@ -128,6 +135,8 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> EncryptionError {
     }
 }
 
+/// The first line of what `age --armor` writes.
+const ARMOUR: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 /// The `age` program's cost for scrypt, which takes 256 MiB. The library would choose both limits by the speed
 /// of this machine, so that a busy host would encrypt weakly, or refuse the file of a fast one.
 const WORK_FACTOR: u8 = 18;

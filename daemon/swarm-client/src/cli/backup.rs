@@ -1,8 +1,6 @@
 //! `backup` and `restore`: the state of a swarm in a file.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -13,7 +11,7 @@ use swarm_state::Timestamp;
 use super::ClientError;
 use crate::api::{Client, encode};
 use crate::encryption::{self, EncryptArgs};
-use crate::out;
+use crate::{out, private_file};
 
 /// Saves the swarm's state to a file (managers only)
 #[derive(Debug, clap::Args)]
@@ -83,7 +81,7 @@ impl BackupArgs {
             out::stderr_line(format_args!("warning: {INCOMPLETE}"));
         }
         let backup = encryption::encrypt(backup.into(), passphrase.as_deref());
-        write_private(&self.file, &backup).map_err(|error| file_error(&self.file, error))?;
+        private_file::write(&self.file, &backup).map_err(|error| file_error(&self.file, error))?;
 
         // Use stderr, because the backup itself may be going to stdout.
         out::stderr_line(format_args!(
@@ -92,42 +90,6 @@ impl BackupArgs {
         ));
         Ok(())
     }
-}
-
-/// Writes or replaces a file that only its owner can read. Follows symbolic links, and writes into
-/// pipes and devices.
-pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    // The rename below would replace a device or a symbolic link itself, so write directly into the former and resolve
-    // the latter.
-    let path = &match fs::metadata(path) {
-        Ok(existing) if !existing.is_file() => {
-            return OpenOptions::new()
-                .write(true)
-                .open(path)?
-                .write_all(content);
-        }
-        Ok(_) => fs::canonicalize(path)?,
-        Err(_) => path.to_owned(),
-    };
-
-    // Write a temporary file, fsync it and rename it, so that a crash cannot destroy the previous backup.
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".draft");
-    let _ = fs::remove_file(&draft); // it could have other permissions
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&draft)?;
-
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&draft, path)?;
-
-    // Without an fsync of the directory, a power cut could bring the previous backup back.
-    let mut dir = std::path::absolute(path)?;
-    dir.pop();
-    fs::File::open(dir)?.sync_all()
 }
 
 impl RestoreArgs {
@@ -196,10 +158,6 @@ const INCOMPLETE: &str = "the manager had no leader, so the backup may lack the 
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
-    use std::os::fd::AsRawFd as _;
-    use std::os::unix::fs::symlink;
-
     use super::*;
 
     #[test]
@@ -209,28 +167,5 @@ mod tests {
             ..RestoreArgs::default()
         };
         assert_eq!(args.path(), "/swarm/restore?advertiseAddr=br%2Ba%26b");
-    }
-
-    #[test]
-    fn a_backup_is_written_into_pipes_and_through_links() {
-        let (mut reader, writer) = io::pipe().unwrap();
-        write_private(
-            format!("/proc/self/fd/{}", writer.as_raw_fd()).as_ref(),
-            b"backup",
-        )
-        .unwrap();
-        drop(writer);
-        let mut received = String::new();
-        reader.read_to_string(&mut received).unwrap();
-        assert_eq!(received, "backup");
-
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("file");
-        let link = dir.path().join("link");
-        symlink(&file, &link).unwrap();
-        fs::write(&file, "former backup").unwrap();
-        write_private(&link, b"backup").unwrap();
-        assert!(link.is_symlink());
-        assert_eq!(fs::read(&file).unwrap(), b"backup");
     }
 }

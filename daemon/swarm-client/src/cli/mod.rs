@@ -33,7 +33,6 @@ use crate::api::{ApiError, with_own_commands};
 use crate::out;
 
 pub use attachment::{AddArgs, AttachmentCommand, Selection};
-pub(crate) use backup::write_private;
 pub use backup::{BackupArgs, RestoreArgs};
 pub use create::CreateArgs;
 pub use diagnosis::SwarmCheck;

@@ -31,8 +31,8 @@ pub enum MigrateError {
     Encryption(#[from] EncryptionError),
     #[error("{} exists, and may be all that is left of another swarm; choose another name, or give its passphrase if it is an encrypted export of this one", path.display())]
     OtherFile { path: PathBuf },
-    #[error("--skip {object} matches nothing; use a name from the report, such as service/web")]
-    UnknownSkip { object: String },
+    #[error("{object} matches nothing; use a name from the report, such as service/web")]
+    UnknownObject { object: String },
     #[error("the helper task failed: {reason}")]
     Helper { reason: String },
     #[error("it needs {object}, which does not exist; create that first")]

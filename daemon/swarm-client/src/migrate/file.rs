@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::error::MigrateError;
 use super::snapshot::Snapshot;
-use crate::cli::write_private;
 use crate::encryption::{self, decrypt, encrypt};
+use crate::private_file;
 
 #[derive(Deserialize, Serialize)]
 struct Header {
@@ -27,7 +27,7 @@ pub(super) fn write(
     snapshot: &Snapshot,
     passphrase: Option<&str>,
 ) -> Result<(), MigrateError> {
-    write_private(path, &encode(snapshot, passphrase)).map_err(MigrateError::file(path))
+    private_file::write(path, &encode(snapshot, passphrase)).map_err(MigrateError::file(path))
 }
 
 pub(super) async fn read(
@@ -106,10 +106,22 @@ const VERSION: u32 = 2;
 mod tests {
     use std::process::Command;
 
-    use serde_json::{from_value, json};
+    use serde_json::{Value, from_value, json};
 
     use super::*;
     use crate::encryption::EncryptionError;
+    use crate::migrate::difference::difference;
+
+    #[test]
+    fn the_export_of_version_0_3_loses_no_field() {
+        let bytes = fs::read(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/fixtures/0.3/swarm.export"
+        ))
+        .unwrap();
+        let recorded: Value = serde_json::from_slice(parse(&bytes).unwrap().1).unwrap();
+        assert_eq!(difference(&decode(&bytes).unwrap(), &recorded), None);
+    }
 
     #[test]
     fn a_plain_file_needs_all_its_bytes() {

@@ -13,6 +13,7 @@ mod import;
 mod portable;
 mod report;
 mod snapshot;
+mod subnets;
 mod swarm;
 
 pub use error::MigrateError;

@@ -1,6 +1,6 @@
 //! Turns what a swarm reports into specifications without IDs, which another swarm can accept.
 
-use swarm_api::{NetworkView, ServiceView, move_networks_into_template};
+use swarm_api::{EndpointSettings, NetworkView, ServiceView, move_networks_into_template};
 use swarm_state::spec::{IpamConfig, NetworkSpec, ServiceSpec, VXLAN_ID_LIST};
 
 use super::swarm::Swarm;
@@ -57,6 +57,16 @@ pub(super) async fn service(swarm: &Swarm, service: &ServiceView) -> Result<Serv
         }
     }
     Ok(spec)
+}
+
+/// What a container has asked for in a network, without what it was given.
+pub(super) fn endpoint(settings: &EndpointSettings) -> EndpointSettings {
+    EndpointSettings {
+        aliases: settings.aliases.clone(),
+        links: settings.links.clone(),
+        ipam_config: settings.ipam_config.clone(),
+        ..EndpointSettings::default()
+    }
 }
 
 pub(super) fn is_ipv6(config: &IpamConfig) -> bool {

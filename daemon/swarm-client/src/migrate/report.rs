@@ -27,6 +27,7 @@ pub(super) struct Entry {
 pub(super) enum Status {
     Present,
     Skipped,
+    Changed,
     Placed,
     Differs,
     Unread,
@@ -57,13 +58,26 @@ impl Report {
         (!options.is_empty()).then(|| Vec::from_iter(options).join(" "))
     }
 
-    /// Replaces all that is said about an object by the fact that it is skipped.
-    pub(super) fn skip(&mut self, object: &str) -> Result<(), MigrateError> {
+    pub(super) fn objects_with(&self, status: Status) -> impl Iterator<Item = &String> {
+        self.objects
+            .iter()
+            .filter(move |entry| entry.status == status)
+            .map(|entry| &entry.object)
+    }
+
+    /// Catches a mistyped name in an option.
+    pub(super) fn check_known(&self, object: &str) -> Result<(), MigrateError> {
         if self.objects.iter().all(|entry| entry.object != object) {
-            return Err(MigrateError::UnknownSkip {
+            return Err(MigrateError::UnknownObject {
                 object: object.to_owned(),
             });
         }
+        Ok(())
+    }
+
+    /// Replaces all that is said about an object by the fact that it is skipped.
+    pub(super) fn skip(&mut self, object: &str) -> Result<(), MigrateError> {
+        self.check_known(object)?;
         self.objects.retain(|entry| entry.object != object);
         self.add(Status::Skipped, object, "");
         Ok(())
@@ -109,6 +123,7 @@ impl Status {
         match self {
             Self::Present => "Checked",
             Self::Skipped => "Skipped",
+            Self::Changed => "Changed since their import, and left as they are",
             Self::Placed => "Kept with their data",
             Self::Differs => "Different in the new swarm",
             Self::Unread => "Could not be read",

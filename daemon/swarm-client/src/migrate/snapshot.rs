@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use swarm_api::{EndpointSettings, SwarmView};
+use swarm_api::{ContainerConfig, EndpointIpamConfig, EndpointSettings, SwarmView};
 use swarm_state::spec::{
     Availability, ConfigSpec, Labels, Mount, NetworkSpec, NodeSpec, PortConfig, RestartCondition,
     SecretSpec, ServiceSpec, Storage,
@@ -29,6 +29,8 @@ pub(super) struct Node {
     pub(super) id: String,
     pub(super) host: String,
     pub(super) addr: String,
+    /// The port of a manager, unless it is the default.
+    pub(super) port: Option<u16>,
     pub(super) is_ready: bool,
     pub(super) spec: NodeSpec,
 }
@@ -60,7 +62,18 @@ pub(super) struct Container {
     /// The short ID, if the export could not reach its host.
     pub(super) name: String,
     pub(super) host: String,
+    pub(super) is_running: bool,
     /// The `EndpointConfig` for each network of the swarm.
+    pub(super) networks: BTreeMap<String, EndpointSettings>,
+    /// Present if the container depends on the old swarm's daemon, for its socket or its network namespace.
+    pub(super) replacement: Option<Replacement>,
+}
+
+/// How to create a standalone container again.
+#[derive(Clone, Deserialize, Serialize)]
+pub(super) struct Replacement {
+    pub(super) request: ContainerConfig,
+    /// Unlike those of the [`Container`], these include the engine's own networks.
     pub(super) networks: BTreeMap<String, EndpointSettings>,
 }
 
@@ -85,6 +98,12 @@ impl Snapshot {
         by_host.into_values().collect()
     }
 
+    pub(super) fn unskipped_services(&self) -> impl Iterator<Item = &Service> {
+        self.services
+            .iter()
+            .filter(|service| !self.skipped.contains(&service.object()))
+    }
+
     pub(super) fn host_of(&self, node_id: &str) -> Option<&str> {
         let node = self.nodes.iter().find(|node| node.id == node_id)?;
         Some(&node.host)
@@ -95,6 +114,32 @@ impl Node {
     /// Whether the node can be given tasks.
     pub(super) fn is_active(&self) -> bool {
         self.is_ready && self.spec.availability == Availability::Active
+    }
+
+    /// Whether the service's constraints allow this node. One about the engine or the platform is assumed to.
+    pub(super) fn may_run(&self, service: &Service) -> bool {
+        service
+            .spec
+            .task_template
+            .constraints()
+            .iter()
+            .all(|constraint| {
+                let Some((key, value)) =
+                    constraint.split_once("==").or(constraint.split_once("!="))
+                else {
+                    return true;
+                };
+                let own = match key.trim() {
+                    "node.id" => &self.id,
+                    "node.hostname" => &self.host,
+                    "node.role" => self.spec.role.as_str(),
+                    other => match other.strip_prefix("node.labels.") {
+                        Some(label) => self.spec.labels.get(label).map_or("", String::as_str),
+                        None => return true,
+                    },
+                };
+                own.eq_ignore_ascii_case(value.trim()) == constraint.contains("==")
+            })
     }
 }
 
@@ -146,6 +191,13 @@ impl Service {
 }
 
 impl Container {
+    /// Whether it may have asked for its address. Docker shows one that it has allocated in the same way.
+    pub(super) fn has_address_in(&self, network: &str) -> bool {
+        self.networks
+            .get(network)
+            .is_some_and(|endpoint| endpoint.ipam_config != EndpointIpamConfig::default())
+    }
+
     pub(super) fn object(&self) -> String {
         format!("container/{}/{}", self.host, self.name)
     }

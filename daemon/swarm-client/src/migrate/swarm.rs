@@ -22,8 +22,11 @@ pub(super) struct Swarm {
     pub(super) is_manager: bool,
     /// The name of the host behind `client`.
     pub(super) host: String,
+    pub(super) node_id: String,
     /// The hosts whose containers and images we can reach, by name.
     pub(super) engines: BTreeMap<String, Client>,
+    /// The `[user@]host[:port]` of those that we reach over SSH.
+    pub(super) logins: BTreeMap<String, String>,
 }
 
 /// What an update needs from any object.
@@ -61,7 +64,9 @@ impl Swarm {
             is_docker,
             is_manager,
             host,
+            node_id: info.swarm.node_id,
             engines,
+            logins: BTreeMap::new(),
         };
         for address in others {
             let client = Client::new(address.clone());
@@ -73,6 +78,11 @@ impl Swarm {
                 });
             };
             swarm.engines.insert(node.host.clone(), client);
+            if let DaemonAddress::Ssh(ssh) = address {
+                swarm
+                    .logins
+                    .insert(node.host.clone(), ssh.authority.clone());
+            }
         }
         Ok(swarm)
     }
@@ -195,14 +205,15 @@ pub(super) async fn pause() {
 fn parse_node(node: &NodeView) -> Node {
     // Docker reports 0.0.0.0 as the status address of some managers.
     let manager = node.manager_status.as_ref();
-    let addr = match manager.and_then(|manager| manager.addr.rsplit_once(':')) {
-        Some((addr, _port)) => addr.trim_matches(['[', ']']),
-        None => &node.status.addr,
+    let (addr, port) = match manager.and_then(|manager| manager.addr.rsplit_once(':')) {
+        Some((addr, port)) => (addr.trim_matches(['[', ']']), port.parse().ok()),
+        None => (node.status.addr.as_str(), None),
     };
     Node {
         id: node.id.clone(),
         host: node.description.hostname.clone(),
         addr: addr.to_owned(),
+        port: port.filter(|port| *port != 2377),
         is_ready: node.status.state == NodeState::Ready,
         spec: node.spec.clone(),
     }

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use crate::documented::documented_commands;
 use crate::machine::{Machine, Site};
 
+mod awkward;
+
 struct Hosts {
     manager: Machine,
     worker: Machine,
@@ -17,7 +19,7 @@ fn the_guide_moves_a_swarm_with_its_data_and_back() {
         .skip(1)
         .map(|rest| rest.split("```").next().unwrap())
         .collect();
-    let [export, switch, import, export_back, import_back] = blocks[..] else {
+    let [export, switch, import, export_back] = blocks[..] else {
         panic!("the guide has {} blocks", blocks.len());
     };
 
@@ -50,9 +52,9 @@ fn the_guide_moves_a_swarm_with_its_data_and_back() {
     an_empty_volume_is_a_finding(manager);
 
     manager.sh("swarm-bin service update -d --label-add allow-from=web shop_db");
-    hosts.follow(export_back);
-    kill_imports(manager, IMPORT_BACK);
-    hosts.follow(import_back);
+    let report = hosts.follow(export_back);
+    assert!(report.contains("shop_db: node.hostname==node02"));
+    hosts.follow_printed_steps(&report, IMPORT_BACK);
     assert_eq!(hosts.observe(), before);
 
     a_resumed_import_withdraws_a_replica_without_a_host(manager);
@@ -115,7 +117,8 @@ impl Hosts {
     }
 
     /// Runs the commands of a block, and checks their output. The machines have no systemd.
-    fn follow(&self, block: &str) {
+    fn follow(&self, block: &str) -> String {
+        let mut output = String::new();
         for command in documented_commands(block, "# ") {
             let machine = if command.host == "node01" {
                 &self.manager
@@ -127,15 +130,34 @@ impl Hosts {
                 let token = self
                     .manager
                     .sh(&format!("{client} swarm join-token -q worker"));
-                line = line.replace("TOKEN", &token);
+                line = line.replace("WORKER-", "").replace("TOKEN", &token);
             }
 
             match line.as_str() {
                 "systemctl enable --now swarm-bin" => machine.start_daemon(),
                 "systemctl disable --now swarm-bin" => machine.stop("daemon", "TERM"),
                 _ => {
-                    let output = type_in(machine, &line, 0);
+                    output = type_in(machine, &line, 0);
                     assert!(command.matches(&output), "{command:?}");
+                }
+            }
+        }
+        output
+    }
+
+    /// Runs the commands in the report of an export. Before its import, several runs of `killed` are interrupted.
+    fn follow_printed_steps(&self, report: &str, killed: &str) {
+        let (_, steps) = report.split_once("Remaining steps:").unwrap();
+        for (prompt, line) in steps
+            .lines()
+            .filter_map(|line| line.trim().split_once("# "))
+        {
+            if line.contains("migrate import") {
+                kill_imports(&self.manager, killed);
+            }
+            for host in ["node01", "node02"] {
+                if prompt.is_empty() || prompt == host {
+                    self.follow(&format!("{host}# {line}"));
                 }
             }
         }
@@ -174,6 +196,13 @@ impl Hosts {
         self.follow("node02# swarm-bin swarm join --token TOKEN 192.168.99.1");
         manager.sh("ssh node02 'cat > swarm.export' < swarm.export");
         type_in(worker, IMPORT, 0);
+        worker.sh("docker network disconnect front proxy");
+        assert!(type_in(worker, IMPORT, 0).contains("later changes were kept"));
+        type_in(
+            worker,
+            &format!("{IMPORT} --restore container/node02/proxy"),
+            0,
+        );
         type_in(manager, IMPORT, 0);
     }
 }
@@ -185,7 +214,7 @@ fn losses_stop_the_export(manager: &Machine) {
     manager.eventually("docker service ls | grep 1/1");
 
     let export = "swarm-bin -H unix:///run/docker.sock migrate export first.export";
-    let options = "--skip network/typo --skip volume/cache:/data";
+    let options = "--skip checks/node02 --skip network/typo --skip volume/cache:/data";
     let report = type_in(manager, export, 1);
     assert!(report.contains("no option encripted") && report.contains(options));
     manager.sh("test ! -e first.export");
@@ -225,7 +254,7 @@ fn a_resumed_import_withdraws_a_replica_without_a_host(manager: &Machine) {
 
     type_in(
         manager,
-        &format!("{IMPORT_BACK} --node ssh://node02/run/docker.sock"),
+        &format!("{IMPORT_BACK} --restore service/shop_shard --node ssh://node02/run/docker.sock"),
         0,
     );
     manager.sh(&format!(

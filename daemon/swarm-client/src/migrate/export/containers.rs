@@ -1,18 +1,19 @@
-//! Reads what only each host's engine knows: standalone containers and anonymous volumes.
+//! Reads the standalone containers, of which the managers know little.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use swarm_api::{ContainerConfig, ContainerDetails, ContainerSummary, EndpointSettings, Image};
+use swarm_api::{ContainerDetails, ContainerSummary, EndpointSettings, Image};
 use swarm_state::object::TaskState;
-use swarm_state::spec::Storage;
+use swarm_state::spec::{PublishMode, Storage};
 
-use super::rehearsal::is_own_label;
-use crate::api::ApiError;
+use super::rehearsal::{is_own_label, is_socket_directory};
+use crate::api::{ApiError, Client};
+use crate::migrate::portable;
 use crate::migrate::report::{Report, Status};
-use crate::migrate::snapshot::{Container, Service, Snapshot};
+use crate::migrate::snapshot::{Container, Replacement, Snapshot};
 use crate::migrate::swarm::{Swarm, found};
 
-/// The containers in the swarm's networks that are not tasks.
+/// The containers that use the swarm's networks or its API, and are not tasks.
 pub(super) async fn standalone(
     swarm: &Swarm,
     snapshot: &Snapshot,
@@ -22,6 +23,7 @@ pub(super) async fn standalone(
     let mut containers = Vec::new();
     for (host, engine) in &swarm.engines {
         let all: Vec<ContainerSummary> = engine.get_as("/containers/json?all=1").await?;
+        let mut sidecars = Vec::new();
         for listed in all {
             let id = &listed.id;
             if listed
@@ -36,18 +38,40 @@ pub(super) async fn standalone(
                 continue;
             };
 
-            let container = Container {
+            let mut container = Container {
                 id: id.to_owned(),
                 name: details.name.trim_start_matches('/').to_owned(),
                 host: host.clone(),
+                is_running: details.state.running,
                 networks: endpoints(&details, snapshot),
+                replacement: None,
             };
-            if !container.networks.is_empty() {
-                review(&container, &details, swarm.is_docker, report);
+            if let Some(parent) = details.host_config.network_mode.strip_prefix("container:") {
+                sidecars.push((container.object(), parent.to_owned()));
+            }
+            if swarm.is_docker {
+                check_ports(&container, &details, snapshot, report);
+            }
+            container.networks.retain(|name, _| {
+                snapshot
+                    .networks
+                    .iter()
+                    .any(|network| network.name == *name)
+            });
+            if depends_on_daemon(&details, swarm.is_docker) {
+                container.replacement = Some(replacement(engine, &details, snapshot).await?);
+            }
+
+            if !container.networks.is_empty() || container.replacement.is_some() {
+                review(&container, &details, report);
+                if swarm.is_docker {
+                    review_for_us(&container, &details, snapshot, report);
+                }
                 attached.remove(id);
                 containers.push(container);
             }
         }
+        check_sidecars(&sidecars, host, &containers, report);
     }
 
     for container in attached.into_values() {
@@ -65,11 +89,39 @@ pub(super) async fn standalone(
     }
     for node in snapshot.current_nodes() {
         if !swarm.engines.contains_key(&node.host) {
-            let detail = "its stopped containers; reach it with --node to include them";
-            report.add(Status::Unread, &format!("node/{}", node.host), detail);
+            let detail = "its volumes, images, engine settings and other containers are unchecked; reach it with --node";
+            let status = if node.is_ready {
+                Status::Lost
+            } else {
+                Status::Unread
+            };
+            report.add(status, &format!("checks/{}", node.host), detail);
         }
     }
     Ok(containers)
+}
+
+/// A container in another's network namespace would stay behind with the stopped original.
+fn check_sidecars(
+    sidecars: &[(String, String)],
+    host: &str,
+    containers: &[Container],
+    report: &mut Report,
+) {
+    for (object, parent) in sidecars {
+        let is_parent = |other: &&Container| {
+            other.host == host && (other.name == *parent || other.id.starts_with(parent))
+        };
+        if let Some(parent) = containers.iter().find(is_parent)
+            && parent.replacement.is_some()
+        {
+            let detail = format!(
+                "shares the network of {}, which will be replaced; skip it, and create it again after the import",
+                parent.name
+            );
+            report.add(Status::Lost, object, detail);
+        }
+    }
 }
 
 /// The managers know the IDs and networks of the running containers on all hosts.
@@ -91,7 +143,8 @@ async fn known_to_managers(
                 id: id.to_owned(),
                 name: format!("{id:.12}"),
                 host: host.to_owned(),
-                networks: BTreeMap::new(),
+                is_running: true,
+                ..Container::default()
             });
         for attachment in &task.networks_attachments {
             let network = &attachment.network.spec.name;
@@ -109,34 +162,110 @@ fn endpoints(
 ) -> BTreeMap<String, EndpointSettings> {
     let mut endpoints = BTreeMap::new();
     for (name, settings) in &details.network_settings.networks {
-        if snapshot
+        let mut endpoint = portable::endpoint(settings);
+
+        // A LAN may know the container by its MAC address. One that Docker has derived from the IP address has to follow that.
+        let is_macvlan = snapshot
             .networks
             .iter()
-            .any(|network| network.name == *name)
-        {
-            let endpoint = EndpointSettings {
-                aliases: settings.aliases.clone(),
-                links: settings.links.clone(),
-                ipam_config: settings.ipam_config.clone(),
-                ..EndpointSettings::default()
-            };
-            endpoints.insert(name.clone(), endpoint);
+            .any(|network| network.name == *name && network.driver == "macvlan");
+        if is_macvlan && !settings.mac_address.starts_with("02:42:") {
+            endpoint.mac_address.clone_from(&settings.mac_address);
         }
+        endpoints.insert(name.clone(), endpoint);
     }
     endpoints
 }
 
-fn review(container: &Container, details: &ContainerDetails, is_docker: bool, report: &mut Report) {
-    let object = &container.object();
+fn depends_on_daemon(details: &ContainerDetails, is_docker: bool) -> bool {
+    let has_socket = details
+        .mounts
+        .iter()
+        .any(|mount| mount.source.ends_with("/docker.sock") || is_socket_directory(&mount.source));
 
     // A container that our daemon has created in an overlay network lives in a pause container's
     // namespace. The API hides that, except that the daemon then supplies the files in `/etc`.
-    if !is_docker && details.hostname_path.ends_with("/etc/hostname") {
-        let detail =
-            "depends on our daemon for its network namespace; create it again in Docker's swarm";
-        return report.add(Status::Refused, object, detail);
+    let has_pause_container = !is_docker && details.hostname_path.ends_with("/etc/hostname");
+
+    // An installer that has exited, or an original that an earlier import has left, needs no socket.
+    let will_run = details.state.running
+        || !matches!(details.host_config.restart_policy.name.as_str(), "" | "no");
+    has_pause_container || (has_socket && will_run)
+}
+
+async fn replacement(
+    engine: &Client,
+    details: &ContainerDetails,
+    snapshot: &Snapshot,
+) -> Result<Replacement, ApiError> {
+    let mut request = details.config.clone();
+    request.host_config = details.host_config.clone();
+    if details.id.starts_with(&request.hostname) {
+        request.hostname.clear();
     }
+
+    // The tag may have moved to a newer image, and the ID of a network will change.
+    let tagged: Option<Image> = found(
+        engine
+            .get_as(&format!("/images/{}/json", request.image))
+            .await,
+    )?;
+    if tagged.is_none_or(|image| image.id != details.image) {
+        request.image.clone_from(&details.image);
+    }
+    let settings = &mut request.host_config;
+    for (name, endpoint) in &details.network_settings.networks {
+        if endpoint.network_id == settings.network_mode {
+            settings.network_mode.clone_from(name);
+        }
+    }
+
+    // Anonymous volumes are handed over by their generated names.
+    settings
+        .mounts
+        .retain(|mount| Storage::of(mount) != Storage::AnonymousVolume);
+    for volume in details.mounts.iter().filter(|mount| mount.kind == "volume") {
+        let is_named = settings
+            .mounts
+            .iter()
+            .any(|mount| mount.source == volume.name)
+            || settings
+                .binds
+                .iter()
+                .any(|bind| bind.split(':').next() == Some(&volume.name));
+        if !is_named {
+            let access = if volume.is_writable { "rw" } else { "ro" };
+            settings
+                .binds
+                .push(format!("{}:{}:{access}", volume.name, volume.destination));
+        }
+    }
+    Ok(Replacement {
+        request,
+        networks: endpoints(details, snapshot),
+    })
+}
+
+fn review(container: &Container, details: &ContainerDetails, report: &mut Report) {
+    let object = &container.object();
     report.add(Status::Present, object, "");
+    if container.replacement.is_some() && details.host_config.auto_remove {
+        let detail = "depends on this swarm's daemon, and would be deleted when it stops; let it finish first";
+        report.add(Status::Lost, object, detail);
+    } else if container.replacement.is_some() {
+        let detail = "depends on this swarm's daemon, so `import --recreate` replaces it; \
+            files outside its volumes stay in the stopped original";
+        report.add(Status::Differs, object, detail);
+    }
+
+    if container
+        .networks
+        .keys()
+        .any(|network| container.has_address_in(network))
+    {
+        let detail = "each host takes one of the first free addresses of an overlay network; the import names any container that gets another address as a result";
+        report.add(Status::Differs, "swarm", detail);
+    }
 
     for key in details.config.labels.keys().filter(|key| is_own_label(key)) {
         report.add(
@@ -160,79 +289,96 @@ fn review(container: &Container, details: &ContainerDetails, is_docker: bool, re
             "its random host ports will change, as in a restart",
         );
     }
-    if details
-        .mounts
-        .iter()
-        .any(|mount| mount.source.ends_with("/docker.sock"))
-    {
-        let detail = "mounts the old swarm's socket; create it again if it has to see the services";
-        report.add(Status::Differs, object, detail);
-    }
 }
 
-/// Reports volumes without a name, which belong to a single task and so cannot be carried over.
-pub(super) async fn check_anonymous_volumes(
-    swarm: &Swarm,
-    service: &Service,
+/// Names what Docker allows a container in an overlay network, and we do not.
+fn review_for_us(
+    container: &Container,
+    details: &ContainerDetails,
+    snapshot: &Snapshot,
     report: &mut Report,
-) -> Result<(), ApiError> {
-    if service.is_job() || !service.replicas.iter().any(|replica| replica.is_running) {
-        return Ok(());
-    }
-
-    let config = inspect_container_or_image(swarm, service).await?;
-    if config.is_none() {
-        let detail =
-            "whether its image keeps data in an anonymous volume; reach its host with --node";
-        report.add(Status::Unread, &service.object(), detail);
-    }
-
-    let mut paths: BTreeSet<&str> = config
+) {
+    let object = &container.object();
+    let mut names = vec![&container.name, &details.config.hostname];
+    let mut overlays = snapshot
+        .networks
         .iter()
-        .flat_map(|config| config.volumes.keys())
-        .map(|path| path.trim_end_matches('/'))
-        .collect();
-    for mount in service.mounts() {
-        let path = mount.target.trim_end_matches('/');
-        // A plugin cannot find a volume without a name again either.
-        let is_volume = matches!(
-            Storage::of(mount),
-            Storage::AnonymousVolume | Storage::PluginVolume
-        );
-        if is_volume && mount.source.is_empty() {
-            paths.insert(path);
-        } else {
-            paths.remove(path);
+        .filter(|network| network.driver == "overlay")
+        .filter_map(|network| details.network_settings.networks.get(&network.name))
+        .peekable();
+    if overlays.peek().is_none() {
+        return;
+    }
+
+    let bindings = &details.host_config.port_bindings;
+    for endpoint in overlays {
+        names.extend(&endpoint.aliases);
+        for (is_used, option) in [
+            (!endpoint.links.is_empty(), "--link"),
+            (
+                !endpoint.ipam_config.link_local_ips.is_empty(),
+                "--link-local-ip",
+            ),
+            (!endpoint.driver_opts.is_empty(), "--driver-opt"),
+            (endpoint.gw_priority != 0, "--gw-priority"),
+            (
+                bindings.keys().any(|port| port.ends_with("/sctp")),
+                "an SCTP port",
+            ),
+        ] {
+            if is_used {
+                let detail = format!(
+                    "{option} is not supported in overlay networks; create it again without that"
+                );
+                report.add(Status::Refused, object, detail);
+            }
         }
     }
 
-    for path in paths {
-        let detail = "is an anonymous volume, so the new task starts with an empty one; \
-            copy its content to a named volume first, and then mount that";
-        report.add(
-            Status::Lost,
-            &format!("volume/{}:{path}", service.name()),
-            detail,
-        );
+    for service in snapshot.unskipped_services() {
+        let name = service.name();
+        let mut reserved = vec![name.to_owned()];
+        for network in service.spec.task_networks() {
+            for short in network.aliases.iter().chain([&service.spec.name]) {
+                reserved.push(format!("{short}.{}", network.target));
+            }
+        }
+
+        if let Some(own) = names
+            .iter()
+            .find(|own| reserved.iter().any(|taken| own.eq_ignore_ascii_case(taken)))
+        {
+            let detail = format!(
+                "its name or alias {own} is reserved for service {name}; change one of them"
+            );
+            report.add(Status::Refused, object, detail);
+        }
     }
-    Ok(())
 }
 
-/// Both list the image's volumes in the same place. Returns `None` if neither is within reach.
-async fn inspect_container_or_image(
-    swarm: &Swarm,
-    service: &Service,
-) -> Result<Option<ContainerConfig>, ApiError> {
-    for replica in service.replicas.iter().filter(|replica| replica.is_running) {
-        let path = format!("/containers/{}/json", replica.container);
-        if let Some(engine) = swarm.engines.get(&replica.host)
-            && let Some(details) = found(engine.get_as::<ContainerDetails>(&path).await)?
-        {
-            return Ok(Some(details.config));
+/// Docker's routing mesh takes a port from a container, whereas here the first one keeps it.
+fn check_ports(
+    container: &Container,
+    details: &ContainerDetails,
+    snapshot: &Snapshot,
+    report: &mut Report,
+) {
+    let object = &container.object();
+    let bindings = &details.host_config.port_bindings;
+    for service in snapshot.unskipped_services() {
+        let name = service.name();
+        for port in &service.ports {
+            let number = port.published_port.to_string();
+            let is_taken = bindings
+                .iter()
+                .filter(|(target, _)| target.ends_with(port.protocol().as_str()))
+                .flat_map(|(_, bindings)| bindings.iter().flatten())
+                .any(|binding| binding.host_port == number);
+            if is_taken && details.state.running && port.mode() == PublishMode::Ingress {
+                let detail =
+                    format!("service {name} also publishes its port {number}; change one of them");
+                report.add(Status::Refused, object, detail);
+            }
         }
     }
-
-    let path = format!("/images/{}/json", service.spec.task_template.image());
-    let image = swarm.client.get_as::<Image>(&path).await;
-    Ok(image.ok().map(|image| image.config))
 }

@@ -3,16 +3,17 @@
 mod containers;
 mod helper;
 mod helper_image;
+mod hosts;
 mod rehearsal;
 mod replicas;
 mod review;
 mod secrets;
 mod steps;
+mod volumes;
 
 use std::path::PathBuf;
 
 use swarm_api::SwarmView;
-use swarm_state::object::UpdateState;
 
 use super::error::MigrateError;
 use super::report::{Report, Status};
@@ -41,7 +42,7 @@ pub struct ExportArgs {
     /// Does without an object, named as in the report, such as service/web
     #[arg(long, value_name = "OBJECT")]
     skip: Vec<String>,
-    /// Also connects to this node, for its standalone containers and anonymous volumes
+    /// Also connects to this node, for its standalone containers, volumes and images
     #[arg(long, value_name = "HOST")]
     node: Vec<DaemonAddress>,
     #[command(flatten)]
@@ -80,9 +81,12 @@ impl ExportArgs {
 
         out::stderr_line("rehearsing the import");
         review::review(&snapshot, &mut report);
+        hosts::check_images(&swarm, &snapshot, &mut report).await?;
         if swarm.is_docker {
+            hosts::check_for_us(&swarm, &snapshot, &mut report).await?;
             rehearsal::for_us(scratch, &snapshot, &mut report).await?;
         } else {
+            hosts::check_for_docker(&swarm, &mut report).await?;
             rehearsal::for_docker(&snapshot, &mut report);
         }
         for object in &self.skip {
@@ -152,15 +156,10 @@ impl ExportArgs {
             let tasks = swarm.tasks(&[("service", &object.id)]).await?;
             service.replicas = replicas::of(&service, object.job_iteration(), &tasks, &snapshot);
 
-            if !matches!(
-                object.update_state(),
-                None | Some(UpdateState::Completed | UpdateState::RollbackCompleted)
-            ) {
-                let detail = "its update has not completed, and all replicas will get the newest specification";
-                report.add(Status::Differs, &service.object(), detail);
-            }
             if !snapshot.skipped.contains(&service.object()) {
-                containers::check_anonymous_volumes(swarm, &service, report).await?;
+                review::review_update(&object, report);
+                volumes::locate(swarm, &snapshot, &mut service, report).await?;
+                volumes::check(swarm, &snapshot, &service, report).await?;
             }
             snapshot.services.push(service);
         }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde_json::json;
 use swarm_api::InitBody;
-use swarm_state::spec::{ConfigSpec, NetworkSpec, PublishMode, SecretSpec, migrated};
+use swarm_state::spec::{BuiltInImage, ConfigSpec, NetworkSpec, PublishMode, SecretSpec, migrated};
 
 use crate::api::Client;
 use crate::daemon_address::DaemonAddress;
@@ -49,13 +49,67 @@ pub(super) async fn for_us(
         "but here it takes effect",
         report,
     );
-    for service in &snapshot.services {
-        if uses_routing_mesh(service) {
-            let detail = "will see the real addresses of its clients; review its allowlists and trusted proxies";
-            report.add(Status::Differs, &service.object(), detail);
-        }
+    for service in snapshot.unskipped_services() {
+        review_for_us(service, report);
     }
     Ok(())
+}
+
+/// Names what the scratch daemon accepts, but a node would run differently than Docker.
+fn review_for_us(service: &Service, report: &mut Report) {
+    let object = &service.object();
+    if has_built_in_image(service) {
+        let detail = "its image has the name of a built-in server or a host program; tag it with another name";
+        report.add(Status::Refused, object, detail);
+    }
+
+    let task = &service.spec.task_template;
+    let may_route = task.container_spec.as_ref().is_some_and(|container| {
+        !container.sysctls.contains_key("net.ipv4.ip_forward")
+            && container
+                .capability_add
+                .iter()
+                .any(|name| name.ends_with("NET_ADMIN") || name == "ALL")
+    });
+    for (applies, detail) in [
+        (
+            uses_routing_mesh(service),
+            "will see the real addresses of its clients; review its allowlists and trusted proxies",
+        ),
+        (
+            uses_routing_mesh(service) && !task.networks.is_empty(),
+            "will have no interface in the ingress network, so eth0 is another one",
+        ),
+        (
+            task.networks.is_empty() && !uses_routing_mesh(service),
+            "will not reach the containers on the default bridge directly",
+        ),
+        (
+            may_route && !service.spec.uses_host_network(),
+            "will not forward packets without --sysctl net.ipv4.ip_forward=1",
+        ),
+        (
+            service
+                .mounts()
+                .iter()
+                .any(|mount| is_socket_directory(&mount.source)),
+            "will only see the services if it mounts docker.sock itself, instead of its directory",
+        ),
+    ] {
+        if applies {
+            report.add(Status::Differs, object, detail);
+        }
+    }
+}
+
+fn has_built_in_image(service: &Service) -> bool {
+    let image = service.spec.task_template.image();
+    image.is_empty()
+        || BuiltInImage::parse(image).is_some_and(|image| image != BuiltInImage::HelloWorld)
+}
+
+pub(super) fn is_socket_directory(path: &str) -> bool {
+    matches!(path.trim_end_matches('/'), "/run" | "/var/run")
 }
 
 /// The user may create a skipped object by hand, so the services that need it must still be checked.
@@ -145,13 +199,7 @@ pub(super) fn for_docker(snapshot: &Snapshot, report: &mut Report) {
 
 fn review_for_docker(service: &Service, report: &mut Report) {
     let object = &service.object();
-    let image = service.spec.task_template.image();
-    let name = image.split(':').next().unwrap_or(image);
-    if matches!(
-        name,
-        "" | "host" | "hello" | "swarm/hello" | "builtin/hello"
-    ) || name.starts_with("host/")
-    {
+    if has_built_in_image(service) {
         report.add(
             Status::Refused,
             object,

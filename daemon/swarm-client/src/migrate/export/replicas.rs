@@ -152,6 +152,7 @@ mod tests {
 
     fn node(name: &str) -> Node {
         Node {
+            port: None,
             id: name.to_owned(),
             host: name.to_owned(),
             addr: String::new(),

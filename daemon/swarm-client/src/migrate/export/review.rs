@@ -1,5 +1,8 @@
 //! Finds the ways in which a valid service could still lose its data, in either direction.
 
+use swarm_api::ServiceView;
+use swarm_state::object::UpdateState;
+
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Service, Snapshot};
 
@@ -21,11 +24,17 @@ pub(super) fn review(snapshot: &Snapshot, report: &mut Report) {
         }
     }
 
-    for service in &snapshot.services {
-        if !snapshot.skipped.contains(&service.object()) {
-            review_mounts(service, report);
-            review_replicas(service, snapshot, report);
-        }
+    // After the printed drain, another export would replace the file that can bring the services back.
+    if snapshot.unskipped_services().next().is_some()
+        && !snapshot.nodes.iter().any(|node| node.is_active())
+    {
+        let detail = "no node is active, so no task would start; activate them, or use the export from before the drain";
+        report.add(Status::Lost, "availability", detail);
+    }
+
+    for service in snapshot.unskipped_services() {
+        review_mounts(service, report);
+        review_replicas(service, snapshot, report);
     }
 
     // Images with a plain name are public, or were built on the host.
@@ -44,6 +53,20 @@ pub(super) fn review(snapshot: &Snapshot, report: &mut Report) {
         "the API never returns them; if {candidates} needs any, deploy it again with --with-registry-auth"
     );
     report.add(Status::Unread, "registry credentials", detail);
+}
+
+/// The new swarm gets only the newest specification, which may be the one that does not work.
+pub(super) fn review_update(service: &ServiceView, report: &mut Report) {
+    if !matches!(
+        service.update_state(),
+        None | Some(UpdateState::Completed | UpdateState::RollbackCompleted)
+    ) {
+        let name = &service.spec.name;
+        let detail = format!(
+            "has not completed, and only the newest version would start; finish it, or run `docker service rollback {name}`"
+        );
+        report.add(Status::Lost, &format!("update/{name}"), detail);
+    }
 }
 
 fn review_mounts(service: &Service, report: &mut Report) {
@@ -68,6 +91,10 @@ fn review_mounts(service: &Service, report: &mut Report) {
 
 fn review_replicas(service: &Service, snapshot: &Snapshot, report: &mut Report) {
     let object = &service.object();
+    if service.is_job() && service.replicas.iter().any(|replica| replica.is_running) {
+        let detail = "would be interrupted and start again; wait until it has completed";
+        report.add(Status::Lost, &format!("job/{}", service.name()), detail);
+    }
     if service.runs_once()
         && service
             .replicas
@@ -81,18 +108,25 @@ fn review_replicas(service: &Service, snapshot: &Snapshot, report: &mut Report) 
         );
     }
 
-    let wanted = service.spec.replicas().unwrap_or(0).max(1);
-    if service.is_tied_to_host()
-        && !service.is_global()
-        && (service.pinned().count() as u64) < wanted
-    {
-        let detail = "where its data is, because it is scaled to zero or a replica has never run; \
-            give it a constraint before it starts";
-        report.add(Status::Unread, object, detail);
-    }
-
-    for node in snapshot.current_nodes() {
-        if !node.is_active() && service.pinned().any(|replica| replica.host == node.host) {
+    let nodes = snapshot.current_nodes();
+    let can_move = !service.is_global()
+        && !service.is_tied_to_host()
+        && nodes
+            .iter()
+            .any(|node| node.is_active() && node.may_run(service));
+    for node in nodes.iter().filter(|node| !node.is_active()) {
+        let is_serving = node.is_ready
+            && service
+                .replicas
+                .iter()
+                .any(|replica| replica.is_running && replica.host == node.host);
+        if is_serving && !can_move {
+            let detail = format!(
+                "runs on {0}, which accepts no new tasks; run `docker node update --availability active {0}`",
+                node.host
+            );
+            report.add(Status::Lost, object, detail);
+        } else if service.pinned().any(|replica| replica.host == node.host) {
             let detail = format!(
                 "will wait until {}, which has its data, is up and active",
                 node.host
@@ -137,6 +171,7 @@ mod tests {
                 id: is_ready.to_string(),
                 host: "host".to_owned(),
                 addr: addr.to_owned(),
+                port: None,
                 is_ready,
                 spec: NodeSpec::default(),
             });

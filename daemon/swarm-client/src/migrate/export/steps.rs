@@ -1,12 +1,15 @@
 //! The commands that complete the migration of this particular swarm.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use swarm_state::spec::{Availability, NodeRole};
 
 use crate::daemon_address::DEFAULT_SOCKET;
+use crate::migrate::import::stack_file_step;
 use crate::migrate::snapshot::{Node, Snapshot, init_options};
+use crate::migrate::subnets;
 use crate::migrate::swarm::Swarm;
 
 pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<String> {
@@ -15,33 +18,30 @@ pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<
     } else {
         (DEFAULT_SOCKET, DOCKER_SOCKET, "disable")
     };
-    let file = file.display();
+    let file = file.display().to_string();
     let manager = &swarm.host;
     let mut nodes = snapshot.current_nodes();
     nodes.sort_by_key(|node| (node.host != *manager, node.spec.role != NodeRole::Manager));
 
-    let mut leave =
-        "Only if the file is safe and current, keep the tasks from moving, and leave. The downtime begins:"
-            .to_owned();
     let mut form = format!(
         "Create the new swarm; `docker -H unix://{new} swarm join-token ROLE` prints a token:"
     );
     for node in &nodes {
         let host = &node.host;
-        if node.spec.availability == Availability::Active {
-            let id = &node.id;
-            leave += &format!(
-                "\n{manager}# docker -H unix://{old} node update --availability pause {id}"
-            );
-        }
         let first = nodes.first().unwrap_or(node);
         form += &format!(
             "\n{host}# docker -H unix://{new} swarm {}",
             init_or_join(node, first, snapshot)
         );
+
+        // A node cannot join if the first ingress network happens to cover its address. The import creates a new one.
+        if swarm.is_docker && node.id == first.id && subnets::pools_cover_a_node(snapshot) {
+            form += &format!("\n{host}# echo y | docker -H unix://{new} network rm ingress");
+        }
     }
 
     // A Docker worker needs a manager to detach its standalone containers.
+    let mut leave = "Leave the old swarm:".to_owned();
     for Node { host, .. } in nodes.iter().rev() {
         leave += &format!("\n{host}# docker -H unix://{old} swarm leave --force");
     }
@@ -54,6 +54,7 @@ pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<
         format!(
             "Keep a copy of {file} in a safe place. Export again if the swarm changes or a task moves."
         ),
+        stop_tasks(manager, &nodes, old),
         leave,
         format!("On every host:\n# systemctl {service} --now swarm-bin"),
         form,
@@ -67,21 +68,82 @@ pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<
         }
     }
 
+    steps.extend(import(swarm, snapshot, &file, new));
+
+    if swarm.is_docker {
+        steps.push(format!(
+            "On every host, point the Docker CLI at the new swarm (for Coolify, see platforms.md in the handbook instead):\n\
+             # docker context ls -q | grep -qx swarm || docker context create swarm --docker host=unix://{new}\n\
+             # docker context use swarm"
+        ));
+    } else {
+        steps.push(
+            "On every host, point the Docker CLI at Docker, and remove the wrapper of platforms.md if you have installed it:\n# docker context use default"
+                .to_owned(),
+        );
+        steps.extend(stack_file_step(snapshot));
+    }
+    steps.push(format!("Delete {file} only if everything works."));
+    steps
+}
+
+fn import(swarm: &Swarm, snapshot: &Snapshot, file: &str, socket: &str) -> Vec<String> {
+    let manager = &swarm.host;
     let mut import =
-        format!("Import the file:\n{manager}# swarm-bin -H unix://{new} migrate import {file}");
+        format!("Import the file:\n{manager}# swarm-bin -H unix://{socket} migrate import {file}");
     let hosts: BTreeSet<&String> = snapshot
         .containers
         .iter()
         .map(|container| &container.host)
         .collect();
-    for host in hosts.into_iter().filter(|host| *host != manager) {
-        import += &format!(" --node ssh://{host}{new}");
+    let (reached, unreached): (Vec<_>, Vec<_>) = hosts
+        .into_iter()
+        .filter(|host| *host != manager)
+        .partition(|host| swarm.engines.contains_key(*host));
+    for host in reached {
+        let login = swarm.logins.get(host).unwrap_or(host);
+        import += &format!(" --node ssh://{login}{socket}");
     }
-    steps.push(import);
-    steps.push(format!(
-        "Point your clients at unix://{new}, and delete the file only if everything works."
-    ));
+    let replaces = snapshot
+        .containers
+        .iter()
+        .any(|container| container.replacement.is_some());
+    if replaces {
+        import += " --recreate";
+    }
+
+    let mut steps = vec![import];
+    for host in unreached {
+        steps.push(format!("Copy the file to {host}, and import it there too."));
+    }
+    if replaces {
+        steps.push("Once the recreated containers work, remove their originals (NAME-ID), which Compose would start again.".to_owned());
+    }
     steps
+}
+
+/// Docker kills the tasks of a node that leaves, whereas a drain gives them their grace periods. All nodes are paused
+/// first, so that no task starts elsewhere on an empty volume.
+fn stop_tasks(manager: &str, nodes: &[&Node], socket: &str) -> String {
+    let docker = format!("docker -H unix://{socket}");
+    let mut step = "Only if the file is safe and current, stop all tasks and wait for them. The downtime begins:".to_owned();
+    for availability in [Availability::Pause, Availability::Drain] {
+        for node in nodes
+            .iter()
+            .filter(|node| node.spec.availability != Availability::Drain)
+        {
+            step += &format!(
+                "\n{manager}# {docker} node update --availability {availability} {}",
+                node.id
+            );
+        }
+    }
+    for Node { host, .. } in nodes {
+        step += &format!(
+            "\n{host}# while {docker} ps -qf label=com.docker.swarm.task | grep -q .; do sleep 1; done"
+        );
+    }
+    step
 }
 
 /// A standalone container keeps our instance of a macvlan, ipvlan or bridge network in its engine, where
@@ -105,7 +167,10 @@ fn remove_engine_networks(snapshot: &Snapshot) -> String {
 }
 
 fn init_or_join(node: &Node, first: &Node, snapshot: &Snapshot) -> String {
-    let mut options = format!("--advertise-addr {}", node.addr);
+    let mut options = format!("--advertise-addr {}", address(node));
+    if node.port.is_some() {
+        options += &format!(" --listen-addr {}", address(node));
+    }
     let availability = node.spec.availability;
     if availability != Availability::Active {
         options += &format!(" --availability {availability}");
@@ -115,7 +180,14 @@ fn init_or_join(node: &Node, first: &Node, snapshot: &Snapshot) -> String {
         return format!("init {options}{}", init_options(&snapshot.swarm));
     }
     let role = node.spec.role.as_str().to_uppercase();
-    format!("join {options} --token {role}-TOKEN {}", first.addr)
+    format!("join {options} --token {role}-TOKEN {}", address(first))
+}
+
+fn address(node: &Node) -> String {
+    match (node.addr.parse(), node.port) {
+        (Ok(addr), Some(port)) => SocketAddr::new(addr, port).to_string(),
+        _ => node.addr.clone(),
+    }
 }
 
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";

@@ -3,9 +3,8 @@
 use swarm_api::NodeView;
 use swarm_state::spec::{Availability, NodeSpec, SwarmSpec};
 
-use super::docker_placement::PAUSED_LABEL;
 use super::pass::{Comparison, Mode, Pass};
-use crate::migrate::difference::difference;
+use super::progress::without_record;
 use crate::migrate::error::MigrateError;
 use crate::migrate::report::Status;
 use crate::migrate::snapshot::{Node, init_options};
@@ -15,14 +14,14 @@ pub(super) async fn import_settings(pass: &mut Pass<'_>) -> Result<(), MigrateEr
         swarm, snapshot, ..
     } = *pass;
     let default = SwarmSpec::default().with_defaults();
-    let wanted = snapshot.swarm.spec.clone().with_defaults();
+    let wanted = without_record(snapshot.swarm.spec.clone()).with_defaults();
     for (name, copy) in SETTINGS {
         if agree(copy, &wanted, &default) {
             continue;
         }
 
         let compare = async || {
-            let current = swarm.settings().await?.spec.with_defaults();
+            let current = without_record(swarm.settings().await?.spec).with_defaults();
             Ok(if agree(copy, &current, &wanted) {
                 Comparison::Same
             } else if agree(copy, &current, &default) {
@@ -31,7 +30,12 @@ pub(super) async fn import_settings(pass: &mut Pass<'_>) -> Result<(), MigrateEr
                 Comparison::Different("its value".to_owned())
             })
         };
-        let change = |spec: &mut SwarmSpec| copy(spec, wanted.clone());
+        let change = |spec: &mut SwarmSpec| {
+            // The labels hold the record of the import, so none may be dropped.
+            let labels = spec.labels.clone();
+            copy(spec, wanted.clone());
+            spec.labels.extend(labels);
+        };
         let update = async || Ok(swarm.update("/swarm", change).await?);
         pass.ensure(&format!("setting/{name}"), compare, update)
             .await?;
@@ -51,6 +55,7 @@ pub(super) async fn import_nodes(pass: &mut Pass<'_>) -> Result<(), MigrateError
         swarm, snapshot, ..
     } = *pass;
     let nodes = swarm.nodes().await?;
+    let is_unused = swarm.services(&[]).await?.is_empty();
     for old in snapshot.current_nodes() {
         let object = format!("node/{}", old.host);
         if pass.skips(&object) {
@@ -62,32 +67,33 @@ pub(super) async fn import_nodes(pass: &mut Pass<'_>) -> Result<(), MigrateError
             .filter(|node| node.is_ready && node.host == old.host)
             .collect();
         let [new] = namesakes.as_slice() else {
-            let (status, detail) = match (namesakes.is_empty(), old.is_ready) {
-                (true, true) => (Status::Waiting, "has not joined, or is down"),
-                (true, false) => (Status::Differs, "was down; import again if it joins"),
-                (false, _) => (Status::Conflict, "several nodes have this host name"),
-            };
-            pass.report.add(status, &object, detail);
+            report_unmatched(pass, old, namesakes.len());
             continue;
         };
 
-        let role = old.spec.role;
-        if role != new.spec.role {
-            let detail = format!(
-                "was a {role}; use `docker node update --role {role} {}`",
+        // Draining a node that has tasks would separate them from their volumes.
+        let mut wanted = new.spec.clone();
+        wanted.labels.clone_from(&old.spec.labels);
+        if is_unused && wanted.availability == Availability::Active {
+            wanted.availability = old.spec.availability;
+        }
+        let (role, availability) = (old.spec.role, old.spec.availability);
+        if (role, availability) != (wanted.role, wanted.availability) {
+            pass.report.steps.push(format!(
+                "{0} had another role or availability. Unless you meant to change that, run \
+                 `docker node update --role {role} --availability {availability} {0}`.",
                 old.host
-            );
-            pass.report.add(Status::Differs, &object, detail);
+            ));
         }
 
         let path = format!("/nodes/{}", new.id);
         let compare = async || {
             let current: NodeView = swarm.client.get_as(&path).await?;
-            Ok(compare_node(&current.spec, &old.spec))
+            Ok(compare_node(&current.spec, &wanted))
         };
         let update = async || {
             Ok(swarm
-                .update(&path, |spec| merge_node(spec, &old.spec))
+                .update(&path, |spec| merge_node(spec, &wanted))
                 .await?)
         };
         pass.ensure(&object, compare, update).await?;
@@ -95,29 +101,43 @@ pub(super) async fn import_nodes(pass: &mut Pass<'_>) -> Result<(), MigrateError
     Ok(())
 }
 
+fn report_unmatched(pass: &mut Pass<'_>, old: &Node, namesakes: usize) {
+    let object = format!("node/{}", old.host);
+    let (status, detail) = if namesakes > 1 {
+        (Status::Conflict, "several nodes have this host name")
+    } else if pass.imported.contains(&object) {
+        (Status::Changed, "has left, or is down")
+    } else if old.is_ready {
+        (Status::Waiting, "has not joined, or is down")
+    } else {
+        pass.report.steps.push(format!(
+            "If {} returns, let it join, and import again.",
+            old.host
+        ));
+        (Status::Differs, "was down")
+    };
+    pass.report.add(status, &object, detail);
+}
+
 fn compare_node(current: &NodeSpec, wanted: &NodeSpec) -> Comparison {
-    let labels = &current.labels;
     for (key, value) in &wanted.labels {
-        if labels.get(key).is_some_and(|other| other != value) {
+        if current.labels.get(key).is_some_and(|other| other != value) {
             return Comparison::Different(format!("the label {key}"));
         }
     }
 
-    let availability = current.availability;
-    let is_chosen = availability != Availability::Active && !labels.contains_key(PAUSED_LABEL);
-    if is_chosen && availability != wanted.availability {
-        return Comparison::Different("its availability".to_owned());
-    }
-
     let mut merged = current.clone();
     merge_node(&mut merged, wanted);
-    difference(current, &merged).map_or(Comparison::Same, |_| Comparison::Missing)
+    if merged == *current {
+        Comparison::Same
+    } else {
+        Comparison::Missing
+    }
 }
 
 fn merge_node(spec: &mut NodeSpec, wanted: &NodeSpec) {
     spec.availability = wanted.availability;
     spec.labels.extend(wanted.labels.clone());
-    spec.labels.remove(PAUSED_LABEL);
 }
 
 /// Whether two specifications have the same value for one setting.

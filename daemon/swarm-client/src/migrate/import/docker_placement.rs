@@ -78,7 +78,7 @@ pub(super) async fn place(
     swarm.update(&path(service), finish).await
 }
 
-/// Settles the replica that an interrupted import added last. No host may be resumed before that.
+/// Settles the replica that an interrupted import added last, and only then resumes the hosts that it paused.
 pub(super) async fn recover(swarm: &Swarm, snapshot: &Snapshot) -> Result<(), ApiError> {
     let filters = [("label", UNFINISHED_LABEL)];
     for current in swarm.services(&filters).await? {
@@ -89,6 +89,17 @@ pub(super) async fn recover(swarm: &Swarm, snapshot: &Snapshot) -> Result<(), Ap
         {
             settle(swarm, service, slot, replica).await?;
         }
+    }
+
+    for node in swarm.nodes().await? {
+        let resume = |spec: &mut NodeSpec| {
+            if spec.labels.remove(PAUSED_LABEL).is_some()
+                && spec.availability == Availability::Pause
+            {
+                spec.availability = Availability::Active;
+            }
+        };
+        swarm.update(&format!("/nodes/{}", node.id), resume).await?;
     }
     Ok(())
 }
@@ -202,5 +213,5 @@ async fn tasks_in(swarm: &Swarm, service: &Service, slot: u64) -> Result<Vec<Tas
 }
 
 /// These labels let a later import tell its predecessor's work from the user's.
-pub(super) const PAUSED_LABEL: &str = "migrated.paused";
+const PAUSED_LABEL: &str = "migrated.paused";
 const UNFINISHED_LABEL: &str = "migrated.unfinished";

@@ -1,14 +1,20 @@
-//! `migrate import`. It keeps no record of its progress: every pass compares each object with the
-//! file, which makes a dry run, a resumed import and the final check the same thing.
+//! `migrate import`. Every pass compares each object with the file,
+//! which makes a dry run, a resumed import and the final check the same thing.
 
+mod addresses;
 mod cluster;
 mod containers;
 mod docker_placement;
+mod host;
+mod networks;
 mod objects;
 mod pass;
+mod progress;
+mod replacement;
 mod tasks;
 mod translate;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -20,11 +26,14 @@ use super::swarm::Swarm;
 use crate::daemon_address::DaemonAddress;
 use crate::out;
 use pass::{Mode, Pass};
+use progress::Progress;
+
+pub(super) use translate::stack_file_step;
 
 /// Recreates an exported swarm, with each replica on the host that has its data
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Create the new swarm first. The import can be repeated, and never replaces an object that differs from the file.
+Create the new swarm first. The import can be repeated, and keeps whatever you have changed or removed since.
 It succeeds once the swarm matches the file. On a worker, it only reconnects that host's standalone containers.
 
 Examples:
@@ -40,6 +49,12 @@ pub struct ImportArgs {
     /// Leaves out an object, named as in the report, such as service/web
     #[arg(long, value_name = "OBJECT")]
     skip: Vec<String>,
+    /// Imports an object again that you have removed since its import
+    #[arg(long, value_name = "OBJECT")]
+    restore: Vec<String>,
+    /// Replaces the standalone containers that depend on the old swarm's daemon, and keeps the originals stopped
+    #[arg(long)]
+    recreate: bool,
     /// Also connects to this node, for its standalone containers
     #[arg(long, value_name = "HOST")]
     node: Vec<DaemonAddress>,
@@ -65,7 +80,10 @@ impl ImportArgs {
         snapshot.skipped.extend(self.skip.iter().cloned());
         let swarm = Swarm::connect(host, &self.node).await?;
 
-        let mut plan = run_pass(&swarm, &snapshot, Mode::Compare).await?;
+        let mut plan = self.run_pass(&swarm, &snapshot, Mode::Compare).await?;
+        for object in &self.restore {
+            plan.check_known(object)?;
+        }
         for object in &self.skip {
             plan.skip(object)?;
         }
@@ -75,11 +93,15 @@ impl ImportArgs {
             return conflicts.map_or(Ok(()), |options| Err(MigrateError::Conflict { options }));
         }
 
-        let mut report = run_pass(&swarm, &snapshot, Mode::Apply).await?;
+        let mut report = self.run_pass(&swarm, &snapshot, Mode::Apply).await?;
         if swarm.is_manager && report.skip_options(Status::Conflict).is_none() {
             let timeout = Duration::from_secs(self.timeout.into());
-            let tasks = tasks::wait(&swarm, &snapshot, timeout).await?;
-            report = run_pass(&swarm, &snapshot, Mode::Compare).await?;
+            let mut unchanged = snapshot.clone();
+            unchanged
+                .skipped
+                .extend(report.objects_with(Status::Changed).cloned());
+            let tasks = tasks::wait(&swarm, &unchanged, timeout).await?;
+            report = self.run_pass(&swarm, &snapshot, Mode::Compare).await?;
             report.objects.extend(tasks.objects);
         }
 
@@ -88,32 +110,66 @@ impl ImportArgs {
             return Err(MigrateError::Incomplete);
         }
         if !self.json {
-            let subject = if swarm.is_manager {
-                "The swarm"
-            } else {
-                "This host"
-            };
-            if report.skip_options(Status::Differs).is_some() {
-                out::line("\nReview the differences listed above, which an import cannot remove.");
-            }
-            out::line(format_args!("\n{subject} matches the file."));
+            out::line(format_args!("\n{}", conclusion(&report, swarm.is_manager)));
         }
         Ok(())
+    }
+
+    async fn run_pass(
+        &self,
+        swarm: &Swarm,
+        snapshot: &Snapshot,
+        mode: Mode,
+    ) -> Result<Report, MigrateError> {
+        let progress = Progress::new(swarm, snapshot, &self.file);
+        let mut imported = progress.read(swarm).await?;
+        imported.retain(|object| !self.restore.contains(object));
+        import_all(Pass {
+            swarm,
+            snapshot,
+            mode,
+            imported,
+            progress,
+            may_recreate: self.recreate,
+            report: Report::default(),
+        })
+        .await
+    }
+}
+
+fn conclusion(report: &Report, is_manager: bool) -> &'static str {
+    if report.objects_with(Status::Changed).next().is_some() {
+        "The import is complete, and your later changes were kept."
+    } else if !report.steps.is_empty() {
+        "The import is complete, but the steps above remain."
+    } else if is_manager {
+        "The swarm matches the file."
+    } else {
+        "This host matches the file."
     }
 }
 
 /// Imports all that does not depend on the hosts into a scratch swarm.
 pub(super) async fn rehearse(scratch: &Swarm, snapshot: &Snapshot) -> Result<Report, MigrateError> {
-    run_pass(scratch, snapshot, Mode::Rehearse).await
+    import_all(Pass {
+        swarm: scratch,
+        snapshot,
+        mode: Mode::Rehearse,
+        imported: BTreeSet::new(),
+        progress: Progress::in_label(snapshot),
+        may_recreate: false,
+        report: Report::default(),
+    })
+    .await
 }
 
-async fn run_pass(swarm: &Swarm, snapshot: &Snapshot, mode: Mode) -> Result<Report, MigrateError> {
-    let mut pass = Pass {
+async fn import_all(mut pass: Pass<'_>) -> Result<Report, MigrateError> {
+    let Pass {
         swarm,
         snapshot,
         mode,
-        report: Report::default(),
-    };
+        ..
+    } = pass;
     if !swarm.is_manager {
         containers::import(&mut pass).await?;
         return Ok(pass.report);
@@ -123,7 +179,7 @@ async fn run_pass(swarm: &Swarm, snapshot: &Snapshot, mode: Mode) -> Result<Repo
         docker_placement::recover(swarm, snapshot).await?;
     }
     cluster::import_settings(&mut pass).await?;
-    objects::import_networks(&mut pass).await?;
+    networks::import(&mut pass).await?;
     objects::import_files(&mut pass).await?;
 
     // Services come last, because they need the labels of the nodes and could take the addresses of containers.
@@ -132,5 +188,8 @@ async fn run_pass(swarm: &Swarm, snapshot: &Snapshot, mode: Mode) -> Result<Repo
         containers::import(&mut pass).await?;
     }
     objects::import_services(&mut pass).await?;
+    if swarm.is_docker {
+        pass.report.steps.extend(stack_file_step(snapshot));
+    }
     Ok(pass.report)
 }

@@ -1,6 +1,12 @@
 //! One pass over the objects of a file.
 
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use super::progress::Progress;
 use crate::api::ApiError;
+use crate::migrate::difference::difference;
 use crate::migrate::error::MigrateError;
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::Snapshot;
@@ -11,6 +17,10 @@ pub(super) struct Pass<'a> {
     pub(super) swarm: &'a Swarm,
     pub(super) snapshot: &'a Snapshot,
     pub(super) mode: Mode,
+    /// The objects that an earlier import has completed, and that are the user's from then on.
+    pub(super) imported: BTreeSet<String>,
+    pub(super) progress: Progress,
+    pub(super) may_recreate: bool,
     pub(super) report: Report,
 }
 
@@ -31,6 +41,12 @@ pub(super) enum Comparison {
     Waiting(String),
 }
 
+impl Comparison {
+    pub(super) fn of(current: &impl Serialize, wanted: &impl Serialize) -> Self {
+        difference(current, wanted).map_or(Self::Same, Self::Different)
+    }
+}
+
 impl Pass<'_> {
     /// Reports on an object, after creating it if it is missing and the mode allows that.
     pub(super) async fn ensure(
@@ -43,9 +59,22 @@ impl Pass<'_> {
             return Ok(());
         }
 
+        let mut comparison = compare().await?;
+        if self.imported.contains(object) {
+            let (status, detail) = match comparison {
+                Comparison::Same => (Status::Present, String::new()),
+                Comparison::Different(field) => (Status::Changed, format!("differs in {field}")),
+                Comparison::Missing | Comparison::Waiting(_) => (
+                    Status::Changed,
+                    format!("--restore {object} imports it again"),
+                ),
+            };
+            self.report.add(status, object, detail);
+            return Ok(());
+        }
+
         // A refusal can be temporary: the last request of a killed import may still be under way, or
         // a subnet may not be free yet.
-        let mut comparison = compare().await?;
         let mut refusal = None;
         for attempt in 0..ATTEMPTS {
             if self.mode == Mode::Compare || !matches!(comparison, Comparison::Missing) {
@@ -79,6 +108,9 @@ impl Pass<'_> {
             (Comparison::Different(field), _) => (Status::Conflict, format!("differs in {field}")),
             (Comparison::Waiting(reason), _) => (Status::Waiting, reason),
         };
+        if status == Status::Present && self.mode != Mode::Compare {
+            self.progress.record(self.swarm, object).await?;
+        }
         self.report.add(status, object, detail);
         Ok(())
     }

@@ -9,9 +9,11 @@ use swarm_state::spec::{EndpointSpec, NetworkSpec, PortConfig, PublishMode, Serv
 use super::docker_placement;
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Service, Snapshot};
+use crate::migrate::subnets::MOVED_LABEL;
 
 pub(super) fn network(spec: &NetworkSpec, for_docker: bool) -> NetworkSpec {
     let mut spec = spec.clone();
+    spec.labels.remove(MOVED_LABEL);
     if for_docker {
         spec.options.remove("plane");
     }
@@ -104,7 +106,7 @@ fn keep_with_data(
     for_docker: bool,
     report: &mut Report,
 ) {
-    let Some(first) = service.pinned().next() else {
+    let Some(constraint) = data_constraint(service) else {
         return;
     };
     let places: Vec<String> = service
@@ -113,14 +115,6 @@ fn keep_with_data(
         .collect();
 
     let (means, option) = if for_docker {
-        let constraint = if docker_placement::is_needed(service) {
-            format!(
-                "node.labels.{}==true",
-                docker_placement::data_label(service)
-            )
-        } else {
-            format!("node.hostname=={}", first.host)
-        };
         add_constraint(spec, &constraint);
         (
             "a constraint, which belongs in your stack file too",
@@ -129,17 +123,48 @@ fn keep_with_data(
     } else {
         add_label(spec, NODES, &places);
         (
-            "a label that survives `stack deploy`",
+            "a label that survives `stack deploy`, but not `stack rm`",
             "--label-rm migrated.nodes".to_owned(),
         )
     };
 
     let detail = format!(
-        "replica {}, by {means}; lift it with `docker service update {option} {}`",
+        "replica {}, by {means}; it does not fail over until you run `docker service update {option} {}`",
         places.join(", ").replace('=', " on "),
         service.name()
     );
     report.add(Status::Placed, &service.object(), detail);
+}
+
+/// What keeps a service on the hosts with its data in Docker.
+fn data_constraint(service: &Service) -> Option<String> {
+    let first = service.pinned().next()?;
+    Some(if docker_placement::is_needed(service) {
+        format!(
+            "node.labels.{}==true",
+            docker_placement::data_label(service)
+        )
+    } else {
+        format!("node.hostname=={}", first.host)
+    })
+}
+
+/// Docker's next deployment drops every constraint that is not in the stack file.
+pub(in crate::migrate) fn stack_file_step(snapshot: &Snapshot) -> Option<String> {
+    let mut lines = String::new();
+    for service in snapshot.unskipped_services() {
+        if let Some(constraint) = data_constraint(service) {
+            lines += &format!("\n{}: {constraint}", service.name());
+            if docker_placement::is_needed(service) {
+                lines +=
+                    " (an update or a drain can still move a replica to the host of another one)";
+            }
+        }
+    }
+    (!lines.is_empty()).then(|| format!(
+        "Before you deploy again, append these to deploy.placement.constraints in your stack files or your platform, \
+         or the services can start without their data:{lines}"
+    ))
 }
 
 fn keep_finished(spec: &mut ServiceSpec, service: &Service, for_docker: bool, report: &mut Report) {
