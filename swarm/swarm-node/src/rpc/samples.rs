@@ -10,14 +10,14 @@ use std::{env, fs};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use swarm_io::files;
-use swarm_state::{Assignment, Command, State};
+use swarm_state::{Assignment, Command, Operation, State};
 
 use super::{
     control::{ControlReply, ControlRequest},
     greeting::{Opening, Welcome},
     logs::LogRequest,
     messages::{IssueReply, Location},
-    session::{LeaderMessage, WorkerMessage},
+    session::{LeaderMessage, Request, Response, ReturnRefusal, ReturnStep, WorkerMessage},
 };
 
 #[test]
@@ -41,6 +41,8 @@ fn the_messages_of_version_0_3_lose_no_field() {
             "Location" => rewrite::<Location>(json),
             "LogRequest" => rewrite::<LogRequest>(json),
             "Opening" => rewrite::<Opening>(json),
+            "ReturnRefusal" => rewrite::<ReturnRefusal>(json),
+            "ReturnStep" => rewrite::<ReturnStep>(json),
             "State" => State::from_json(json.as_bytes()).unwrap().to_json(),
             "Welcome" => rewrite::<Welcome>(json),
             "WorkerMessage" => rewrite::<WorkerMessage>(json),
@@ -58,6 +60,44 @@ fn the_messages_of_version_0_3_lose_no_field() {
     if is_recording() {
         fs::write(path, recording).unwrap();
     }
+}
+
+#[test]
+fn every_operation_and_message_has_a_sample() {
+    let samples = include_str!("../../tests/fixtures/0.3/messages.txt");
+    for (context, names) in [
+        (r#""operation":"#, variants::<Operation>()),
+        (r#""request":"#, variants::<Request>()),
+        (r#""Ok":"#, variants::<Response>()),
+        ("ControlReply ", variants::<ControlReply>()),
+        ("ControlRequest ", variants::<ControlRequest>()),
+        ("LeaderMessage ", variants::<LeaderMessage>()),
+        ("ReturnStep ", variants::<ReturnStep>()),
+        ("WorkerMessage ", variants::<WorkerMessage>()),
+    ] {
+        assert!(!names.is_empty(), "{context}");
+        for name in names {
+            let forms = [format!("{context}{name:?}"), format!("{context}{{{name:?}")];
+            assert!(
+                forms.iter().any(|form| samples.contains(form)),
+                "{context}{name}"
+            );
+        }
+    }
+}
+
+/// Serde lists the variants of an enum when it meets an unknown one.
+fn variants<T: DeserializeOwned>() -> Vec<String> {
+    let error = serde_json::from_str::<T>(r#""?""#)
+        .err()
+        .unwrap()
+        .to_string();
+    error
+        .split('`')
+        .skip(3)
+        .step_by(2)
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]

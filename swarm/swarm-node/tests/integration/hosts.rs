@@ -309,6 +309,7 @@ fn host_network_task_listens_on_its_node() {
     let mut cluster = Cluster::with_workers(0);
     let mut spec = internal_service("agent", "host", 1);
     spec["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["PORT=8123"]);
+    spec["EndpointSpec"] = host_port(8123);
     let service = cluster.create_service(spec.clone());
     cluster.wait_for_tasks(0, service, 1);
     let to = (cluster.nodes[0].addr, 8123).into();

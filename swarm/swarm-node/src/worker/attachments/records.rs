@@ -278,6 +278,11 @@ mod tests {
     }
 
     #[test]
+    fn the_void_grants_of_version_0_3_are_loaded() {
+        assert_file_is_kept::<VoidGrants>("void-grants.json");
+    }
+
+    #[test]
     fn a_record_of_version_0_3_is_loaded() {
         let records =
             Records::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3"));
