@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Packages all crates as for crates.io, and compiles the first example of each README, as printed, the two examples
-# of the main README and swarm-bin against the packages only, with the oldest supported Rust if it is installed.
+# of the main README, the embedding guide's program and test, and swarm-bin against the packages only, with the oldest supported Rust if it is installed.
 # Writes to `target/packages`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -45,6 +45,16 @@ copy_example() {
 }
 copy_example overlay-dataplane three_hosts
 copy_example swarm-node functions
+
+# The guide promises that the stable API is enough for its functions and its three-node test.
+{ code_block toml 1 swarm/swarm-node/README.md; echo 'tempfile = "3"'; } | new_example guide
+{
+  echo '#![allow(dead_code, unused_imports)]'
+  echo 'use {std::{fs, io, path::Path, time::Duration}, swarm_node::{diagnosis::TraceRequest, store::*, *}, tokio::time::timeout};'
+  awk '/^```/ { inside = $0 == "```rust"; next } inside' docs/embedding.md docs/embedding-operations.md
+  code_block rust 1 docs/embedding-tests.md
+} >"$dir/examples/guide/src/lib.rs"
+
 cp Cargo.lock "$dir/Cargo.lock" # the tested versions of the dependencies
 cargo=dev/scripts/cargo-msrv
 if ! $cargo --version >/dev/null; then

@@ -1,4 +1,4 @@
-//! The code of `docs/embedding.md` that runs on test nodes.
+//! The code of the embedding guide that runs on test nodes.
 
 use std::{path::Path, time::Duration};
 

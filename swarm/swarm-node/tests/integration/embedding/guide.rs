@@ -1,4 +1,4 @@
-//! The code of `docs/embedding.md` works.
+//! The code of the embedding guide works.
 
 use std::{
     fs, io,
@@ -24,7 +24,11 @@ use super::TIMEOUT;
 
 #[test]
 fn all_code_of_the_guide_is_tested() {
-    let guide = include_str!("../../../../../docs/embedding.md");
+    let guide = concat!(
+        include_str!("../../../../../docs/embedding.md"),
+        include_str!("../../../../../docs/embedding-tests.md"),
+        include_str!("../../../../../docs/embedding-operations.md")
+    );
     let blocks: Vec<&str> = guide.split("```rust\n").skip(1).collect();
     assert!(!blocks.is_empty());
     let source = [

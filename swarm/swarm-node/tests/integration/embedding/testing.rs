@@ -67,7 +67,7 @@ fn a_privileged_test_node_leaves_the_kernel_and_a_real_node_alone() {
 
 #[test(slow, namespaces, programs("unshare"))]
 fn the_guides_runner_lets_a_test_send_real_packets() {
-    let guide = include_str!("../../../../../docs/embedding.md");
+    let guide = include_str!("../../../../../docs/embedding-tests.md");
     let (_, rest) = guide.split_once("runner = \"unshare ").unwrap();
     let (options, _) = rest.split_once('"').unwrap();
 
