@@ -154,9 +154,10 @@ const HOST_OPTIONS: &[&str] = &[
 
 /// Texts about services with tasks, which only Docker's API can create. Most are stored in the replicated
 /// state, so they cannot depend on the program that reads them.
-const ONLY_FOR_TASKS: [(&str, &str); 5] = [
+const ONLY_FOR_TASKS: [(&str, &str); 6] = [
     ("apply/fixed_addresses.rs", "may still be in use on"),
     ("reconcile/start_again.rs", "it belongs to a job"),
+    ("spec/storage.rs", "swarm-bin.sock"), // the source of a mount
     ("worker/task_supervisor.rs", "--update-monitor"),
     ("worker/task_supervisor.rs", "--limit-memory"),
     ("worker/task_supervisor.rs", "--stop-grace-period"),
