@@ -96,11 +96,12 @@ fn a_port_that_another_program_holds_and_an_update_without_a_node_are_named() {
     expect_page(&cluster, 86);
 
     // The old task keeps serving, so the service is not short of replicas.
-    let update = "service update -d --constraint-add node.id==gone taken";
+    let update =
+        "service update -d --update-order start-first --constraint-add node.id==gone taken";
     cluster.docker(0, update).expect_success();
     expect_finding(
         &cluster,
-        0,
+        None,
         &["taken still runs its old version", "no suitable node"],
     );
 }

@@ -19,6 +19,9 @@ fn the_printed_steps_move_an_awkward_swarm_and_back() {
     assert!(report.contains("replica 1 has left a volume on node01"));
     manager.sh("docker service rm files gap limited untagged options paused long; docker rm -f once sidecar");
 
+    // Docker 20.10 keeps running the task of a job that was removed.
+    manager.eventually("docker ps -qf name=long | xargs -r docker kill");
+
     let report = type_in(manager, EXPORT, 0);
     if env::var_os("RECORD_FIXTURES").is_some() {
         fs::copy(manager.path("/root/swarm.export"), FIXTURE).unwrap();

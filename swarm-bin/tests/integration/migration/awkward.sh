@@ -43,7 +43,7 @@ create limited $here --restart-max-attempts 3 --stop-signal KILL local sleep 999
 create paused --stop-signal KILL --update-order start-first busybox sleep 9999
 while docker service ls | grep -q 0/1; do sleep 0.5; done
 
-create long --mode replicated-job --stop-signal KILL busybox sleep 9999
+create long $here --mode replicated-job --stop-signal KILL busybox sleep 9999
 until docker service ps long | grep Running; do sleep 0.5; done
 docker run -d --rm --name once -v /var/run/docker.sock:/api.sock busybox sleep 9999
 docker create --name sidecar --network container:proxy busybox true
