@@ -329,8 +329,8 @@ async fn wait_for_peers(attachments: &Attachments, assignment: &Assignment, netw
     }
 
     let mut tables = attachments.network.changes();
-    let _ = tables
-        .wait_for(|()| attachments.network.knows_peer_in(network))
+    tables
+        .wait_until(|| attachments.network.knows_peer_in(network))
         .await;
     attachments.network.data_plane.sync().await;
 }

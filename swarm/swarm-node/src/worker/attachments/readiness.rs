@@ -145,8 +145,8 @@ pub(crate) async fn check(
 /// Waits until this node's DNS answers reflect `is_ready`.
 pub(super) async fn wait_for_tables(attachments: &Attachments, id: TaskId, is_ready: bool) {
     let mut tables = attachments.network.changes();
-    let _ = tables
-        .wait_for(|()| attachments.network.is_discoverable(id) == is_ready)
+    tables
+        .wait_until(|| attachments.network.is_discoverable(id) == is_ready)
         .await;
 }
 

@@ -86,8 +86,9 @@ impl Confirmations {
         excused: impl Fn() -> BTreeSet<NodeId>,
     ) {
         let mut changes = self.missing.subscribe();
+        let awaited = &nodes - &excused();
         self.missing.send_modify(|missing| {
-            missing.insert(change, &nodes - &excused());
+            missing.insert(change, awaited);
         });
         let _waiting = Waiting {
             confirmations: self,

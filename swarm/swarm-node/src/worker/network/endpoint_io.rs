@@ -18,14 +18,11 @@ use swarm_state::{
     Assignment, NetworkId, NodeId, RequestError, RequestErrorKind, TaskId,
     worker::{self, Condition, EndpointPhase},
 };
-use tokio::{
-    sync::watch,
-    time::{sleep, sleep_until, timeout},
-};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::{
     LocalWorkload, NodeNetwork, confirmations::PhaseChange, endpoints::publish_held_back,
-    host_checks::wait_until_silent, publish_endpoints,
+    host_checks::wait_until_silent, publish_endpoints, table_changes::TableChanges,
 };
 use crate::{gossip::members, worker::cluster::ClusterWatch};
 
@@ -37,7 +34,7 @@ pub(in crate::worker) struct EndpointIo {
     patience: Patience,
     id: TaskId,
     /// Marked as seen before each publish, so that it fires on the next table change after that.
-    tables: watch::Receiver<()>,
+    tables: TableChanges,
 }
 
 /// How long a workload waits for other nodes to confirm its phase.
@@ -122,7 +119,7 @@ impl EndpointIo {
                     let _ = io.tables.changed().await;
                 }
                 Condition::NotReadyInTables => {
-                    let _ = io.tables.wait_for(|()| !io.network.is_ready(io.id)).await;
+                    io.tables.wait_until(|| !io.network.is_ready(io.id)).await;
                 }
                 Condition::DataPlaneEnabled => io.network.wait_until_enabled().await,
                 Condition::DataPlaneSynced => {
@@ -150,7 +147,9 @@ impl EndpointIo {
 
         let applied = async {
             let mut tables = self.network.changes();
-            while !self.network.is_ready_everywhere(self.id) && tables.changed().await.is_ok() {}
+            tables
+                .wait_until(|| self.network.is_ready_everywhere(self.id))
+                .await;
             self.network.data_plane.sync().await;
         };
         if timeout(CONFIRMATION_TIMEOUT, applied).await.is_err() {

@@ -51,7 +51,7 @@ pub(in crate::worker) async fn introduce(
 
         // Servers on this node must recognise the workload too, so wait for our own tables and data plane.
         let mut tables = network.changes();
-        while !network.is_known_everywhere(id) && tables.changed().await.is_ok() {}
+        tables.wait_until(|| network.is_known_everywhere(id)).await;
         network.data_plane.sync().await;
     };
 

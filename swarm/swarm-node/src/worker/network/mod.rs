@@ -21,6 +21,7 @@ pub(super) mod release_acks;
 pub(super) mod retries;
 pub(super) mod saved_endpoints;
 mod seeds;
+mod table_changes;
 mod traffic;
 mod workloads;
 
@@ -52,6 +53,7 @@ use self::{
     confirmations::Confirmations,
     endpoints::{EndpointIndex, SavedEndpoint},
     profiles::{ProfileChange, Profiles},
+    table_changes::TableChanges,
     traffic::TrafficMeter,
     workloads::{port_limit, published_port},
 };
@@ -194,8 +196,8 @@ impl NodeNetwork {
     }
 
     /// Subscribes to changes in the endpoints or the assignment.
-    pub(crate) fn changes(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
+    pub(crate) fn changes(&self) -> TableChanges {
+        TableChanges::subscribe(&self.changes)
     }
 
     /// Applies the differences from the previous assignment. This blocks, so call it through
