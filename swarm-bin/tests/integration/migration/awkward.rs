@@ -19,9 +19,7 @@ fn the_printed_steps_move_an_awkward_swarm_and_back() {
     assert!(report.contains("replica 1 has left a volume on node01"));
     manager.sh("docker service rm files gap limited untagged options paused long; docker rm -f once sidecar");
 
-    // Docker 20.10 keeps running the task of a job that was removed.
-    manager.eventually("docker ps -qf name=long | xargs -r docker kill");
-
+    // Docker 20.10 keeps running the removed job, so the steps have to stop it.
     let report = type_in(manager, EXPORT, 0);
     if env::var_os("RECORD_FIXTURES").is_some() {
         fs::copy(manager.path("/root/swarm.export"), FIXTURE).unwrap();
@@ -54,6 +52,13 @@ fn proxy_works(manager: &Machine) {
         "curl -fsS --unix-socket /proc/$(docker inspect -f '{{.State.Pid}}' proxy)/root/api.sock http://docker/services/slow
          docker exec proxy nslookup -type=a tasks.slow.
          docker exec proxy cat /certificates/key",
+    );
+
+    // Only the replacement comes back after a reboot.
+    let policies = "docker ps -aqf name=proxy | xargs docker inspect -f '{{.Name}} {{.HostConfig.RestartPolicy.Name}}'";
+    assert_eq!(
+        manager.sh(&format!("{policies} | grep always")),
+        "/proxy always"
     );
 }
 

@@ -5,7 +5,7 @@ here="--constraint node.hostname==node01"
 
 # node02 has an address in this subnet, which the export cannot see.
 docker network create -d overlay --attachable --subnet 10.5.0.0/24 front
-docker run -d --name proxy --network front --network-alias web --stop-signal KILL \
+docker run -d --name proxy --restart always --network front --network-alias web --stop-signal KILL \
     -v /var/run/docker.sock:/api.sock -v /certificates busybox sleep 9999
 docker exec proxy touch /certificates/key
 create slow $here --network name=front,alias=web --stop-grace-period 2m --mount type=bind,source=/root/out,target=/out \

@@ -97,9 +97,9 @@ impl ExportArgs {
             return Err(MigrateError::WouldLose { options });
         }
 
+        report.steps = steps::remaining(&swarm, &snapshot, &self.file).await?;
         file::write(&self.file, &snapshot, passphrase.as_deref())?;
         out::stderr_line(format_args!("saved the swarm in {}", self.file.display()));
-        report.steps = steps::remaining(&swarm, &snapshot, &self.file);
         report.print(self.json);
         Ok(())
     }

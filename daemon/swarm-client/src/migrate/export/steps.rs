@@ -4,15 +4,21 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use swarm_api::ContainerSummary;
 use swarm_state::spec::{Availability, NodeRole};
 
+use crate::api::ApiError;
 use crate::daemon_address::DEFAULT_SOCKET;
 use crate::migrate::import::stack_file_step;
 use crate::migrate::snapshot::{Node, Snapshot, init_options};
 use crate::migrate::subnets;
 use crate::migrate::swarm::Swarm;
 
-pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<String> {
+pub(super) async fn remaining(
+    swarm: &Swarm,
+    snapshot: &Snapshot,
+    file: &Path,
+) -> Result<Vec<String>, ApiError> {
     let (old, new, service) = if swarm.is_docker {
         (DOCKER_SOCKET, DEFAULT_SOCKET, "enable")
     } else {
@@ -54,7 +60,7 @@ pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<
         format!(
             "Keep a copy of {file} in a safe place. Export again if the swarm changes or a task moves."
         ),
-        stop_tasks(manager, &nodes, old),
+        stop_tasks(swarm, &nodes, old).await?,
         leave,
         format!("On every host:\n# systemctl {service} --now swarm-bin"),
         form,
@@ -84,7 +90,7 @@ pub(super) fn remaining(swarm: &Swarm, snapshot: &Snapshot, file: &Path) -> Vec<
         steps.extend(stack_file_step(snapshot));
     }
     steps.push(format!("Delete {file} only if everything works."));
-    steps
+    Ok(steps)
 }
 
 fn import(swarm: &Swarm, snapshot: &Snapshot, file: &str, socket: &str) -> Vec<String> {
@@ -124,7 +130,8 @@ fn import(swarm: &Swarm, snapshot: &Snapshot, file: &str, socket: &str) -> Vec<S
 
 /// Docker kills the tasks of a node that leaves, whereas a drain gives them their grace periods. All nodes are paused
 /// first, so that no task starts elsewhere on an empty volume.
-fn stop_tasks(manager: &str, nodes: &[&Node], socket: &str) -> String {
+async fn stop_tasks(swarm: &Swarm, nodes: &[&Node], socket: &str) -> Result<String, ApiError> {
+    let manager = &swarm.host;
     let docker = format!("docker -H unix://{socket}");
     let mut step = "Only if the file is safe and current, stop all tasks and wait for them. The downtime begins:".to_owned();
     for availability in [Availability::Pause, Availability::Drain] {
@@ -138,12 +145,36 @@ fn stop_tasks(manager: &str, nodes: &[&Node], socket: &str) -> String {
             );
         }
     }
+    if swarm.is_docker {
+        step += &stop_abandoned_tasks(swarm, &docker).await?;
+    }
     for Node { host, .. } in nodes {
         step += &format!(
             "\n{host}# while {docker} ps -qf label=com.docker.swarm.task | grep -q .; do sleep 1; done"
         );
     }
-    step
+    Ok(step)
+}
+
+/// Docker 20.10 keeps running the task of a job that was removed, even on a drained node.
+async fn stop_abandoned_tasks(swarm: &Swarm, docker: &str) -> Result<String, ApiError> {
+    let mut commands = String::new();
+    for (host, engine) in &swarm.engines {
+        // In this order, the task of a new service cannot look abandoned.
+        let running: Vec<ContainerSummary> = engine.get_as("/containers/json").await?;
+        let services = swarm.services(&[]).await?;
+
+        for ContainerSummary { id, labels, .. } in running {
+            if let Some(owner) = labels.get("com.docker.swarm.service.id")
+                && !owner.is_empty()
+                && services.iter().all(|service| service.id != *owner)
+            {
+                commands +=
+                    &format!("\n{host}# {docker} ps -qf id={id:.12} | xargs -r {docker} stop");
+            }
+        }
+    }
+    Ok(commands)
 }
 
 /// A standalone container keeps our instance of a macvlan, ipvlan or bridge network in its engine, where

@@ -101,8 +101,10 @@ async fn prepare(
         let new = create(host, &format!("{name}-migrating"), wanted).await?;
         host.connect(&new, &wanted.networks).await?;
 
-        // Both want the same ports and volumes, also after a reboot.
-        set_restart_policy(host, old, json!({"Name": "no"})).await?;
+        // A running original keeps its policy until it is stopped. A stopped one is complete once it is renamed.
+        if !container.is_running {
+            disable_restarts(host, old).await?;
+        }
         if host.inspect(name).await?.is_some() {
             rename(host, old, &format!("{name}-{old:.12}")).await?;
         }
@@ -123,20 +125,31 @@ async fn switch(
         return Ok(());
     }
 
-    let started = act(host, name, "start").await;
+    let start = async {
+        found(disable_restarts(host, old).await)?;
+        act(host, name, "start").await
+    };
+    let started = start.await;
     if has_original && matches!(started, Err(ApiError::Refused { .. })) {
         rename(host, name, &format!("{name}-migrating")).await?;
         rename(host, old, name).await?;
-        set_restart_policy(host, old, json!(wanted.request.host_config.restart_policy)).await?;
+        let policy = json!(wanted.request.host_config.restart_policy);
+        let restored = set_restart_policy(host, old, policy).await;
 
         // The replacement's error is the one that the user needs.
         let _ = act(host, old, "start").await;
+        restored?;
     }
     started
 }
 
 async fn rename(host: Host<'_>, container: &str, name: &str) -> Result<(), ApiError> {
     act(host, container, &format!("rename?name={}", encode(name))).await
+}
+
+/// The original and its replacement want the same ports and volumes, also after a reboot.
+async fn disable_restarts(host: Host<'_>, original: &str) -> Result<(), ApiError> {
+    set_restart_policy(host, original, json!({"Name": "no"})).await
 }
 
 async fn set_restart_policy(host: Host<'_>, id: &str, policy: Value) -> Result<(), ApiError> {
