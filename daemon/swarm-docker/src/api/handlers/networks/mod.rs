@@ -300,6 +300,7 @@ fn overlay_id(network: &NetworkView) -> Option<NetworkId> {
 
 /// Adds the network's containers, peers and address usage; with `verbose` also its services.
 fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool) -> NetworkView {
+    let own_id = app.own_node_id();
     let details = app.node.raw().read(|state| {
         let network = state.network(id)?;
         let services = verbose.then(|| network_services(state, network));
@@ -307,7 +308,7 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
         Some(NetworkView {
             services,
             status,
-            ..NetworkView::new(network).with_containers(state, network, app.own_node_id())
+            ..NetworkView::new(network).with_containers(state, network, own_id)
         })
     });
 
