@@ -3,9 +3,13 @@
 use std::{collections::BTreeMap, net::IpAddr, os::fd::AsRawFd, thread, time::Duration};
 
 use nix::{
+    errno::Errno,
     ifaddrs::getifaddrs,
     libc,
-    sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto, setsockopt, sockopt::RcvBufForce},
+    sys::socket::{
+        LinkAddr, MsgFlags, recvfrom, sendto, setsockopt,
+        sockopt::{RcvBufForce, SndBufForce},
+    },
 };
 use overlay_dataplane::{AccessPolicy, FastPath, MacAddr, NetNs, Service};
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
@@ -19,16 +23,16 @@ use crate::{
     published_ports::publish,
 };
 
-#[test(slow, root, programs("nft"))]
+#[test(slow, root, programs("ip", "nft"))]
 fn both_paths_deliver_the_same_frames() {
     let seed = std::env::var("PROPTEST_RNG_SEED").unwrap().parse().unwrap();
     let [fast, ordinary] = [FastPath::Auto, FastPath::Off].map(|setting| exchange(setting, seed));
 
-    assert!(
-        ordinary.len() > usize::from(FRAMES / 5),
-        "{}",
-        ordinary.len()
-    );
+    for port in (0..=ENTRY_HOST).filter(|port| *port != STRANGER) {
+        let copies = ordinary.values().flatten();
+        let count = copies.filter(|(index, _)| *index == port).count();
+        assert!(count > usize::from(FRAMES / 25), "{count} at port {port}");
+    }
     for id in 0..FRAMES {
         let (fast, ordinary) = (fast.get(&id), ordinary.get(&id));
         assert!(
@@ -44,6 +48,8 @@ type Arrivals = BTreeMap<u16, Vec<(usize, Vec<u8>)>>;
 fn exchange(setting: FastPath, seed: u64) -> Arrivals {
     let (pair, ports) = build_lab(setting);
     let uplinks = [0, 1].map(|host| Port::open(pair.cluster.hosts[host].netns(), "eth1"));
+    let request_mac = pair.shell(1, "ip neighbour show 0.0.0.15 | cut -d ' ' -f 5");
+    let request_mac = request_mac.trim().parse().unwrap();
     let before = pair.status(0);
 
     let mut rng = StdRng::seed_from_u64(seed);
@@ -53,13 +59,13 @@ fn exchange(setting: FastPath, seed: u64) -> Arrivals {
         let payload = [&filler[..], MAGIC, &id.to_be_bytes()].concat();
 
         let entry = rng.random_range(0..5);
-        let (vni, frame) = plausible_frame(&mut rng, entry, ports[GATEWAY].mac());
+        let (vni, frame) = plausible_frame(&mut rng, entry, ports[GATEWAY].mac(), request_mac);
         for mut bytes in frame.build(&payload, id) {
-            damage(&mut rng, &mut bytes, 62);
+            let is_damaged = damage(&mut rng, &mut bytes, 62);
             if entry <= GATEWAY {
                 ports[entry].send(&bytes);
             } else {
-                uplinks[1].send(&tunnel(&mut rng, &uplinks, vni, &bytes));
+                uplinks[1].send(&tunnel(&mut rng, &uplinks, vni, &bytes, is_damaged));
             }
         }
         if id % 50 == 0 {
@@ -131,7 +137,12 @@ fn build_lab(setting: FastPath) -> (Pair, Vec<Port>) {
 }
 
 /// Returns a frame that could enter at this point, except that some addresses may be those of others.
-fn plausible_frame(rng: &mut StdRng, entry: usize, gateway_mac: MacAddr) -> (u32, Frame) {
+fn plausible_frame(
+    rng: &mut StdRng,
+    entry: usize,
+    gateway_mac: MacAddr,
+    request_mac: MacAddr,
+) -> (u32, Frame) {
     let is_ipv6 = rng.random_ratio(1, 3);
     let either = |v4: &str, v6: &str| ip(if is_ipv6 { v6 } else { v4 });
     let endpoint = |network: u8, number: u8| -> (MacAddr, IpAddr) {
@@ -152,10 +163,7 @@ fn plausible_frame(rng: &mut StdRng, entry: usize, gateway_mac: MacAddr) -> (u32
             4096,
             [(gateway_mac, mesh_addr), (endpoint(0, 13).0, client)],
         ),
-        3 => (
-            4096,
-            [(endpoint(0, 2).0, client), (endpoint(0, 13).0, mesh_addr)],
-        ),
+        3 => (4096, [(endpoint(0, 2).0, client), (request_mac, mesh_addr)]),
         _ => (4097, [endpoint(1, 11), neighbour]),
     };
     for end in &mut ends {
@@ -190,7 +198,13 @@ fn plausible_frame(rng: &mut StdRng, entry: usize, gateway_mac: MacAddr) -> (u32
 }
 
 /// Wraps a frame as host 1 would for host 0, and may damage the outer headers.
-fn tunnel(rng: &mut StdRng, uplinks: &[Port; 2], vni: u32, frame: &[u8]) -> Vec<u8> {
+fn tunnel(
+    rng: &mut StdRng,
+    uplinks: &[Port; 2],
+    vni: u32,
+    frame: &[u8],
+    is_damaged: bool,
+) -> Vec<u8> {
     let outer = Frame {
         shape: Shape::Udp,
         from_mac: uplinks[1].mac(),
@@ -206,8 +220,14 @@ fn tunnel(rng: &mut StdRng, uplinks: &[Port; 2], vni: u32, frame: &[u8]) -> Vec<
 
     // The hosts' MAC addresses are random, so damage to them would not be the same in both runs.
     let mut rest = bytes.split_off(12);
-    damage(rng, &mut rest, 38);
+    let is_damaged_twice = damage(rng, &mut rest, 38) && is_damaged;
     bytes.extend(rest);
+
+    // The fast path verifies the outer UDP checksum on the premise that the inner one is right. If both
+    // are wrong by the same amount, it is the workload's stack that discards the packet: see `cards`.
+    if is_damaged_twice {
+        bytes[40..42].fill(0);
+    }
 
     // With a correct header checksum, the damage gets further.
     if rng.random() {
@@ -218,8 +238,8 @@ fn tunnel(rng: &mut StdRng, uplinks: &[Port; 2], vni: u32, frame: &[u8]) -> Vec<
     bytes
 }
 
-/// Changes something in the first `len` bytes of every second frame.
-fn damage(rng: &mut StdRng, bytes: &mut Vec<u8>, len: usize) {
+/// Changes something in the first `len` bytes of every second frame, and returns whether it did.
+fn damage(rng: &mut StdRng, bytes: &mut Vec<u8>, len: usize) -> bool {
     let offset = rng.random_range(0..len.min(bytes.len() - TRAILER_LEN));
     match rng.random_range(0..16) {
         0..3 => bytes[offset] ^= 1 << rng.random_range(0..8),
@@ -227,8 +247,9 @@ fn damage(rng: &mut StdRng, bytes: &mut Vec<u8>, len: usize) {
         4 | 5 => bytes[offset] = *[0, 1, 2, 3, 6, 17, 58, 255].choose(rng).unwrap(),
         6 => bytes.insert(offset, 0),
         7 => drop(bytes.drain(offset.max(22)..bytes.len() - TRAILER_LEN)),
-        _ => {}
+        _ => return false,
     }
+    true
 }
 
 fn collect(ports: &[Port], arrivals: &mut Arrivals) {
@@ -273,6 +294,10 @@ impl Port {
             let socket =
                 Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(all_protocols)).unwrap();
             setsockopt(&socket, RcvBufForce, &(4 << 20)).unwrap();
+
+            // A reply to an entry host that does not exist waits three seconds for its neighbour entry,
+            // and counts against this buffer meanwhile. There is room for all frames.
+            setsockopt(&socket, SndBufForce, &(usize::from(FRAMES) * 4096)).unwrap();
             Self {
                 socket,
                 link: link.unwrap(),
@@ -287,12 +312,13 @@ impl Port {
 
     /// Frames that exceed the link's MTU fail in both runs.
     fn send(&self, frame: &[u8]) {
-        let _ = sendto(
+        let sent = sendto(
             self.socket.as_raw_fd(),
             frame,
             &self.link,
             MsgFlags::empty(),
         );
+        assert!(matches!(sent, Ok(_) | Err(Errno::EMSGSIZE)), "{sent:?}");
     }
 
     fn receive(&self) -> Option<Vec<u8>> {
@@ -310,6 +336,10 @@ impl Port {
 const FRAMES: u16 = 20_000;
 /// The index of the mesh server's port.
 const GATEWAY: usize = 2;
+/// The port of the workload in another network.
+const STRANGER: usize = 4;
+/// The last port, at which the mesh server's replies arrive.
+const ENTRY_HOST: usize = 5;
 /// Each frame ends with this and its id.
 const MAGIC: &[u8] = b"frame:";
 const TRAILER_LEN: usize = MAGIC.len() + 2;
