@@ -242,3 +242,16 @@ impl Epochs {
 const MAX_ADDRESSES: usize = 16;
 /// Rivals greet each other every few seconds, so one that is quiet for this long has gone away.
 const RIVAL_RETENTION: Duration = Duration::from_secs(15);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_contest_of_version_0_3_is_loaded() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3/contested");
+        let epochs = Epochs::load(StoredEpoch::default(), file.into()).await;
+        assert_eq!(epochs.rivals(), ["7".parse().unwrap()]);
+    }
+}

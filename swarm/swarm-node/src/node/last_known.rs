@@ -105,3 +105,14 @@ impl RawNode {
 
 /// Enough for a node that has just started to find a running leader, or for one election.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::samples::assert_file_is_kept;
+
+    #[test]
+    fn the_declarations_of_version_0_3_lose_no_field() {
+        assert_file_is_kept::<AttachableObjects>("declarations.json");
+    }
+}

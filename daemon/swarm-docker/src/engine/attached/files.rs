@@ -257,3 +257,17 @@ fn hosts(
 const MARKER: &str = "# The DNS servers of the overlay networks";
 /// Holds the engine's version of a `resolv.conf` that we have rewritten.
 const ORIGINAL: &str = "resolv-conf.json";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_saved_resolv_conf_of_version_0_3_is_loaded() {
+        let dir =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3/attached/3f9c1e7a52b4");
+        let servers = engine_dns_servers(&dir, &ContainerDetails::default()).await;
+        assert_eq!(servers, [IpAddr::from([192, 0, 2, 53])]);
+    }
+}

@@ -209,6 +209,18 @@ mod tests {
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
+    async fn the_file_of_version_0_3_is_loaded() {
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3");
+        let node = "0000000000000000000000004".parse().unwrap();
+        let store = Journal::new(&fixtures, node).load().await.unwrap();
+
+        assert_eq!(store.revision(), 3);
+        assert_eq!(store.get("a").unwrap().value, b"hi"[..].into());
+        assert_eq!(store.get("b"), None);
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn the_file_stays_small_and_survives_a_torn_write() {
         let dir = tempfile::tempdir().unwrap();
         let node = NodeId::from_random([1; 16]);

@@ -256,6 +256,14 @@ mod tests {
     use super::*;
 
     #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_interrupted_tasks_of_version_0_3_are_loaded() {
+        let config = NodeConfig::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3"));
+        let task = "6s0v70ddw3p5iu0y8kkbc7qsa".parse().unwrap();
+        assert_eq!(load_interrupted(&config).await, BTreeSet::from([task]));
+    }
+
+    #[test]
     fn waiting_uses_up_at_most_half_of_the_grace_period() {
         let shutdown = Shutdown::begin();
         for (waited, remaining) in [(0, 10), (3, 7), (5, 5), (60, 5)] {
