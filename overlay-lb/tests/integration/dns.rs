@@ -544,6 +544,19 @@ fn packets_that_are_no_simple_query_are_refused_or_ignored() {
 }
 
 #[test]
+fn a_name_has_at_most_255_bytes_on_the_wire() {
+    // A space is decoded to a character of three bytes.
+    for letter in ["a", " "] {
+        let parse = |last| {
+            let labels = [63, 63, 63, last].map(|len| letter.repeat(len));
+            Query::parse(&packet(&labels.join("."), A, None))
+        };
+        assert!(parse(61).is_ok());
+        assert!(matches!(parse(62), Err(QueryError::Malformed { .. })));
+    }
+}
+
+#[test]
 fn only_answers_to_the_query_count() {
     let query = Query::parse(&packet("example.com", A, None)).unwrap();
     let mut reply = Query::parse(&packet("EXAMPLE.com", A, None))

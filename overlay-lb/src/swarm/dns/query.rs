@@ -39,7 +39,7 @@ pub enum QueryError {
     /// The packet is a response, or too short for a header. Ignore it.
     #[error("the packet is not a DNS query")]
     NotAQuery,
-    /// The packet is truncated or does not have exactly one question.
+    /// The packet is truncated, does not have exactly one question, or asks for an invalid name.
     #[error("the DNS query is malformed")]
     Malformed {
         /// What to send to the client.
@@ -98,6 +98,7 @@ struct Reader<'p>(&'p [u8]);
 /// The UDP response size limit for clients without EDNS.
 const MIN_UDP_LEN: u16 = 512;
 const MAX_LABEL_LEN: usize = 63;
+/// On the wire, with all length bytes (RFC 1035 §3.1). It ensures that the question fits into any UDP response.
 const MAX_NAME_LEN: usize = 255;
 /// Our EDNS record: the root name, type 41, UDP payloads of up to 4,096 bytes, no options.
 const OPT_RECORD: [u8; 11] = [0, 0, 41, 0x10, 0, 0, 0, 0, 0, 0, 0];
@@ -453,8 +454,10 @@ impl<'p> Reader<'p> {
     /// Reads an uncompressed name, without its trailing dot.
     fn name(&mut self) -> Option<String> {
         let mut name = String::new();
+        let mut room = MAX_NAME_LEN;
         loop {
             let len = usize::from(self.byte()?);
+            room = room.checked_sub(1 + len)?;
             if len == 0 {
                 return Some(name);
             }
@@ -474,11 +477,6 @@ impl<'p> Reader<'p> {
                 } else {
                     name.push(char::REPLACEMENT_CHARACTER);
                 }
-            }
-
-            // Replacement characters take several bytes in UTF-8, so allow more than the limit on the wire.
-            if name.len() > 4 * MAX_NAME_LEN {
-                return None;
             }
         }
     }
