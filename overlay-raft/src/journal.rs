@@ -36,9 +36,8 @@ pub(crate) struct Journal {
 impl Journal {
     /// Opens a journal whose content does not matter, creating it if necessary.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
-        if let Ok(journal) = Self::open(path) {
-            // Its creator may have crashed before the fsync.
-            journal.file.sync_all()?;
+        if let Ok(mut journal) = Self::open(path) {
+            journal.rewrite_last_page()?;
             return Ok(journal);
         }
 
@@ -58,16 +57,20 @@ impl Journal {
         let mut journal = Self::open(path)?;
         journal.start_round(Some(round));
 
-        // The last batch may be only in the page cache, but the member will take it for durable.
-        journal.file.sync_data()?;
-
         let mut writes = Vec::new();
         for position in 1..PAGES {
             let mut page = [0; PAGE_LEN];
             journal.file.read_exact(&mut page)?;
-            let Ok(batch) = parse(&page, round) else {
+            let Ok((page_round, batch)) = parse(&page) else {
                 continue;
             };
+            match page_round.wrapping_sub(round) {
+                0 => {}
+                1..MAX_LOST_ROUNDS => {
+                    return Err(damaged("the database is older than the journal"));
+                }
+                _ => continue,
+            }
 
             // A crash can only tear the last batch.
             if position != journal.used_pages {
@@ -76,11 +79,13 @@ impl Journal {
             writes.extend(batch);
             journal.used_pages += 1;
         }
+
+        journal.rewrite_last_page()?;
         Ok((journal, writes))
     }
 
-    pub(crate) fn has_round(&self) -> bool {
-        self.round.is_some()
+    pub(crate) fn round(&self) -> Option<u64> {
+        self.round
     }
 
     pub(crate) fn start_round(&mut self, round: Option<u64>) {
@@ -95,12 +100,25 @@ impl Journal {
             return Ok(false);
         };
 
-        let offset = self.used_pages * PAGE_LEN;
-        self.file.seek(SeekFrom::Start(offset as u64))?;
-        self.file.write_all(&page)?;
-        self.file.sync_data()?;
+        self.write_page(self.used_pages, &page)?;
         self.used_pages += 1;
         Ok(true)
+    }
+
+    /// Makes a page durable that its writer may have left only in the page cache. An fsync alone
+    /// would not do, because Linux marks a page as clean even if writing it has failed.
+    fn rewrite_last_page(&mut self) -> io::Result<()> {
+        let position = self.used_pages - 1;
+        let mut page = [0; PAGE_LEN];
+        self.file.seek(start_of(position))?;
+        self.file.read_exact(&mut page)?;
+        self.write_page(position, &page)
+    }
+
+    fn write_page(&mut self, position: usize, page: &[u8]) -> io::Result<()> {
+        self.file.seek(start_of(position))?;
+        self.file.write_all(page)?;
+        self.file.sync_data()
     }
 
     fn open(path: &Path) -> io::Result<Self> {
@@ -121,6 +139,10 @@ impl Journal {
             used_pages: 1,
         })
     }
+}
+
+fn start_of(position: usize) -> SeekFrom {
+    SeekFrom::Start((position * PAGE_LEN) as u64)
 }
 
 /// Returns `None` if the batch is too long for a page, or compacts the log.
@@ -144,13 +166,15 @@ fn emit(batch: &[StoredWrite], round: u64) -> Option<Vec<u8>> {
     Some([&crc32fast::hash(&body).to_be_bytes(), body.as_slice()].concat())
 }
 
-fn parse(page: &[u8; PAGE_LEN], round: u64) -> Result<Vec<StoredWrite>, DecodeError> {
+/// Returns the page's round and its batch.
+fn parse(page: &[u8; PAGE_LEN]) -> Result<(u64, Vec<StoredWrite>), DecodeError> {
     let [a, b, c, d, body @ ..] = page;
     let mut body = Bytes::copy_from_slice(body);
-    if crc32fast::hash(&body).to_be_bytes() != [*a, *b, *c, *d] || body.take_u64()? != round {
+    if crc32fast::hash(&body).to_be_bytes() != [*a, *b, *c, *d] {
         return Err(DecodeError::Invalid { field: "page" });
     }
 
+    let round = body.take_u64()?;
     let mut batch = Vec::new();
     for _ in 0..body.take_u32()? {
         let hard_state = body.take_bytes(BODY_LEN)?;
@@ -165,7 +189,7 @@ fn parse(page: &[u8; PAGE_LEN], round: u64) -> Result<Vec<StoredWrite>, DecodeEr
             entries,
         });
     }
-    Ok(batch)
+    Ok((round, batch))
 }
 
 fn damaged(reason: &str) -> io::Error {
@@ -173,6 +197,8 @@ fn damaged(reason: &str) -> io::Error {
 }
 
 const MAGIC: &[u8] = b"overlay-raft journal\n";
+/// Rounds count up from a random number. One that is further ahead than this belongs to an earlier count.
+const MAX_LOST_ROUNDS: u64 = 1 << 24;
 const PAGES: usize = 64;
 const PAGE_LEN: usize = 4096;
 const BODY_LEN: usize = PAGE_LEN - size_of::<u32>();

@@ -16,11 +16,10 @@ use crate::log_store::{LogStore, StoreError};
 use crate::output::Persist;
 use crate::{DecodeError, MemberId, stored_entry};
 
-/// A log stored in a [`redb`](https://docs.rs/redb) database file. Each save is atomic, and takes
-/// a single fsync.
+/// A log stored in a [`redb`](https://docs.rs/redb) database file. Each save is atomic.
 ///
-/// Small saves go to `raft.journal` first, where each costs one page. Dropping the log moves them
-/// into the database, but after a crash both files are needed.
+/// Small saves go to `raft.journal` first, where each costs one page and one fsync. Dropping the log
+/// moves them into the database, but after a crash both files are needed.
 ///
 /// The file cannot be opened twice at the same time.
 ///
@@ -71,6 +70,8 @@ impl RedbLog {
     /// incompatible format.
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
         let path = dir.join("raft.redb");
+        let absolute = std::path::absolute(dir).map_err(|error| open_error(&path, error))?;
+        let new_dirs = absolute.ancestors().take_while(|dir| !dir.exists()).count();
         std::fs::create_dir_all(dir).map_err(|error| open_error(&path, error))?;
         let database = open_database(&path, true)?;
 
@@ -97,10 +98,12 @@ impl RedbLog {
             None => (Journal::create(&journal_path).ok(), Vec::new()),
         };
 
-        // Either file may be new, and its name is part of the directory. Windows cannot open a directory as a file.
+        // The name of a new file or directory is part of its parent. Windows cannot open a directory as a file.
         if cfg!(unix) {
-            let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
-            synced.map_err(|error| open_error(&path, error))?;
+            for parent in absolute.ancestors().take(1 + new_dirs) {
+                let synced = std::fs::File::open(parent).and_then(|parent| parent.sync_all());
+                synced.map_err(|error| open_error(&path, error))?;
+            }
         }
 
         Ok(Self {
@@ -165,6 +168,9 @@ impl RedbLog {
             .set_durability(Durability::Immediate)
             .map_err(io_error)?;
 
+        // Otherwise redb takes a damaged last transaction for an interrupted one, and silently undoes it.
+        write.set_two_phase_commit(true);
+
         // redb cannot be used after a failed write. Returning early drops the database, so the next call reopens the
         // file.
         let all: Vec<_> = self.journaled.iter().chain(batch).collect();
@@ -183,7 +189,7 @@ impl RedbLog {
 
 impl Drop for RedbLog {
     fn drop(&mut self) {
-        if self.journal.as_ref().is_some_and(Journal::has_round) {
+        if self.journal.as_ref().and_then(Journal::round).is_some() {
             let _ = self.commit(&[], None); // a failure leaves the files as a crash would
         }
     }
@@ -276,8 +282,11 @@ impl LogStore for RedbLog {
             return Ok(());
         }
 
-        // The number is random, so that a database from a backup cannot take old pages for its own.
-        let round = RandomState::new().hash_one(&self.path);
+        // The first number is random, so that a database from a backup cannot take old pages for its own.
+        let round = match journal.round() {
+            Some(round) => round.wrapping_add(1),
+            None => RandomState::new().hash_one(&self.path),
+        };
         self.commit(&batch, Some(round))
     }
 }
@@ -688,6 +697,71 @@ mod tests {
         assert!(entries_in(copy.path()).unwrap_err().is_damaged());
         std::fs::remove_file(copy.path().join("raft.journal")).unwrap();
         assert!(entries_in(copy.path()).unwrap_err().is_damaged());
+    }
+
+    #[test]
+    fn damage_to_the_last_transaction_never_shortens_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = RedbLog::open(dir.path()).unwrap();
+        log.save(&[persist(1, 1..2)]).unwrap();
+        let before = std::fs::read(&log.path).unwrap();
+        log.save(&[persist(1, 2..300)]).unwrap(); // longer than a page
+        let intact = std::fs::read(&log.path).unwrap();
+
+        let page = |position| position..position + 4096;
+        let written = (4096..intact.len())
+            .step_by(4096)
+            .filter(|start| intact[*start] != 0)
+            .filter(|start| before.get(page(*start)) != intact.get(page(*start)));
+        for start in written {
+            let copy = crashed(dir.path());
+            let mut changed = intact.clone();
+            changed[start + 40] ^= 1;
+            std::fs::write(copy.path().join("raft.redb"), changed).unwrap();
+
+            let loaded = entries_in(copy.path()).map_err(|error| error.is_damaged());
+            assert!(matches!(loaded, Ok(299) | Err(true)), "{start}: {loaded:?}");
+        }
+    }
+
+    #[test]
+    fn a_database_that_is_older_than_its_journal_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = RedbLog::open(dir.path()).unwrap();
+        log.save(&[persist(1, 1..2)]).unwrap();
+        let older = std::fs::read(&log.path).unwrap();
+        log.save(&[persist(1, 2..300)]).unwrap();
+        log.save(&[persist(1, 300..301)]).unwrap();
+
+        // This bit of redb's header selects one of the last two transactions, and has no checksum.
+        let mut flipped = std::fs::read(&log.path).unwrap();
+        flipped[9] ^= 1;
+
+        for database in [older, flipped] {
+            let copy = crashed(dir.path());
+            std::fs::write(copy.path().join("raft.redb"), database).unwrap();
+            let loaded = entries_in(copy.path()).map_err(|error| error.is_damaged());
+            assert!(matches!(loaded, Ok(300) | Err(true)), "{loaded:?}");
+        }
+    }
+
+    #[test]
+    fn opening_writes_the_page_again_whose_fsync_may_have_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = RedbLog::open(dir.path()).unwrap();
+        for index in 1..4 {
+            let copy = crashed(dir.path());
+            let path = copy.path().join("raft.journal");
+            let content = std::fs::read(&path).unwrap();
+            let file = std::fs::File::options().write(true).open(&path).unwrap();
+            file.set_modified(std::time::UNIX_EPOCH).unwrap();
+
+            let _reopened = RedbLog::open(copy.path()).unwrap();
+            assert!(file.metadata().unwrap().modified().unwrap() > std::time::UNIX_EPOCH);
+            assert!(std::fs::read(&path).unwrap() == content);
+
+            log.save(&[persist(1, index..index + 1)]).unwrap();
+        }
     }
 
     fn persist(term: u64, indices: std::ops::Range<u64>) -> Persist {
