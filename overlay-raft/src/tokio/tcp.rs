@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ::tokio::io::{
@@ -17,7 +18,7 @@ use ::tokio::io::{
 };
 use ::tokio::net::{TcpListener, TcpStream};
 use ::tokio::sync::mpsc::{self, error::TrySendError};
-use ::tokio::task::JoinSet;
+use ::tokio::task::{AbortHandle, JoinSet};
 use ::tokio::time::{sleep, timeout};
 use bytes::Bytes;
 use socket2::{SockRef, TcpKeepalive};
@@ -113,6 +114,7 @@ impl TcpTransport {
     ) {
         let mut connections = BTreeMap::new();
         let mut senders = JoinSet::new();
+        let mut handshakes = Handshakes::default();
         let mut receivers = JoinSet::new();
 
         loop {
@@ -126,13 +128,16 @@ impl TcpTransport {
                     }
                 }
                 accepted = self.listener.accept() => match accepted {
-                    Ok((stream, _)) if receivers.len() < MAX_CONNECTIONS => {
-                        let receiver = receive_messages(stream, self.encryption.clone(), raft.clone());
-                        receivers.spawn(in_current_span(receiver));
-                    }
-                    Ok(_) => {}
+                    Ok((stream, from)) => handshakes.start(stream, from.ip(), self.encryption.clone()),
                     Err(_) => sleep(RETRY_INTERVAL).await, // for instance, too many open files
                 },
+                Some(finished) = handshakes.tasks.join_next() => {
+                    if let Ok(Ok(stream)) = finished
+                        && receivers.len() < MAX_CONNECTIONS
+                    {
+                        receivers.spawn(in_current_span(receive_messages(stream, raft.clone())));
+                    }
+                }
                 Some(_) = senders.join_next() => {}
                 Some(_) = receivers.join_next() => {}
             }
@@ -262,18 +267,59 @@ async fn write_messages(
     }
 }
 
-async fn receive_messages<S: StateMachine>(
-    stream: TcpStream,
-    encryption: Encryption,
-    raft: Raft<S>,
-) -> io::Result<()> {
+/// Incoming connections that are not authenticated yet. They have a limit of their own, at which
+/// the address with the most loses its oldest one, so that strangers cannot keep members out.
+#[derive(Default)]
+struct Handshakes {
+    tasks: JoinSet<io::Result<Box<dyn ByteStream>>>,
+    /// Oldest first.
+    pending: Vec<(IpAddr, AbortHandle)>,
+}
+
+impl Handshakes {
+    fn start(&mut self, stream: TcpStream, from: IpAddr, encryption: Encryption) {
+        self.pending.retain(|(_, task)| !task.is_finished());
+        if self.pending.len() >= MAX_CONNECTIONS {
+            self.evict();
+        }
+
+        let task = self
+            .tasks
+            .spawn(in_current_span(accept(stream, encryption)));
+        self.pending.push((from, task));
+    }
+
+    fn evict(&mut self) {
+        let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
+        for (from, _) in &self.pending {
+            *counts.entry(*from).or_default() += 1;
+        }
+
+        let most = counts.values().max();
+        let oldest = self
+            .pending
+            .iter()
+            .position(|(from, _)| counts.get(from) == most);
+        if let Some(position) = oldest {
+            let (_, task) = self.pending.remove(position);
+            task.abort();
+        }
+    }
+}
+
+async fn accept(stream: TcpStream, encryption: Encryption) -> io::Result<Box<dyn ByteStream>> {
     set_options(&stream)?;
-    let stream = match encryption {
-        Encryption::None => Box::new(stream) as Box<dyn ByteStream>,
+    Ok(match encryption {
+        Encryption::None => Box::new(stream),
         #[cfg(feature = "tls")]
         Encryption::Tls(tls) => Box::new(timeout(CONNECT_TIMEOUT, tls.accept(stream)).await??),
-    };
+    })
+}
 
+async fn receive_messages<S: StateMachine>(
+    stream: Box<dyn ByteStream>,
+    raft: Raft<S>,
+) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     loop {
         let len = reader.read_u32().await?;
@@ -304,7 +350,7 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// The connection limit in each direction.
+/// The connection limit in each direction, and for unfinished handshakes.
 const MAX_CONNECTIONS: usize = 256;
 /// The length of each connection's send queue.
 const MAX_QUEUED_MESSAGES: usize = 1024;

@@ -179,6 +179,27 @@ mod tests {
         assert_eq!(second.with(|count| count.0), 1);
     }
 
+    #[test]
+    #[::tokio::main(flavor = "current_thread")]
+    async fn unfinished_handshakes_do_not_keep_a_member_out() {
+        let tls = Authority::new().issue("raft.example");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let config = Config::new(MemberId::new(1).unwrap());
+        let (raft, outgoing) =
+            start_with_store(config, MemoryLog::default(), Start::Join, Count(0)).unwrap();
+        let transport = TcpTransport::new(listener).with_tls(tls.clone());
+        ::tokio::spawn(transport.run(raft, outgoing));
+
+        let mut strangers = Vec::new();
+        for _ in 0..270 {
+            strangers.push(TcpStream::connect(addr).await.unwrap());
+        }
+
+        let member = TcpStream::connect(addr).await.unwrap();
+        tls.connect(member).await.unwrap();
+    }
+
     /// Whether a byte arrives in both directions.
     async fn are_connected(server: &Tls, client: &Tls) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
