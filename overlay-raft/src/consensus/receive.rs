@@ -1,8 +1,8 @@
 //! Validates and dispatches messages from other members.
 
 use bytes::Bytes;
-use raft::StateRole;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{EntryType, Message, MessageType};
+use raft::{GetEntriesContext, StateRole};
 
 use super::Consensus;
 use crate::output::{Output, Transmit};
@@ -119,7 +119,7 @@ impl Consensus {
         delays: Delays,
         relay: Option<MemberId>,
     ) -> Result<(), InputError> {
-        if self.has_lost_log(&message) {
+        if self.has_lost_log(&message) || self.has_forgotten_voter(from, &message) {
             self.stop_without_log();
             return Err(InputError::LogLost);
         }
@@ -267,6 +267,55 @@ impl Consensus {
         let is_empty_voter = last_index == 0 && voters.contains(&self.config.id.get());
 
         has_lost_entries || is_empty_voter
+    }
+
+    /// Whether the sender acts as a voter although our log rules that out. The log is then a copy
+    /// from before the sender's promotion, with which we may have formed a quorum of our own, so
+    /// neither a higher term nor a longer log counts in our favour.
+    ///
+    /// Removed members and those of other clusters have been rejected before this.
+    fn has_forgotten_voter(&self, from: MemberId, message: &Message) -> bool {
+        if self.membership.voters().any(|voter| voter == from) {
+            return false;
+        }
+
+        let engine = &self.engine.raft;
+        let kind = message.get_msg_type();
+        let leads = matches!(
+            kind,
+            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
+        );
+        let campaigns = matches!(
+            kind,
+            MessageType::MsgRequestPreVote | MessageType::MsgRequestVote
+        );
+        let has_committed_more = kind == MessageType::MsgAppendResponse
+            && message.term == engine.term
+            && !message.reject
+            && message.index > engine.raft_log.last_index();
+
+        // A leader's promotion precedes every entry of its own term and of later ones.
+        if leads && self.term_of(self.applied) >= Some(message.term) {
+            return true;
+        }
+
+        // Nothing can be committed without a sole voter, so it cannot merely be behind.
+        (leads || campaigns || has_committed_more) && self.is_certainly_sole_voter()
+    }
+
+    /// After a crash, others may know that a promotion in our log is committed before we do.
+    fn is_certainly_sole_voter(&self) -> bool {
+        if !self.membership.voters().eq([self.config.id]) {
+            return false;
+        }
+
+        let log = &self.engine.raft.raft_log;
+        let unapplied = log.entries(self.applied + 1, None, GetEntriesContext::empty(false));
+        unapplied.is_ok_and(|entries| {
+            entries
+                .iter()
+                .all(|entry| entry.get_entry_type() == EntryType::EntryNormal)
+        })
     }
 
     /// Rejects messages that would make the engine panic or break its guarantees.

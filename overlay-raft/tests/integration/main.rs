@@ -22,6 +22,7 @@ mod half_failed;
 mod heartbeats;
 mod hostile;
 mod pair;
+mod rollback;
 mod sim;
 mod slow_links;
 mod stale_read;
