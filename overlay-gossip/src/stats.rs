@@ -43,7 +43,7 @@ pub struct Stats {
     pub dials_failed: u64,
     /// TCP exchanges accepted.
     pub streams_in: u64,
-    /// Incoming TCP connections rejected because too many were open.
+    /// Incoming TCP connections closed to make room for others.
     pub streams_refused: u64,
     /// The Lifeguard health score. It is 0 when healthy, and rises when this node seems to be the
     /// cause of failed probes.

@@ -35,7 +35,6 @@ pub(super) struct Driver {
     tasks: JoinSet<()>,
     replies: BTreeMap<StreamId, oneshot::Sender<Bytes>>,
     last_stream: u64,
-    streams_refused: u64,
     /// Callers that wait until this node has left.
     leave_waiters: Vec<oneshot::Sender<()>>,
     /// Tables whose snapshot is outdated.
@@ -83,7 +82,6 @@ impl Driver {
             tasks: JoinSet::new(),
             replies: BTreeMap::new(),
             last_stream: 0,
-            streams_refused: 0,
             leave_waiters: Vec::new(),
             outdated_tables: BTreeSet::new(),
             next_snapshot: now,
@@ -251,13 +249,15 @@ impl Driver {
     }
 
     fn on_connection(&mut self, stream: TcpStream, from: SocketAddr) {
-        let Some(permit) = self.streams.try_open() else {
-            self.streams_refused += 1;
-            return;
-        };
+        let peer = from.ip().to_canonical();
+        let is_member = self
+            .membership
+            .members()
+            .any(|member| member.state.is_up() && member.addr.ip() == peer);
 
+        let slot = self.streams.incoming.open(peer, is_member);
         self.tasks
-            .spawn(self.streams.clone().serve(stream, from, permit));
+            .spawn(self.streams.clone().serve(stream, from, slot));
     }
 
     fn leave(&mut self, done: oneshot::Sender<()>) {
@@ -284,7 +284,7 @@ impl Driver {
 
         let mut snapshot = self.handles.snapshot.write();
         snapshot.stats = self.membership.stats();
-        snapshot.stats.streams_refused = self.streams_refused;
+        snapshot.stats.streams_refused = self.streams.incoming.evictions();
         if let Some((members, peers)) = members {
             // Often only their networks have changed, which readers can then tell from the pointer.
             if *snapshot.members != members {

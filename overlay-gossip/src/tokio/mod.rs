@@ -14,6 +14,7 @@
 //! # }
 //! ```
 
+mod budget;
 mod driver;
 mod events;
 mod receive;

@@ -4,16 +4,16 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use ::tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use ::tokio::net::TcpStream;
 use ::tokio::sync::mpsc::UnboundedSender;
-use ::tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use ::tokio::sync::oneshot;
 use ::tokio::time::{Instant, timeout, timeout_at};
 use bytes::Bytes;
 
+use super::budget::{Budget, Slot};
 use super::sockets;
 use crate::{DialError, DialId, FrameScanner};
 
@@ -41,18 +41,11 @@ pub(super) struct Streams {
     events: UnboundedSender<StreamEvent>,
     /// The source address for outgoing connections. If unspecified, the kernel chooses.
     source: IpAddr,
-    /// One permit for each incoming connection.
-    incoming: Arc<Semaphore>,
-    /// One permit for each [`CHUNK_LEN`] bytes that were read and not handled yet.
-    memory: Arc<Semaphore>,
+    pub(super) incoming: Budget,
+    /// Separate, so that incoming connections cannot displace the replies to our own requests.
+    replies: Budget,
     max_message_len: usize,
     timeout: Duration,
-}
-
-/// A message, and the permit for its memory.
-struct Received {
-    payload: Vec<u8>,
-    memory: Option<OwnedSemaphorePermit>,
 }
 
 impl Streams {
@@ -65,27 +58,21 @@ impl Streams {
         Self {
             events,
             source,
-            incoming: Arc::new(Semaphore::new(MAX_INCOMING)),
-            memory: Arc::new(Semaphore::new(MAX_CHUNKS)),
+            incoming: Budget::new(MAX_INCOMING),
+            replies: Budget::new(usize::MAX),
             max_message_len,
             timeout,
         }
     }
 
-    /// A permit for an incoming connection, if there are not too many.
-    pub(super) fn try_open(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.incoming).try_acquire_owned().ok()
+    /// Serves an incoming connection. Any error simply closes it, and the peer is expected to retry.
+    pub(super) async fn serve(self, stream: TcpStream, from: SocketAddr, slot: Slot) {
+        slot.unless_evicted(self.answer(stream, from, &slot)).await;
     }
 
-    /// Serves an incoming connection. Any error simply closes it, and the peer is expected to retry.
-    pub(super) async fn serve(
-        self,
-        mut stream: TcpStream,
-        from: SocketAddr,
-        _permit: OwnedSemaphorePermit,
-    ) {
-        let received = self.read(&mut stream, Instant::now() + self.timeout).await;
-        let Ok(Received { payload, memory }) = received else {
+    async fn answer(&self, mut stream: TcpStream, from: SocketAddr, slot: &Slot) {
+        let deadline = Instant::now() + self.timeout;
+        let Ok(payload) = self.read(&mut stream, deadline, slot).await else {
             return;
         };
 
@@ -110,8 +97,6 @@ impl Streams {
                 Err(_) => return,
             },
         };
-
-        drop(memory);
 
         let write = async {
             stream.write_all(&reply).await?;
@@ -156,8 +141,9 @@ impl Streams {
         timeout_at(deadline, stream.write_all(payload)).await??;
 
         if wants_reply {
-            let received = self.read(&mut stream, deadline).await?;
-            return Ok(received.payload);
+            let slot = self.replies.open(to.ip(), true);
+            let reply = slot.unless_evicted(self.read(&mut stream, deadline, &slot));
+            return reply.await.ok_or(io::ErrorKind::OutOfMemory)?;
         }
 
         // Wait for the peer to close, which shows that it has read the message. Closing first could lose it.
@@ -176,11 +162,10 @@ impl Streams {
         &self,
         stream: &mut (impl AsyncRead + Unpin),
         mut deadline: Instant,
-    ) -> io::Result<Received> {
+        slot: &Slot,
+    ) -> io::Result<Vec<u8>> {
         let mut scanner = FrameScanner::new(self.max_message_len);
         let mut payload = Vec::new();
-        let mut memory: Option<OwnedSemaphorePermit> = None;
-        let mut granted_len = FREE_LEN;
 
         loop {
             let progress = payload.len() / PROGRESS_LEN;
@@ -191,27 +176,18 @@ impl Streams {
                 deadline = deadline.max(Instant::now() + self.timeout);
             }
 
-            // The sender is not authenticated yet, so all connections draw on one shared memory
-            // budget.
-            while payload.len() > granted_len {
-                let Ok(permit) = Arc::clone(&self.memory).try_acquire_owned() else {
-                    return Err(io::ErrorKind::OutOfMemory.into());
-                };
-                granted_len += CHUNK_LEN;
-                match &mut memory {
-                    Some(memory) => memory.merge(permit),
-                    None => memory = Some(permit),
-                }
+            if !slot.resize(payload.len()) {
+                return Err(io::ErrorKind::OutOfMemory.into());
             }
 
             match scanner.frame_len(&payload) {
                 Ok(Some(len)) => {
                     payload.truncate(len);
-                    return Ok(Received { payload, memory });
+                    return Ok(payload);
                 }
                 Ok(None) => {}
                 // Pass the invalid message on, so that the state machine rejects it and counts the error.
-                Err(_) => return Ok(Received { payload, memory }),
+                Err(_) => return Ok(payload),
             }
         }
     }
@@ -219,14 +195,8 @@ impl Streams {
 
 /// The limit on concurrent incoming connections, as in memberlist.
 const MAX_INCOMING: usize = 128;
-/// How many bytes each connection may read without a permit, so that small messages still get through when the budget
-/// is exhausted.
-const FREE_LEN: usize = 16 << 10;
-const CHUNK_LEN: usize = 64 << 10;
 /// Smaller steps do not count as progress, because an unauthenticated sender could hold a connection with single bytes.
 const PROGRESS_LEN: usize = 16 << 10;
-/// 64 MiB for all connections.
-const MAX_CHUNKS: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -251,12 +221,12 @@ mod tests {
                 }
             };
 
-            let (received, ()) =
-                ::tokio::join!(streams.read(&mut reader, Instant::now() + limit), write);
-            assert_eq!(
-                received.ok().map(|received| received.payload.len()),
-                expected
+            let slot = streams.incoming.open([0; 4].into(), false);
+            let (received, ()) = ::tokio::join!(
+                streams.read(&mut reader, Instant::now() + limit, &slot),
+                write
             );
+            assert_eq!(received.ok().map(|payload| payload.len()), expected);
         }
     }
 }

@@ -299,6 +299,35 @@ async fn no_message_is_lost_while_keys_are_rotated() {
     println!("{sent} records and events received by 4 agents during 3 rotations");
 }
 
+/// CVE-2020-7219 in Consul. Only Linux has more than one loopback address by default.
+#[cfg(target_os = "linux")]
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn unfinished_requests_of_strangers_do_not_keep_a_node_from_joining() {
+    let keys = [Key::new([1; 32]).unwrap()];
+    for addresses in [1, 140] {
+        let mut patient = config("seed", &keys);
+        patient.tcp_timeout = Duration::from_secs(3600);
+        let any_port = "127.0.0.1:0".parse().unwrap();
+        let (seed, _events) = Agent::bind(patient, any_port, any_port).await.unwrap();
+
+        let mut strangers = Vec::new();
+        for n in 0..140 {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 1, n % addresses], 0).into()).unwrap();
+            strangers.push(socket.connect(seed.local_addr()).await.unwrap());
+        }
+
+        let (agent, mut events) = start_agent("a", &keys).await;
+        agent.join(vec![seed.local_addr()]);
+        while alive(&agent) < 2 {
+            let event = events.recv().await.unwrap();
+            assert!(!matches!(event, Event::JoinFailed { .. }), "{event:?}");
+        }
+        assert!(seed.stats().streams_refused >= 12);
+    }
+}
+
 /// nomad#20309.
 #[test]
 #[tokio::main(flavor = "current_thread")]
