@@ -42,7 +42,7 @@ pub struct NameProbe {
 
 impl NameProbe {
     /// Creates a probe from the name, keys and label in `config`. Use a fresh seed each time,
-    /// because it determines the nonce.
+    /// so that an old reply cannot pass for a new one.
     pub fn new(config: &Config, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let envelope = Envelope::of(config);

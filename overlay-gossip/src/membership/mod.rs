@@ -138,8 +138,8 @@ enum LeaveState {
 impl Membership {
     /// Creates a node that has not joined a cluster yet.
     ///
-    /// `seed` determines all random choices, including encryption nonces. If the cluster uses keys,
-    /// it must therefore be unpredictable and different on every run.
+    /// `seed` determines all random choices, and should be different on every run. If it repeats,
+    /// encryption stays safe, except that equal messages may get equal ciphertexts.
     #[must_use]
     pub fn new(mut config: Config, now: Instant, seed: u64) -> Self {
         // Addresses are compared in canonical form, so unmap an IPv4-mapped IPv6 address.

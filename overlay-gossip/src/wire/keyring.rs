@@ -4,6 +4,7 @@ use std::fmt;
 
 use rand::RngCore;
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::{hkdf, hmac};
 
 use super::WireError;
 use crate::Key;
@@ -11,6 +12,8 @@ use crate::Key;
 /// The keys of the cluster, prepared for use: the first one encrypts, all of them decrypt.
 pub(crate) struct Keyring {
     keys: Vec<Cipher>,
+    /// Derived from the first key.
+    nonce_key: Option<hmac::Key>,
 }
 
 /// AES-GCM with one key.
@@ -28,6 +31,7 @@ impl Keyring {
     pub(crate) fn new(keys: &[Key]) -> Self {
         Self {
             keys: keys.iter().filter_map(Cipher::new).collect(),
+            nonce_key: keys.first().map(nonce_key),
         }
     }
 
@@ -38,8 +42,22 @@ impl Keyring {
     /// Encrypts to `version nonce ciphertext tag` using format version 1. Returns `None` if there
     /// are no keys.
     pub(crate) fn seal(&self, plain: &[u8], aad: &[u8], rng: &mut impl RngCore) -> Option<Vec<u8>> {
-        let mut nonce = [0; NONCE_LEN];
-        rng.fill_bytes(&mut nonce);
+        let mut random = [0; NONCE_LEN];
+        rng.fill_bytes(&mut random);
+
+        // A VM that is restored from a memory snapshot repeats its random numbers, and two different
+        // messages with one nonce break GCM. The nonce therefore also depends on the message.
+        let mut mac = hmac::Context::with_key(self.nonce_key.as_ref()?);
+        mac.update(&random);
+        mac.update(&(aad.len() as u64).to_be_bytes());
+        mac.update(aad);
+        mac.update(plain);
+
+        let nonce = *mac
+            .sign()
+            .as_ref()
+            .first_chunk()
+            .expect("SHA-256 is longer than a nonce");
         self.seal_with(plain, aad, nonce)
     }
 
@@ -103,6 +121,14 @@ impl Keyring {
 
         Err(WireError::Undecryptable)
     }
+}
+
+fn nonce_key(key: &Key) -> hmac::Key {
+    hkdf::Salt::new(hkdf::HKDF_SHA256, &[])
+        .extract(key.as_bytes())
+        .expand(&[b"overlay-gossip nonce"], hmac::HMAC_SHA256)
+        .expect("HKDF can produce one block")
+        .into()
 }
 
 impl Cipher {
@@ -187,7 +213,31 @@ const VERSION: u8 = 1;
 
 #[cfg(test)]
 mod tests {
+    use rand::{SeedableRng, rngs::StdRng};
+
     use super::*;
+
+    #[test]
+    fn different_messages_get_different_nonces_from_a_restored_generator() {
+        let keyring = Keyring::new(&[Key::new([9; 16]).unwrap()]);
+        let messages = [
+            (1, "ab", ""),
+            (1, "ac", ""),
+            (1, "ab", "c"),
+            (1, "b", "a"),
+            (2, "ab", ""),
+        ];
+
+        let nonces = messages.map(|(seed, plain, aad)| {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let sealed = keyring.seal(plain.as_bytes(), aad.as_bytes(), &mut rng);
+            sealed.unwrap()[1..=NONCE_LEN].to_vec()
+        });
+        assert_eq!(
+            std::collections::BTreeSet::from(nonces).len(),
+            messages.len()
+        );
+    }
 
     /// Test cases 7 to 10 of the GCM specification that SP 800-38D cites.
     #[test]
