@@ -33,6 +33,8 @@ pub struct View {
     by_address: Index<IpAddr>,
     by_vip: Index<IpAddr>,
     by_port: Index<PortKey>,
+    /// The ids of the services that have each name, with or without endpoints.
+    reserved_names: Index<String>,
     /// Each stack's aliases, in lower case.
     reserved_aliases: BTreeMap<String, BTreeSet<String>>,
 }
@@ -101,6 +103,28 @@ impl View {
         self.reserved_aliases
             .get(stack)
             .is_some_and(|aliases| aliases.contains(alias))
+    }
+
+    /// Declares a name or alias of a service, so that no hostname can stand in for it while the
+    /// service has no endpoints.
+    pub fn reserve_name(&mut self, service_id: &str, name: &str) {
+        self.reserved_names
+            .change(name.to_ascii_lowercase(), |ids| {
+                ids.insert(service_id.into());
+            });
+    }
+
+    /// Undoes [`reserve_name`](Self::reserve_name).
+    pub fn release_name(&mut self, service_id: &str, name: &str) {
+        self.reserved_names
+            .change(name.to_ascii_lowercase(), |ids| {
+                ids.remove(service_id);
+            });
+    }
+
+    /// Whether a service has this name or alias, in lower case.
+    pub(super) fn has_service(&self, name: &str) -> bool {
+        self.by_name.0.contains_key(name) || self.reserved_names.0.contains_key(name)
     }
 
     /// The endpoint with this id.

@@ -190,6 +190,45 @@ fn a_host_name_never_hides_a_service() {
 }
 
 #[test]
+fn a_host_name_in_the_own_stack_never_hides_a_service_outside_it() {
+    let running = View::new([task("db", 1)]).named("back");
+    let mut stopped = View::new([]).named("back");
+    stopped.reserve_name("id-db", "DB");
+    stopped.reserve_name("id-db", "alias-of-db");
+
+    for name in [
+        "db",
+        "db.back",
+        "tasks.db",
+        "all-tasks.db.back",
+        "1.db",
+        "2.db",
+        "alias-of-db",
+    ] {
+        let mut impostor = named(name, task("shop_web", 2));
+        impostor.stack = Some("shop".into());
+        let front = View::new([impostor]).named("front");
+
+        let question = Question::new(name, Kind::A).with_stack("shop");
+        for back in [&running, &stopped] {
+            assert_eq!(answer(&[&front, back], question), ask(back, name), "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_host_name_resolves_again_when_no_service_reserves_it() {
+    let mut view = View::new([named("db", task("web", 1))]);
+    view.reserve_name("a", "db");
+    view.reserve_name("b", "db");
+
+    view.release_name("a", "db");
+    assert_eq!(ask(&view, "db"), Answer::NxDomain);
+    view.release_name("b", "db");
+    assert_eq!(ask(&view, "db"), addresses(&["10.0.1.101"], TASK_TTL_S));
+}
+
+#[test]
 fn a_host_name_means_the_task_of_the_own_stack() {
     let view = View::new([("a", 1), ("b", 2)].map(|(stack, index)| {
         let mut task = named("primary", task(&format!("{stack}_db"), index));

@@ -233,7 +233,12 @@ impl State {
         match self.networks.get_mut(&id) {
             Some(state) => state.set_network(&id, network),
             None => {
-                let state = NetworkState::new(&id, network, &self.this_host);
+                let mut state = NetworkState::new(&id, network, &self.this_host);
+                for (service_id, service) in self.services() {
+                    for (_, name) in dns::names_of(service).filter(|(network, _)| **network == id) {
+                        state.view.reserve_name(service_id.as_str(), name);
+                    }
+                }
                 self.networks.insert(id, state);
                 self.has_changed_stacks = true;
             }
@@ -324,6 +329,7 @@ impl State {
         // Each member holds a copy of the service's names, VIPs and ports, so reinsert them all.
         let members = self.take_service(&id);
         self.note_service_change(&id, &service);
+        self.reserve_names(&id, &service);
         self.claims
             .add(&ObjectId::Service(id.clone()), claims::of_service(&service));
 
@@ -354,6 +360,7 @@ impl State {
 
         if let Some(state) = self.services.remove(id) {
             self.note_service_change(id, &state.service);
+            self.release_names(id, &state.service);
             self.claims.remove(
                 &ObjectId::Service(id.clone()),
                 claims::of_service(&state.service),

@@ -70,6 +70,33 @@ fn a_change_of_an_endpoint_changes_neither_the_topology_nor_other_services() {
     assert_eq!(state.topology_version(), version);
 }
 
+#[test]
+fn a_service_without_members_keeps_its_names_from_hostnames() {
+    use overlay_lb::swarm::dns::{Answer, Kind, Question, answer};
+
+    let id = NetworkId::from("1");
+    let mut service = Service::new("db");
+    service.aliases.insert(id.clone(), vec!["sql".into()]);
+    let mut impostor = Endpoint::new("0", Interface::new("1", [10, 0, 1, 9].into()));
+    impostor.hostnames = vec!["db".into(), "sql".into()];
+    let resolved = |state: &State| {
+        let views = [&state.networks[&id].view];
+        ["db", "sql"].map(|name| answer(&views, Question::new(name, Kind::A)) != Answer::NxDomain)
+    };
+
+    let mut state = empty_state();
+    state.set_host("0", Host::new([192, 0, 2, 1].into()));
+    state.set_service("s", service.clone());
+    state.set_network("1", network(1, false)).unwrap();
+    state.set_endpoint("w", impostor).unwrap();
+    assert_eq!(resolved(&state), [false, false]);
+
+    state.remove_service("s");
+    assert_eq!(resolved(&state), [true, true]);
+    state.set_service("s", service);
+    assert_eq!(resolved(&state), [false, false]);
+}
+
 fn contradictions(state: &State) -> Vec<String> {
     state
         .contradictions()

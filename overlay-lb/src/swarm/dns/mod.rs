@@ -167,15 +167,17 @@ pub fn answer(views: &[&View], question: Question<'_>) -> Answer {
 }
 
 fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answer {
-    let found = search(question.stack, |stack| {
-        // Try hostnames last. Anyone can pick any hostname, so one must never shadow a service,
-        // even in another network.
-        let found = lookup_in_networks(views, name, |view, name| lookup(view, name, stack));
-        if !found.is_empty() {
-            return found;
-        }
-        lookup_in_networks(views, name, |view, name| lookup_hostname(view, name, stack))
+    let mut found = search(question.stack, |stack| {
+        lookup_in_networks(views, name, |view, name| lookup(view, name, stack))
     });
+
+    // Try hostnames last. Anyone can pick any hostname, so one must never shadow a service, even if
+    // that is in another network or stack, or has no task at the moment.
+    if found.is_empty() && !belongs_to_service(views, name) {
+        found = search(question.stack, |stack| {
+            lookup_in_networks(views, name, |view, name| lookup_hostname(view, name, stack))
+        });
+    }
     if found.is_empty() {
         return if is_local(views, name) {
             Answer::NxDomain
@@ -204,6 +206,19 @@ fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answ
         addrs,
         ttl_s: first.ttl_s,
     }
+}
+
+/// Whether a service would answer for this name if it had the tasks.
+fn belongs_to_service(views: &[&View], name: &str) -> bool {
+    let owners = lookup_in_networks(views, name, |view, name| {
+        let without_prefix = match name.split_once('.') {
+            Some(("tasks" | "all-tasks", service)) => service,
+            Some((slot, service)) if slot.parse::<u64>().is_ok() => service,
+            Some(_) | None => name,
+        };
+        (view.has_service(name) || view.has_service(without_prefix)).then_some(())
+    });
+    !owners.is_empty()
 }
 
 /// Whether an unknown name is ours to deny, rather than one to forward upstream.
@@ -313,11 +328,11 @@ struct Found {
 }
 
 /// Looks up `NAME` or `NAME.NETWORK`. Returns a result for each network in which the name exists.
-fn lookup_in_networks(
+fn lookup_in_networks<T>(
     views: &[&View],
     name: &str,
-    lookup: impl Fn(&View, &str) -> Option<Found>,
-) -> Vec<Found> {
+    lookup: impl Fn(&View, &str) -> Option<T>,
+) -> Vec<T> {
     let results = views.iter().filter_map(|view| {
         lookup(view, name).or_else(|| {
             let without_network = name.strip_suffix(view.network()?)?.strip_suffix('.')?;
