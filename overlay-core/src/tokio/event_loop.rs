@@ -268,12 +268,14 @@ async fn sleep_until_deadline(deadline: Option<Instant>) {
 
 #[cfg(feature = "seal")]
 fn new_session() -> Session {
-    use std::hash::{BuildHasher, Hasher, RandomState};
+    use ring::rand::{SecureRandom, SystemRandom};
 
-    // Every `RandomState` is keyed differently, which gives us a random number without another
-    // dependency.
-    let [a, b, c, d, ..] = RandomState::new().build_hasher().finish().to_ne_bytes();
-    Session::at(since_1970(), u32::from_ne_bytes([a, b, c, d]))
+    // A generator in this process would repeat itself after a VM's memory snapshot.
+    let mut random = [0; 4];
+    SystemRandom::new()
+        .fill(&mut random)
+        .expect("the kernel has random bytes after boot");
+    Session::at(since_1970(), u32::from_ne_bytes(random))
 }
 
 #[cfg(feature = "seal")]

@@ -12,6 +12,7 @@ use std::{
 };
 
 use overlay_core::seal::Session;
+use rand::{Rng, TryRngCore, rngs::OsRng};
 
 use crate::log_context::LogContext;
 
@@ -76,7 +77,9 @@ impl SealSession {
     /// Begins a session that is newer than all earlier ones, even if `time` is not.
     pub(crate) fn begin(&mut self, time: SystemTime, save_timeout: Duration) {
         let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let mut next = Session::at(since_1970, rand::random());
+
+        // A memory snapshot restores the clock, the last session and any generator in this process.
+        let mut next = Session::at(since_1970, OsRng.unwrap_err().random());
         if let Some(last) = self.session {
             next = next.or_after(last);
         }

@@ -1,10 +1,10 @@
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use overlay_core::VXLAN_PORT;
 use overlay_core::offload::VerifiedChecksum;
 use overlay_core::seal::Session;
+use ring::rand::{SecureRandom, SystemRandom};
 
 /// The configuration of a [`UserPlane`](super::UserPlane). The default is for an IPv4 underlay.
 ///
@@ -95,9 +95,12 @@ fn new_session() -> Session {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
 
-    // `RandomState` is randomly keyed, which makes it a source of random bits.
-    let [a, b, c, d, ..] = RandomState::new().build_hasher().finish().to_ne_bytes();
-    Session::at(since_1970, u32::from_ne_bytes([a, b, c, d]))
+    // A generator in this process would repeat itself after a VM's memory snapshot.
+    let mut random = [0; 4];
+    SystemRandom::new()
+        .fill(&mut random)
+        .expect("the kernel has random bytes after boot");
+    Session::at(since_1970, u32::from_ne_bytes(random))
 }
 
 /// The largest `gso_max_size` for a task's interface at which a super-frame still fits in one UDP
