@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, iter};
 
-use rand::Rng as _;
 use rand::distr::Alphanumeric;
+use rand::rngs::OsRng;
+use rand::{Rng as _, TryRngCore as _};
 use subtle::ConstantTimeEq as _;
 use swarm_io::files;
 
@@ -18,7 +19,7 @@ pub struct Token(Arc<str>);
 impl Token {
     /// Generates a token of 32 alphanumeric characters (190 bits of entropy).
     pub fn random() -> Self {
-        let mut random = rand::rng();
+        let mut random = OsRng.unwrap_err();
         let characters = iter::repeat_with(|| char::from(random.sample(Alphanumeric)));
         Self(characters.take(LEN).collect::<String>().into())
     }

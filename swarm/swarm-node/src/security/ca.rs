@@ -274,7 +274,7 @@ fn root_params() -> Result<CertificateParams, CaError> {
 fn serial_number(generation: u64) -> SerialNumber {
     let mut bytes = vec![1];
     bytes.extend(generation.to_be_bytes());
-    bytes.extend(rand::random::<[u8; 8]>());
+    bytes.extend(crate::clock::random::<8>());
     bytes.into()
 }
 

@@ -1,7 +1,5 @@
 //! Encryption of records on disk.
 
-use std::collections::BTreeMap;
-
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hmac;
 
@@ -10,82 +8,69 @@ use crate::clock;
 /// Encrypts and authenticates records with ChaCha20-Poly1305.
 ///
 /// ```text
-///   record = salt (16 bytes) | counter (8) | ciphertext and tag (16)
+///   record = salt (16 bytes) | nonce (8) | ciphertext and tag (16)
 ///   key    = HMAC-SHA256(data key, purpose | salt)
 /// ```
 ///
-/// Each sealer picks a random salt and therefore has its own key, so the counter can restart at zero without
-/// ever reusing a nonce.
+/// Each record gets its salt and nonce from the kernel. A counter would repeat in a VM that is restored from
+/// a memory snapshot.
 pub(crate) struct Sealer {
     data_key: hmac::Key,
     purpose: &'static str,
-    salt: [u8; SALT_LEN],
-    counter: u64,
-    /// Derived keys, cached by salt.
-    keys: BTreeMap<[u8; SALT_LEN], LessSafeKey>,
 }
 
 impl Sealer {
     /// `purpose` provides domain separation between different kinds of file.
     pub(crate) fn new(data_key: &[u8; 32], purpose: &'static str) -> Self {
         let data_key = hmac::Key::new(hmac::HMAC_SHA256, data_key);
-        Self {
-            data_key,
-            purpose,
-            salt: clock::random(),
-            counter: 0,
-            keys: BTreeMap::new(),
-        }
+        Self { data_key, purpose }
     }
 
     /// Encrypts a record. It can only be opened under the same `name`.
-    pub(crate) fn seal(&mut self, name: &[u8], record: &[u8]) -> Vec<u8> {
-        self.counter += 1;
-        let salt = self.salt;
-        let counter = self.counter.to_be_bytes();
+    pub(crate) fn seal(&self, name: &[u8], record: &[u8]) -> Vec<u8> {
+        let salt: [u8; SALT_LEN] = clock::random();
+        let nonce: [u8; 8] = clock::random();
 
         let mut sealed =
             Vec::with_capacity(HEADER_LEN + record.len() + CHACHA20_POLY1305.tag_len());
         sealed.extend_from_slice(&salt);
-        sealed.extend_from_slice(&counter);
+        sealed.extend_from_slice(&nonce);
         sealed.extend_from_slice(record);
 
         // The name is authenticated, so that a record cannot be moved to another name.
         let (_, text) = sealed.split_at_mut(HEADER_LEN);
         let tag = self
             .key(salt)
-            .seal_in_place_separate_tag(nonce(counter), Aad::from(name), text)
+            .seal_in_place_separate_tag(padded(nonce), Aad::from(name), text)
             .expect("records are shorter than 256 GiB");
         sealed.extend_from_slice(tag.as_ref());
         sealed
     }
 
     /// Decrypts a record. Returns `None` if it is corrupt, or was sealed with a different key or name.
-    pub(crate) fn open(&mut self, name: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn open(&self, name: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (salt, rest) = sealed.split_first_chunk::<SALT_LEN>()?;
-        let (counter, text) = rest.split_first_chunk::<8>()?;
+        let (nonce, text) = rest.split_first_chunk::<8>()?;
 
         let mut text = text.to_vec();
         let len = self
             .key(*salt)
-            .open_in_place(nonce(*counter), Aad::from(name), &mut text)
+            .open_in_place(padded(*nonce), Aad::from(name), &mut text)
             .ok()?
             .len();
         text.truncate(len);
         Some(text)
     }
 
-    fn key(&mut self, salt: [u8; SALT_LEN]) -> &LessSafeKey {
-        self.keys.entry(salt).or_insert_with(|| {
-            let derived = hmac::sign(&self.data_key, &[self.purpose.as_bytes(), &salt].concat());
-            let key = UnboundKey::new(&CHACHA20_POLY1305, derived.as_ref())
-                .expect("HMAC-SHA256 has the length of the key");
-            LessSafeKey::new(key)
-        })
+    fn key(&self, salt: [u8; SALT_LEN]) -> LessSafeKey {
+        let derived = hmac::sign(&self.data_key, &[self.purpose.as_bytes(), &salt].concat());
+        let key = UnboundKey::new(&CHACHA20_POLY1305, derived.as_ref())
+            .expect("HMAC-SHA256 has the length of the key");
+        LessSafeKey::new(key)
     }
 }
 
-fn nonce([a, b, c, d, e, f, g, h]: [u8; 8]) -> Nonce {
+fn padded([a, b, c, d, e, f, g, h]: [u8; 8]) -> Nonce {
     Nonce::assume_unique_for_key([0, 0, 0, 0, a, b, c, d, e, f, g, h])
 }
 
@@ -98,7 +83,7 @@ mod tests {
 
     #[test]
     fn only_the_same_key_purpose_and_name_open_a_record() {
-        let mut sealer = Sealer::new(&[1; 32], "log");
+        let sealer = Sealer::new(&[1; 32], "log");
         let records: Vec<Vec<u8>> = (0..3).map(|_| sealer.seal(b"name", b"secret")).collect();
         assert!(records[0] != records[1] && !records[0].windows(6).any(|part| part == b"secret"));
 
@@ -114,6 +99,13 @@ mod tests {
                 assert_eq!(open([1; 32], "log", b"name", &record[..at]), None);
             }
         }
+    }
+
+    #[test]
+    fn no_two_records_share_a_key() {
+        let sealer = Sealer::new(&[1; 32], "log");
+        let [first, second] = [b"a", b"b"].map(|record| sealer.seal(b"name", record));
+        assert_ne!(first[..SALT_LEN], second[..SALT_LEN]);
     }
 
     fn open(key: [u8; 32], purpose: &'static str, name: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {

@@ -59,7 +59,7 @@ impl JoinToken {
 
     /// Generates a new secret for the cluster with this root certificate.
     pub fn generate(ca_pem: &str) -> Self {
-        Self::new(CaDigest::of(ca_pem), rand::random())
+        Self::new(CaDigest::of(ca_pem), crate::clock::random())
     }
 
     /// The digest of the cluster's root certificate.
