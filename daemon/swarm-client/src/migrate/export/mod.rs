@@ -125,14 +125,7 @@ impl ExportArgs {
 
         let configs = swarm.configs(&[]).await?;
         let mut snapshot = Snapshot {
-            swarm: SwarmView {
-                id: settings.id.clone(),
-                spec: settings.spec.clone(),
-                default_addr_pool: settings.default_addr_pool.clone(),
-                subnet_size: settings.subnet_size,
-                data_path_port: settings.data_path_port,
-                ..SwarmView::default()
-            },
+            swarm: without_credentials(settings),
             nodes: swarm.nodes().await?,
             networks: swarm
                 .networks()
@@ -166,5 +159,34 @@ impl ExportArgs {
 
         snapshot.containers = containers::standalone(swarm, &snapshot, report).await?;
         Ok(snapshot)
+    }
+}
+
+/// The settings that an import needs. An export must not let its reader join the swarm.
+fn without_credentials(settings: &SwarmView) -> SwarmView {
+    SwarmView {
+        id: settings.id.clone(),
+        spec: settings.spec.clone(),
+        default_addr_pool: settings.default_addr_pool.clone(),
+        subnet_size: settings.subnet_size,
+        data_path_port: settings.data_path_port,
+        ..SwarmView::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json, to_string};
+
+    use super::{SwarmView, without_credentials};
+
+    #[test]
+    fn an_export_has_no_join_token() {
+        let tokens = json!({"Worker": "SWMTKN-1-a", "Manager": "SWMTKN-1-b"});
+        let settings: SwarmView = from_value(json!({"ID": "old", "JoinTokens": tokens})).unwrap();
+        assert!(to_string(&settings).unwrap().contains("SWMTKN"));
+
+        let exported = to_string(&without_credentials(&settings)).unwrap();
+        assert!(exported.contains("old") && !exported.contains("SWMTKN"));
     }
 }

@@ -113,6 +113,23 @@ mod tests {
     }
 
     #[test]
+    fn a_locked_directory_shows_neither_the_log_nor_its_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let key = DataKey::open(dir.path(), None).unwrap();
+        let mut log = key.open_log(dir.path()).unwrap();
+        log.save(&[persist(&state())]).unwrap();
+        let shows_key = || {
+            let stored = DataKey::read(dir.path()).unwrap().unwrap();
+            stored.key.0.windows(32).any(|part| part == key.0)
+        };
+        assert!(shows_key());
+
+        key.save(dir.path(), Some(&UnlockKey::from([1; 32])))
+            .unwrap();
+        assert!(!shows_key() && !contains_secret(dir.path()));
+    }
+
+    #[test]
     fn a_locked_key_needs_the_unlock_key() {
         let dir = tempfile::tempdir().unwrap();
         let first = UnlockKey::from([1; 32]);
