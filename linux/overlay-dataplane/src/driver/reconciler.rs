@@ -262,7 +262,10 @@ impl Reconciler {
 
     /// Reserves the published ports, and applies the rules of the host's namespace.
     fn sync_rules(&mut self, desired: &DesiredState, report: &mut Report) {
-        let conflicts = self.reserved_ports.reserve(desired);
+        let conflicts = match self.reserved_ports.reserve(desired) {
+            Ok(conflicts) => conflicts,
+            Err(error) => return report.add_failure(FailedObject::Host, error),
+        };
         conflicts.add_to(report);
         if !self.rules.sync(&conflicts.apply(desired), report) {
             return;

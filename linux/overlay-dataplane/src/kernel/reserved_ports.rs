@@ -4,6 +4,9 @@
 //! we bind a placeholder socket, so that a later `bind` fails instead of silently receiving
 //! nothing.
 //!
+//! The placeholders close with this process, whereas the rules stay. Any user can bind a port in that
+//! gap, so we never give up a port that the rules already serve.
+//!
 //! The placeholders see no traffic while the DNAT rules are in place. If the rules are missing they
 //! drop it, so that clients retransmit rather than being refused.
 
@@ -15,10 +18,13 @@ use std::{
 };
 
 use nix::sys::resource::{Resource, getrlimit};
-use overlay_linux::sockets;
+use overlay_linux::{nft::NftError, sockets};
 use socket2::{Domain, SockFilter, Socket, Type};
 
-use crate::{FailedObject, PortKey, Protocol, Report, model::topology::DesiredState};
+use crate::{
+    FailedObject, PortKey, Protocol, Report, kernel::routing_mesh::ServedPorts,
+    model::topology::DesiredState,
+};
 
 /// The published ports of this host.
 #[derive(Debug, Default)]
@@ -29,6 +35,8 @@ pub(crate) struct ReservedPorts {
     /// Whether the sockets cover IPv6 too.
     is_dual_stack: bool,
     conflicts: PortConflicts,
+    /// What the last pass decided to serve, or `None` before the first one.
+    served: Option<ServedPorts>,
 }
 
 /// The published ports that other programs use.
@@ -38,11 +46,13 @@ pub(crate) struct PortConflicts {
     everywhere: BTreeSet<PortKey>,
     /// Ports bound on specific addresses. We still serve them on all other addresses.
     at_addresses: BTreeSet<(PortKey, IpAddr)>,
+    /// Ports that were bound when we already served them, and that we go on serving.
+    bound_late: BTreeSet<PortKey>,
 }
 
 impl ReservedPorts {
     /// Reserves the ports that `state` publishes and releases the rest.
-    pub(crate) fn reserve(&mut self, state: &DesiredState) -> &PortConflicts {
+    pub(crate) fn reserve(&mut self, state: &DesiredState) -> Result<&PortConflicts, NftError> {
         let mut published: BTreeSet<PortKey> = state.tables.ports.keys().copied().collect();
         for workload in state
             .topology
@@ -65,14 +75,17 @@ impl ReservedPorts {
             self.free.clear();
         }
 
-        // Release the ports that are no longer published. What then remains in `published` is
+        // Release the ports that are no longer published. A port that is not in `free` is
         // either new or was in conflict last time, and has to be bound.
         self.free.retain(|port, _| published.contains(port));
-        published.retain(|port| !self.free.contains_key(port));
 
         let mut room = max_sockets().saturating_sub(self.free.values().flatten().count());
         let mut in_use = BTreeSet::new();
-        for port in published {
+        for &port in &published {
+            if self.free.contains_key(&port) {
+                continue;
+            }
+
             match bind(port, self.is_dual_stack) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                     in_use.insert(port);
@@ -88,8 +101,17 @@ impl ReservedPorts {
             }
         }
 
-        self.conflicts = PortConflicts::find(&in_use);
-        &self.conflicts
+        let served = match self.served.take() {
+            Some(served) => served,
+            None if in_use.is_empty() => ServedPorts::default(),
+            None => ServedPorts::read()?,
+        };
+        self.conflicts = PortConflicts::find(&in_use, &served, self.is_dual_stack);
+        self.served = Some(ServedPorts {
+            ports: &published - &self.conflicts.everywhere,
+            kept: self.conflicts.at_addresses.clone(),
+        });
+        Ok(&self.conflicts)
     }
 
     pub(crate) const fn conflicts(&self) -> &PortConflicts {
@@ -103,12 +125,15 @@ impl ReservedPorts {
 
     pub(crate) fn release(&mut self, port: PortKey) {
         self.free.remove(&port);
+        if let Some(served) = &mut self.served {
+            served.ports.remove(&port);
+        }
     }
 }
 
 impl PortConflicts {
     /// Finds the addresses on which other processes have bound these ports.
-    fn find(ports: &BTreeSet<PortKey>) -> Self {
+    fn find(ports: &BTreeSet<PortKey>, served: &ServedPorts, serves_ipv6: bool) -> Self {
         let mut conflicts = Self::default();
         if ports.is_empty() {
             return conflicts;
@@ -117,6 +142,18 @@ impl PortConflicts {
         let listeners = listeners();
         for &port in ports {
             let addresses = listeners.get(&port).map_or(&[][..], Vec::as_slice);
+
+            if served.ports.contains(&port) {
+                for &addr in addresses {
+                    let is_unserved = addr.is_ipv6() && !addr.is_unspecified() && !serves_ipv6;
+                    if is_unserved || served.kept.contains(&(port, addr)) {
+                        conflicts.at_addresses.insert((port, addr));
+                    } else {
+                        conflicts.bound_late.insert(port);
+                    }
+                }
+                continue;
+            }
 
             // A TCP socket that is bound but not listening does not appear in /proc, so assume the
             // worst.
@@ -159,6 +196,13 @@ impl PortConflicts {
         for PortKey { protocol, port, .. } in &self.everywhere {
             let reason = format!(
                 "published port {port}/{protocol}: another program on this node is already using it"
+            );
+            report.add_failure(FailedObject::OtherProgram, reason);
+        }
+
+        for PortKey { protocol, port, .. } in &self.bound_late {
+            let reason = format!(
+                "published port {port}/{protocol}: another program on this node has bound it too, but gets no clients"
             );
             report.add_failure(FailedObject::OtherProgram, reason);
         }

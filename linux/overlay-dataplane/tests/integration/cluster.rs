@@ -118,7 +118,11 @@ impl Cluster {
 
     pub(crate) fn restart_plane_with(&mut self, host: usize, configure: impl Fn(&mut Config)) {
         block_on(self.planes[host].stop());
+        self.replace_stopped_plane(host, configure);
+        assert_eq!(self.sync(host).check(), Ok(()));
+    }
 
+    pub(crate) fn replace_stopped_plane(&mut self, host: usize, configure: impl Fn(&mut Config)) {
         let plane = self.start_plane_with(host, |config| {
             config.is_paused = true;
             configure(config);
@@ -126,7 +130,6 @@ impl Cluster {
         self.planes[host].update(|old| plane.update(|new| std::mem::swap(old, new)));
         self.planes[host] = plane;
         self.planes[host].resume();
-        assert_eq!(self.sync(host).check(), Ok(()));
     }
 
     /// Waits until every host reaches the others through the fast path. Returns `false` if it is off, or if

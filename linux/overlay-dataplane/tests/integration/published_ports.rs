@@ -3,7 +3,7 @@ use std::net::{TcpListener, UdpSocket};
 use overlay_dataplane::{PortKey, Protocol, Service};
 
 use crate::{
-    cluster::{Cluster, Kind},
+    cluster::{Cluster, Kind, block_on},
     programs::{add_neighbour, ask, ask_udp, expect, ip, serve, serve_at, shell, udp_socket},
 };
 
@@ -79,6 +79,38 @@ fn a_program_of_the_host_keeps_its_port_and_cannot_take_a_published_one() {
 }
 
 #[test(namespaces)]
+fn a_program_that_binds_a_published_port_during_a_restart_gets_no_clients() {
+    let mut cluster = Cluster::new(2);
+    publish(&cluster);
+    let without_workloads = Service::new("idle").with_port(Protocol::Tcp, 80, 80);
+    cluster.update_all(|state| state.set_service("idle", without_workloads.clone()));
+    serve(&cluster.add_workload(1, 11, &[0], Some("web")), "web");
+
+    let mut sockets = Vec::new();
+    for (host, tcp, udp) in [
+        (0, "[::]:8080", "0.0.0.0:8080"),
+        (1, "192.0.2.11:8080", "[fd99::11]:8080"),
+    ] {
+        block_on(cluster.planes[host].stop());
+        let bound = cluster.hosts[host].run(|| {
+            (
+                TcpListener::bind(tcp).unwrap(),
+                UdpSocket::bind(udp).unwrap(),
+            )
+        });
+        sockets.push(bound.unwrap());
+        serve_at(cluster.hosts[host].netns(), "127.0.0.1", "user");
+
+        cluster.replace_stopped_plane(host, |_| {});
+        assert!(cluster.sync(host).ports_in_use.is_empty());
+        assert_eq!(cluster.sync(host).failures.len(), 3);
+    }
+
+    expect_all_paths(&cluster);
+    assert_eq!(ask(cluster.hosts[0].netns(), ip("127.0.0.1"), 80), None);
+}
+
+#[test(namespaces)]
 fn programs_and_workloads_of_a_host_reach_a_port_at_all_its_addresses() {
     let cluster = Cluster::new(2);
     publish(&cluster);
@@ -114,17 +146,17 @@ fn programs_and_workloads_of_a_host_reach_a_port_at_all_its_addresses() {
 
 #[test(namespaces)]
 fn a_program_that_listens_at_one_address_keeps_only_that_one() {
-    let cluster = Cluster::new(1);
-    let host = cluster.hosts[0].netns();
-    serve_at(host, "127.0.0.53", "resolver");
+    let mut cluster = Cluster::new(1);
+    serve_at(cluster.hosts[0].netns(), "127.0.0.53", "resolver");
 
     let service = Service::new("web").with_port(Protocol::Udp, 80, 80);
     cluster.update_all(|state| state.set_service("web", service.clone()));
     serve(&cluster.add_workload(0, 11, &[0], Some("web")), "web");
+    cluster.restart_plane(0);
 
     let outside = udp_socket(&cluster.client, cluster.addr(0), 80);
     expect("web 192.0.2.99", || ask_udp(&outside));
-    let local = udp_socket(host, ip("127.0.0.53"), 80);
+    let local = udp_socket(cluster.hosts[0].netns(), ip("127.0.0.53"), 80);
     expect("resolver 127.0.0.1", || ask_udp(&local));
 }
 

@@ -8,6 +8,7 @@ use super::rule::Verdict;
 use super::ruleset::{Family, TableKey};
 use super::uapi::*;
 use super::user_data::{TAG_FINGERPRINT, find_tag, is_owned_by};
+use super::value::{Type, Value};
 use crate::netlink::{attributes, find, find_str, find_u32, find_u64, text};
 
 /// The observed tables of one owner, and the names of all others.
@@ -35,6 +36,18 @@ impl Observed {
     /// The owner's tables.
     pub fn owned(&self) -> impl Iterator<Item = &TableKey> {
         self.tables.keys()
+    }
+
+    /// The keys of one of the owner's sets, or none if it does not exist. `key` is their type, whose
+    /// components must be numbers or addresses.
+    pub fn keys(&self, table: &TableKey, set: &str, key: &[Type]) -> Vec<Vec<Value>> {
+        let Some(set) = self.tables.get(table).and_then(|table| table.sets.get(set)) else {
+            return Vec::new();
+        };
+        set.elements
+            .keys()
+            .filter_map(|bytes| Value::decode(bytes, key))
+            .collect()
     }
 
     pub(super) fn add_table(&mut self, family: u8, message: &[u8]) {

@@ -9,7 +9,7 @@ use super::{port_maps, uplinks};
 use crate::model::{ip_fields::IpFields, topology::Topology};
 
 pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
-    table.set("kept", kept_ports(topology, ip));
+    table.set(KEPT, kept_ports(topology, ip));
 
     let is_for_others = Rule::new()
         .unless(Field::RouteOfDestination, Field::LOCAL)
@@ -20,7 +20,7 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
         Field::TransportDestination,
     ];
     let is_kept = Rule::new()
-        .when_in_set(Expression::concat(address_and_port), "kept")
+        .when_in_set(Expression::concat(address_and_port), KEPT)
         .verdict(Verdict::Accept);
     let dnat = Rule::new().then(port_maps::dnat(ip));
 
@@ -32,25 +32,33 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
 
     // If a port has no ready workload, drop rather than reject: the client retransmits after a
     // drop, but would give up after a reset.
-    let is_unserved = Rule::new().when_in_set(port_maps::protocol_and_port(), port_maps::PORTS);
+    let is_unserved = Rule::new()
+        .when_in_set(port_maps::protocol_and_port(), port_maps::PORTS)
+        .verdict(Verdict::Drop);
 
     let mut incoming = Chain::base(BaseChain::nat(Hook::Prerouting, -100))
         .rule(is_for_others.clone())
         .rule(is_for_loopback)
         .rule(is_kept.clone());
     incoming.rules.extend(uplinks::mark_connections(topology));
-    incoming
-        .rules
-        .extend([dnat.clone(), is_unserved.verdict(Verdict::Drop)]);
+    incoming.rules.extend([dnat.clone(), is_unserved.clone()]);
 
     let local_output = Chain::base(BaseChain::nat(Hook::Output, -100))
+        .rule(is_for_others.clone())
+        .rule(is_kept.clone())
+        .rule(dnat);
+
+    // Local clients of such a port must not reach a program that has bound it in place of our
+    // placeholder. A drop on output would make `send` fail for UDP.
+    let local_input = Chain::base(BaseChain::nat(Hook::Input, 100))
         .rule(is_for_others)
         .rule(is_kept)
-        .rule(dnat);
+        .rule(is_unserved);
 
     table
         .chain("incoming", incoming)
-        .chain("local-output", local_output);
+        .chain("local-output", local_output)
+        .chain("local-input", local_input);
 }
 
 /// The addresses and ports that other processes have bound, which are exempt from DNAT.
@@ -68,3 +76,6 @@ pub(crate) fn kept_ports(topology: &Topology, ip: IpFields) -> Set {
     }
     kept
 }
+
+/// The name of the set of [`kept_ports`].
+pub(super) const KEPT: &str = "kept";

@@ -43,6 +43,7 @@ pub(crate) mod delivery;
 mod entry;
 pub(crate) mod forwarding;
 mod port_maps;
+mod served_ports;
 pub(crate) mod uplinks;
 
 use overlay_linux::nft::Ruleset;
@@ -54,6 +55,7 @@ pub(crate) use self::{
     },
     entry::kept_ports,
     port_maps::{Destinations, key as port_key},
+    served_ports::ServedPorts,
 };
 use crate::{kernel::link_indexes::LinkIndexes, model::topology::Topology};
 
