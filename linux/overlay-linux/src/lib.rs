@@ -40,6 +40,7 @@
 //! | [`keeper`] | sockets that stay open while an application restarts |
 //! | [`userns`] | user namespaces, for running without root |
 //! | [`resolv_conf`] | the settings of the DNS resolver |
+//! | [`untrusted_file`] | files that a container controls |
 //! | [`mount`] | a task's mounts and hostname |
 //! | [`process`] | process handles that are safe against PID reuse |
 //!
@@ -74,6 +75,7 @@ pub mod process;
 pub mod resolv_conf;
 mod socket_option;
 pub mod sockets;
+pub mod untrusted_file;
 pub mod userns;
 pub mod userspace;
 

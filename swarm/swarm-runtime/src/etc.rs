@@ -5,17 +5,12 @@
 //! task therefore gets its own `/etc` on a tmpfs, whose other entries point to the host's. We cannot use overlayfs,
 //! because it would hide mounts below `/etc` and does not support changes to its lower layer.
 
-use std::{
-    fs::{self, File},
-    io::{self, Write},
-    net::IpAddr,
-    os::unix::fs::symlink,
-    path::Path,
-};
+use std::{fs, io, net::IpAddr, os::unix::fs::symlink, path::Path};
 
 use overlay_linux::{
     mount::bind,
     resolv_conf::{ResolvConf, Setting},
+    untrusted_file,
 };
 
 use crate::memory_files::{cover_with, mirror};
@@ -61,21 +56,14 @@ pub(crate) fn mount(task_dir: &Path, scratch: &Path) -> io::Result<()> {
 
 /// Replaces the `nameserver` lines of the `resolv.conf` in `dir`, and keeps all others.
 pub(crate) fn set_dns_servers(dir: &Path, servers: &[IpAddr]) -> io::Result<()> {
-    // The file is bind-mounted, so it must be changed in place. The task can write to it as well, so limit how much we
-    // read.
     let path = dir.join("resolv.conf");
-    let old = io::read_to_string(io::Read::take(File::open(&path)?, MAX_RESOLV_CONF_LEN))?;
+    let old = untrusted_file::read(&path)?;
 
     if ResolvConf::parse(&old).servers == servers {
         return Ok(());
     }
     let new = Setting::Servers.replace(&old, servers);
-
-    // Truncate last, so that a resolver never sees an empty file.
-    let mut file = File::options().write(true).open(path)?;
-    file.write_all(new.as_bytes())?;
-    file.set_len(new.len() as u64)
+    untrusted_file::overwrite(&path, &new)
 }
 
 const OWN_FILES: [&str; 3] = ["resolv.conf", "hosts", "hostname"];
-const MAX_RESOLV_CONF_LEN: u64 = 64 << 10;

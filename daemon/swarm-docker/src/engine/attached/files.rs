@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use overlay_linux::resolv_conf::{ResolvConf, Setting};
+use overlay_linux::untrusted_file::{self, overwrite};
 use swarm_api::ContainerDetails;
 use swarm_io::files;
 use swarm_node::AttachmentStatus;
@@ -89,7 +90,7 @@ pub(super) async fn replace_dns_servers(
     attachments: &[AttachmentStatus],
 ) -> Result<(), ApiError> {
     let path = Path::new(&details.resolv_conf_path);
-    let present = files::with(path, |path| fs::read_to_string(path))
+    let present = files::with(path, untrusted_file::read)
         .await
         .map_err(cannot_write)?;
 
@@ -119,7 +120,7 @@ pub(super) async fn replace_dns_servers(
 /// The servers that the engine has written into the `resolv.conf` of a container.
 pub(super) async fn engine_dns_servers(dir: &Path, details: &ContainerDetails) -> Vec<IpAddr> {
     let path = Path::new(&details.resolv_conf_path);
-    let original = match files::with(path, |path| fs::read_to_string(path)).await {
+    let original = match files::with(path, untrusted_file::read).await {
         Ok(content) if !content.starts_with(MARKER) => Some(content),
         Ok(_) | Err(_) => files::load(&dir.join(ORIGINAL)).await.unwrap_or_default(),
     };
@@ -139,19 +140,12 @@ pub(super) async fn restore_dns_servers(
 
     let restored = files::with(Path::new(&details.resolv_conf_path), move |path| {
         // The engine may have written a new file in the meantime, which must not be replaced by the old one.
-        if fs::read_to_string(path).is_ok_and(|present| present.starts_with(MARKER)) {
+        if untrusted_file::read(path).is_ok_and(|present| present.starts_with(MARKER)) {
             overwrite(path, &original)?;
         }
         Ok(())
     });
     restored.await.map_err(cannot_write)
-}
-
-/// Truncates last, so that neither a resolver nor the next daemon ever finds the file empty.
-fn overwrite(path: &Path, content: &str) -> io::Result<()> {
-    let mut file = fs::File::options().write(true).open(path)?;
-    io::Write::write_all(&mut file, content.as_bytes())?;
-    file.set_len(content.len() as u64)
 }
 
 fn resolv_conf(
@@ -269,5 +263,29 @@ mod tests {
             Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3/attached/3f9c1e7a52b4");
         let servers = engine_dns_servers(&dir, &ContainerDetails::default()).await;
         assert_eq!(servers, [IpAddr::from([192, 0, 2, 53])]);
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn only_the_start_of_a_regular_resolv_conf_is_read() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let mut huge = b"search lan\n# \xff\n".to_vec();
+        huge.resize(1 << 20, 0);
+        fs::write(dir.join("huge"), huge).unwrap();
+        std::os::unix::fs::symlink("huge", dir.join("link")).unwrap();
+        nix::unistd::mkfifo(&dir.join("fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+
+        for name in ["huge", "link", "fifo"] {
+            let details = ContainerDetails {
+                resolv_conf_path: dir.join(name).display().to_string(),
+                ..ContainerDetails::default()
+            };
+            let replaced = replace_dns_servers(dir, &details, &[]).await;
+            assert_eq!(replaced.is_ok(), name == "huge", "{name}");
+        }
+
+        let rewritten = fs::read_to_string(dir.join("huge")).unwrap();
+        assert_eq!(rewritten, format!("{MARKER}\nsearch lan\n"));
     }
 }
