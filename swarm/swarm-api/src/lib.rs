@@ -19,6 +19,7 @@ use test_harness::main;
 mod common;
 mod container;
 mod container_config;
+mod container_name;
 mod disk_usage;
 mod endpoint;
 #[expect(missing_docs, reason = "fields are named as in the API")]
@@ -42,6 +43,7 @@ pub use container_config::{
     ContainerConfig, ContainerRestartPolicy, Created, ExecConfig, ExecStart, HostConfig, Image,
     LogConfig, Volume,
 };
+pub use container_name::{pause_key, task_of_container};
 pub use disk_usage::{DiskUsage, UsageItem, UsageSummary, VolumeUsage};
 pub use endpoint::{
     ConnectRequest, EndpointIpamConfig, EndpointSettings, NetworkSettings, NetworkSummary,

@@ -14,7 +14,7 @@ use swarm_state::spec::{HealthCheck, NetworkSpec, PortConfig, RegistryAuth, Task
 #[serde(default)]
 #[non_exhaustive]
 pub struct LaunchSpec {
-    /// The task's id.
+    /// The task's id: 25 digits and lower-case letters.
     pub task: String,
     /// The task's display name, such as `helloworld.1`. Its container is named `NAME.TASK`.
     pub name: String,

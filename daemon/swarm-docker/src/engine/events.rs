@@ -61,7 +61,8 @@ pub(crate) fn objects<T: DeserializeOwned>(body: Body) -> impl stream::Stream<It
                     return Some((object, (chunks, buffer)));
                 }
             } else if buffer.len() > MAX_EVENT_LEN {
-                return None;
+                // An image with huge labels must not end the stream. The rest of the line is skipped as invalid.
+                buffer.clear();
             } else {
                 buffer.extend_from_slice(&chunks.next().await?.ok()?);
             }
@@ -162,6 +163,11 @@ async fn is_shown(app: &AppState, event: &Event) -> bool {
         return false;
     }
 
+    // Some events of Podman 4 have no labels.
+    if actor.name().starts_with("swarm-pause.probe") {
+        return false;
+    }
+
     // Network events carry no labels, so look the container up. If it is already gone, assume that it was a
     // pause container if the network is one that those start in.
     if event.kind == "network"
@@ -179,3 +185,16 @@ const BUFFERED_EVENTS: usize = 16;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Generous, because an event includes all of its container's labels.
 const MAX_EVENT_LEN: usize = 4 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn an_event_with_huge_labels_does_not_hide_later_ones() {
+        let chunks = ["x".repeat(MAX_EVENT_LEN + 1), "\"}\n{}\n".to_owned()];
+        let body = Body::from_stream(stream::iter(chunks.map(Ok::<_, axum::Error>)));
+        assert_eq!(objects::<Event>(body).count().await, 1);
+    }
+}

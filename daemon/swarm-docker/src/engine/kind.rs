@@ -1,9 +1,11 @@
 //! Classifies the engine's containers.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use swarm_api::{Actor, ContainerDetails, ContainerSummary, UsageItem};
+use overlay_linux::untrusted_file;
+use swarm_api::{
+    Actor, ContainerDetails, ContainerSummary, UsageItem, pause_key, task_of_container,
+};
 use swarm_state::TaskId;
 use swarm_state::spec::Labels;
 
@@ -65,10 +67,7 @@ impl Labelled for Actor {
 /// Whether to hide this container from clients, because it is a pause container or a task of another node
 /// that shares the engine.
 pub(crate) fn is_hidden(app: &AppState, container: &dyn Labelled) -> bool {
-    // Check the name too, because some Podman 4 events have no labels.
-    if container.label("com.docker.swarm.overlay.role") == "pause"
-        || container.name().starts_with("swarm-pause.probe")
-    {
+    if is_pause(container) {
         return true;
     }
 
@@ -76,21 +75,18 @@ pub(crate) fn is_hidden(app: &AppState, container: &dyn Labelled) -> bool {
     is_task(container) && app.own_node_id().is_none_or(|own| own.as_str() != node)
 }
 
-/// Checks the name as well as the label, because a user's container can inherit task labels through
-/// `docker commit`.
+fn is_pause(container: &dyn Labelled) -> bool {
+    pause_key(container.name()).is_some()
+        && container.label("com.docker.swarm.overlay.role") == "pause"
+}
+
 pub(crate) fn is_task(container: &dyn Labelled) -> bool {
-    let task = container.label("com.docker.swarm.task.id");
-    !task.is_empty() && container.name().ends_with(task)
+    task_of(container).is_some()
 }
 
 /// The task that a container belongs to, if any.
 pub(super) fn task_of(container: &dyn Labelled) -> Option<TaskId> {
-    if !is_task(container) {
-        return None;
-    }
-
-    let task = container.label("com.docker.swarm.task.id");
-    task.parse().ok()
+    task_of_container(container.name(), container.labels())
 }
 
 fn first_name(names: &[String]) -> &str {
@@ -119,7 +115,7 @@ pub(super) fn process_dir(details: &ContainerDetails) -> Option<PathBuf> {
     let id = &details.id;
     let has_id = ["mountinfo", "cgroup"]
         .iter()
-        .any(|name| read_lossy(dir.join(name)).contains(id));
+        .any(|name| read_proc(dir.join(name)).contains(id));
 
     // A container that joins another one's network has that one's files in `/etc`, and may lack a control group.
     (has_id || is_child_of_shim(&dir, id)).then_some(dir)
@@ -127,17 +123,20 @@ pub(super) fn process_dir(details: &ContainerDetails) -> Option<PathBuf> {
 
 /// Whether the parent of a process is containerd's shim for the container `id`.
 fn is_child_of_shim(process: &Path, id: &str) -> bool {
-    let status = read_lossy(process.join("status"));
+    let status = read_proc(process.join("status"));
     let Some(parent) = status.lines().find_map(|line| line.strip_prefix("PPid:\t")) else {
         return false;
     };
-    read_lossy(format!("/proc/{parent}/cmdline")).contains(&format!("\0-id\0{id}\0"))
+    read_proc(format!("/proc/{parent}/cmdline")).contains(&format!("\0-id\0{id}\0"))
 }
 
 /// Reads a file in `/proc`. The text is empty if its process has exited.
-fn read_lossy(path: impl AsRef<Path>) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+pub(super) fn read_proc(path: impl AsRef<Path>) -> String {
+    untrusted_file::read_up_to(path.as_ref(), MAX_PROC_FILE_LEN).unwrap_or_default()
 }
+
+/// A container that may mount file systems can grow its `mountinfo` to hundreds of megabytes.
+const MAX_PROC_FILE_LEN: u64 = 4 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -146,13 +145,35 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_label_of_an_image_does_not_make_a_pause_container() {
+        for (name, role, expected) in [
+            ("swarm-pause.abc", "pause", true),
+            ("swarm-pause.net.abc", "pause", true),
+            ("swarm-pause.1.abc", "pause", false),
+            ("swarm-pause.probe", "", false),
+            ("web", "pause", false),
+        ] {
+            let actor =
+                json!({"Attributes": {"name": name, "com.docker.swarm.overlay.role": role}});
+            let actor: Actor = from_value(actor).unwrap();
+            assert_eq!(is_pause(&actor), expected, "{name}");
+        }
+    }
+
+    #[test]
     fn a_task_has_its_id_in_a_label_and_in_its_name() {
+        let id = "vdwu3kq0c1x5m8z2b7n4t6y9e";
         let key = "com.docker.swarm.task.id";
-        for (name, expected) in [("web.1.abc", true), ("from-a-commit", false)] {
+        for (name, label, expected) in [
+            (&*format!("web.1.{id}"), id, true),
+            ("from-a-commit", id, false),
+            ("shop-web-1", "1", false),
+            ("example.com", "com", false),
+        ] {
             let summary =
-                json!({"Name": "", "Names": [format!("/{name}")], "Labels": {key: "abc"}});
-            let details = json!({"Name": format!("/{name}"), "Config": {"Labels": {key: "abc"}}});
-            let actor = json!({"Attributes": {"name": name, key: "abc"}});
+                json!({"Name": "", "Names": [format!("/{name}")], "Labels": {key: label}});
+            let details = json!({"Name": format!("/{name}"), "Config": {"Labels": {key: label}}});
+            let actor = json!({"Attributes": {"name": name, key: label}});
             let forms: [&dyn Labelled; 3] = [
                 &from_value::<ContainerSummary>(summary).unwrap(),
                 &from_value::<ContainerDetails>(details).unwrap(),

@@ -195,8 +195,11 @@ fn tasks(node: &Machine) {
     // As another node on the same engine would create them.
     let engine = node.engine_command();
     for (name, label) in [
-        ("pause", "overlay.role=pause"),
-        ("foreign", "task.id=foreign"),
+        ("swarm-pause.foreign", "overlay.role=pause"),
+        (
+            "foreign.1.vdwu3kq0c1x5m8z2b7n4t6y9e",
+            "task.id=vdwu3kq0c1x5m8z2b7n4t6y9e",
+        ),
     ] {
         node.sh(&format!(
             "{engine} create --name {name} -l com.docker.swarm.{label} busybox"
@@ -236,7 +239,9 @@ fn tasks(node: &Machine) {
 
     assert!(!node.sh("docker network inspect host").contains("pause"));
     node.sh("docker container prune -f");
-    node.sh(&format!("{engine} inspect pause foreign > /dev/null"));
+    node.sh(&format!(
+        "{engine} inspect swarm-pause.foreign foreign.1.vdwu3kq0c1x5m8z2b7n4t6y9e > /dev/null"
+    ));
     node.sh("timeout 20 docker events --since 1 --until $(($(date +%s) + 5)) > all");
     node.sh("grep 'container start.*web.1' all; if grep -e role=pause -e foreign -e name=host all; then false; fi");
 }

@@ -12,7 +12,7 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use serde_json::json;
-use swarm_api::ContainerSummary;
+use swarm_api::{ContainerSummary, pause_key};
 use swarm_io::engine::{Client, EngineError};
 use swarm_io::is_new_failure;
 use swarm_state::TaskId;
@@ -26,7 +26,7 @@ use super::{
     discovery::{Engine, EngineChoice, PING_TIMEOUT},
     memory_dir::MemoryDir,
     pause::network_holder_name,
-    shared::{NODE_LABEL, ROLE_LABEL, Shared, TASK_LABEL, lock, saved_socket},
+    shared::{NODE_LABEL, Shared, TASK_LABEL, lock, saved_socket},
 };
 use crate::task_runtime::{RuntimeError, engine_error};
 
@@ -148,9 +148,10 @@ pub(super) async fn find_container(
     client: &Client,
     task: &str,
 ) -> Result<Option<String>, EngineError> {
-    let found = list(shared, client).await?.into_iter().find(|container| {
-        task_of(container) == Some(task) && !container.labels.contains_key(ROLE_LABEL)
-    });
+    let found = list(shared, client)
+        .await?
+        .into_iter()
+        .find(|container| task_of(container) == Some(task) && !is_pause(container));
     Ok(found.map(|container| container.id))
 }
 
@@ -215,7 +216,7 @@ fn chore(container: &ContainerSummary, task: &str, is_kept: bool) -> Option<Chor
         Some(Chore::RemoveHolder)
     } else if is_kept {
         (container.state == "running").then_some(Chore::Kill)
-    } else if container.labels.contains_key(ROLE_LABEL) {
+    } else if is_pause(container) {
         Some(Chore::RemovePause)
     } else {
         Some(Chore::RemoveProgram)
@@ -284,12 +285,19 @@ async fn clean_up(client: Client, permits: &Semaphore, mut chores: Vec<(Chore, S
 }
 
 /// The task that this container belongs to. The name has to match too, because a user's
-/// container can inherit our labels through `docker commit`.
+/// container can inherit our labels from its image.
 pub(super) fn task_of(container: &ContainerSummary) -> Option<&str> {
     let task = container.labels.get(TASK_LABEL)?;
     let suffix = format!(".{task}");
     let has_name = container.names.iter().any(|name| name.ends_with(&suffix));
-    has_name.then_some(task)
+
+    // An image could guess a short suffix, such as `.com`.
+    let is_ours = has_name && (is_pause(container) || task.parse::<TaskId>().is_ok());
+    is_ours.then_some(task)
+}
+
+fn is_pause(container: &ContainerSummary) -> bool {
+    container.names.iter().any(|name| pause_key(name).is_some())
 }
 
 const BATCH_DELAY: Duration = Duration::from_millis(100);
@@ -299,3 +307,27 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 const USUAL_REMOVAL_TIME: Duration = Duration::from_secs(2);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_CONCURRENT_REQUESTS: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::shared::ROLE_LABEL;
+
+    #[test]
+    fn the_labels_of_an_image_do_not_decide_what_is_removed() {
+        let id = "vdwu3kq0c1x5m8z2b7n4t6y9e";
+        for (prefix, task, expected) in [
+            ("example", "com", None),
+            ("web.1", id, Some(Chore::RemoveProgram)),
+            ("swarm-pause", "probe1", Some(Chore::RemovePause)),
+            ("swarm-pause.net", id, Some(Chore::RemoveHolder)),
+        ] {
+            let labels = json!({TASK_LABEL: task, ROLE_LABEL: "pause"});
+            let listed = json!({"Names": [format!("/{prefix}.{task}")], "Labels": labels});
+            let container = serde_json::from_value(listed).unwrap();
+
+            let due = task_of(&container).and_then(|task| chore(&container, task, false));
+            assert_eq!(due, expected, "{prefix}");
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use swarm_api::{ContainerDetails, ContainerSummary, EndpointSettings, Image};
+use swarm_api::{ContainerDetails, ContainerSummary, EndpointSettings, Image, task_of_container};
 use swarm_state::object::TaskState;
 use swarm_state::spec::{PublishMode, Storage};
 
@@ -12,6 +12,13 @@ use crate::migrate::portable;
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Container, Replacement, Snapshot};
 use crate::migrate::swarm::{Swarm, found};
+
+pub(super) fn is_task(container: &ContainerSummary) -> bool {
+    container
+        .names
+        .iter()
+        .any(|name| task_of_container(name, &container.labels).is_some())
+}
 
 /// The containers that use the swarm's networks or its API, and are not tasks.
 pub(super) async fn standalone(
@@ -26,11 +33,7 @@ pub(super) async fn standalone(
         let mut sidecars = Vec::new();
         for listed in all {
             let id = &listed.id;
-            if listed
-                .labels
-                .get("com.docker.swarm.task.id")
-                .is_some_and(|task| !task.is_empty())
-            {
+            if is_task(&listed) {
                 continue;
             }
             let path = format!("/containers/{id}/json");

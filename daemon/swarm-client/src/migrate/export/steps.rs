@@ -164,7 +164,9 @@ async fn stop_abandoned_tasks(swarm: &Swarm, docker: &str) -> Result<String, Api
         let running: Vec<ContainerSummary> = engine.get_as("/containers/json").await?;
         let services = swarm.services(&[]).await?;
 
-        for ContainerSummary { id, labels, .. } in running {
+        for ContainerSummary { id, labels, .. } in
+            running.into_iter().filter(super::containers::is_task)
+        {
             if let Some(owner) = labels.get("com.docker.swarm.service.id")
                 && !owner.is_empty()
                 && services.iter().all(|service| service.id != *owner)

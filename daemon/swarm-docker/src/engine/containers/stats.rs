@@ -14,6 +14,7 @@ use swarm_io::blocking;
 use swarm_state::api_objects;
 
 use crate::engine::events::objects;
+use crate::engine::kind::read_proc;
 
 api_objects! {
     /// A line of the response.
@@ -53,8 +54,7 @@ pub(super) fn with_interfaces(mut response: Response, details: &ContainerDetails
 /// networking.
 fn interfaces(pid: u32, ids: &[String]) -> Option<Map<String, Value>> {
     // The engine may be in another PID namespace, so make sure that this PID really is the container.
-    let mounts = fs::read(format!("/proc/{pid}/mountinfo")).ok()?;
-    let mounts = String::from_utf8_lossy(&mounts);
+    let mounts = read_proc(format!("/proc/{pid}/mountinfo"));
     if !ids.iter().any(|id| mounts.contains(id)) {
         return None;
     }
@@ -63,8 +63,8 @@ fn interfaces(pid: u32, ids: &[String]) -> Option<Map<String, Value>> {
     if namespace == fs::read_link("/proc/thread-self/ns/net").ok()? {
         return None;
     }
-    let table = fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
-    Some(parse(&table))
+    let table = read_proc(format!("/proc/{pid}/net/dev"));
+    (!table.is_empty()).then(|| parse(&table))
 }
 
 /// Parses `/proc/net/dev`, skipping `lo` and the kernel's fallback tunnel devices.
