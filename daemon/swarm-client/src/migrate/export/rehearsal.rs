@@ -251,7 +251,7 @@ fn review_for_docker(service: &Service, report: &mut Report) {
         report.add(
             Status::Differs,
             object,
-            "replace node.id by node.hostname in the stack file before you deploy it",
+            "write the new node.id into the stack file before you deploy it; node.hostname would not confine secrets",
         );
     }
 }

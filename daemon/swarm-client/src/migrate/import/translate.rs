@@ -28,14 +28,7 @@ pub(super) fn service(
 ) -> ServiceSpec {
     let mut spec = service.spec.clone();
     let ports = fix_ports(&mut spec, &service.ports);
-    let node_ids = replace_node_ids(&mut spec, snapshot);
-    if !node_ids.is_empty() {
-        report.add(
-            Status::Differs,
-            &service.object(),
-            "its node.id constraints become node.hostname constraints",
-        );
-    }
+    let node_ids = replace_node_ids(&mut spec, &service.object(), snapshot, report);
 
     // An earlier migration's ports and IDs may still be in the stack file, so those labels stay.
     spec.labels.remove(NODES);
@@ -84,18 +77,36 @@ fn fix_ports(spec: &mut ServiceSpec, published: &[PortConfig]) -> Vec<String> {
 }
 
 /// Uses host names, because a node that has not joined has no ID yet. Returns `ID=HOST` for each.
-fn replace_node_ids(spec: &mut ServiceSpec, snapshot: &Snapshot) -> Vec<String> {
+fn replace_node_ids(
+    spec: &mut ServiceSpec,
+    object: &str,
+    snapshot: &Snapshot,
+    report: &mut Report,
+) -> Vec<String> {
     let mut replaced = Vec::new();
     let placement = spec.task_template.placement.iter_mut();
     for constraint in placement.flat_map(|placement| &mut placement.constraints) {
         let compact = constraint.replace(' ', "").to_ascii_lowercase();
-        if let Some(rest) = compact.strip_prefix("node.id")
-            && let Some((operator, id)) = rest.split_at_checked(2)
-            && let Some(host) = snapshot.host_of(id)
-        {
-            *constraint = format!("node.hostname{operator}{host}");
-            replaced.push(format!("{id}={host}"));
-        }
+        let comparison = compact.strip_prefix("node.id");
+        let Some((operator, id)) = comparison.and_then(|rest| rest.split_at_checked(2)) else {
+            continue;
+        };
+        let Some(host) = snapshot.host_of(id) else {
+            let detail = format!(
+                "its constraint {compact} names a node that neither swarm has; replace or remove it"
+            );
+            report.add(Status::Differs, object, detail);
+            continue;
+        };
+
+        *constraint = format!("node.hostname{operator}{host}");
+        replaced.push(format!("{id}={host}"));
+
+        let detail = format!(
+            "its constraint {compact} becomes {constraint}, which is weaker: {NAMES_ARE_CLAIMED}; \
+             use the new node.id or node.labels for that"
+        );
+        report.add(Status::Differs, object, detail);
     }
     replaced
 }
@@ -129,7 +140,8 @@ fn keep_with_data(
     };
 
     let detail = format!(
-        "replica {}, by {means}; it does not fail over until you run `docker service update {option} {}`",
+        "replica {}, by {means}; it does not fail over until you run `docker service update {option} {}`; \
+         {NAMES_ARE_CLAIMED}",
         places.join(", ").replace('=', " on "),
         service.name()
     );
@@ -220,12 +232,57 @@ fn add_constraint(spec: &mut ServiceSpec, constraint: &str) {
     }
 }
 
+const NAMES_ARE_CLAIMED: &str =
+    "a node chooses its own host name, so this does not confine secrets";
+
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
     use crate::migrate::snapshot::Replica;
+
+    #[test]
+    fn every_weakened_constraint_is_named() {
+        let node = json!({"id": "a1", "host": "one", "addr": "", "is_ready": true, "spec": {}});
+        let snapshot = Snapshot {
+            nodes: vec![from_value(node).unwrap()],
+            ..Snapshot::default()
+        };
+        let constraints = [
+            "node.id == a1",
+            "node.role==manager",
+            "Node.ID!=a1",
+            "node.id!=b2",
+        ];
+        let task = json!({
+            "Placement": {"Constraints": constraints},
+            "ContainerSpec": {"Mounts": [{"Type": "volume", "Source": "db"}]},
+        });
+        let old = Service {
+            spec: from_value(json!({"TaskTemplate": task})).unwrap(),
+            ports: Vec::new(),
+            replicas: vec![Replica {
+                slot: 1,
+                host: "one".to_owned(),
+                ..Replica::default()
+            }],
+        };
+
+        let mut report = Report::default();
+        service(&old, &snapshot, false, &mut report);
+
+        let expected = [
+            "node.id==a1 becomes node.hostname==one, which is weaker",
+            "node.id!=a1 becomes node.hostname!=one, which is weaker",
+            "node.id!=b2 names a node that neither swarm has",
+            NAMES_ARE_CLAIMED,
+        ];
+        assert_eq!(report.objects.len(), expected.len());
+        for (entry, text) in report.objects.iter().zip(expected) {
+            assert!(entry.detail.contains(text), "{}", entry.detail);
+        }
+    }
 
     #[test]
     fn assigned_ports_are_matched_in_any_order() {
