@@ -148,6 +148,15 @@ fn the_port_is_closed_by_default_and_has_nothing_but_metrics() {
     for path in ["/_ping", "/v1.44/info", "/swarm/backup", "/metrics/../info"] {
         assert_eq!(status(path), "404", "{path}");
     }
+
+    // If each of these had to wait for a turn of its own, the last would take a minute.
+    let urls = format!("http://{}:9323/metrics?[1-300]", cluster.nodes[0].addr);
+    let flood = format!(
+        "timeout 30 curl -fsZ --parallel-immediate --parallel-max 300 '{urls}' > /dev/null"
+    );
+    cluster
+        .run_in_network(cluster.client_pid, &["sh", "-c", &flood])
+        .expect_success();
 }
 
 /// A Prometheus in the client's namespaces, with the configuration of `contrib`. It ends with the

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Bytes;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
@@ -35,7 +36,7 @@ use prometheus_client::registry::Registry;
 use swarm_io::blocking;
 use swarm_node::Node;
 use tokio::sync::Mutex;
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use writer::Writer;
 
@@ -106,7 +107,7 @@ pub fn encode(node: &Node) -> Result<String, fmt::Error> {
 
 /// Returns a router that serves `GET /metrics`.
 ///
-/// Scrapes are handled one at a time, at most five per second.
+/// The metrics are collected at most five times per second, and concurrent scrapes share the result.
 ///
 /// # Panics
 ///
@@ -116,25 +117,45 @@ pub fn router<S: Clone + Send + Sync + 'static>(node: Node) -> Router<S> {
 
     // By default an interval catches up on missed ticks, which would allow a burst of scrapes after an idle period.
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let turns = Arc::new(Mutex::new(turns));
+    let scrapes = Arc::new(Mutex::new(Scrapes {
+        turns,
+        latest: None,
+    }));
 
-    Router::new().route("/metrics", get(move || scrape(node, turns)))
+    Router::new().route("/metrics", get(move || scrape(node, scrapes)))
 }
 
-async fn scrape(node: Node, turns: Arc<Mutex<Interval>>) -> Response {
+struct Scrapes {
+    turns: Interval,
+    /// When the latest encoding began, and its result.
+    latest: Option<(Instant, Bytes)>,
+}
+
+async fn scrape(node: Node, scrapes: Arc<Mutex<Scrapes>>) -> Response {
+    let content_type = (header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE);
+    let arrived = Instant::now();
+    let mut scrapes = scrapes.lock_owned().await;
+
+    // Clients that wait together share one result, so that a stranger cannot build up a queue.
+    if let Some((began, text)) = &scrapes.latest
+        && *began > arrived
+    {
+        return ([content_type], text.clone()).into_response();
+    }
+
     // The endpoint is unauthenticated, so clients must not be able to exhaust the blocking pool.
     // The guard moves into the closure to keep the lock held even if the client disconnects.
-    let mut turn = turns.lock_owned().await;
-    turn.tick().await;
+    scrapes.turns.tick().await;
+    let began = Instant::now();
     let encoded = blocking(move || {
-        let _turn = turn;
-        encode(&node)
+        let text = Bytes::from(encode(&node).ok()?);
+        scrapes.latest = Some((began, text.clone()));
+        Some(text)
     });
 
-    let Ok(text) = encoded.await else {
+    let Some(text) = encoded.await else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
-    let content_type = (header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE);
     ([content_type], text).into_response()
 }
 

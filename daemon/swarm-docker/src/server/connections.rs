@@ -1,9 +1,12 @@
 //! The connections of a listener, and the limits that protect the node from slow clients.
 //!
 //! Refusing new connections at a limit would let slow clients lock everyone else out. Instead, we close the
-//! connection that has kept the server waiting the longest.
+//! connection that has kept the server waiting the longest, among those of the address with the most such
+//! connections. A flood therefore displaces only itself.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
@@ -47,6 +50,8 @@ struct Table {
 
 #[derive(Debug, Default)]
 struct Entry {
+    /// The client's address, unless it uses a unix socket.
+    source: Option<IpAddr>,
     /// When each wait began. Empty when it is the server's turn, such as during a quiet event stream.
     waits: BTreeMap<Wait, Instant>,
     /// Bytes currently buffered.
@@ -66,13 +71,14 @@ struct CloseSignal {
 impl Connections {
     /// Registers a connection, evicting the slowest client if the table is full. Returns `None` if there is
     /// none to evict.
-    pub(super) fn add(self: &Arc<Self>) -> Option<Connection> {
+    pub(super) fn add(self: &Arc<Self>, source: Option<IpAddr>) -> Option<Connection> {
         let mut table = self.lock();
         if table.entries.len() >= MAX_CONNECTIONS && !table.close_slowest(|_| true) {
             return None;
         }
 
         let mut entry = Entry::default();
+        entry.source = source;
         entry.waits.insert(Wait::Request, Instant::now());
 
         let connection = Connection {
@@ -194,12 +200,23 @@ impl Table {
         self.entries.values().map(Entry::memory).sum()
     }
 
-    /// Closes the candidate that has waited for the longest time. Returns whether there was one.
+    /// Closes the slowest candidate of the address that has the most. Returns whether there was one.
     fn close_slowest(&mut self, is_candidate: impl Fn(&Entry) -> bool) -> bool {
-        let candidates = self.entries.iter().filter(|(_, entry)| is_candidate(entry));
-        let waiting =
-            candidates.filter_map(|(id, entry)| Some((*entry.waits.values().min()?, *id)));
-        let Some((_, id)) = waiting.min() else {
+        let mut by_source: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (id, entry) in self.entries.iter().filter(|(_, entry)| is_candidate(entry)) {
+            if let Some(since) = entry.waits.values().min() {
+                by_source
+                    .entry(entry.source)
+                    .or_default()
+                    .push((*since, *id));
+            }
+        }
+
+        let slowest = by_source
+            .values()
+            .map(|waiting| (Reverse(waiting.len()), waiting.iter().min()))
+            .min();
+        let Some((_, Some(&(_, id)))) = slowest else {
             return false;
         };
 
@@ -253,7 +270,7 @@ mod tests {
     #[test]
     fn only_connections_that_wait_for_their_clients_expire() {
         let all = Arc::new(Connections::default());
-        let [idle, reading, quiet_stream] = [(); 3].map(|()| all.add().unwrap());
+        let [idle, reading, quiet_stream] = [(); 3].map(|()| all.add(None).unwrap());
         reading.start_wait(Wait::Reader);
         quiet_stream.end_wait(Wait::Request);
 
@@ -270,21 +287,35 @@ mod tests {
     #[test]
     fn a_new_connection_replaces_a_slow_one_but_never_a_stream() {
         let all = Arc::new(Connections::default());
-        let open: Vec<_> = (0..MAX_CONNECTIONS).map(|_| all.add().unwrap()).collect();
+        let open: Vec<_> = (0..MAX_CONNECTIONS)
+            .map(|_| all.add(None).unwrap())
+            .collect();
         for stream in open.iter().skip(1) {
             stream.end_wait(Wait::Request);
         }
 
-        let new = all.add().unwrap();
+        let new = all.add(None).unwrap();
         assert_eq!(open.iter().rposition(is_closed), Some(0));
         new.end_wait(Wait::Request);
-        assert!(all.add().is_none());
+        assert!(all.add(None).is_none());
+    }
+
+    #[test]
+    fn a_flood_from_one_address_displaces_no_other_client() {
+        let all = Arc::new(Connections::default());
+        let client = all.add(Some([192, 0, 2, 1].into())).unwrap();
+        let flood: Vec<_> = (0..MAX_CONNECTIONS)
+            .map(|_| all.add(Some([192, 0, 2, 2].into())).unwrap())
+            .collect();
+
+        assert!(!is_closed(&client));
+        assert_eq!(flood.iter().rposition(is_closed), Some(0));
     }
 
     #[test]
     fn the_slowest_client_loses_its_memory() {
         let all = Arc::new(Connections::default());
-        let [idle, first, second, active] = [(); 4].map(|()| all.add().unwrap());
+        let [idle, first, second, active] = [(); 4].map(|()| all.add(None).unwrap());
         first.set_response_len(MAX_MEMORY);
         second.set_request_len(1);
         active.set_request_len(2 * MAX_MEMORY);

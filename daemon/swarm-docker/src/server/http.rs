@@ -107,7 +107,11 @@ impl HttpServer {
     }
 
     async fn answer(self, request: Request<Incoming>, connection: Arc<Connection>) -> Response {
-        connection.end_wait(Wait::Request);
+        // A connection that waits for nothing is never evicted, and a stranger's request must not earn that.
+        if !matches!(self.access, Access::Public) {
+            connection.end_wait(Wait::Request);
+        }
+
         let mut request = request.map(|body| RequestBody {
             body: Body::new(body),
             connection: Arc::clone(&connection),
@@ -253,7 +257,7 @@ mod tests {
                 shutdown,
             };
             let (mut client, socket) = UnixStream::pair().unwrap();
-            let connection = Arc::new(Connections::default()).add().unwrap();
+            let connection = Arc::new(Connections::default()).add(None).unwrap();
 
             tokio::join!(server.serve(Box::new(socket), connection), async {
                 client

@@ -1,7 +1,7 @@
 //! Where the server accepts connections.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,13 +81,14 @@ impl Listener {
         Some(listener.local_addr().ok()?.as_pathname()?.to_owned())
     }
 
-    pub(super) async fn accept(&self) -> io::Result<Box<dyn Socket>> {
+    /// Returns the next connection, and the address of a TCP client.
+    pub(super) async fn accept(&self) -> io::Result<(Box<dyn Socket>, Option<IpAddr>)> {
         match &self.0 {
-            Transport::Unix(listener) => Ok(Box::new(listener.accept().await?.0)),
+            Transport::Unix(listener) => Ok((Box::new(listener.accept().await?.0), None)),
             Transport::Loopback(listener)
             | Transport::Tls(listener, _)
             | Transport::Metrics(listener) => {
-                let (socket, _) = listener.accept().await?;
+                let (socket, client) = listener.accept().await?;
                 socket.set_nodelay(true)?;
 
                 // Without keepalives, a quiet event stream would never notice that the client's host has gone away.
@@ -95,7 +96,7 @@ impl Listener {
                     .with_time(KEEPALIVE)
                     .with_interval(KEEPALIVE);
                 SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
-                Ok(Box::new(socket))
+                Ok((Box::new(socket), Some(client.ip())))
             }
         }
     }

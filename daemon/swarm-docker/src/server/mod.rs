@@ -242,7 +242,7 @@ async fn accept_connections(listener: Listener, mut server: HttpServer) {
         };
 
         match accepted {
-            Ok(socket) => match connections.add() {
+            Ok((socket, source)) => match connections.add(source) {
                 Some(connection) => {
                     tasks.spawn(server.clone().serve(socket, connection).in_current_span());
                 }
