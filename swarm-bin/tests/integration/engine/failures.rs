@@ -94,7 +94,7 @@ fn a_crash_during_starts_and_leaving_leave_nothing(layer: &str) {
         "docker service create -d --no-resolve-image --name many --replicas 6 \
          --restart-delay 0s --secret password {IDLE}"
     ));
-    host.sh("timeout 30 sh -c 'until ls /dev/shm/swarm-*/netns.sock; do sleep 0.01; done'");
+    host.sh("timeout 30 sh -c 'until ls /run/swarm-tasks/swarm-*/netns.sock; do sleep 0.01; done'");
     host.stop("daemon", "KILL");
 
     host.start_daemon();

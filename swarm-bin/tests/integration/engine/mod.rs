@@ -103,7 +103,7 @@ impl Host {
 
     #[track_caller]
     fn expect_nothing_left(&self) {
-        self.eventually("! (engine ps -a | tail -n +2; ls /dev/shm | grep swarm) | grep .");
+        self.eventually("! (engine ps -a | tail -n +2; ls /run/swarm-tasks | grep swarm) | grep .");
     }
 }
 

@@ -103,7 +103,7 @@ fn volumes_outlive_their_tasks(layer: &str) {
 
 fn secrets_have_their_owner_and_end_with_the_task(layer: &str) {
     let host = Host::with_swarm(layer);
-    host.sh("mount -o remount,noexec /dev/shm
+    host.sh("mount -o remount,noexec /run
          echo swordfish | docker secret create password -
          printf '#!/bin/sh\\necho script\\n' | docker config create script -");
     let files = "--secret source=password,uid=1000,gid=1001,mode=0440 \
@@ -117,9 +117,12 @@ fn secrets_have_their_owner_and_end_with_the_task(layer: &str) {
     assert_eq!(output, "1000:1001:440\nswordfish\nscript\na:b\nscript");
     host.sh("! grep -r swordfish /var/lib/swarm-bin/containers");
 
+    // A container with `--ipc=host` would see whatever is in /dev/shm.
+    host.sh("grep -r swordfish /run/swarm-tasks; ! ls /dev/shm | grep swarm");
+
     host.sh(&format!("engine kill {app}"));
     host.expect_task("app", "^Failed.*137");
-    host.eventually("! grep -r swordfish /dev/shm");
+    host.eventually("! grep -r swordfish /run/swarm-tasks");
 }
 
 fn health_checks_leave_no_processes(layer: &str) {

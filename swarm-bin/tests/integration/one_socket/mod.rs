@@ -84,5 +84,5 @@ fn expect_nothing_left(node: &Machine) {
     node.expect_output(&format!("{} ps -aq", node.engine_command()), "");
     node.expect_output("swarm-bin attachment ls --json", "[]");
     node.expect_output("ls -A /var/lib/swarm-bin/attached", "");
-    node.expect_output("ls /dev/shm | grep swarm || true", "");
+    node.expect_output("ls /run/swarm-tasks 2> /dev/null | grep swarm || true", "");
 }

@@ -74,7 +74,7 @@ fn expect_no_containers(machine: &Machine) {
         STARTS_TIMEOUT,
         &format!("names=$({list}); echo $names; sleep 0.2; test -z \"$names\""),
     );
-    machine.eventually("! ls /dev/shm | grep ^swarm-");
+    machine.eventually("! ls /dev/shm /run/swarm-tasks | grep ^swarm-");
 }
 
 /// Time for starting or removing many containers.

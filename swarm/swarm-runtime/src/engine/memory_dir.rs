@@ -1,12 +1,13 @@
 //! The in-memory directory that holds a task's secrets and its pause container's sockets.
 //!
-//! It lives in `/dev/shm` rather than in a tmpfs of our own, because the engine would not see our
+//! It lives in a tmpfs of the host rather than in one of our own, because the engine would not see our
 //! mounts if the daemon runs in a separate mount namespace.
 
 use std::{
     fs, io,
     os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
+    sync::LazyLock,
 };
 
 use nix::{
@@ -22,7 +23,7 @@ pub(super) struct MemoryDir(PathBuf);
 
 impl MemoryDir {
     pub(super) fn new(node: &str, task: &str) -> Self {
-        Self(Path::new(PARENT).join(prefix(node) + task))
+        Self(parent().join(prefix(node) + task))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -37,10 +38,17 @@ impl MemoryDir {
     /// Creates the directory and its files. Ownership is left to the pause container, because a
     /// daemon in a user namespace cannot set it.
     pub(super) fn create(&self, files: &[TaskFile]) -> io::Result<()> {
+        let parent = parent();
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(parent)?;
+
         // Secrets must never reach a disk, and nothing guarantees that this directory is a tmpfs.
-        if !files.is_empty() && statfs(PARENT)?.filesystem_type() != TMPFS_MAGIC {
+        if !files.is_empty() && statfs(parent)?.filesystem_type() != TMPFS_MAGIC {
             return Err(io::Error::other(format!(
-                "{PARENT} is on a disk; run `mount -t tmpfs tmpfs {PARENT}`"
+                "{0} is on a disk; run `mount -t tmpfs tmpfs {0}`",
+                parent.display()
             )));
         }
 
@@ -68,7 +76,7 @@ impl MemoryDir {
     /// Removes the directories of a node, except those of these tasks.
     pub(super) fn remove_others(node: &str, tasks: &[String]) {
         let prefix = prefix(node);
-        for entry in fs::read_dir(PARENT).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(parent()).into_iter().flatten().flatten() {
             let name = entry.file_name();
             if let Some(task) = name.to_string_lossy().strip_prefix(&prefix)
                 && !tasks.iter().any(|kept| kept == task)
@@ -85,4 +93,20 @@ fn prefix(node: &str) -> String {
     format!("swarm-{hash}-")
 }
 
-const PARENT: &str = "/dev/shm";
+/// The directory that holds those of all tasks.
+///
+/// File modes do not keep out a container's root, so this must be a place that containers do not mount.
+/// `--ipc=host` shares `/dev/shm`, where logind also deletes a user's files at logout, whereas a mount of
+/// `/run` gives away the engine's socket anyway. Only a node without root has to settle for `/dev/shm`.
+/// The directory outlives the daemon, so it must not become a `RuntimeDirectory` of its systemd unit.
+fn parent() -> &'static Path {
+    // The user ID alone does not tell, because the rootless demo is root in its user namespace.
+    static IS_ROOTLESS: LazyLock<bool> =
+        LazyLock::new(|| fs::metadata("/run").is_ok_and(|run| run.uid() != geteuid().as_raw()));
+
+    Path::new(if *IS_ROOTLESS {
+        "/dev/shm"
+    } else {
+        "/run/swarm-tasks"
+    })
+}

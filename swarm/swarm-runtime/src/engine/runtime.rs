@@ -59,7 +59,7 @@ use crate::{
 /// ```
 ///
 /// Your application must call [`run_helper_process`](crate::run_helper_process). The engine must
-/// run as root and be able to see your executable and `/dev/shm`. Dropping the runtime stops its
+/// run as root and be able to see your executable and `/run/swarm-tasks`. Dropping the runtime stops its
 /// background tasks but leaves the containers running.
 ///
 #[doc = include_str!("fields.md")]

@@ -223,7 +223,7 @@ impl HostMounts {
         }
 
         // `z` relabels the file so that SELinux lets containers read it. `exec` is needed because a
-        // config may be a script, and Podman would inherit `noexec` from /dev/shm.
+        // config may be a script, and Podman would inherit `noexec` from /run.
         let access = if read_only { "ro" } else { "rw" };
         let exec = if engine.is_podman() { ",exec" } else { "" };
         self.binds
