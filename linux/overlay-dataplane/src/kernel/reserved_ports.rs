@@ -47,7 +47,7 @@ pub(crate) struct PortConflicts {
     /// Ports bound on specific addresses. We still serve them on all other addresses.
     at_addresses: BTreeSet<(PortKey, IpAddr)>,
     /// Ports that were bound when we already served them, and that we go on serving.
-    bound_late: BTreeSet<PortKey>,
+    contested: BTreeSet<PortKey>,
 }
 
 impl ReservedPorts {
@@ -101,11 +101,24 @@ impl ReservedPorts {
             }
         }
 
-        let served = match self.served.take() {
-            Some(served) => served,
-            None if in_use.is_empty() => ServedPorts::default(),
-            None => ServedPorts::read()?,
+        let (served, maybe_contested) = match self.served.take() {
+            Some(served) => (served, self.conflicts.contested.clone()),
+            None => {
+                let served = ServedPorts::read()?;
+                let ports = served.ports.clone();
+                (served, ports)
+            }
         };
+
+        // A service has no endpoint while its only task is being replaced, which must not hand its port
+        // to a program that has been waiting since a restart.
+        for &port in maybe_contested.intersection(&state.topology.service_ports) {
+            if !published.contains(&port) && is_in_use(port, self.is_dual_stack) {
+                published.insert(port);
+                in_use.insert(port);
+            }
+        }
+
         self.conflicts = PortConflicts::find(&in_use, &served, self.is_dual_stack);
         self.served = Some(ServedPorts {
             ports: &published - &self.conflicts.everywhere,
@@ -144,12 +157,15 @@ impl PortConflicts {
             let addresses = listeners.get(&port).map_or(&[][..], Vec::as_slice);
 
             if served.ports.contains(&port) {
+                if addresses.is_empty() {
+                    conflicts.contested.insert(port);
+                }
                 for &addr in addresses {
                     let is_unserved = addr.is_ipv6() && !addr.is_unspecified() && !serves_ipv6;
                     if is_unserved || served.kept.contains(&(port, addr)) {
                         conflicts.at_addresses.insert((port, addr));
                     } else {
-                        conflicts.bound_late.insert(port);
+                        conflicts.contested.insert(port);
                     }
                 }
                 continue;
@@ -171,7 +187,7 @@ impl PortConflicts {
     /// Returns `state` without the ports that other processes hold.
     pub(crate) fn apply(&self, state: &DesiredState) -> DesiredState {
         let mut state = state.clone();
-        if self.everywhere.is_empty() && self.at_addresses.is_empty() {
+        if self.everywhere.is_empty() && self.at_addresses.is_empty() && self.contested.is_empty() {
             return state;
         }
 
@@ -181,6 +197,7 @@ impl PortConflicts {
 
         let topology = Arc::make_mut(&mut state.topology);
         topology.kept_ports.clone_from(&self.at_addresses);
+        topology.contested_ports.clone_from(&self.contested);
         for workload in topology.workloads.values_mut() {
             Arc::make_mut(workload).host_ports.retain(|port| {
                 !self
@@ -200,7 +217,7 @@ impl PortConflicts {
             report.add_failure(FailedObject::OtherProgram, reason);
         }
 
-        for PortKey { protocol, port, .. } in &self.bound_late {
+        for PortKey { protocol, port, .. } in &self.contested {
             let reason = format!(
                 "published port {port}/{protocol}: another program on this node has bound it too, but gets no clients"
             );
@@ -218,6 +235,10 @@ impl PortConflicts {
             }
         }
     }
+}
+
+fn is_in_use(port: PortKey, is_dual_stack: bool) -> bool {
+    bind(port, is_dual_stack).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 /// Binds a placeholder socket on the wildcard address that discards all traffic.

@@ -55,6 +55,10 @@ pub(crate) struct Topology {
     pub(crate) audited_port_access: BTreeMap<PortKey, PortAccess>,
     /// Published ports that another process has bound on specific addresses, which we leave to it.
     pub(crate) kept_ports: BTreeSet<(PortKey, IpAddr)>,
+    /// The ports of all services, including those that have no endpoint at the moment.
+    pub(crate) service_ports: BTreeSet<PortKey>,
+    /// Published ports that another process has bound after us, and whose clients it must not get.
+    pub(crate) contested_ports: BTreeSet<PortKey>,
     pub(crate) gateway: GatewayBridge,
     /// The nonce session, without which nothing can be encrypted.
     pub(crate) seal_session: Option<Session>,

@@ -377,7 +377,7 @@ impl State {
         let is_local = self
             .workloads()
             .any(|(_, workload)| workload.service.as_ref() == Some(id));
-        if service.publish_on.is_some()
+        if !service.ports.is_empty()
             || !service.access.is_open()
             || is_local
             || self.is_in_listed_group(service)

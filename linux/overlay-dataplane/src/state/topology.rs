@@ -71,6 +71,12 @@ impl State {
             port_access: self.port_access(Mode::Enforce),
             audited_port_access: self.port_access(Mode::Audit),
             kept_ports: BTreeSet::new(),
+            service_ports: self
+                .services()
+                .flat_map(|(_, service)| &service.ports)
+                .map(|port| port.key())
+                .collect(),
+            contested_ports: BTreeSet::new(),
             seal_session: session,
         }
     }

@@ -1,4 +1,7 @@
-use std::net::{TcpListener, UdpSocket};
+use std::{
+    net::{TcpListener, TcpStream, UdpSocket},
+    time::Duration,
+};
 
 use overlay_dataplane::{PortKey, Protocol, Service};
 
@@ -71,19 +74,15 @@ fn a_program_of_the_host_keeps_its_port_and_cannot_take_a_published_one() {
     assert!(listen().is_err());
 
     cluster.update_all(|state| state.remove_service("web"));
-    test_harness::wait_until(
-        "the port is released",
-        std::time::Duration::from_secs(5),
-        || listen().is_ok(),
-    );
+    test_harness::wait_until("the port is released", Duration::from_secs(5), || {
+        listen().is_ok()
+    });
 }
 
 #[test(namespaces)]
 fn a_program_that_binds_a_published_port_during_a_restart_gets_no_clients() {
     let mut cluster = Cluster::new(2);
     publish(&cluster);
-    let without_workloads = Service::new("idle").with_port(Protocol::Tcp, 80, 80);
-    cluster.update_all(|state| state.set_service("idle", without_workloads.clone()));
     serve(&cluster.add_workload(1, 11, &[0], Some("web")), "web");
 
     let mut sockets = Vec::new();
@@ -99,15 +98,24 @@ fn a_program_that_binds_a_published_port_during_a_restart_gets_no_clients() {
             )
         });
         sockets.push(bound.unwrap());
-        serve_at(cluster.hosts[host].netns(), "127.0.0.1", "user");
 
         cluster.replace_stopped_plane(host, |_| {});
         assert!(cluster.sync(host).ports_in_use.is_empty());
-        assert_eq!(cluster.sync(host).failures.len(), 3);
+        assert_eq!(cluster.sync(host).failures.len(), 2);
     }
 
     expect_all_paths(&cluster);
-    assert_eq!(ask(cluster.hosts[0].netns(), ip("127.0.0.1"), 80), None);
+
+    // Not even local clients reach the program while the service has no endpoint.
+    let connect =
+        || TcpStream::connect_timeout(&(ip("127.0.0.1"), 8080).into(), Duration::from_millis(300));
+    cluster.planes[0].update(|state| state.remove_endpoint("w11", "ingress"));
+    cluster.sync(0);
+    assert!(cluster.hosts[0].run(connect).unwrap().is_err());
+
+    cluster.planes[0].update(|state| state.remove_service("web"));
+    cluster.sync(0);
+    assert!(cluster.hosts[0].run(connect).unwrap().is_ok());
 }
 
 #[test(namespaces)]

@@ -157,6 +157,8 @@ fn example(data_plane: DataPlaneKind) -> Topology {
             ipv6: false,
         },
         kept_ports: Default::default(),
+        service_ports: Default::default(),
+        contested_ports: Default::default(),
         seal_session: None,
         audited_port_access: std::collections::BTreeMap::new(),
         port_access: std::collections::BTreeMap::new(),

@@ -43,22 +43,20 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
     incoming.rules.extend(uplinks::mark_connections(topology));
     incoming.rules.extend([dnat.clone(), is_unserved.clone()]);
 
-    let local_output = Chain::base(BaseChain::nat(Hook::Output, -100))
-        .rule(is_for_others.clone())
-        .rule(is_kept.clone())
-        .rule(dnat);
-
-    // Local clients of such a port must not reach a program that has bound it in place of our
-    // placeholder. A drop on output would make `send` fail for UDP.
-    let local_input = Chain::base(BaseChain::nat(Hook::Input, 100))
+    let mut local_output = Chain::base(BaseChain::nat(Hook::Output, -100))
         .rule(is_for_others)
         .rule(is_kept)
-        .rule(is_unserved);
+        .rule(dnat);
+
+    // For local clients we normally leave the drop to the placeholder socket, because one on output
+    // makes a UDP `send` fail. A contested port has another program's socket in its place.
+    if !topology.contested_ports.is_empty() {
+        local_output.rules.push(is_unserved);
+    }
 
     table
         .chain("incoming", incoming)
-        .chain("local-output", local_output)
-        .chain("local-input", local_input);
+        .chain("local-output", local_output);
 }
 
 /// The addresses and ports that other processes have bound, which are exempt from DNAT.

@@ -102,7 +102,10 @@ impl Destinations {
 /// Adds the maps with the host ports of the local workloads, and the chains that use them.
 pub(super) fn add_maps(table: &mut Table, topology: &Topology, ip: IpFields) {
     // The rules refer to this set, so it must exist even if no port is published.
-    ports(table);
+    let published = ports(table);
+    for port in &topology.contested_ports {
+        published.elements.insert(key(*port), ElementData::Nothing);
+    }
     balancer(ip).add_chains(table, ServicePolicy::CLIENT_ADDRESS_LENS);
 
     for workload in topology.workloads.values() {
