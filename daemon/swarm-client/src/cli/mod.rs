@@ -90,6 +90,8 @@ pub enum ClientError {
     NothingToChange,
     #[error("this node is not locked")]
     NotLocked,
+    #[error("this node cannot start: {reason}")]
+    CannotStart { reason: String },
     #[error("there is no unlock key; `swarm-bin swarm update --autolock=true` locks the managers")]
     NoUnlockKey,
     #[error(

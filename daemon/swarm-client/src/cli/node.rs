@@ -245,7 +245,11 @@ async fn inspect(client: &Client, nodes: Vec<String>) -> Result<(), ClientError>
     for mut node in nodes {
         if node == "self" {
             let info: SystemInfo = client.get_as("/info").await?;
-            info.swarm.node_id.clone_into(&mut node);
+
+            // Without an ID, the daemon says why this node does not run.
+            if !info.swarm.node_id.is_empty() {
+                node = info.swarm.node_id;
+            }
         }
         objects.push(client.get(&format!("/nodes/{}", encode(&node))).await?);
     }

@@ -80,6 +80,11 @@ pub(super) async fn unlock_key(
 pub(super) async fn unlock(client: &Client) -> Result<(), ClientError> {
     // Don't prompt for the key unless it is needed.
     let info: SystemInfo = client.get_as("/info").await?;
+    if info.swarm.local_node_state == "error" {
+        return Err(ClientError::CannotStart {
+            reason: info.swarm.error,
+        });
+    }
     if info.swarm.local_node_state != "locked" {
         return Err(ClientError::NotLocked);
     }

@@ -32,16 +32,9 @@ impl RawNode {
     pub(crate) async fn trace(&self, request: TraceRequest) -> Result<Trace, RequestError> {
         self.require_kernel()?;
         self.wait_for_role(NodeRole::Manager).await;
-        let node = self.require_active().map_err(|error| {
-            // Docker has one text for most of the states in which a node does not run.
-            if matches!(
-                error.kind,
-                RequestErrorKind::NeedsOperator | RequestErrorKind::Closed
-            ) {
-                return error;
-            }
-            error.for_docker(wording().no_swarm())
-        })?;
+        let node = self
+            .require_active()
+            .map_err(|error| reword(error, wording().no_swarm()))?;
 
         match &node.manager {
             Some(manager) => manager.trace(&request).await,
@@ -56,7 +49,7 @@ impl RawNode {
     pub(crate) async fn diagnose(&self) -> Result<ClusterReport, RequestError> {
         let node = self
             .require_active()
-            .map_err(|error| error.for_docker(wording().not_in_swarm()))?;
+            .map_err(|error| reword(error, wording().not_in_swarm()))?;
 
         let asked = async {
             if let Some(manager) = &node.manager {
@@ -76,4 +69,12 @@ impl RawNode {
         let answer = timeout(DIAGNOSIS_TIMEOUT, asked).await.ok().flatten();
         answer.unwrap_or_else(|| Err(unavailable("the leader of the swarm does not answer")))
     }
+}
+
+/// Uses Docker's text on a node that is in no swarm. Any other node keeps the reason why it does not run.
+fn reword(error: RequestError, text: String) -> RequestError {
+    if error.kind == RequestErrorKind::NotInSwarm {
+        return error.for_docker(text);
+    }
+    error
 }

@@ -78,12 +78,13 @@ impl RawNode {
                 let manager = node.manager.clone().ok_or_else(not_a_manager)?;
                 Ok((manager, Arc::clone(&node.worker)))
             }
-            stopped @ (Membership::Locked | Membership::Closed(_)) => Err(stopped.why_not_active()),
+            stopped @ (Membership::Locked | Membership::Failed(_) | Membership::Closed(_)) => {
+                Err(stopped.why_not_active())
+            }
             Membership::Inactive
             | Membership::Removed
             | Membership::Pending(_)
-            | Membership::Rejected(_)
-            | Membership::Failed(_) => Err(no_swarm()),
+            | Membership::Rejected(_) => Err(no_swarm()),
         }
     }
 }

@@ -27,10 +27,8 @@ impl RawNode {
             Membership::Inactive | Membership::Removed | Membership::Closed(_) => {
                 return Err(not_in_swarm());
             }
-            Membership::Pending(_)
-            | Membership::Rejected(_)
-            | Membership::Active(_)
-            | Membership::Failed(_) => {
+            Membership::Failed(reason) => return Err(cannot_start(&reason)),
+            Membership::Pending(_) | Membership::Rejected(_) | Membership::Active(_) => {
                 return Err(RequestError::new(
                     RequestErrorKind::AlreadyExists,
                     "swarm is not locked",

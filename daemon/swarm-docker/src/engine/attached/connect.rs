@@ -106,7 +106,12 @@ pub(super) async fn overlay_network(
 ) -> Result<Option<Network>, ApiError> {
     // Modes such as `container:ID` have a colon.
     let is_mode = matches!(term, "" | "default") || is_predefined(term) || term.contains(':');
-    let is_in_swarm = app.node.status().state == swarm_node::State::Active;
+
+    // A node that cannot start counts too, so that the lookup below says why.
+    let is_in_swarm = matches!(
+        app.node.status().state,
+        swarm_node::State::Active | swarm_node::State::Failed(_)
+    );
     if is_mode
         || !is_in_swarm
         || instances::provide(app, term).await?
