@@ -3,14 +3,15 @@
 use std::time::{Duration, Instant};
 
 use swarm_state::object::Epoch;
-use swarm_state::succession::{Lineage, Outage, Testimony};
+use swarm_state::succession::{Lineage, Testimony};
 
 /// On the disk of a node, except for `memory`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Epochs {
     pub(crate) lineage: Lineage,
     pub(crate) left: Vec<Epoch>,
-    pub(crate) is_contested: bool,
+    /// The epochs that it has refused to follow.
+    pub(crate) refused: Vec<Epoch>,
     /// The epoch of its last assignment.
     pub(crate) obeyed: Epoch,
     pub(crate) memory: EpochMemory,
@@ -21,7 +22,6 @@ pub(crate) struct EpochMemory {
     /// The earliest time at which the epoch is known to have existed.
     pub(crate) known_since: Option<Instant>,
     pub(crate) last_leader_message: Option<Instant>,
-    pub(crate) outage: Outage,
 }
 
 impl Epochs {
@@ -37,7 +37,7 @@ impl Epochs {
         self.left.push(self.own());
         self.left.retain(|left| *left != lineage.epoch);
         self.lineage = lineage;
-        self.is_contested = false;
+        self.refused.clear();
     }
 
     pub(crate) fn testimony(&self, now: Instant) -> Testimony {
@@ -48,8 +48,7 @@ impl Epochs {
                 .known_since
                 .map_or(Duration::ZERO, |since| now - since),
             leader_silence: self.memory.last_leader_message.map(|time| now - time),
-            replaces_older: false,
-            is_contested: self.is_contested,
+            is_contested: !self.refused.is_empty(),
         }
     }
 }

@@ -90,7 +90,7 @@ pub(crate) fn force_new_cluster(world: &mut World, rng: &mut StdRng) -> Result<(
     pause(world, rng)?;
     pause(world, rng)?;
 
-    // Managers that cannot prove that they were lost wait for the operator.
+    // Managers that have returned with a quorum wait for the operator.
     world.end_faults();
     pause(world, rng)?;
     world.resolve_conflict();

@@ -330,18 +330,31 @@ fn an_encrypted_backup_is_checked_rehearsed_and_replaces_a_swarm_only_on_request
 
     let error = restore("").expect_error();
     assert!(error.contains("--replace"), "{error}");
-    restore("--replace").expect_success();
-    cluster.join(2, 1, "worker");
-    wait_until("all nodes are ready", TIMEOUT, || {
-        cluster.docker(2, "node ls").stdout.matches("Ready").count() == 3
-    });
+    let advice = restore("--replace").expect_success();
+    assert!(
+        advice.contains("Repeat the removals and rotations"),
+        "{advice}"
+    );
+    cluster.docker(0, "service inspect later").expect_success();
+
+    let token = cluster
+        .docker(2, "swarm join-token -q worker")
+        .expect_success();
+    let join = format!(
+        "swarm join --token {} {}",
+        token.trim(),
+        cluster.nodes[2].addr
+    );
+    for node in [0, 1] {
+        let error = cluster.docker(node, &join).expect_error();
+        assert!(error.contains("do not know the service later"), "{error}");
+    }
     let report = cluster.swarm_bin(2, "doctor --json").stdout;
-    assert!(report.contains("lost_service"), "{report}");
+    assert!(report.contains("cannot_return"), "{report}");
     assert_eq!([0, 1].map(tasks), before);
     assert!(!before[1].is_empty());
 
-    cluster.docker(2, "service rm later").expect_success();
-    wait_until("its tasks have stopped", TIMEOUT, || tasks(1).is_empty());
+    create_service(&cluster, 2, "later", "", 3);
 }
 
 #[test(slow, programs("docker", "nsenter", "ip"))]
@@ -364,11 +377,11 @@ fn a_conflict_ends_with_a_join_on_the_other_side() {
 }
 
 #[test(slow, programs("docker", "nsenter", "ip"))]
-fn a_conflict_ends_when_one_side_replaces_the_other() {
+fn a_manager_that_joins_the_restored_side_keeps_its_log() {
     let cluster = two_sides();
-    cluster
-        .swarm_bin(2, "swarm init --force-new-cluster --replace")
-        .expect_success();
+    for node in [1, 0] {
+        cluster.join(2, node, "worker");
+    }
 
     wait_until_it_has_all_nodes(&cluster, 2);
     cluster.swarm_bin(2, "network inspect newer").expect_error();
@@ -447,6 +460,37 @@ fn a_backup_needs_a_post_and_is_logged() {
 
     cluster.swarm_bin(0, "backup swarm.backup").expect_success();
     assert_eq!(logged_backups(), 1);
+}
+
+#[test(slow, root)]
+fn every_command_names_a_damaged_log() {
+    let site = crate::machine::Site::new();
+    let host = site.add_machine("manager", &[]);
+    host.start_daemon();
+    host.sh(&format!(
+        "swarm-bin swarm init --advertise-addr {}",
+        host.addr
+    ));
+    host.stop("daemon", "TERM");
+    host.sh("truncate -s 8192 /var/lib/swarm-bin/raft/raft.redb");
+    host.start_daemon();
+
+    for command in [
+        "doctor",
+        "node ls",
+        "node inspect self",
+        "network create app",
+        "trace a b:1",
+        "swarm init",
+        "swarm unlock",
+    ] {
+        let output = host.run(&format!("swarm-bin {command}"));
+        let text = output.stdout + &output.stderr;
+        assert!(
+            text.contains("damaged") && !text.contains("swarm init"),
+            "{command}: {text}"
+        );
+    }
 }
 
 /// Creates a service with one task on each node. Returns the time until `tasks` run.

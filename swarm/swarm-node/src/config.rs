@@ -129,7 +129,7 @@ pub struct InitRequest {
     /// objects. The addresses, `availability` and any values set in `spec` replace the current ones. Changing
     /// the pools or `data_path_port` is an error.
     pub force_new_cluster: bool,
-    /// Lets a recovery replace managers that are alive.
+    /// Lets a recovery go ahead although other managers are alive.
     pub replace: bool,
 }
 

@@ -32,6 +32,13 @@ pub(crate) struct Credentials {
     pub(crate) server: Arc<ServerConfig>,
 }
 
+/// A manager that has answered a greeting.
+pub(crate) struct Greeted {
+    pub(crate) addr: SocketAddr,
+    pub(crate) node: NodeId,
+    pub(crate) welcome: Welcome,
+}
+
 /// Timeout for connecting to a manager, including the TLS handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shorter, because greetings often go to hosts that are lost.
@@ -77,10 +84,8 @@ impl Credentials {
             Some(Refusal::Version(error)) => Err(DialError::Version(error)),
             Some(Refusal::Duplicate) => Err(DialError::Duplicate { addr }),
             Some(Refusal::OutOfDate) => Err(DialError::OutOfDate { addr }),
-            None if welcome.statement.epoch() == self.epochs.own() => {
-                self.epochs.learn_age(welcome.statement.testimony.age);
-                Ok(connection)
-            }
+            Some(Refusal::Denied(denial)) => Err(DialError::Denied { addr, denial }),
+            None if welcome.statement.epoch() == self.epochs.own() => Ok(connection),
             Some(Refusal::OtherEpoch | Refusal::Replaced) | None => {
                 self.epochs.greet_later(addr);
                 Err(DialError::OtherEpoch { addr })
@@ -89,11 +94,16 @@ impl Credentials {
     }
 
     /// Greets these addresses at once, and returns the answers of the managers that stay in their epochs.
-    pub(crate) async fn greet(&self, addrs: &BTreeSet<SocketAddr>) -> Vec<(SocketAddr, Welcome)> {
+    pub(crate) async fn greet(&self, addrs: &BTreeSet<SocketAddr>) -> Vec<Greeted> {
         let greetings = addrs.iter().copied().map(|addr| async move {
             let opened = timeout(GREETING_TIMEOUT, self.open(addr, &Hello::Greet)).await;
-            let (_, welcome) = opened.ok()?.ok()?;
-            (welcome.refusal != Some(Refusal::Replaced)).then_some((addr, welcome))
+            let (connection, welcome) = opened.ok()?.ok()?;
+            let node = connection.peer()?.node_id;
+            (welcome.refusal != Some(Refusal::Replaced)).then_some(Greeted {
+                addr,
+                node,
+                welcome,
+            })
         });
         join_all(greetings).await.into_iter().flatten().collect()
     }

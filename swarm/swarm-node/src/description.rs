@@ -35,7 +35,6 @@ impl NodeConfig {
                 labels: self.engine_labels(),
                 // Portainer's node page requires this list.
                 plugins: vec![plugin("Log", "local"), plugin("Network", "overlay")],
-                ..EngineDescription::default()
             },
             container_engine: self.container_engine(),
             has_no_runtime: !self.has_runtime(),
@@ -126,7 +125,6 @@ fn plugin(kind: &str, name: &str) -> EnginePlugin {
     EnginePlugin {
         kind: kind.to_owned(),
         name: name.to_owned(),
-        ..EnginePlugin::default()
     }
 }
 

@@ -27,28 +27,18 @@ use crate::clock;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct StoredEpoch {
     pub(crate) lineage: Lineage,
-    /// `None` in the first epoch.
-    pub(crate) origin: Option<Origin>,
+    /// The manager that has begun the epoch, unless it is the first one.
+    pub(crate) origin: Option<SocketAddr>,
     /// The epochs that only an operator can bring this node back to.
     pub(crate) left: Vec<Epoch>,
-    /// The highest revision of the store that the node has seen in those.
-    pub(crate) seen_revision: u64,
 }
 
-/// Who has begun an epoch. Workers tell old managers of a recovery, so without the proof any worker
-/// could depose the real ones.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) struct Origin {
-    pub(crate) manager: SocketAddr,
-    /// An HMAC of this address and the lineage under the CA's key, which the old managers also hold.
-    pub(crate) proof: [u8; 32],
-}
-
-/// What a node says about its epoch at the start of every connection.
+/// What a node says about its epoch at the start of every connection. Nothing proves it, so it counts only
+/// from a manager that we have dialled ourselves.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Statement {
     pub(crate) testimony: Testimony,
-    pub(crate) origin: Option<Origin>,
+    pub(crate) origin: Option<SocketAddr>,
 }
 
 /// The epoch that a node is about to enter.
@@ -72,19 +62,17 @@ pub(crate) struct Epochs {
 
 #[derive(Debug, Default)]
 struct Seen {
-    age_at_start: Duration,
     last_leader_message: Option<Instant>,
-    replaces_older: bool,
-    /// The hosts that were alive in another epoch, and have not been seen in ours since.
+    /// The managers that we have refused to follow, and that have not been seen in ours since.
     contesters: BTreeMap<IpAddr, Epoch>,
     /// Addresses at which there may be a manager of another epoch.
     to_greet: BTreeSet<SocketAddr>,
-    /// When we last heard of those that are still alive.
+    /// When we last heard of the managers of other epochs.
     rivals: BTreeMap<IpAddr, Instant>,
 }
 
 impl StoredEpoch {
-    pub(crate) fn enter(&mut self, lineage: Lineage, origin: Option<Origin>) {
+    pub(crate) fn enter(&mut self, lineage: Lineage, origin: Option<SocketAddr>) {
         self.left.push(self.lineage.epoch);
         self.left.retain(|left| *left != lineage.epoch);
         self.lineage = lineage;
@@ -133,9 +121,8 @@ impl Epochs {
         let seen = self.seen();
         let testimony = Testimony {
             lineage: self.stored.lineage.clone(),
-            age: seen.age_at_start.saturating_add(self.started.elapsed()),
+            age: self.started.elapsed(),
             leader_silence: seen.last_leader_message.map(|time| time.elapsed()),
-            replaces_older: seen.replaces_older,
             is_contested: !seen.contesters.is_empty(),
         };
         Statement {
@@ -144,22 +131,8 @@ impl Epochs {
         }
     }
 
-    /// Takes over the age of our epoch from a manager that has known it for longer.
-    pub(crate) fn learn_age(&self, age: Duration) {
-        let mut seen = self.seen();
-        seen.age_at_start = seen
-            .age_at_start
-            .max(age.saturating_sub(self.started.elapsed()));
-    }
-
     pub(crate) fn note_leader_message(&self) {
         self.seen().last_leader_message = Some(clock::instant());
-    }
-
-    /// Call this only right after an operator has begun the epoch as a replacement.
-    #[cfg(feature = "manager")]
-    pub(crate) fn replace_older(&self) {
-        self.seen().replaces_older = true;
     }
 
     pub(crate) fn greet_later(&self, addr: SocketAddr) {
@@ -173,15 +146,19 @@ impl Epochs {
         std::mem::take(&mut self.seen().to_greet)
     }
 
-    /// Notes that another epoch is alive at `addr`. Until that host comes over, no worker enters our epoch by
-    /// itself, not even when the other one falls silent: its managers may only be restarting.
-    pub(crate) async fn note_rival(&self, addr: SocketAddr, epoch: Epoch) {
+    /// Reports a conflict for as long as this is repeated.
+    pub(crate) fn note_rival(&self, addr: SocketAddr) {
+        let mut seen = self.seen();
+        if seen.rivals.len() < MAX_ADDRESSES || seen.rivals.contains_key(&addr.ip()) {
+            seen.rivals.insert(addr.ip(), clock::instant());
+        }
+    }
+
+    /// Leaves the choice between `epoch` and ours to an operator, even across restarts. Until the manager at
+    /// `addr` comes over, we neither follow it nor attract its workers: a silent side may only be restarting.
+    pub(crate) async fn refuse(&self, addr: SocketAddr, epoch: Epoch) {
         let is_new = {
             let mut seen = self.seen();
-            if seen.rivals.len() >= MAX_ADDRESSES && !seen.rivals.contains_key(&addr.ip()) {
-                return;
-            }
-            seen.rivals.insert(addr.ip(), clock::instant());
             seen.contesters.len() < MAX_ADDRESSES
                 && seen.contesters.insert(addr.ip(), epoch) != Some(epoch)
         };
@@ -190,11 +167,11 @@ impl Epochs {
         }
     }
 
-    /// Notes that the host at `addr` is in our epoch.
+    /// Notes that a member of our epoch has connected from `ip`.
     #[cfg(feature = "manager")]
-    pub(crate) async fn note_member(&self, addr: SocketAddr) {
-        self.seen().rivals.remove(&addr.ip());
-        if self.seen().contesters.remove(&addr.ip()).is_some() {
+    pub(crate) async fn note_member(&self, ip: IpAddr) {
+        self.seen().rivals.remove(&ip);
+        if self.seen().contesters.remove(&ip).is_some() {
             self.save_contesters().await;
         }
     }

@@ -17,7 +17,7 @@ use crate::rpc::control::{ControlReply, ControlRequest};
 use crate::rpc::greeting::{Opening, Welcome};
 use crate::rpc::logs::{LogBatch, LogRequest};
 use crate::rpc::messages::{IssueReply, Location};
-use crate::rpc::session::{LeaderMessage, ReturnRefusal, ReturnStep, WorkerMessage};
+use crate::rpc::session::{LeaderMessage, ReturnReply, ReturnRequest, WorkerMessage};
 use crate::security::{
     CertRole, JoinToken, NodeCertificate, PeerIdentity, RootCa, UnlockKey, Validity, tls_info,
 };
@@ -97,8 +97,8 @@ fn message(json: &[u8]) {
     round_trip_json::<LogRequest>(json);
     round_trip_json::<LogBatch>(json);
     round_trip_json::<LeaderMessage>(json);
-    round_trip_json::<ReturnStep>(json);
-    round_trip_json::<ReturnRefusal>(json);
+    round_trip_json::<ReturnRequest>(json);
+    round_trip_json::<ReturnReply>(json);
 
     if let Some(WorkerMessage::Answer { mut answer, .. }) = round_trip_json(json) {
         answer.sanitize(3);

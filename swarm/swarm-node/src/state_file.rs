@@ -10,7 +10,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use swarm_diagnosis::wording::wording;
 use swarm_io::{addresses::NodeAddresses, files};
-use swarm_state::{InstalledVersion, NodeId, RequestError, Version, VersionError, leader::Move};
+use swarm_state::{
+    InstalledVersion, NodeId, RequestError, Version, VersionError, leader::Move, object::Epoch,
+};
 
 use crate::{
     config::NodeConfig,
@@ -195,6 +197,9 @@ pub(crate) struct Shown {
     pub(crate) revision: u64,
     /// Whether this was saved after the node had stopped, so that it cannot be out of date.
     pub(crate) is_final: bool,
+    /// The epoch in which this process has last shown content that was not stale.
+    #[serde(skip)]
+    pub(crate) current_in: Option<Epoch>,
 }
 
 /// On a manager, contains a [`Shown`].

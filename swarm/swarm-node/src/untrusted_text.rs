@@ -6,10 +6,12 @@
 //! result for old entries of the Raft log.
 
 #[cfg(feature = "manager")]
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+#[cfg(feature = "manager")]
 use serde_json::Value;
 use swarm_diagnosis::untrusted_text::{is_control, printable};
 #[cfg(feature = "manager")]
-use swarm_state::spec::NodeDescription;
+use swarm_state::spec::{GenericResource, NodeDescription};
 use swarm_state::{RequestError, RequestErrorKind, object::TaskStatus};
 
 /// Rejects a host name that is too long or has control characters. It is not cleaned like other text,
@@ -30,12 +32,13 @@ pub(crate) fn check_hostname(hostname: &str) -> Result<(), RequestError> {
     Err(RequestError::new(RequestErrorKind::InvalidArgument, text))
 }
 
-/// Checks the host name in a node's description, and cleans all other text in it.
+/// Checks a node's description, and cleans the text in it.
 #[cfg(feature = "manager")]
 pub(crate) fn clean_description(description: &mut NodeDescription) -> Result<(), RequestError> {
     check_hostname(&description.hostname)?;
+    check_description(description).map_err(invalid_description)?;
 
-    // Going through JSON also covers labels, unknown fields, and fields that are added later.
+    // Going through JSON also covers labels, and fields that are added later.
     let json = serde_json::to_value(&*description).map_err(invalid_description)?;
     let mut cleaned: NodeDescription =
         serde_json::from_value(clean_json(json)).map_err(invalid_description)?;
@@ -51,7 +54,32 @@ pub(crate) fn clean_description(description: &mut NodeDescription) -> Result<(),
 }
 
 #[cfg(feature = "manager")]
-fn invalid_description(error: serde_json::Error) -> RequestError {
+fn check_description(description: &NodeDescription) -> Result<(), &'static str> {
+    let json = serde_json::to_vec(description).expect("a description is plain data");
+    if json.len() > MAX_DESCRIPTION_SIZE {
+        return Err("it is larger than 32 KiB");
+    }
+
+    // Docker's clients have narrower types for these fields, and fail to list any node if one does not fit.
+    if let Some(tls) = &description.tls_info
+        && [&tls.cert_issuer_subject, &tls.cert_issuer_public_key]
+            .iter()
+            .any(|text| STANDARD.decode(text).is_err())
+    {
+        return Err("its issuer is not in base64");
+    }
+    for resource in &description.resources.generic_resources {
+        if let GenericResource::Discrete { value, .. } = resource
+            && i64::try_from(*value).is_err()
+        {
+            return Err("the count of a generic resource is too large");
+        }
+    }
+    Ok(())
+}
+
+#[cfg(feature = "manager")]
+fn invalid_description(error: impl std::fmt::Display) -> RequestError {
     let text = format!("invalid description of the node: {error}");
     RequestError::new(RequestErrorKind::InvalidArgument, text)
 }
@@ -97,6 +125,9 @@ fn clean(text: &str) -> String {
     printable(text, usize::MAX)
 }
 
+/// Every snapshot and every list of nodes contains the descriptions. A usual one has 2 kB.
+#[cfg(feature = "manager")]
+const MAX_DESCRIPTION_SIZE: usize = 32 << 10;
 /// The cluster state truncates a task's message and error to this length.
 const MAX_STATUS_LEN: usize = 1024;
 /// Enough bytes of JSON for the 1,024 ports that the cluster state keeps for a task.
@@ -132,6 +163,41 @@ mod tests {
     }
 
     #[test]
+    fn a_description_that_docker_could_not_read_or_that_is_too_large_is_rejected() {
+        let count = json!({"DiscreteResourceSpec": {"Kind": "GPU", "Value": u64::MAX}});
+        for description in [
+            json!({"TLSInfo": {"CertIssuerSubject": "?"}}),
+            json!({"TLSInfo": {"CertIssuerPublicKey": "QQ"}}),
+            json!({"Resources": {"GenericResources": [count]}}),
+            json!({"Engine": {"Labels": {"a": "a".repeat(MAX_DESCRIPTION_SIZE)}}}),
+        ] {
+            clean_description(&mut serde_json::from_value(description).unwrap()).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn reports_keep_no_unknown_field() {
+        let unknown = json!({"surprise": 5});
+        let description = json!({
+            "surprise": 5,
+            "Platform": unknown,
+            "Resources": unknown,
+            "Engine": {"surprise": 5, "Plugins": [unknown]},
+            "ContainerEngine": unknown,
+            "TLSInfo": unknown,
+        });
+        let mut status = json!(TaskStatus::default());
+        status["port_status"] = json!([unknown]);
+
+        let reports: (NodeDescription, TaskStatus) =
+            serde_json::from_value(json!([description, status])).unwrap();
+        assert!(
+            !json!(reports).to_string().contains("surprise"),
+            "{reports:?}"
+        );
+    }
+
+    #[test]
     fn the_ports_of_a_task_cannot_bloat_the_state() {
         for (name_len, reported, kept) in [(30, 1024, 1024), (100_000, 3, 1), (200_000, 1, 0)] {
             let port = json!({
@@ -159,8 +225,7 @@ mod tests {
                 "Platform": {"OS": text},
                 "Engine": {"EngineVersion": text, "Labels": {text: text}, "Plugins": [{"Name": text}]},
                 "ContainerEngine": {"Failure": text},
-                "TLSInfo": {"TrustRoot": pem, "CertIssuerSubject": text},
-                "Unknown": [text],
+                "TLSInfo": {"TrustRoot": pem},
             }))
             .unwrap()
         };

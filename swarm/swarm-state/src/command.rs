@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::object::{
-    AttachmentReport, Cluster, Epoch, GossipKey, HostNetworks, JoinTokens, KeyBytes, Renewal,
+    AttachmentReport, Cluster, Epoch, GossipKey, Hold, HostNetworks, JoinTokens, KeyBytes, Renewal,
     StoredCa, TaskState, TaskStatus, UpdateStatus,
 };
 use crate::spec::{
@@ -16,9 +16,7 @@ use crate::spec::{
     NodeState, PolicyDefault, SecretSpec, ServiceSpec, SwarmSpec,
 };
 use crate::store::{Batch, Sequence};
-use crate::{
-    AttachRequest, ConfigId, NetworkId, NodeId, SecretId, ServiceId, Survivor, TaskId, Timestamp,
-};
+use crate::{AttachRequest, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
 
 /// An entry of the replicated log, in JSON.
 ///
@@ -63,7 +61,7 @@ impl Command {
     ///
     /// # Errors
     ///
-    /// One of the unknown fields that specifications and descriptions preserve is nested too deeply, or
+    /// One of the unknown fields that specifications preserve is nested too deeply, or
     /// contains a number that does not survive a round trip through JSON.
     pub fn to_entry(&self) -> Result<Vec<u8>, CommandError> {
         let json = self.to_json();
@@ -288,16 +286,10 @@ pub enum Operation {
     ReadmitNode {
         node: NewNode,
     },
-    /// Takes in a workload of a [returning](crate::object::NodeStatus::is_returning) node. The reply
-    /// is [`Refused`](crate::ReplyValue::Refused), and lists the workload if it would lose its network.
-    Salvage {
+    /// Records why a node stays on its old assignment. It gets no new tasks until it registers.
+    HoldNode {
         node: NodeId,
-        survivor: Box<Survivor>,
-    },
-    /// Ends a node's return, and moves the store's revisions past the last one that it has seen.
-    FinishReturn {
-        node: NodeId,
-        revision: u64,
+        hold: Hold,
     },
     CreateNetwork {
         id: NetworkId,
@@ -425,7 +417,6 @@ impl Operation {
             Self::UpdateCluster { spec, .. } => {
                 usize::from(spec.encryption_config.auto_lock_managers)
             }
-            Self::Salvage { survivor, .. } => survivor.networks.len(),
             Self::Plan { steps } => steps.iter().filter(|step| step.creates_key()).count(),
             _ => 0,
         }

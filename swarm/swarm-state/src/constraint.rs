@@ -80,6 +80,7 @@ impl Constraint {
         let description = &node.description;
         match self.key.to_ascii_lowercase().as_str() {
             "node.id" => self.matches(node.id.as_str()),
+            "node.hostname" if self.equal => node.owns_hostname(&self.value),
             "node.hostname" => self.matches(&description.hostname),
             "node.role" => self.matches(node.spec.role.as_str()),
             "node.platform.os" => self.matches(&description.platform.os),

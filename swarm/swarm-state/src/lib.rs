@@ -45,6 +45,7 @@ mod audit;
 mod client_names;
 mod command;
 mod constraint;
+mod history;
 mod id;
 mod label_check;
 pub mod leader;
@@ -55,12 +56,12 @@ mod query;
 mod recent_changes;
 pub mod reconcile;
 mod reply;
+pub mod returning;
 pub mod spec;
 mod state;
 pub mod store;
 mod stored_tasks;
 pub mod succession;
-mod survivor;
 mod table;
 mod time;
 mod usage;
@@ -76,6 +77,7 @@ pub use command::{
     Command, CommandError, CreateTask, NewNode, NodeStatusUpdate, Operation, PlanStep,
     TaskStatusUpdate,
 };
+pub use history::HistoryPosition;
 pub use id::{ClusterId, ConfigId, Id, IdError, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 pub use quarantine::{DetachedNetwork, QuarantinedAddress};
 pub use query::{NetworkUser, TaskCounts};
@@ -83,7 +85,6 @@ pub use reply::{
     Change, ChangeEvent, ErrorSource, ObjectKind, Reply, ReplyValue, RequestError, RequestErrorKind,
 };
 pub use state::State;
-pub use survivor::Survivor;
 pub use table::Table;
 pub use time::{Timestamp, TimestampError};
 pub use usage::SubnetUsage;

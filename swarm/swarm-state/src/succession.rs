@@ -1,9 +1,9 @@
 //! Decides, without I/O or wall clocks, what happens when nodes of two [`Epoch`]s meet.
 //!
 //! A recovery cannot know whether the managers that it does not reach are lost. So it commands
-//! nobody: each node decides from its own evidence, and stays where it is if it has none.
+//! nobody: each node decides for itself, and one that has a leader stays where it is.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,8 +26,6 @@ pub enum Takeover {
     Restored,
     /// One of that epoch's managers has continued alone, with its log up to here.
     Continued(LogPosition),
-    /// An operator has asked to replace that epoch, even if it works.
-    Replaced,
 }
 
 /// How far a Raft log goes.
@@ -44,22 +42,23 @@ pub struct LogPosition {
 pub struct Testimony {
     /// The node's epoch.
     pub lineage: Lineage,
-    /// The epoch began at least this long ago, by monotonic clocks.
+    /// How long the node has been running in this epoch, which is therefore at least as old.
     pub age: Duration,
     /// How long ago the node last heard from a leader of this epoch, if it has since it started.
     pub leader_silence: Option<Duration>,
-    /// Set by the process in which an operator asked for a replacement. Its `age` is exact.
-    pub replaces_older: bool,
     /// Whether this manager has met another epoch that is still alive.
     pub is_contested: bool,
 }
 
-/// The last time that a voting manager had no leader.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Outage {
-    /// What the manager knew to be committed then. `None` if there has been no outage.
-    committed: Option<LogPosition>,
-    end: Option<Instant>,
+/// What a node does about a manager of an epoch that it has never been in.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Decision {
+    /// It enters that epoch as a worker.
+    Follow,
+    /// It cannot tell yet whether its own managers are lost.
+    Wait,
+    /// It stays until an operator decides, even if it loses its leader later.
+    Refuse,
 }
 
 impl Lineage {
@@ -73,17 +72,19 @@ impl Lineage {
             }
         }
 
-        self.add(self.epoch, takeover);
-        Self { epoch, ..self }
-    }
-
-    /// Adds a predecessor. Only the latest 32 are kept, because every greeting carries them.
-    pub fn add(&mut self, epoch: Epoch, takeover: Takeover) {
-        self.predecessors.retain(|(known, _)| *known != epoch);
-        self.predecessors.push((epoch, takeover));
+        self.predecessors.push((self.epoch, takeover));
         if self.predecessors.len() > MAX_PREDECESSORS {
             self.predecessors.remove(0);
         }
+        Self { epoch, ..self }
+    }
+
+    /// Whether this epoch has kept everything that `epoch` had committed up to this position.
+    pub fn continues(&self, epoch: Epoch, committed: LogPosition) -> bool {
+        let Some(Takeover::Continued(end)) = self.takeover_of(epoch) else {
+            return false;
+        };
+        end.term >= committed.term && end.index >= committed.index
     }
 
     /// Returns `None` if `epoch` is not a predecessor.
@@ -94,79 +95,44 @@ impl Lineage {
     }
 }
 
-impl LogPosition {
-    /// Whether a log that ends here has everything that was committed up to `other`.
-    pub const fn covers(self, other: Self) -> bool {
-        self.term >= other.term && self.index >= other.index
-    }
-}
-
 impl Testimony {
-    /// Whether a manager of this epoch gives way to `rival`, an epoch that it has never been in.
-    ///
-    /// Without an operator's request, that takes proof that the manager was really lost: at some moment
-    /// after the recovery it had no leader, and nothing that the recovery lacks. A working group would
-    /// at least have recorded that one of its members was missing.
-    pub fn manager_yields(&self, now: Instant, outage: &Outage, rival: &Self) -> bool {
-        if self.is_replaced_by(rival) {
-            return true;
+    /// Decides for a manager of this epoch, which gives way only if it has no quorum and loses nothing.
+    pub fn manager_decides(
+        &self,
+        has_leader: bool,
+        committed: LogPosition,
+        other: &Self,
+    ) -> Decision {
+        if has_leader || !other.lineage.continues(self.lineage.epoch, committed) {
+            Decision::Refuse
+        } else if self.leader_silence.unwrap_or(self.age) < ELECTION_TIME {
+            Decision::Wait
+        } else {
+            Decision::Follow
         }
-        let Some(Takeover::Continued(log)) = rival.lineage.takeover_of(self.lineage.epoch) else {
-            return false;
-        };
-
-        let has_nothing_newer = outage.committed.is_some_and(|own| log.covers(own));
-        let was_after_recovery = outage.end.is_none_or(|end| now - end < rival.age);
-        has_nothing_newer && was_after_recovery
     }
 
-    /// Whether a worker of this epoch follows the manager `rival`, of an epoch that it has never been in.
-    /// `has_manager` says whether one of its own still answers, even without a leader.
-    pub fn worker_follows(&self, has_manager: bool, rival: &Self) -> bool {
-        self.is_replaced_by(rival) || !(has_manager || rival.is_contested || self.disproves(rival))
-    }
-
-    /// Whether this node has heard from its leader since `recovery` began, which therefore was no emergency.
-    pub fn disproves(&self, recovery: &Self) -> bool {
-        // Lost managers can return with a quorum. Only they can tell whether they had been working all along.
-        let is_up_to_managers = matches!(
-            recovery.lineage.takeover_of(self.lineage.epoch),
-            Some(Takeover::Continued(_))
-        );
+    /// Decides for a worker of this epoch. `has_manager` says whether one of its own managers still answers,
+    /// even without a leader.
+    pub fn worker_decides(&self, has_manager: bool, other: &Self) -> Decision {
+        // A leader that was heard after the recovery had begun shows that there was no emergency.
         let had_leader = self
             .leader_silence
-            .is_some_and(|silence| silence.saturating_add(MAX_DELAY) < recovery.age);
+            .is_some_and(|silence| silence.saturating_add(MAX_DELAY) < other.age);
 
-        had_leader && !is_up_to_managers && !self.is_replaced_by(recovery)
-    }
-
-    /// A replacement also covers epochs that it could not name, but never one that began after it.
-    fn is_replaced_by(&self, rival: &Self) -> bool {
-        rival.lineage.takeover_of(self.lineage.epoch) == Some(Takeover::Replaced)
-            || (rival.replaces_older && rival.age < self.age)
-    }
-}
-
-impl Outage {
-    /// Call this whenever the Raft status of a voter changes.
-    pub fn observe(&mut self, now: Instant, has_leader: bool, committed: LogPosition) {
-        if has_leader {
-            self.end.get_or_insert(now);
-            return;
-        }
-
-        // An election raises the term before there is a leader, but commits nothing.
-        let is_unchanged = self.end.is_none()
-            && self
-                .committed
-                .is_some_and(|known| known.index == committed.index);
-        if !is_unchanged {
-            self.committed = Some(committed);
-            self.end = None;
+        if had_leader {
+            Decision::Refuse
+        } else if has_manager || other.is_contested {
+            Decision::Wait
+        } else {
+            Decision::Follow
         }
     }
 }
 
+/// Every greeting carries the predecessors, so only the latest are kept.
 const MAX_PREDECESSORS: usize = 32;
 /// Allows for the time that a leader's last message and a testimony are on their way.
 const MAX_DELAY: Duration = Duration::from_secs(2);
+/// Managers that return with a quorum have elected a leader by then.
+const ELECTION_TIME: Duration = Duration::from_secs(10);

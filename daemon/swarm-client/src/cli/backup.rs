@@ -31,7 +31,8 @@ pub struct BackupArgs {
 /// Restores a swarm from a backup, with this node as its only manager
 #[derive(Debug, Default, clap::Args)]
 #[command(after_help = "\
-Changes made since the backup are lost, so this is refused while one of the swarm's managers answers.
+Everything since the backup is undone, including updates, removals of services and nodes, and rotations of tokens and keys.
+It is therefore refused while one of the swarm's managers answers.
 This node must not be in a swarm. `swarm-bin swarm leave --force` erases its state, so copy its data directory first.
 
 Examples:
@@ -58,7 +59,7 @@ pub struct RestoreArgs {
     /// Creates a separate swarm with the same content, which runs no tasks and never contacts the original
     #[arg(long, group = "mode")]
     rehearse: bool,
-    /// Rolls the swarm back even if it works; its managers become workers, and set their state aside
+    /// Goes ahead even if the swarm works; each of its nodes then needs `swarm join` to come over
     #[arg(long, group = "mode")]
     replace: bool,
 }
@@ -115,6 +116,9 @@ impl RestoreArgs {
             "this node ({}) is now the only manager of {result}",
             node.as_str().unwrap_or_default()
         ));
+        if !self.rehearse {
+            out::line(format_args!("\n{AFTER_RESTORE}"));
+        }
         Ok(())
     }
 
@@ -154,6 +158,15 @@ fn file_error(path: &Path, source: io::Error) -> ClientError {
     }
 }
 
+const AFTER_RESTORE: &str = "\
+Everything since the backup is undone: services go back to their old versions, removed services and nodes
+are back, and rotated tokens, keys and certificate authorities are valid again. Next:
+  1. Run `swarm-bin swarm join` on each node that does not return, without leaving first.
+  2. Give this node the labels of the lost managers.
+  3. Create the newer networks and services again; `swarm-bin doctor` names the nodes that wait for that.
+     Constrain a service with local volumes to its node, or it starts elsewhere without its data.
+  4. Remove the lost managers by their IDs.
+  5. Repeat the removals and rotations. A former manager can control the swarm until you rotate the CA.";
 const INCOMPLETE: &str = "the manager had no leader, so the backup may lack the latest changes";
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ Examples:
         /// Makes this node the swarm's only manager; use it only if the quorum is lost for good
         #[arg(long)]
         force_new_cluster: bool,
-        /// Also takes over from managers that are working, or have a newer state
+        /// Goes ahead even if other managers work or have a newer state; their nodes then need `swarm join`
         #[arg(long, requires = "force_new_cluster")]
         replace: bool,
         /// UDP port for VXLAN [default: 4789]

@@ -176,8 +176,8 @@ impl Errors for Docker {
         format!(
             "the Raft log of the swarm's only manager is missing or damaged in {dir} ({error}); \
              check that its disk is mounted. Otherwise keep a copy of the data directory, and \
-             then restore this directory, or a backup with `swarm-bin restore`, which loses later \
-             changes"
+             then restore a backup with `swarm-bin restore`, which loses later changes. Only if you \
+             put back a snapshot of the machine instead, force a new cluster once it has booted"
         )
     }
 

@@ -191,6 +191,18 @@ impl Remedies for Docker {
             .to_owned()
     }
 
+    fn continue_after_rollback(&self) -> String {
+        "Only if the managers were rolled back, run \"docker swarm init --force-new-cluster\" on one of \
+         them, and then create the newer services again. Otherwise drain the node, which stops its tasks"
+            .to_owned()
+    }
+
+    fn settle_unknown_workloads(&self) -> String {
+        "Create the network again with that subnet, or the service, constrained to this node if it has local \
+         volumes. Or stop the tasks with \"docker node update --availability drain\", and detach or stop a container"
+            .to_owned()
+    }
+
     fn choose_epoch(&self) -> String {
         "Decide which side to keep. Shut down a host that only tried a backup, and run \"docker swarm \
          join\" on the other side's nodes with the token and address of the side that stays"

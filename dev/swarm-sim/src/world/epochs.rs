@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::Rng;
 use swarm_state::object::Epoch;
-use swarm_state::succession::{Lineage, LogPosition};
+use swarm_state::succession::{Decision, Lineage, LogPosition};
 
 use super::World;
 use crate::check::{StateCheck, Violation};
@@ -73,29 +73,6 @@ impl World {
         true
     }
 
-    pub(super) fn record_outage(&mut self, node: NodeIndex) {
-        let Some(status) = self
-            .node(node)
-            .manager()
-            .map(|manager| manager.raft().status())
-        else {
-            return;
-        };
-
-        if status.voters.contains(&status.id) {
-            let now = self.now;
-            let committed = LogPosition {
-                term: status.term,
-                index: status.commit,
-            };
-            self.node_mut(node).epochs.memory.outage.observe(
-                now,
-                status.leader.is_some(),
-                committed,
-            );
-        }
-    }
-
     /// Every node greets the managers of other epochs that it can reach.
     pub(super) fn greet_other_epochs(&mut self) {
         if self.now < self.next_greetings {
@@ -127,40 +104,59 @@ impl World {
     }
 
     fn greet(&mut self, node: NodeIndex, manager: NodeIndex) {
-        for (one, other) in [(manager, node), (node, manager)] {
-            if self.follows(one, other) {
-                if self.has_authority(one) {
-                    self.check(Err(Violation::WorkingClusterLeft { node: one }));
-                }
-                return self.enter_epoch(one, self.node(other).epochs.lineage.clone());
-            }
+        let epoch = self.epoch_of(manager);
+        if self.node(node).epochs.refused.contains(&epoch) {
+            return;
         }
 
-        let [own, rival] = [node, manager].map(|side| self.node(side).epochs.testimony(self.now));
-        self.node_mut(node).epochs.is_contested = true;
-        self.node_mut(manager).epochs.is_contested |= own.disproves(&rival);
+        match self.decide(node, manager) {
+            Decision::Follow => {
+                if self.has_authority(node) {
+                    self.check(Err(Violation::WorkingClusterLeft { node }));
+                }
+                self.enter_epoch(node, self.node(manager).epochs.lineage.clone());
+            }
+            Decision::Refuse => self.node_mut(node).epochs.refused.push(epoch),
+            Decision::Wait => {}
+        }
     }
 
-    fn follows(&self, node: NodeIndex, other: NodeIndex) -> bool {
+    fn decide(&self, node: NodeIndex, other: NodeIndex) -> Decision {
         let epochs = &self.node(node).epochs;
         if epochs.is_past(self.epoch_of(other)) {
-            return false;
+            let (has_leader, committed) =
+                self.raft_status(other).expect("only managers are greeted");
+            let is_lost = !has_leader && epochs.lineage.continues(self.epoch_of(other), committed);
+            return if is_lost {
+                Decision::Wait
+            } else {
+                Decision::Refuse
+            };
         }
         if self.config.mutation == Some(Mutation::RecoveriesObeyed) {
-            return true;
+            return Decision::Follow;
         }
 
         let own = epochs.testimony(self.now);
         let rival = self.node(other).epochs.testimony(self.now);
-        if self.node(node).manager().is_some() {
-            let is_fenced = self.config.mutation != Some(Mutation::FormerManagersObeyed);
-            return is_fenced && own.manager_yields(self.now, &epochs.memory.outage, &rival);
+        if let Some((has_leader, committed)) = self.raft_status(node) {
+            return own.manager_decides(has_leader, committed, &rival);
         }
 
         let has_manager = self
             .nodes()
             .any(|manager| self.epoch_of(manager) == epochs.own() && self.can_greet(node, manager));
-        own.worker_follows(has_manager, &rival)
+        own.worker_decides(has_manager, &rival)
+    }
+
+    /// Whether a manager has a leader, and what it knows to be committed.
+    fn raft_status(&self, node: NodeIndex) -> Option<(bool, LogPosition)> {
+        let status = self.node(node).manager()?.raft().status();
+        let committed = LogPosition {
+            term: status.term,
+            index: status.commit,
+        };
+        Some((status.leader.is_some(), committed))
     }
 
     fn can_greet(&self, node: NodeIndex, manager: NodeIndex) -> bool {

@@ -72,7 +72,6 @@ impl World {
                 && !self.follow_role(node)
                 && !self.check_hosts(node)
             {
-                self.record_outage(node);
                 return;
             }
         }

@@ -32,22 +32,28 @@ fn a_recovery_that_takes_over_a_working_cluster_is_detected() {
 }
 
 #[test]
-fn lost_managers_that_return_need_no_operator() {
-    let mut world = World::new(Config {
-        managers: 3,
-        ..Config::new(1, 4)
-    });
-    world.start();
-    world.settle(Duration::from_secs(30)).unwrap();
+fn lost_managers_need_an_operator_only_if_they_return_with_a_quorum() {
+    for (pause, strays) in [(20, 0), (0, 2)] {
+        let mut world = World::new(Config {
+            managers: 3,
+            ..Config::new(1, 4)
+        });
+        world.start();
+        world.settle(Duration::from_secs(30)).unwrap();
 
-    world.power_off(NodeIndex(0));
-    world.power_off(NodeIndex(1));
-    world.force_new_cluster(NodeIndex(2));
-    world.run_for(Duration::from_secs(5)).unwrap();
+        world.power_off(NodeIndex(0));
+        world.power_off(NodeIndex(1));
+        world.force_new_cluster(NodeIndex(2));
+        world.run_for(Duration::from_secs(5)).unwrap();
 
-    world.end_faults();
-    world.settle(Duration::from_secs(60)).unwrap();
-    assert_eq!(world.resolve_conflict(), 0);
+        world.power_on(NodeIndex(0));
+        world.run_for(Duration::from_secs(pause)).unwrap();
+        world.power_on(NodeIndex(1));
+        world.run_for(Duration::from_secs(20)).unwrap();
+
+        assert_eq!(world.resolve_conflict(), strays);
+        world.settle(Duration::from_secs(60)).unwrap();
+    }
 }
 
 #[test(slow)]

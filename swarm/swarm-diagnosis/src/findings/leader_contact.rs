@@ -8,6 +8,8 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use swarm_state::object::Hold;
+
 use super::{Cause, Finding};
 use crate::{clock, wording::wording};
 
@@ -36,8 +38,10 @@ pub enum SessionFailure {
     Version(String),
     /// The managers have never heard of this node, because they were recovered from an older state.
     UnknownNode,
-    /// Following the recovered managers would cost a workload its network; with the reason.
-    Stranded(String),
+    /// The managers' state is older than what this node runs or has seen.
+    Held(Hold),
+    /// The leader does not accept what the node says about itself; with the reason.
+    Rejected(String),
 }
 
 #[derive(Debug)]
@@ -103,24 +107,36 @@ impl LeaderContact {
     }
 }
 
-fn explain_return(failures: &BTreeMap<SocketAddr, SessionFailure>) -> Option<Finding> {
-    let remedy = failures.values().find_map(|failure| {
-        if let SessionFailure::Stranded(_) = failure {
-            return Some(
-                "Stop that workload, or remove what is in its way on a manager".to_owned(),
-            );
-        }
-        (*failure == SessionFailure::UnknownNode).then(|| wording().join_again())
-    })?;
-
-    let details = describe(failures);
-    Some(Finding::new(
-        Cause::CannotReturn,
-        format!(
-            "this node cannot return to the recovered cluster; its workloads keep running ({details})"
+/// Explains a hold, both on the node and on the managers.
+pub(super) fn held_node(subject: &str, hold: &Hold) -> Finding {
+    let (reason, remedy) = match hold {
+        Hold::MissingHistory => (
+            "it reports changes that the managers lack, as after a rollback to a snapshot",
+            wording().continue_after_rollback(),
         ),
-        remedy,
-    ))
+        Hold::Workloads(reason) => (reason.as_str(), wording().settle_unknown_workloads()),
+    };
+    let problem = format!("{subject} takes no changes and keeps its workloads running: {reason}");
+    Finding::new(Cause::CannotReturn, problem, remedy)
+}
+
+fn explain_return(failures: &BTreeMap<SocketAddr, SessionFailure>) -> Option<Finding> {
+    for failure in failures.values() {
+        if let SessionFailure::Held(hold) = failure {
+            return Some(held_node("this node", hold));
+        }
+    }
+
+    let is_unknown = failures
+        .values()
+        .any(|failure| *failure == SessionFailure::UnknownNode);
+    is_unknown.then(|| {
+        let details = describe(failures);
+        let problem = format!(
+            "this node is newer than the managers' state; its workloads keep running ({details})"
+        );
+        Finding::new(Cause::CannotReturn, problem, wording().join_again())
+    })
 }
 
 /// Selects the most specific cause that the failures show.
@@ -142,6 +158,17 @@ fn explain(outage: &Outage, is_valid: bool) -> Finding {
             Cause::IncompatibleVersion,
             format!("this node has no leader, because its version is rejected ({details})"),
             "Upgrade the oldest nodes until all are within one minor version of each other",
+        );
+    }
+
+    if failures
+        .values()
+        .any(|failure| matches!(failure, SessionFailure::Rejected(_)))
+    {
+        return Finding::new(
+            Cause::NoLeader,
+            format!("the leader does not accept this node ({details})"),
+            "Correct that on this host and restart its node, or remove the other node if it is gone for good",
         );
     }
 
@@ -190,9 +217,10 @@ fn describe(failures: &BTreeMap<SocketAddr, SessionFailure>) -> String {
     for (manager, failure) in failures {
         let reason = match failure {
             SessionFailure::NotLeader => "does not lead",
+            SessionFailure::Held(_) => "has an older state",
             SessionFailure::UnknownNode => "does not know this node",
             SessionFailure::Unreachable(reason)
-            | SessionFailure::Stranded(reason)
+            | SessionFailure::Rejected(reason)
             | SessionFailure::Certificate(reason)
             | SessionFailure::Version(reason) => reason,
         };

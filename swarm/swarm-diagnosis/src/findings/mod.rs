@@ -83,10 +83,8 @@ pub enum Cause {
     FormerManager,
     /// The cluster was recovered although other managers are alive, and an operator has to choose.
     RecoveryConflict,
-    /// The recovered cluster does not know this node, or cannot adopt one of its workloads.
+    /// The managers' state is older than a node, or than what it runs or has seen. Its workloads keep running.
     CannotReturn,
-    /// A recovery has lost a service whose tasks are still running.
-    LostService,
     /// Two hosts have the identity of one node.
     DuplicateNode,
     /// Writes to the data directory take long or do not finish.

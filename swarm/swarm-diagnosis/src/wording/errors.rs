@@ -165,7 +165,8 @@ pub trait Errors {
         format!(
             "the Raft log of the cluster's only manager is missing or damaged in {dir} ({error}); \
              check that its disk is mounted. Otherwise keep a copy of the data directory, and \
-             then restore this directory from a backup, which loses later changes"
+             then restore a backup with `Cluster::restore`, which loses later changes. Only if you \
+             put back a snapshot of the machine instead, force a new cluster once it has booted"
         )
     }
 

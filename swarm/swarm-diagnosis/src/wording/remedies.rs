@@ -196,6 +196,19 @@ pub trait Remedies {
         "Call `Node::join` with a new ticket, without leaving first".to_owned()
     }
 
+    /// A node has seen changes that its leader lacks.
+    fn continue_after_rollback(&self) -> String {
+        "Only if the managers were rolled back, call `Cluster::force_new_cluster` on one of them. \
+         Otherwise let the node leave and join again, which ends its workloads"
+            .to_owned()
+    }
+
+    /// A node runs workloads that are newer than the managers' state.
+    fn settle_unknown_workloads(&self) -> String {
+        "Create the service or network again, a network with its former subnet, or detach the workload"
+            .to_owned()
+    }
+
     /// Two epochs of one cluster are alive.
     fn choose_epoch(&self) -> String {
         "Decide which side to keep. Shut down a host that only tried a backup, and call `Node::join` on \
@@ -203,7 +216,7 @@ pub trait Remedies {
             .to_owned()
     }
 
-    /// The option that lets a recovery replace managers that are alive.
+    /// The option that lets a recovery go ahead although managers are alive.
     fn replace_option(&self) -> String {
         "`RecoveryOptions::replace`".to_owned()
     }

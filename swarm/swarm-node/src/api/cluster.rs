@@ -241,7 +241,8 @@ impl Cluster {
             .map_err(Error::from_request)
     }
 
-    /// Invalidates all tickets that have been issued so far, for both roles.
+    /// Invalidates all tickets that have been issued so far, for both roles. For a moment, a manager that
+    /// lags behind may still hand out the old ones.
     ///
     /// - **Repeating:** also invalidates the tickets that were issued in between.
     /// - **Cancelling:** runs to completion, ahead of this node's next change.

@@ -15,6 +15,8 @@ mod options;
 mod recovery;
 mod status;
 pub mod store;
+#[cfg(test)]
+mod tests;
 mod ticket;
 
 pub use attachment::Attachment;

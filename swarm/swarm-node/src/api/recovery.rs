@@ -13,12 +13,13 @@ use crate::{clock, manager::backup, model::Id, node::RestoreMode};
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct RecoveryOptions {
-    /// Whether managers that are alive have to give way, even if they work and have a newer state.
+    /// Whether to go ahead even if other managers work or have a newer state.
     pub replace: bool,
 }
 
 impl RecoveryOptions {
-    /// Rolls back a cluster that may still work. Set this only at an operator's request.
+    /// Skips the check for managers that are alive. Nodes that have a leader still come over only by
+    /// [`join`](crate::Node::join). Set this only at an operator's request.
     #[must_use]
     pub const fn replace(mut self) -> Self {
         self.replace = true;
@@ -91,10 +92,11 @@ impl Cluster {
     /// host, instead of [`Node::init`](crate::Node::init).
     ///
     /// This node becomes the only manager. It takes the id of the manager whose address it has, or else a new one.
-    /// The other nodes follow with their workloads, either by themselves or after one
-    /// [`join`](crate::Node::join). Everything else since the backup is undone, including removals and ticket
-    /// rotations. Managers that this call could not reach keep their state and their workers, unless
-    /// `options` say otherwise.
+    /// The other nodes follow with their attachments, either by themselves or after one
+    /// [`join`](crate::Node::join). Everything else since the backup is undone, including removals and the
+    /// rotations of tickets, keys and the certificate authority, so repeat those. A node that uses a newer network
+    /// or service reports `CannotReturn` until you declare that again. Managers that are alive keep their state and
+    /// their workers.
     ///
     /// - **Repeating:** fails.
     /// - **Cancelling:** runs to completion, ahead of any later `init`, `join` or `leave`.
@@ -130,8 +132,8 @@ impl Cluster {
     /// running, and changes that had not reached this manager are lost, even acknowledged ones.
     ///
     /// Leave the decision to an operator, because a network partition looks just like lost managers. Those
-    /// that have gone on working keep their state, and both sides report the conflict. Those that were really
-    /// lost become workers if they return.
+    /// that have a quorum or a newer state keep it, and both sides report the conflict. The others become
+    /// workers if they return.
     ///
     /// - **Repeating:** safe while this is the only manager.
     /// - **Cancelling:** runs to completion, ahead of any later `init`, `join` or `leave`.

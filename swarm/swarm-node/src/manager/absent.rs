@@ -8,7 +8,7 @@ use swarm_state::{
     NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
     spec::NodeRole,
     store::{Batch, Sequence, Store},
-    succession::Testimony,
+    succession::LogPosition,
 };
 use tokio::sync::watch;
 
@@ -83,7 +83,15 @@ impl Manager {
         match *self {}
     }
 
-    pub(crate) fn yields_to(&self, _: &Testimony) -> bool {
+    pub(crate) fn has_lost_log(&self) -> bool {
+        match *self {}
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        match *self {}
+    }
+
+    pub(crate) fn committed(&self) -> LogPosition {
         match *self {}
     }
 

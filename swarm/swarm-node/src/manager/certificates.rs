@@ -10,12 +10,12 @@ use swarm_state::{
 };
 
 use super::{
+    access::{self, Standing, last_renewal},
     raft_member::ManagerCore,
-    standing::{Standing, is_superseded, last_renewal},
 };
 use crate::{
     clock,
-    rpc::messages::{IssueReply, Issued, RenewRequest},
+    rpc::messages::{Denial, Hello, IssueReply, Issued, RenewRequest},
     security::{
         CaError, CertRole, IdentityError, NodeCertificate, NodeIdentity, NodeKey, PeerIdentity,
         RootCa, Validity,
@@ -29,12 +29,9 @@ use crate::{
 /// the value of a stolen copy, an expired certificate is rejected once the node has renewed a newer one.
 pub(super) async fn renew(
     manager: &Arc<ManagerCore>,
-    peer: Option<&PeerIdentity>,
+    peer: &PeerIdentity,
     request: &RenewRequest,
 ) -> IssueReply {
-    let Some(peer) = peer else {
-        return refuse(UNKNOWN_NODE);
-    };
     let node = peer.node_id;
 
     // Each renewal appends a small entry. Waiting here holds up one of the node's few connections, whereas
@@ -53,17 +50,15 @@ pub(super) async fn renew(
         return refuse(&error.to_string());
     }
 
-    if manager.read(|state| state.was_removed(node)) {
-        return IssueReply::Removed;
+    // Ask again, because the barrier may have brought in a removal or a role change.
+    let hello = Hello::RenewCertificate(request.clone());
+    if let Err(denial) = access::admit(manager, Some(peer), &hello).await {
+        return deny(denial);
     }
     let Some(last) = last_renewal(manager, node) else {
-        return refuse(UNKNOWN_NODE);
+        return deny(Denial::UnknownNode);
     };
-    if is_superseded(manager, peer) {
-        return refuse("the certificate has expired, and the node has had a newer one");
-    }
 
-    // Look up the standing again, because the barrier may have brought in a role change.
     let role = Standing::of(node, manager).role();
     let renewal = Renewal {
         presented: peer.generation,
@@ -198,6 +193,13 @@ pub(crate) fn issue_certificate(
     })
 }
 
+pub(super) fn deny(denial: Denial) -> IssueReply {
+    if denial == Denial::Removed {
+        return IssueReply::Removed;
+    }
+    refuse(&denial.to_string())
+}
+
 pub(super) fn refuse(reason: &str) -> IssueReply {
     IssueReply::Refused {
         reason: reason.to_owned(),
@@ -212,6 +214,5 @@ pub(super) fn refuse_because(error: RequestError) -> IssueReply {
     }
 }
 
-const UNKNOWN_NODE: &str = "the node is not part of this cluster";
 pub(super) const NO_CLUSTER: &str =
     "this manager has not received the cluster's state yet; try again";

@@ -1,140 +1,84 @@
-//! Keeps other epochs and versions off the manager port, and decides whether this manager gives way to a recovery.
+//! Answers greetings, and keeps other epochs and versions off the manager port.
 
-use std::sync::{Arc, PoisonError};
+use swarm_state::{NodeId, Version, VersionError};
 
-use swarm_state::{
-    NodeId, Version, VersionError,
-    succession::{LogPosition, Outage, Testimony},
-};
-
-use super::{origin, raft_member::ManagerCore};
+use super::raft_member::ManagerCore;
 use crate::{
-    clock,
-    epoch::Successor,
     rpc::{
         Connection,
-        greeting::{Greeting, Refusal, Welcome},
+        greeting::{Refusal, Welcome},
         messages::Hello,
     },
     security::CertRole,
 };
 
-impl ManagerCore {
-    /// Whether this manager has to give way to an epoch that it has never been in.
-    pub(crate) fn yields_to(&self, rival: &Testimony) -> bool {
-        let own = self.credentials().epochs.statement().testimony;
-        let outage = self.last_outage();
-        own.manager_yields(clock::instant(), &outage, rival)
-    }
+/// Takes note of where an admitted peer is. Refuses it if it is the clone of a manager.
+pub(super) async fn note_greeting(
+    manager: &ManagerCore,
+    connection: &Connection,
+    hello: &Hello,
+) -> Option<Refusal> {
+    // Anyone is admitted for the other purposes, even a removed node.
+    let required_role = hello.required_role()?;
+    let peer = connection.peer()?;
+    let greeting = connection.greeting.as_ref()?;
+    let epochs = manager.credentials().epochs;
 
-    fn last_outage(&self) -> Outage {
-        let mut outage = self.outage.lock().unwrap_or_else(PoisonError::into_inner);
-        let receiver = self.raft.status();
-        let status = receiver.borrow();
-
-        // A member that is still joining has no leader and an empty log, but has never been lost.
-        if status.voters.contains(&status.id) {
-            let committed = LogPosition {
-                term: status.term,
-                index: status.commit,
-            };
-            outage.observe(clock::instant(), status.leader.is_some(), committed);
+    // What a peer says about another epoch is only a reason to dial that epoch's manager.
+    if greeting.statement.epoch() != epochs.own() {
+        if peer.role == CertRole::Manager {
+            epochs.greet_later(greeting.addr);
         }
-        *outage
+        epochs.greet_later(greeting.statement.origin?);
+        return None;
     }
+    epochs
+        .note_member(connection.remote_addr().ip().to_canonical())
+        .await;
+
+    if required_role == CertRole::Manager {
+        // Check for a clone first, or we would record its address in place of the original's.
+        if manager.is_duplicate(peer.node_id, greeting.addr).await {
+            return Some(Refusal::Duplicate);
+        }
+        manager.record_address(peer.node_id, greeting.addr);
+    }
+    None
 }
 
-/// Runs until Raft stops.
-pub(super) async fn record_outages(manager: Arc<ManagerCore>) {
-    let mut status = manager.raft.status();
-    status.mark_changed();
-    while status.changed().await.is_ok() {
-        manager.last_outage();
-    }
-}
-
-/// Responds to the greeting on a new connection, and returns whether the connection may be served.
+/// Answers the greeting, if there is one, and returns whether the connection stays open. Another epoch takes
+/// precedence over `refusal`, because our state says nothing about its nodes.
 pub(super) async fn welcome(
     manager: &ManagerCore,
     connection: &mut Connection,
     hello: &Hello,
+    mut refusal: Option<Refusal>,
 ) -> bool {
-    let peer = connection.peer().map(|peer| (peer.node_id, peer.role));
-    let (Some((node, role)), Some(greeting)) = (peer, connection.greeting.clone()) else {
-        return true;
+    let (Some(peer), Some(greeting)) = (connection.peer(), &connection.greeting) else {
+        return refusal.is_none();
     };
 
     let epochs = manager.credentials().epochs;
-    let is_other_epoch = greeting.statement.epoch() != epochs.own();
-    if is_other_epoch {
-        meet(manager, role, &greeting).await;
-    } else {
-        epochs.note_member(greeting.addr).await;
-    }
-
-    let mut refusal = None;
     if epochs.successor.borrow().is_some() {
         refusal = Some(Refusal::Replaced);
-    } else if let Err(error) = check_version(manager, node, greeting.version, hello.required_role())
-    {
+    } else if let Err(error) = check_version(
+        manager,
+        peer.node_id,
+        greeting.version,
+        hello.required_role(),
+    ) {
         refusal = Some(Refusal::Version(error));
-    } else if is_other_epoch {
+    } else if greeting.statement.epoch() != epochs.own() {
         refusal = Some(Refusal::OtherEpoch);
-    } else if hello.required_role() == Some(CertRole::Manager) {
-        // Check for a clone first, or we would record its address in place of the original's.
-        if manager.is_duplicate(node, greeting.addr).await {
-            refusal = Some(Refusal::Duplicate);
-        } else {
-            manager.record_address(node, greeting.addr);
-        }
     }
 
-    let status = manager.raft.status().borrow().clone();
     let welcome = Welcome {
         statement: epochs.statement(),
-        has_leader: status.leader.is_some(),
-        commit: status.commit,
+        has_leader: manager.has_leader(),
+        committed: manager.committed(),
         refusal,
     };
     connection.send(&welcome).await.is_ok() && refusal.is_none()
-}
-
-/// Handles the greeting of a node that is in another epoch.
-async fn meet(manager: &ManagerCore, role: CertRole, greeting: &Greeting) {
-    let epochs = manager.credentials().epochs;
-    let mut statement = greeting.statement.clone();
-    let epoch = statement.epoch();
-
-    if role == CertRole::Manager {
-        epochs.greet_later(greeting.addr);
-    } else {
-        statement.testimony.replaces_older = false; // the proof does not cover it
-    }
-
-    let founder = manager.read(|state| origin::verify(&statement, &state.cluster()?.root_ca));
-    if let Some(founder) = founder
-        && !epochs.stored.is_past(epoch)
-    {
-        if manager.yields_to(&statement.testimony) {
-            epochs.successor.send_replace(Some(Successor {
-                statement,
-                manager: founder,
-            }));
-            return;
-        }
-        epochs.greet_later(founder);
-    }
-
-    // A node whose epoch descends from ours never returns automatically, but any other may be about to.
-    let has_left_us = founder.is_some()
-        && statement
-            .testimony
-            .lineage
-            .takeover_of(epochs.own())
-            .is_some();
-    if has_left_us || statement.testimony.disproves(&epochs.statement().testimony) {
-        epochs.note_rival(greeting.addr, epoch).await;
-    }
 }
 
 /// Checks that a node with this version may open a connection that requires `role`.

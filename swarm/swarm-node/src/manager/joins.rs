@@ -7,11 +7,10 @@ use swarm_state::{
 };
 
 use super::{
+    access::last_renewal,
     certificates::{NO_CLUSTER, refuse, refuse_because, sign},
     fence, nat,
     raft_member::ManagerCore,
-    returns,
-    standing::last_renewal,
 };
 use crate::{
     clock,
@@ -36,12 +35,6 @@ pub(super) async fn issue(
     let id = request
         .returning
         .unwrap_or_else(|| manager.read(|state| new_node_id(state, &request)));
-    if request.returning.is_some()
-        && let Err(error) =
-            manager.read(|state| returns::check_identity(state, connection, id, role))
-    {
-        return refuse_because(error);
-    }
     if let Err(error) = fence::check_version(manager, id, request.version, None) {
         return refuse(&error.to_string());
     }
@@ -84,9 +77,12 @@ pub(super) async fn issue(
         None => Operation::JoinNode { node },
     };
     let mut result = manager.propose(operation).await;
-    if result.is_ok() && request.returning.is_some() {
+    if result.is_ok()
+        && request.returning.is_some()
+        && let Some(peer) = connection.peer()
+    {
         let renewal = Renewal {
-            presented: generation,
+            presented: peer.generation,
             issued: generation,
             outdated_below: 0,
             date: clock::now(),
@@ -123,10 +119,7 @@ fn new_node_id(state: &State, request: &IssueRequest) -> NodeId {
 }
 
 /// Removes a node whose join has failed. Only an operator can remove an established one.
-pub(super) async fn withdraw(manager: &ManagerCore, mut connection: Connection) {
-    let Some(id) = connection.peer().map(|peer| peer.node_id) else {
-        return;
-    };
+pub(super) async fn withdraw(manager: &ManagerCore, mut connection: Connection, id: NodeId) {
     let now = manager.time();
     let removal = manager.read(|state| {
         let node = state.node(id)?;

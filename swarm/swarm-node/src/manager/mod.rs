@@ -10,13 +10,14 @@
 //! | to | see |
 //! |---|---|
 //! | become a manager, or stop being one | `bootstrap`, `raft_group`, `role` |
-//! | decide who may join and connect | `joins`, `certificates`, `standing` |
+//! | decide who may join and connect | `access`, `joins`, `certificates` |
 //! | serve the node that it runs on | `running`, `temporary_states` |
 //! | protect its files | `autolock`, `unlock` |
 //! | recover from a disaster | `backup`, `sole_member`, `forced_options`, `fence`, `returns`, `stored_log` |
 //!
 //! Without the `manager` feature, `absent.rs` replaces this module.
 
+mod access;
 mod autolock;
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
@@ -35,7 +36,6 @@ mod log_throttle;
 mod logs;
 mod nat;
 mod node_requests;
-mod origin;
 mod peers;
 mod questions;
 mod raft_group;
@@ -50,7 +50,6 @@ mod running;
 mod server;
 mod session;
 pub(crate) mod sole_member;
-mod standing;
 mod state_machine;
 mod store;
 mod store_feed;
@@ -116,7 +115,6 @@ pub(crate) async fn start(
     tasks.spawn("leader", leader::run(Arc::clone(&core)));
     tasks.spawn("store checks", Arc::clone(&core).check_store());
     tasks.spawn("leader changes", leader::log_changes(Arc::clone(&core)));
-    tasks.spawn("outage record", fence::record_outages(Arc::clone(&core)));
     tasks.spawn("root rotation", root_rotation::run(Arc::clone(&core)));
 
     Ok(Arc::new(Manager { core, tasks }))

@@ -100,6 +100,13 @@ impl ManagerCore {
         self.address_book().found(node, addr);
     }
 
+    /// The addresses of the other managers that we have met, even those that our log does not list.
+    pub(super) fn met_managers(&self) -> Vec<SocketAddr> {
+        let mut seen = self.address_book().seen().clone();
+        seen.remove(&self.node);
+        seen.into_values().collect()
+    }
+
     fn address_book(&self) -> MutexGuard<'_, AddressBook> {
         self.address_book
             .lock()

@@ -19,7 +19,7 @@ use swarm_state::{
     Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State, Timestamp,
     leader::{AddressBook, Leader},
     object::Epoch,
-    succession::Outage,
+    succession::LogPosition,
     worker::{AbsentMembers, ManagerState},
 };
 use tokio::{
@@ -76,7 +76,6 @@ pub(crate) struct ManagerCore {
     pub(crate) saved_unlock_key: watch::Sender<Option<UnlockKey>>,
     /// The epoch of the Raft group.
     pub(super) epoch: Epoch,
-    pub(super) outage: Mutex<Outage>,
     pub(crate) duplicates: Duplicates,
     pub(super) catalog: CatalogCache,
     pub(super) address_book: Mutex<AddressBook>,
@@ -159,7 +158,6 @@ impl ManagerCore {
             data_key: config.data_key,
             saved_unlock_key: watch::Sender::new(None),
             epoch: config.credentials.epochs.own(),
-            outage: Mutex::default(),
             duplicates: Duplicates::default(),
             catalog: CatalogCache::default(),
             address_book: Mutex::default(),
@@ -250,6 +248,20 @@ impl ManagerCore {
 
     pub(crate) fn is_leader(&self) -> bool {
         self.raft.status().borrow().role == Role::Leader && self.raft.fatal_error().is_none()
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        self.raft.fatal_error().is_none() && self.raft.status().borrow().leader.is_some()
+    }
+
+    /// What this manager knows to be committed.
+    pub(crate) fn committed(&self) -> LogPosition {
+        let receiver = self.raft.status();
+        let status = receiver.borrow();
+        LogPosition {
+            term: status.term,
+            index: status.commit,
+        }
     }
 
     /// Whether the Raft log is corrupt, or the other managers have found it to be a stale copy.

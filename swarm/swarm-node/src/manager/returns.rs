@@ -1,17 +1,25 @@
-//! Takes in the nodes that come from another epoch.
+//! Tells a node from another epoch or history whether it can take an assignment. See [`swarm_state::returning`].
 
 use std::time::Duration;
 
+use overlay_dataplane::health::list_names;
+use swarm_diagnosis::{untrusted_text::printable, wording::wording};
+use swarm_io::is_new_failure;
 use swarm_state::{
-    NodeId, Operation, ReplyValue, RequestError, RequestErrorKind, State, leader::Input,
-    spec::NodeRole,
+    NodeId, Operation, ReplyValue, RequestError,
+    leader::Input,
+    object::{Hold, Node},
+    returning::RunningWorkloads,
 };
 
 use super::raft_member::ManagerCore;
-use crate::clock;
-use crate::rpc::{
-    Connection,
-    session::{ReturnRefusal, ReturnStep, worker_message_limit},
+use crate::{
+    clock,
+    errors::unavailable,
+    rpc::{
+        Connection,
+        session::{ReturnReply, ReturnRequest, worker_message_limit},
+    },
 };
 
 impl ManagerCore {
@@ -22,83 +30,118 @@ impl ManagerCore {
 }
 
 /// Serves a `Hello::Return`. After an error the connection is closed, and the node tries again.
-pub(super) async fn serve(
-    manager: &ManagerCore,
-    mut connection: Connection,
-    node: NodeId,
-) -> Result<(), RequestError> {
-    manager.read_barrier().await?;
+pub(super) async fn serve(manager: &ManagerCore, mut connection: Connection, node: NodeId) {
     connection.set_limit(worker_message_limit(0));
+    let Ok(request) = connection.recv(REQUEST_TIMEOUT).await else {
+        return;
+    };
 
-    while let Ok(step) = connection.recv(STEP_TIMEOUT).await {
-        let reply = match manager.read(|state| operation_for(state, node, step)) {
-            Ok(Some(operation)) => refusal_in(manager.propose_for(node, operation).await?.value),
-            Ok(None) => Ok(()),
-            Err(refusal) => Err(refusal),
-        };
-        if connection.send(&reply).await.is_err() {
-            break;
+    match answer(manager, node, &request).await {
+        Ok(reply) => drop(connection.send(&reply).await),
+        Err(error) => {
+            if is_new_failure(node, &error) {
+                tracing::info!(%node, %error, "a node's return was interrupted");
+            }
         }
     }
-    Ok(())
 }
 
-/// Checks that a peer with a join token for `role` may have a certificate for the node `id`.
-///
-/// If the CA was replaced after the backup, we cannot verify the node's certificate. Then it has to come
-/// from its recorded address, and must not have returned already.
-pub(super) fn check_identity(
-    state: &State,
-    connection: &Connection,
+async fn answer(
+    manager: &ManagerCore,
     id: NodeId,
-    role: NodeRole,
-) -> Result<(), RequestError> {
-    let has_certificate = connection.peer().is_some_and(|peer| peer.node_id == id);
-    let remote = connection.remote_addr().ip().to_canonical();
-    let is_expected = state.node(id).is_none_or(|node| {
-        let gains_no_role = role == NodeRole::Manager || node.spec.role == NodeRole::Worker;
-        node.status.is_returning && node.status.addr == Some(remote) && gains_no_role
-    });
-    if has_certificate || is_expected {
-        return Ok(());
+    request: &ReturnRequest,
+) -> Result<ReturnReply, RequestError> {
+    manager.read_barrier().await?;
+    if request
+        .seen
+        .is_some_and(|seen| manager.read(|state| state.has_passed(seen)))
+    {
+        return Ok(ReturnReply::SameHistory);
     }
 
-    let text = format!(
-        "nothing proves that the host at {remote} is node {id}; it has to leave, and join as a new node"
-    );
-    Err(RequestError::new(RequestErrorKind::PermissionDenied, text))
+    let node = manager
+        .read(|state| state.node(id).cloned())
+        .ok_or_else(|| unavailable("the node has just been removed"))?;
+
+    let Some(hold) = find_hold(manager, &node, request).await? else {
+        return Ok(ReturnReply::Accepted);
+    };
+    if node.status.hold.as_ref() != Some(&hold) {
+        let hold = hold.clone();
+        manager
+            .propose_for(id, Operation::HoldNode { node: id, hold })
+            .await?;
+    }
+    Ok(ReturnReply::Held(hold))
 }
 
-fn operation_for(
-    state: &State,
-    node: NodeId,
-    step: ReturnStep,
-) -> Result<Option<Operation>, ReturnRefusal> {
-    // A removed node is told so in its session.
-    if state.was_removed(node)
-        || !state
-            .node(node)
-            .ok_or(ReturnRefusal::UnknownNode)?
-            .status
-            .is_returning
-    {
+async fn find_hold(
+    manager: &ManagerCore,
+    node: &Node,
+    request: &ReturnRequest,
+) -> Result<Option<Hold>, RequestError> {
+    if request.seen.is_some() && !node.status.is_drained_to_return {
+        return Ok(Some(Hold::MissingHistory));
+    }
+    if !node.status.is_returning {
         return Ok(None);
     }
 
-    Ok(match step {
-        ReturnStep::Salvage(survivor) if state.knows_workload(survivor.id()) => None,
-        ReturnStep::Salvage(survivor) => Some(Operation::Salvage { node, survivor }),
-        ReturnStep::Finish { revision } => Some(Operation::FinishReturn { node, revision }),
-    })
-}
-
-fn refusal_in(reply: ReplyValue) -> Result<(), ReturnRefusal> {
-    if let ReplyValue::Refused(mut refused) = reply
-        && let Some((_, error)) = refused.pop()
-    {
-        return Err(ReturnRefusal::Workload(error));
+    let mut reasons = Vec::new();
+    let services = manager.read(|state| request.running.unknown_services(state, node));
+    if !services.is_empty() {
+        let noun = if services.len() == 1 {
+            "service"
+        } else {
+            "services"
+        };
+        reasons.push(format!(
+            "the managers do not know the {noun} {}",
+            list_names(services)
+        ));
     }
-    Ok(())
+    reasons.extend(reattach(manager, node.id, &request.running).await?);
+
+    // The names are the node's own words.
+    let text = printable(&reasons.join("; "), MAX_REASON_LEN);
+    Ok((!reasons.is_empty()).then_some(Hold::Workloads(text)))
 }
 
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Asks for all attachments, so that none of their addresses is given away. Returns the first refusal.
+async fn reattach(
+    manager: &ManagerCore,
+    node: NodeId,
+    running: &RunningWorkloads,
+) -> Result<Option<String>, RequestError> {
+    let mut first_refusal = None;
+    for request in &running.attachments {
+        let refusal = match manager.read(|state| running.reattach(state, node, request)) {
+            Ok(Some(operation)) => refusal_in(manager.propose_for(node, operation).await?.value),
+            Ok(None) => None,
+            Err(error) => Some(error),
+        };
+
+        if first_refusal.is_none()
+            && let Some(error) = refusal
+        {
+            let subnets = running.subnets.get(&request.network).into_iter().flatten();
+            let subnets = list_names(subnets.map(ToString::to_string));
+            let reason = wording().message(&error);
+            first_refusal = Some(format!(
+                "{} cannot be attached to {} ({subnets}): {reason}",
+                request.name, request.network
+            ));
+        }
+    }
+    Ok(first_refusal)
+}
+
+fn refusal_in(reply: ReplyValue) -> Option<RequestError> {
+    let ReplyValue::Refused(mut refused) = reply else {
+        return None;
+    };
+    refused.pop().map(|(_, error)| error)
+}
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_REASON_LEN: usize = 600;

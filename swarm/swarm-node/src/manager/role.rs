@@ -83,6 +83,11 @@ pub(crate) async fn prepare_new_role(
     let mut state = StateFile::load_existing(data_dir).await?;
     state.epoch = worker.credentials().epochs.stored.clone(); // a full disk may have kept it from the file
 
+    // A manager that was rolled back to a time when it was alone has led a history of its own since.
+    if let Some(manager) = manager.filter(|manager| manager.has_lost_log()) {
+        worker.abandon_history(manager.met_managers());
+    }
+
     // The role is encoded in the certificate, so a new role needs a new one.
     let (identity, peer) = worker
         .renew_certificate()
@@ -96,6 +101,9 @@ pub(crate) async fn prepare_new_role(
 
     if let Some(assignment) = worker.assignment() {
         state.managers = assignment.managers.iter().map(|(_, addr)| *addr).collect();
+    }
+    if !state.managers.contains(&peer) {
+        state.managers.push(peer);
     }
 
     // Keep running in the old role until the new one is on disk.

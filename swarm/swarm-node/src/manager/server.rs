@@ -14,17 +14,16 @@ use swarm_state::{NodeId, Version};
 use tracing::Instrument;
 
 use super::{
-    certificates, control, fence, joins, logs,
-    raft_member::ManagerCore,
-    raft_transport, relay, returns, session,
-    standing::{is_allowed, is_raft_member, is_superseded},
+    access, certificates, control, fence, joins, logs, raft_member::ManagerCore, raft_transport,
+    relay, returns, session,
 };
 use crate::{
     clock,
     kind::kind_of,
     rpc::{
         Accepted, Connection, Listener,
-        messages::{Hello, IssueReply, Location, RootCaReply},
+        greeting::Refusal,
+        messages::{Denial, Hello, IssueReply, Location, RootCaReply},
     },
     security::{CertRole, PeerIdentity},
 };
@@ -45,10 +44,11 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut listener: Listener) {
     loop {
         let accepted = listener.accept().await;
 
-        // Limit the connections of workers only. A peer without a certificate has no node id to count by.
+        // Only managers may have any number of connections. Those without a certificate are limited by the listener.
         let mut slot = None;
         if let Some(peer) = accepted.connection.peer()
-            && accepted.hello.required_role() != Some(CertRole::Manager)
+            && (accepted.hello.required_role() != Some(CertRole::Manager)
+                || !is_raft_member(&manager, peer))
         {
             slot = workers.admit(peer.node_id);
             if slot.is_none() {
@@ -114,85 +114,92 @@ async fn serve_while_trusted(manager: Arc<ManagerCore>, Accepted { connection, h
 }
 
 async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hello) {
-    let peer = connection.peer().map(|peer| peer.node_id);
-    if !fence::welcome(&manager, &mut connection, &hello).await {
+    if let Err(denial) = access::admit(&manager, connection.peer(), &hello).await {
+        return turn_away(&manager, connection, &hello, denial).await;
+    }
+
+    let refusal = fence::note_greeting(&manager, &connection, &hello).await;
+    if fence::welcome(&manager, &mut connection, &hello, refusal).await {
+        dispatch(manager, connection, hello).await;
+    }
+}
+
+/// Tells the peer why it is not served, in the form that it expects.
+async fn turn_away(
+    manager: &ManagerCore,
+    mut connection: Connection,
+    hello: &Hello,
+    denial: Denial,
+) {
+    let node = connection.peer().map(|peer| peer.node_id);
+    if is_new_failure((manager.node, node), denial) {
+        tracing::info!(reason = %denial, node = node.map(display), "rejected a connection");
+    }
+
+    let wants_certificate = matches!(
+        hello,
+        Hello::IssueCertificate(_) | Hello::RenewCertificate(_)
+    );
+    let is_former_member = matches!(hello, Hello::Raft) && denial != Denial::Superseded;
+    let refusal = (!wants_certificate && !is_former_member).then_some(Refusal::Denied(denial));
+    if !fence::welcome(manager, &mut connection, hello, refusal).await {
         return;
     }
 
-    // The listener checks only the dates, which a wrong clock can make valid again. A renewal is told the reason.
-    let is_revived = connection
-        .peer()
-        .is_some_and(|peer| is_superseded(&manager, peer));
-    if is_revived && !matches!(hello, Hello::RenewCertificate(_)) {
-        if is_new_failure((manager.node, peer), "superseded") {
-            tracing::warn!(node = ?peer, "rejected a connection: the node has had a newer certificate");
-        }
-        return;
+    if wants_certificate {
+        let _ = connection.send(&certificates::deny(denial)).await;
+    } else if let Ok(message) = connection.recv_bytes(FORMER_MEMBER_TIMEOUT).await {
+        // Raft only replies that this member was removed.
+        manager.raft.receive_from_former_member(message);
     }
+}
 
-    // Raft connections are authorized per message instead, so that a removed member can be told of its removal.
-    let is_raft = matches!(hello, Hello::Raft);
-    if !is_raft && !is_allowed(&manager, peer, &hello) {
-        return;
-    }
-
-    match hello {
-        Hello::RootCa => {
+async fn dispatch(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hello) {
+    match (hello, connection.peer().cloned()) {
+        (Hello::RootCa, _) => {
             let ca_pem = root_certificate(&manager);
             let _ = connection.send(&RootCaReply { ca_pem }).await;
         }
-        Hello::Locate => {
+        (Hello::Locate, _) => {
             let location = locate(&manager, &connection);
             let _ = connection.send(&location).await;
         }
-        Hello::IssueCertificate(request) => {
+        (Hello::IssueCertificate(request), _) => {
             let reply = joins::issue(&manager, &connection, request).await;
             if let IssueReply::Refused { reason, .. } = &reply {
                 tracing::debug!(reason, "refused a new node");
             }
             let _ = connection.send(&reply).await;
         }
-        Hello::RenewCertificate(request) => {
-            let reply = certificates::renew(&manager, connection.peer(), &request).await;
+        (_, None) => debug_assert!(false, "a peer was admitted without a certificate"),
+        (Hello::RenewCertificate(request), Some(peer)) => {
+            let reply = certificates::renew(&manager, &peer, &request).await;
             let _ = connection.send(&reply).await;
         }
-        Hello::Raft => serve_raft(&manager, connection).await,
-        Hello::Session => {
-            if let Some(node) = peer {
-                session::serve(manager, connection, node).await;
-            }
+        (Hello::Raft, Some(peer)) => serve_raft(&manager, connection, &peer).await,
+        (Hello::Session, Some(peer)) => session::serve(manager, connection, peer.node_id).await,
+        (Hello::RelayedSession, Some(peer)) => {
+            relay::serve(manager, connection, peer.node_id).await
         }
-        Hello::RelayedSession => {
-            if let Some(node) = peer {
-                relay::serve(manager, connection, node).await;
-            }
-        }
-        Hello::SessionOf { node } => {
+        (Hello::SessionOf { node }, Some(peer)) => {
             tokio::select! {
                 () = session::serve(Arc::clone(&manager), connection, node) => {}
-                () = loses_control(&manager, peer) => {}
+                () = loses_control(&manager, &peer) => {}
             }
         }
-        Hello::Control => serve_control(manager, connection).await,
-        Hello::Logs => {
+        (Hello::Control, Some(peer)) => serve_control(manager, connection, &peer).await,
+        (Hello::Logs, Some(peer)) => {
             tokio::select! {
                 () = logs::serve_follower(&manager, connection) => {}
-                () = loses_control(&manager, peer) => {}
+                () = loses_control(&manager, &peer) => {}
             }
         }
-        Hello::Return => {
-            if let Some(node) = peer
-                && let Err(error) = returns::serve(&manager, connection, node).await
-                && is_new_failure(node, &error)
-            {
-                tracing::info!(%node, %error, "a node's return was interrupted");
-            }
-        }
-        Hello::Withdraw => joins::withdraw(&manager, connection).await,
-        Hello::Greet => {}
-        Hello::Duplicate => {
-            if let (Some(node), Some(greeting)) = (peer, connection.greeting) {
-                manager.duplicates.record(node, greeting.addr.ip());
+        (Hello::Return, Some(peer)) => returns::serve(&manager, connection, peer.node_id).await,
+        (Hello::Withdraw, Some(peer)) => joins::withdraw(&manager, connection, peer.node_id).await,
+        (Hello::Greet, Some(_)) => {}
+        (Hello::Duplicate, Some(peer)) => {
+            if let Some(greeting) = connection.greeting {
+                manager.duplicates.record(peer.node_id, greeting.addr.ip());
             }
         }
     }
@@ -227,21 +234,13 @@ fn locate(manager: &ManagerCore, connection: &Connection) -> Location {
 }
 
 /// Passes the messages of another manager to Raft.
-async fn serve_raft(manager: &ManagerCore, mut connection: Connection) {
-    // The listener has already checked that the peer has a manager certificate.
-    let Some(peer) = connection.peer().cloned() else {
-        return;
-    };
-    if !is_raft_member(manager, &peer) {
-        return receive_raft_messages(manager, connection, &peer).await;
-    }
-
+async fn serve_raft(manager: &ManagerCore, mut connection: Connection, peer: &PeerIdentity) {
     // Lifting the size limit would let a removed member stream one endless message and never reach the
     // per-message check, so watch its membership as well.
     connection.accept_any_length();
     tokio::select! {
-        () = receive_raft_messages(manager, connection, &peer) => {}
-        () = loses_membership(manager, &peer) => {}
+        () = receive_raft_messages(manager, connection, peer) => {}
+        () = loses_membership(manager, peer) => {}
     }
 }
 
@@ -253,14 +252,11 @@ async fn loses_membership(manager: &ManagerCore, peer: &PeerIdentity) {
 
 async fn receive_raft_messages(manager: &ManagerCore, connection: Connection, peer: &PeerIdentity) {
     let (mut reader, _writer) = connection.split();
-    let is_member = is_raft_member(manager, peer);
     loop {
         let mut report_progress = manager.raft.progress_reporter();
         let received = reader.assemble(Some(RAFT_IDLE_TIMEOUT), |partial| {
-            if is_member {
-                manager.catching_up.note();
-                report_progress(partial);
-            }
+            manager.catching_up.note();
+            report_progress(partial);
         });
         let Ok(message) = received.await else { break };
 
@@ -278,8 +274,7 @@ async fn receive_raft_messages(manager: &ManagerCore, connection: Connection, pe
 }
 
 /// Answers one request of another manager.
-async fn serve_control(manager: Arc<ManagerCore>, mut connection: Connection) {
-    let peer = connection.peer().map(|peer| peer.node_id);
+async fn serve_control(manager: Arc<ManagerCore>, mut connection: Connection, peer: &PeerIdentity) {
     connection.accept_any_length();
     let received = tokio::select! {
         received = connection.recv(REQUEST_TIMEOUT) => received,
@@ -290,7 +285,7 @@ async fn serve_control(manager: Arc<ManagerCore>, mut connection: Connection) {
     };
 
     // The peer may have been demoted or removed while we were waiting for the request.
-    if !is_allowed(&manager, peer, &Hello::Control) {
+    if !has_control(&manager, peer) {
         return;
     }
 
@@ -298,10 +293,16 @@ async fn serve_control(manager: Arc<ManagerCore>, mut connection: Connection) {
 }
 
 /// Waits until the peer is demoted or removed.
-async fn loses_control(manager: &ManagerCore, peer: Option<NodeId>) {
-    manager
-        .wait_while(|| is_allowed(manager, peer, &Hello::Control))
-        .await;
+async fn loses_control(manager: &ManagerCore, peer: &PeerIdentity) {
+    manager.wait_while(|| has_control(manager, peer)).await;
+}
+
+fn has_control(manager: &ManagerCore, peer: &PeerIdentity) -> bool {
+    access::check(manager, Some(peer), &Hello::Control).is_ok()
+}
+
+fn is_raft_member(manager: &ManagerCore, peer: &PeerIdentity) -> bool {
+    access::check(manager, Some(peer), &Hello::Raft).is_ok()
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use swarm_diagnosis::{
 };
 use swarm_io::{Pacer, is_new_failure};
 use swarm_state::{
-    NodeId, NodeStatusUpdate, Operation, RequestError, RequestErrorKind,
+    HistoryPosition, NodeId, NodeStatusUpdate, Operation, RequestError, RequestErrorKind,
     leader::{
         Admission, AssignmentUpdate, CHANGE_DEBOUNCE, Claim, Input, SessionId, SessionOutput,
     },
@@ -23,7 +23,7 @@ use swarm_state::{
 };
 use tokio::{
     sync::{mpsc, watch},
-    time::{sleep, sleep_until},
+    time::{sleep, sleep_until, timeout},
 };
 
 use super::{catalog_feed, raft_member::ManagerCore, store_feed::StoreFeed, worker_requests};
@@ -32,7 +32,9 @@ use crate::{
     rpc::{
         Connection, FrameError, FrameReader, FrameWriter,
         logs::{LogClient, LogInbox, LogOutbox},
-        session::{LeaderMessage, Request, WorkerMessage, worker_message_limit},
+        session::{
+            LeaderMessage, REGISTRATION_LIMIT, Request, WorkerMessage, worker_message_limit,
+        },
     },
     untrusted_text::{clean_description, clean_task_status},
 };
@@ -88,9 +90,8 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         return;
     }
 
-    // A worker is not trusted with unbounded messages, but its reports grow with the swarm.
     let nodes = manager.read(|state| state.nodes().len());
-    connection.set_limit(worker_message_limit(nodes));
+    connection.set_limit(REGISTRATION_LIMIT);
     let first = match connection
         .recv(session_timeout(nodes, MAX_ROUND_TRIP))
         .await
@@ -104,6 +105,7 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         data_path_addr,
         moved,
         routes,
+        seen,
     } = first
     else {
         if is_new_failure(manager.node, node) {
@@ -112,14 +114,25 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         return;
     };
 
-    if !confirm_membership(&manager, &mut connection, node).await {
+    if let Some(seen) = seen
+        && !confirm_history(&manager, &mut connection, seen).await
+    {
         return;
     }
-    if let Err(error) = clean_description(&mut description) {
+
+    let is_direct = connection.peer().is_some_and(|peer| peer.node_id == node);
+    let source = is_direct.then(|| connection.remote_addr().ip().to_canonical());
+    let checked = clean_description(&mut description).and_then(|()| {
+        let data_path_addr = data_path_addr.unwrap_or(addr);
+        manager.read(|state| {
+            state.check_claims(node, &description.hostname, addr, data_path_addr, source)
+        })
+    });
+    if let Err(error) = checked {
         if is_new_failure(node, &error) {
             tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
         }
-        return;
+        return refuse(&mut connection, &LeaderMessage::Rejected(error)).await;
     }
 
     // A cloned host has the same certificate as the original, so the certificate alone does not prove that
@@ -128,14 +141,10 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         Ok(session) => session,
         Err(Admission::Duplicate { original }) => {
             manager.duplicates.record(node, addr);
-            let _ = connection
-                .send(&LeaderMessage::Duplicate { original })
-                .await;
-            return;
+            return refuse(&mut connection, &LeaderMessage::Duplicate { original }).await;
         }
         Err(Admission::Undecided | Admission::Admitted) => {
-            let _ = connection.send(&LeaderMessage::Undecided).await;
-            return;
+            return refuse(&mut connection, &LeaderMessage::Undecided).await;
         }
     };
 
@@ -182,6 +191,9 @@ async fn run(
         report_routes(manager, node, routes).await;
     }
 
+    // A worker is not trusted with unbounded messages, but its reports grow with the swarm.
+    connection.set_limit(manager.read(|state| worker_message_limit(state.nodes().len())));
+
     let (reader, writer) = connection.split();
     let (requests, inbox) = mpsc::channel(1);
     let (responses, outbox) = mpsc::channel(1);
@@ -197,31 +209,33 @@ async fn run(
     end.log(node);
 }
 
-/// Returns whether the node is known to belong to the swarm. A removed node is told so.
-async fn confirm_membership(
+/// Returns whether we have all that the node has seen. Otherwise an assignment would roll it back.
+async fn confirm_history(
     manager: &ManagerCore,
     connection: &mut Connection,
-    node: NodeId,
+    seen: HistoryPosition,
 ) -> bool {
-    if !is_unknown(manager, node) {
-        return true;
-    }
+    let has_passed = || manager.read(|state| state.has_passed(seen));
 
-    // A new leader may not have applied the node's join yet, so catch up before declaring it removed.
-    if manager.read_barrier().await.is_err() {
+    // A new leader may not have applied its predecessor's last entries yet.
+    if !has_passed() && manager.read_barrier().await.is_err() {
         return false; // the worker tries again
     }
-
-    // A removal makes the node stop its workloads, so it takes more than not knowing it.
-    let verdict = if manager.read(|state| state.was_removed(node)) {
-        LeaderMessage::Removed
-    } else if is_unknown(manager, node) {
-        LeaderMessage::UnknownNode
-    } else {
+    if has_passed() {
         return true;
-    };
-    let _ = connection.send(&verdict).await;
+    }
+
+    refuse(connection, &LeaderMessage::MissingHistory).await;
     false
+}
+
+/// Sends the reason, and lets the worker close the connection. If we closed it with its first reports unread,
+/// the reset could overtake that reason.
+async fn refuse(connection: &mut Connection, reason: &LeaderMessage) {
+    if connection.send(reason).await.is_ok() {
+        let closed = async { while connection.recv_bytes(None).await.is_ok() {} };
+        let _ = timeout(MAX_ROUND_TRIP, closed).await;
+    }
 }
 
 /// Admits the host and opens its session under one lock, so that a rival claim cannot slip in between.
@@ -249,10 +263,6 @@ async fn keep_alive(connection: &mut Connection) -> FrameError {
 fn redirect(manager: &ManagerCore) -> LeaderMessage {
     let leader = manager.leader().map(|leader| leader.addr);
     LeaderMessage::Redirect { leader }
-}
-
-fn is_unknown(manager: &ManagerCore, node: NodeId) -> bool {
-    manager.read(|state| state.was_removed(node) || state.node(node).is_none())
 }
 
 async fn read_loop(
@@ -443,6 +453,7 @@ async fn write_loop(
                 heartbeat,
             } => {
                 if let Some(update) = assignment {
+                    send_position(manager, &mut writer).await?;
                     send_assignment(manager, &mut writer, update).await?;
                 }
                 if heartbeat {
@@ -468,9 +479,19 @@ async fn write_loop(
             () = sleep_until(next.into()) => {}
             Some(message) = messages.recv() => writer.send(&message).await?,
             Some(request) = logs.next() => writer.send(&LeaderMessage::Logs(request)).await?,
-            Some(response) = responses.recv() => writer.send_large(response).await?,
+            Some(response) = responses.recv() => {
+                if matches!(&response, LeaderMessage::Store(page) if page.is_last) {
+                    send_position(manager, &mut writer).await?;
+                }
+                writer.send_large(response).await?;
+            }
         }
     }
+}
+
+async fn send_position(manager: &ManagerCore, writer: &mut FrameWriter) -> Result<(), FrameError> {
+    let position = manager.read(|state| state.position());
+    writer.send(&LeaderMessage::Position(position)).await
 }
 
 async fn send_assignment(

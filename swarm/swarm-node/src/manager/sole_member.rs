@@ -5,11 +5,11 @@ use std::path::Path;
 use overlay_raft::{LogStore as _, MemberId, Payload, SoleMember, StateMachine as _};
 use swarm_state::{
     NodeId, Operation, RequestError,
-    object::{Cluster, Epoch, StoredCa},
+    object::{Cluster, Epoch},
     succession::{LogPosition, Takeover},
 };
 
-use super::{MemberContext, ReplicatedState, origin, raft_group::open_log};
+use super::{MemberContext, ReplicatedState, raft_group::open_log};
 use crate::{
     clock,
     errors::{host_error, host_problem, internal},
@@ -17,59 +17,46 @@ use crate::{
     state_file::StateFile,
 };
 
-/// Moves `state` to a new epoch. `replaced` are those that an operator has asked to replace.
-pub(crate) fn begin_epoch(
-    state: &mut StateFile,
-    takeover: Takeover,
-    replaced: &[Epoch],
-    ca: &StoredCa,
-) {
+/// Moves `state` to a new epoch.
+pub(crate) fn begin_epoch(state: &mut StateFile, takeover: Takeover) {
     let epoch = Epoch::from_random(clock::random());
-    let mut lineage = state.epoch.lineage.clone().followed_by(epoch, takeover);
-    for epoch in replaced {
-        lineage.add(*epoch, Takeover::Replaced);
-    }
-
-    let origin = origin::sign(&lineage, state.manager_addr(), ca);
-    state.epoch.enter(lineage, Some(origin));
+    let lineage = state.epoch.lineage.clone().followed_by(epoch, takeover);
+    state.epoch.enter(lineage, Some(state.manager_addr()));
 
     // Disable clone detection: the operator has chosen this host, whatever runs at the old address.
     state.moved_from = None;
 }
 
-/// Returns where a stopped manager's log ends, and the CA at that point. This blocks.
-pub(crate) fn end_of_log(
-    data_dir: &Path,
-    data_key: DataKey,
-) -> Result<(LogPosition, StoredCa), RequestError> {
+/// Returns where a stopped manager's log ends. This blocks.
+pub(crate) fn end_of_log(data_dir: &Path, data_key: DataKey) -> Result<LogPosition, RequestError> {
     let no_state =
         || host_problem("the log of this manager does not contain the state of the cluster");
     let (_, mut log) = open_log(data_dir, Some(data_key)).map_err(host_error)?;
     let stored = log.load().map_err(host_error)?.ok_or_else(no_state)?;
     let snapshot = stored.snapshot.ok_or_else(no_state)?;
 
+    // A manager that has not finished joining would continue with an empty state.
     let mut replayed = ReplicatedState::detached();
     replayed.restore(&snapshot.data).map_err(host_error)?;
-    let mut end = LogPosition {
-        term: snapshot.term,
-        index: snapshot.index,
-    };
     for entry in stored
         .entries
         .iter()
         .filter(|entry| entry.index > snapshot.index)
     {
-        end = LogPosition {
-            term: entry.term,
-            index: entry.index,
-        };
         if let Payload::Command(command) | Payload::Forwarded { command, .. } = &entry.payload {
             replayed.apply(entry.index, command).map_err(host_error)?;
         }
     }
+    replayed.state().cluster().ok_or_else(no_state)?;
 
-    let cluster = replayed.state().cluster().ok_or_else(no_state)?;
-    Ok((end, cluster.root_ca.clone()))
+    let last = stored
+        .entries
+        .last()
+        .filter(|entry| entry.index > snapshot.index);
+    Ok(LogPosition {
+        term: last.map_or(snapshot.term, |entry| entry.term),
+        index: last.map_or(snapshot.index, |entry| entry.index),
+    })
 }
 
 /// Describes a Raft group with this node as its only member. Its first command removes the other managers

@@ -8,7 +8,10 @@ use swarm_io::{TaskFailure, files, is_new_failure};
 use swarm_state::RequestError;
 use tokio::time::sleep;
 
-use super::{Membership, RawNode, active::ActiveNode, address, data_dir::Stage, duplicate, lock};
+use super::{
+    Membership, RawNode, active::ActiveNode, address, data_dir::Stage, duplicate, lock,
+    replaced_logs,
+};
 use crate::{
     epoch::Successor,
     launch::Launch,
@@ -149,6 +152,16 @@ const ROLE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Stops the node and starts it in the other role. Its tasks keep running.
 async fn change_role(launch: &Launch, node: &ActiveNode) -> Result<ActiveNode, RequestError> {
+    // A manager that has led alone after a rollback may have acknowledged writes that only its log has.
+    if node
+        .manager
+        .as_ref()
+        .is_some_and(|manager| manager.has_lost_log() && manager.voters() == 1)
+    {
+        let epoch = node.state.epoch.lineage.epoch;
+        replaced_logs::set_aside(&launch.config.data_dir, node.state.clone(), epoch).await?;
+    }
+
     let (credentials, state, manager) =
         manager::prepare_new_role(launch, &node.worker, node.manager.as_deref()).await?;
 

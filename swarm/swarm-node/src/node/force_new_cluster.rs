@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use swarm_io::files;
-use swarm_state::{NodeId, RequestError, RequestErrorKind, object::Epoch, succession::Takeover};
+use swarm_state::{NodeId, RequestError, RequestErrorKind, succession::Takeover};
 use tokio::time::timeout;
 
 use super::{
@@ -79,9 +79,9 @@ impl RawNode {
         };
         let identity = load_identity(&config.data_dir, &state, Some(data_key.clone())).await?;
         let id = identity.subject().node_id;
-        let replaced = self
-            .epochs_to_replace(&state, identity, request.replace)
-            .await?;
+        if !request.replace {
+            self.check_nothing_is_newer(&state, identity).await?;
+        }
 
         // The log can only be rewritten while Raft does not have it open.
         if let Some(node) = self.active() {
@@ -89,8 +89,8 @@ impl RawNode {
         }
         let rewritten = async {
             let key = data_key.clone();
-            let (end, ca) = files::with(&config.data_dir, |dir| end_of_log(dir, key)).await?;
-            begin_epoch(&mut state, Takeover::Continued(end), &replaced, &ca);
+            let end = files::with(&config.data_dir, |dir| end_of_log(dir, key)).await?;
+            begin_epoch(&mut state, Takeover::Continued(end));
             let sole_member = sole_member(id, &state, None)?;
 
             // The epoch comes first. Otherwise a crash could leave a second leader in the old one.
@@ -110,24 +110,22 @@ impl RawNode {
         self.resume_or_retry().await;
 
         rewritten?;
-        let node = self.lead_alone(request.replace).await?;
+        let node = self.lead_alone().await?;
         let (manager, worker) = self.manager_and_worker()?;
         apply_options(&manager, &worker, request).await?;
         self.wait_for_data_plane(READY_TIMEOUT).await?;
         Ok(node)
     }
 
-    /// Returns the epochs that are alive if the operator wants to `replace` them. Otherwise fails if there are any.
-    async fn epochs_to_replace(
+    /// Fails if another manager has a leader or a newer state.
+    async fn check_nothing_is_newer(
         &self,
         state: &StateFile,
         identity: NodeIdentity,
-        replace: bool,
-    ) -> Result<Vec<Epoch>, RequestError> {
+    ) -> Result<(), RequestError> {
         let config = self.config();
         let id = identity.subject().node_id;
-        let active = self.active();
-        let assignment = match &active {
+        let assignment = match self.active() {
             Some(node) => node.assignment(),
             None => worker::load_assignment(&config.data_dir, id)
                 .await
@@ -154,31 +152,16 @@ impl RawNode {
         }
         let living = LivingManagers::find(config, state, identity, managers, nodes).await?;
 
-        if !replace {
-            let commit = self
-                .manager()
-                .map_or(0, |manager| manager.raft.status().borrow().commit);
-            return living
-                .check_dispensable(&state.epoch, Some(commit))
-                .map(|()| Vec::new());
-        }
-        let rivals = active
-            .iter()
-            .flat_map(|node| node.credentials().epochs.rivals());
-        Ok(living
-            .epochs()
-            .chain(rivals)
-            .chain([state.epoch.lineage.epoch])
-            .collect())
+        let commit = self
+            .manager()
+            .map_or(0, |manager| manager.committed().index);
+        living.check_dispensable(&state.epoch, Some(commit))
     }
 
     /// Waits until this node is the leader and has registered itself.
-    pub(super) async fn lead_alone(&self, replace: bool) -> Result<NodeId, RequestError> {
+    pub(super) async fn lead_alone(&self) -> Result<NodeId, RequestError> {
         match self.membership() {
             Membership::Active(node) => {
-                if replace {
-                    node.credentials().epochs.replace_older();
-                }
                 if let Some(manager) = &node.manager {
                     let leads = timeout(LEADER_TIMEOUT, manager.raft.read_barrier()).await;
                     leads.map_err(host_error)?.map_err(host_error)?;

@@ -27,7 +27,7 @@ use crate::{
     manager,
     rpc::{
         DialError, DialTarget, EnrollmentError, FrameError, enrollment,
-        messages::{Hello, IssueRequest, Location, WITHDRAWAL_PERIOD},
+        messages::{Denial, Hello, IssueRequest, Location, WITHDRAWAL_PERIOD},
     },
     security::{
         CertRole, JoinToken, NodeIdentity, NodeKey, identity::MAX_CLOCK_SKEW, tls::rough_duration,
@@ -493,8 +493,8 @@ pub(super) fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentEr
             );
             RequestError::new(RequestErrorKind::WrongSwarm, text).into()
         }
-        error @ (EnrollmentError::Removed
-        | EnrollmentError::Unusable(_)
+        error @ EnrollmentError::Removed => invalid_argument(error.to_string()).into(),
+        error @ (EnrollmentError::Unusable(_)
         | EnrollmentError::WrongNode { .. }
         | EnrollmentError::Frame(_)
         | EnrollmentError::Tls(_)
@@ -533,10 +533,16 @@ async fn start_node(launch: &Launch, enrolled: Enrolled) -> Result<ActiveNode, R
 
 /// Asks a manager to remove this node again, and returns whether it has.
 async fn withdraw(credentials: &Credentials, manager: SocketAddr) -> bool {
-    let Ok(mut connection) = credentials.dial(manager, &Hello::Withdraw).await else {
-        return false;
-    };
-    connection.recv(PATIENCE).await.unwrap_or(false)
+    match credentials.dial(manager, &Hello::Withdraw).await {
+        Ok(mut connection) => connection.recv(PATIENCE).await.unwrap_or(false),
+        Err(error) => matches!(
+            error,
+            DialError::Denied {
+                denial: Denial::Removed,
+                ..
+            }
+        ),
+    }
 }
 
 /// The outage that has ended a join usually keeps the node from withdrawing too.

@@ -10,17 +10,17 @@ use std::{
 
 use futures_util::future::join_all;
 use swarm_diagnosis::wording::wording;
-use swarm_state::{RequestError, RequestErrorKind, object::Epoch};
+use swarm_state::{RequestError, RequestErrorKind};
 use tokio::time::sleep;
 
 use super::rivals::is_listening;
 use crate::{
-    config::NodeConfig, epoch::StoredEpoch, rpc::greeting::Welcome, security::NodeIdentity,
+    config::NodeConfig, credentials::Greeted, epoch::StoredEpoch, security::NodeIdentity,
     state_file::StateFile,
 };
 
 /// The other managers that have answered.
-pub(super) struct LivingManagers(Vec<(SocketAddr, Welcome)>);
+pub(super) struct LivingManagers(Vec<Greeted>);
 
 impl LivingManagers {
     /// Asks the known `managers`, and the other `nodes` in case they have been promoted.
@@ -48,22 +48,18 @@ impl LivingManagers {
         let credentials = stranger.credentials(config, identity).await?;
 
         let mut answers = credentials.greet(&addrs).await;
-        if answers.iter().any(|(_, welcome)| welcome.has_leader) {
+        if answers.iter().any(|greeted| greeted.welcome.has_leader) {
             // A manager notices the loss of its quorum only after an election timeout.
             sleep(ELECTION_TIME).await;
-            for (addr, newer) in credentials
-                .greet(&answers.iter().map(|(addr, _)| *addr).collect())
+            for newer in credentials
+                .greet(&answers.iter().map(|greeted| greeted.addr).collect())
                 .await
             {
-                answers.retain(|(known, _)| *known != addr);
-                answers.push((addr, newer));
+                answers.retain(|known| known.addr != newer.addr);
+                answers.push(newer);
             }
         }
         Ok(Self(answers))
-    }
-
-    pub(super) fn epochs(&self) -> impl Iterator<Item = Epoch> {
-        self.0.iter().map(|(_, welcome)| welcome.statement.epoch())
     }
 
     /// Fails if the recovery would lose what one of them has. `commit` is that of the manager which
@@ -73,13 +69,13 @@ impl LivingManagers {
         own: &StoredEpoch,
         commit: Option<u64>,
     ) -> Result<(), RequestError> {
-        for (addr, welcome) in &self.0 {
+        for Greeted { addr, welcome, .. } in &self.0 {
             let epoch = welcome.statement.epoch();
             let problem = if own.is_past(epoch) && commit.is_some() {
                 continue;
             } else if welcome.has_leader {
                 format!("the cluster is working: the manager at {addr} has a leader")
-            } else if epoch != own.lineage.epoch || Some(welcome.commit) > commit {
+            } else if epoch != own.lineage.epoch || Some(welcome.committed.index) > commit {
                 format!(
                     "the manager at {addr} is alive and may have a newer state, so force a new cluster there"
                 )
@@ -98,8 +94,7 @@ pub(super) async fn check_closed(managers: &[SocketAddr]) -> Result<(), RequestE
     let states = join_all(managers.iter().copied().map(is_listening)).await;
     match managers.iter().zip(states).find(|(_, is_open)| *is_open) {
         Some((addr, _)) => Err(refusal(&format!(
-            "the manager at {addr} may be alive: its port is open, but it is stuck, or has another CA or time. \
-             If so, its nodes would only follow after a join"
+            "the manager at {addr} may be alive: its port is open, but it is stuck, or has another CA or time"
         ))),
         None => Ok(()),
     }
@@ -107,8 +102,9 @@ pub(super) async fn check_closed(managers: &[SocketAddr]) -> Result<(), RequestE
 
 fn refusal(problem: &str) -> RequestError {
     let option = wording().replace_option();
-    let text =
-        format!("{problem}. Nothing was changed. To replace its state all the same, use {option}");
+    let text = format!(
+        "{problem}. Nothing was changed. To go ahead all the same, use {option}, and then join each of its nodes"
+    );
     RequestError::new(RequestErrorKind::FailedPrecondition, text)
 }
 

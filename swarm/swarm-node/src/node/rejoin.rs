@@ -170,7 +170,7 @@ impl RawNode {
             if let Some(finding) = worker.return_failure() {
                 return Err(RequestError::new(
                     RequestErrorKind::FailedPrecondition,
-                    finding.to_string(),
+                    format!("the node has joined and need not leave, but {finding}"),
                 ));
             }
             sleep(POLL_INTERVAL).await;

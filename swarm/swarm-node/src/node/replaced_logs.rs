@@ -67,7 +67,7 @@ fn describe(dir: &Path) -> Finding {
     let dir = dir.display();
     Finding::new(
         Cause::FormerManager,
-        format!("this node is a former manager: a recovery has replaced its state, which is kept in {dir}"),
+        format!("this node has given way to other managers after a recovery or a rollback; its former state is kept in {dir}"),
         "That directory contains the cluster's secrets. Delete it, but only if nothing is missing",
     )
     .about(dir.to_string())

@@ -1,7 +1,7 @@
 //! Enters a swarm by restoring its backup.
 
 use swarm_io::{blocking, files};
-use swarm_state::{NodeId, RequestError, State, object::Epoch, succession::Takeover};
+use swarm_state::{NodeId, RequestError, State, succession::Takeover};
 
 use super::{
     Membership, RawNode,
@@ -29,7 +29,7 @@ use crate::{
 pub enum RestoreMode {
     /// Continues it, provided that its managers are lost.
     Recover,
-    /// Takes it over even if it works.
+    /// Continues it even if it works. Nodes that have a leader then need a `join`.
     Replace,
     /// Nothing: the result is a separate cluster with the same content, and runs no tasks.
     Rehearse,
@@ -157,10 +157,11 @@ impl RawNode {
             .map_or(0, |node| node.renewal.generation_after_loss(clock::now()));
         let identity = backup::create_identity(cluster, node, generation).map_err(internal)?;
 
-        let replaced = self
-            .epochs_replaced_by(&backup.state, &state, identity.clone(), mode)
-            .await?;
-        begin_epoch(&mut state, Takeover::Restored, &replaced, &cluster.root_ca);
+        if mode == RestoreMode::Recover {
+            self.check_managers_are_lost(&backup.state, &state, identity.clone())
+                .await?;
+        }
+        begin_epoch(&mut state, Takeover::Restored);
 
         let data_dir = &self.inner.config.data_dir;
         let sole_member = sole_member(node, &state, stand_in)?;
@@ -173,21 +174,15 @@ impl RawNode {
         state.save(data_dir).await?;
 
         self.resume().await;
-        self.lead_alone(mode == RestoreMode::Replace).await
+        self.lead_alone().await
     }
 
-    /// Fails if managers are alive that this restore may not replace.
-    async fn epochs_replaced_by(
+    async fn check_managers_are_lost(
         &self,
         backup: &State,
         state: &StateFile,
         identity: NodeIdentity,
-        mode: RestoreMode,
-    ) -> Result<Vec<Epoch>, RequestError> {
-        if mode == RestoreMode::Rehearse {
-            return Ok(Vec::new());
-        }
-
+    ) -> Result<(), RequestError> {
         let nodes = || backup.nodes().values();
         let managers: Vec<_> = nodes()
             .filter_map(|node| Some(node.manager.as_ref()?.addr))
@@ -197,15 +192,9 @@ impl RawNode {
             LivingManagers::find(self.config(), state, identity, managers.clone(), hosts),
             check_closed(&managers)
         );
-        let living = living?;
-
-        if mode == RestoreMode::Recover {
-            return living
-                .check_dispensable(&state.epoch, None)
-                .and(are_closed)
-                .map(|()| Vec::new());
-        }
-        Ok(living.epochs().chain([state.epoch.lineage.epoch]).collect())
+        living?
+            .check_dispensable(&state.epoch, None)
+            .and(are_closed)
     }
 }
 

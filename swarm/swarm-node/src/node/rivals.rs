@@ -10,7 +10,10 @@ use futures_util::{StreamExt as _, stream};
 use overlay_dataplane::health::Pace;
 use overlay_gossip::{Config, NameProbe, NodeName, Profile};
 use swarm_io::tick;
-use swarm_state::{NodeId, State};
+use swarm_state::{
+    NodeId, State,
+    succession::{Decision, Testimony},
+};
 use tokio::{
     net::{TcpStream, UdpSocket},
     time::timeout,
@@ -19,7 +22,8 @@ use tokio::{
 use crate::{
     clock,
     config::NodeConfig,
-    epoch::Successor,
+    credentials::Greeted,
+    epoch::{Epochs, Successor},
     manager::Manager,
     worker::{self, Worker},
 };
@@ -36,9 +40,8 @@ pub(super) async fn watch(worker: &Worker, manager: Option<&Manager>) {
             addrs.extend(stats.wrong_label_from);
         }
 
-        // Telling the lost managers is our managers' job. A worker steps in only while they may be down.
-        if let Some(assignment) = worker.assignment()
-            && (manager.is_some() || !worker.leader().has_session())
+        if manager.is_some()
+            && let Some(assignment) = worker.assignment()
         {
             addrs.extend(&assignment.replaced_managers);
         }
@@ -64,32 +67,68 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
         addrs.extend(worker::manager_addresses(&assignment));
     }
 
-    // Take our own testimony first, so that waiting for answers does not count as the leader's silence.
-    let own = epochs.statement().testimony;
     let (ours, others): (Vec<_>, Vec<_>) = credentials
         .greet(&addrs)
         .await
         .into_iter()
-        .partition(|(_, welcome)| welcome.statement.epoch() == epochs.own());
+        .partition(|greeted| greeted.welcome.statement.epoch() == epochs.own());
     let has_manager = has_session || worker.leader().has_session() || !ours.is_empty();
 
-    for (addr, welcome) in others {
-        let statement = welcome.statement;
-        let follows = match manager {
-            _ if epochs.stored.is_past(statement.epoch()) => false,
-            Some(manager) => manager.yields_to(&statement.testimony),
-            None => own.worker_follows(has_manager, &statement.testimony),
-        };
-
-        if follows {
-            epochs.successor.send_replace(Some(Successor {
-                statement,
-                manager: addr,
-            }));
-            return;
+    for Greeted {
+        addr,
+        node,
+        welcome,
+    } in others
+    {
+        if manager.is_some_and(|manager| manager.read(|state| state.was_removed(node))) {
+            continue;
         }
-        epochs.note_rival(addr, statement.epoch()).await;
         epochs.greet_later(addr);
+
+        // This is a lost manager, which is about to come over.
+        let statement = welcome.statement;
+        if !welcome.has_leader
+            && epochs
+                .stored
+                .lineage
+                .continues(statement.epoch(), welcome.committed)
+        {
+            continue;
+        }
+
+        match decide(epochs, manager, has_manager, &statement.testimony) {
+            Decision::Follow => {
+                epochs.successor.send_replace(Some(Successor {
+                    statement,
+                    manager: addr,
+                }));
+                return;
+            }
+            Decision::Wait if statement.testimony.is_contested => epochs.note_rival(addr),
+            Decision::Wait => {}
+            Decision::Refuse => {
+                epochs.refuse(addr, statement.epoch()).await;
+                epochs.note_rival(addr);
+            }
+        }
+    }
+}
+
+fn decide(
+    epochs: &Epochs,
+    manager: Option<&Manager>,
+    has_manager: bool,
+    other: &Testimony,
+) -> Decision {
+    let epoch = other.lineage.epoch;
+    if epochs.stored.is_past(epoch) || epochs.rivals().contains(&epoch) {
+        return Decision::Refuse;
+    }
+
+    let own = epochs.statement().testimony;
+    match manager {
+        Some(manager) => own.manager_decides(manager.has_leader(), manager.committed(), other),
+        None => own.worker_decides(has_manager, other),
     }
 }
 
@@ -103,7 +142,7 @@ pub(super) async fn call_missing_nodes(
     manager: Option<&Manager>,
 ) {
     let credentials = worker.credentials();
-    let (Some(manager), Some(_)) = (manager, credentials.epochs.stored.origin) else {
+    let Some(manager) = manager else {
         return;
     };
     let source = SocketAddr::new(
@@ -118,7 +157,7 @@ pub(super) async fn call_missing_nodes(
             tracing::debug!(%error, "cannot call the nodes that have not returned");
         }
 
-        // A node that needs an operator's `join` is not down, and must not find its tasks replaced by then.
+        // A node that needs an operator is not down, and must not find its tasks replaced by then.
         let checks =
             stream::iter(missing).for_each_concurrent(MAX_CHECKS, |(node, ip)| async move {
                 if is_listening(SocketAddr::new(ip, config.gossip_port)).await {
@@ -138,6 +177,10 @@ pub(super) async fn is_listening(addr: SocketAddr) -> bool {
 
 /// Leaves out the nodes whose address now belongs to another one.
 fn missing_nodes(state: &State) -> Vec<(NodeId, IpAddr)> {
+    if !state.nodes().values().any(|node| node.status.is_returning) {
+        return Vec::new();
+    }
+
     let (missing, present): (Vec<_>, Vec<_>) = state
         .nodes()
         .values()

@@ -6,6 +6,7 @@ use futures_util::future::Either;
 use swarm_io::{Task, files};
 use swarm_state::{
     NodeId, RequestError, RequestErrorKind,
+    object::Epoch,
     store::{Area, Store},
 };
 use tokio::{
@@ -112,6 +113,7 @@ impl RawNode {
             node: view.reader.node,
             revision: view.store.revision(),
             is_final: false,
+            current_in: None,
         });
         shown.ok()
     }
@@ -146,14 +148,20 @@ impl RawNode {
             .is_some_and(|manager| !manager.has_caught_up());
         let view = |store: &Store, is_stale| {
             let is_stale = is_stale || node.has_stopped();
-            self.advance_shown(reader.node, store.revision(), may_have_forgotten)
-                .then(|| {
-                    read(StoreView {
-                        store,
-                        reader,
-                        is_stale,
-                    })
+            let current_in = (!is_stale).then_some(node.state.epoch.lineage.epoch);
+            self.advance_shown(
+                reader.node,
+                store.revision(),
+                current_in,
+                may_have_forgotten,
+            )
+            .then(|| {
+                read(StoreView {
+                    store,
+                    reader,
+                    is_stale,
                 })
+            })
         };
         let result = match &node.manager {
             Some(manager) => manager.read_store(view),
@@ -162,20 +170,18 @@ impl RawNode {
         result.ok_or_else(|| unavailable("this node has not received the store yet; try again"))
     }
 
-    /// The highest revision that this node has, or has shown.
-    pub(super) fn last_revision(&self, node: &ActiveNode) -> u64 {
-        let stored = match &node.manager {
-            Some(manager) => Some(manager.read(|state| state.store().revision())),
-            None => node.worker.store().read(|store, _| store.revision()),
-        };
-        let shown = lock(&self.inner.store_shown).map(|shown| shown.revision);
-        stored.max(shown).unwrap_or(0)
-    }
-
     /// Records that the program sees this revision, unless it may have seen a later one.
-    fn advance_shown(&self, node: NodeId, revision: u64, may_have_forgotten: bool) -> bool {
+    fn advance_shown(
+        &self,
+        node: NodeId,
+        revision: u64,
+        current_in: Option<Epoch>,
+        may_have_forgotten: bool,
+    ) -> bool {
         let mut shown = lock(&self.inner.store_shown);
         let is_behind = match *shown {
+            // A node that gives up a mistaken recovery returns to the lower revisions of the other side.
+            Some(shown) if current_in.is_some() && current_in != shown.current_in => false,
             Some(shown) if shown.node == node => revision < shown.revision,
             Some(_) | None => may_have_forgotten,
         };
@@ -185,6 +191,7 @@ impl RawNode {
                 node,
                 revision,
                 is_final: false,
+                current_in: current_in.or(shown.and_then(|shown| shown.current_in)),
             });
         }
         !is_behind

@@ -43,7 +43,6 @@ impl RawNode {
         state
             .epoch
             .enter(testimony.lineage, successor.statement.origin);
-        state.epoch.seen_revision = state.epoch.seen_revision.max(self.last_revision(stopped));
 
         let saved = state.save_with_identity(&config.data_dir, &identity).await;
         if stopped.manager.is_some() {
@@ -57,7 +56,6 @@ impl RawNode {
         let credentials = state
             .credentials(config, Arc::unwrap_or_clone(identity))
             .await?;
-        credentials.epochs.learn_age(testimony.age);
 
         // The recovery may not know the managers that this node has had.
         for manager in stopped.manager_addresses() {

@@ -16,6 +16,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use super::{
     frames::{FrameError, FrameReader, FrameWriter, Frames},
     greeting::Greeting,
+    messages::Denial,
 };
 use crate::{
     clock,
@@ -288,6 +289,9 @@ pub enum DialError {
     /// The server accepts this node's certificate only for a renewal.
     #[error("by the clock of {addr}, this node's certificate has expired or is not valid yet")]
     OutOfDate { addr: SocketAddr },
+    /// The server's cluster state does not entitle this node to the connection.
+    #[error("{addr} refuses the connection: {denial}")]
+    Denied { addr: SocketAddr, denial: Denial },
     /// The server does not accept this node's version.
     #[error(transparent)]
     Version(swarm_state::VersionError),

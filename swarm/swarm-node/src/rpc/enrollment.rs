@@ -90,16 +90,20 @@ pub async fn request_certificate(
     checked_identity(reply, key, None)
 }
 
-/// Like [`request_certificate`], for a node that keeps its id. It shows its `present` certificate if the
-/// manager can accept that.
+/// Like [`request_certificate`], for a node that keeps its id. Its `present` certificate proves that id,
+/// even to the CA before a rotation, which has cross-signed its successor.
 pub(crate) async fn request_readmission(
     addr: DialTarget,
     ca_pem: &str,
     present: &NodeIdentity,
     token: &JoinToken,
 ) -> Result<NodeIdentity, EnrollmentError> {
-    let config = if present.ca_pem() == ca_pem && check_chain(present).is_ok() {
-        tls::client_config(present)?
+    // The manager would end the handshake over a foreign certificate. Without one, it says what to do.
+    let proof = present
+        .with_root(ca_pem)
+        .map_err(EnrollmentError::Unusable)?;
+    let config = if tls::is_issued_below(ca_pem, &tls::chain_and_key(&proof)?.0) {
+        tls::client_config(&proof)?
     } else {
         tls::client_config_anonymous(ca_pem)?
     };

@@ -148,7 +148,11 @@ impl<S: AsyncRead> FrameReader<S> {
 
         // Decoding a large message would stall the runtime, so do it on a blocking thread.
         self.complete = Some(message.clone());
-        let mut decoding = pin!(blocking(move || decode(&message)));
+        let limit = self.limit;
+        let mut decoding = pin!(blocking(move || {
+            check_value_count(&message, limit / BYTES_PER_VALUE)?;
+            decode(&message)
+        }));
         loop {
             if let Ok(decoded) = time::timeout(PROGRESS_INTERVAL, &mut decoding).await {
                 self.complete = None;
@@ -367,6 +371,15 @@ fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Bytes, FrameError> {
     Ok(json.into())
 }
 
+/// Bounds the memory that a message takes once it is decoded, when even `{}` has become a whole struct.
+fn check_value_count(json: &[u8], max: usize) -> Result<(), FrameError> {
+    if json.len() > max && json.iter().filter(|byte| **byte == b',').count() > max {
+        let error = serde::de::Error::custom(format!("it has more than {max} values"));
+        return Err(FrameError::Malformed(error));
+    }
+    Ok(())
+}
+
 fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, FrameError> {
     let decoded = serde_json::from_slice(message).map_err(FrameError::Malformed)?;
     tracing::trace!(
@@ -377,6 +390,8 @@ fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, FrameError> {
     Ok(decoded)
 }
 
+/// A message may have one value for this many bytes of its sender's limit.
+const BYTES_PER_VALUE: usize = 16;
 const HEADER_LEN: usize = 4;
 const MAX_FRAME_LEN: usize = 64 << 10;
 const MIN_READ_LEN: usize = 4 << 10;

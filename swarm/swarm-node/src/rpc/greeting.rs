@@ -8,9 +8,9 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use swarm_state::{Version, VersionError};
+use swarm_state::{Version, VersionError, succession::LogPosition};
 
-use super::messages::Hello;
+use super::messages::{Denial, Hello};
 use crate::epoch::Statement;
 
 /// The first frame of a connection.
@@ -37,8 +37,8 @@ pub(crate) struct Greeting {
 pub(crate) struct Welcome {
     pub(crate) statement: Statement,
     pub(crate) has_leader: bool,
-    /// The index of the last entry that the manager knows to be committed.
-    pub(crate) commit: u64,
+    /// What the manager knows to be committed.
+    pub(crate) committed: LogPosition,
     pub(crate) refusal: Option<Refusal>,
 }
 
@@ -54,6 +54,8 @@ pub(crate) enum Refusal {
     Duplicate,
     /// By the manager's clock, the client's certificate has expired or is not valid yet.
     OutOfDate,
+    /// The cluster state does not entitle the client to this kind of connection.
+    Denied(Denial),
     /// The client is too old or too new for this swarm.
     Version(VersionError),
 }

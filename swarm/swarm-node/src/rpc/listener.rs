@@ -349,11 +349,16 @@ async fn handshake(
     connection.greeting = greeting;
 
     // The TLS verifier ignores the validity period so that expired certificates can be renewed, and their nodes
-    // can find a recovered manager first. Enforce it here for everything else.
+    // can find and join a recovered manager first. Enforce it here for everything else.
     let is_invalid = connection
         .peer()
         .is_some_and(|peer| !peer.is_valid_at(clock::system_now()));
-    if is_invalid && !matches!(hello, Hello::RenewCertificate(_) | Hello::Greet) {
+    if is_invalid
+        && !matches!(
+            hello,
+            Hello::RenewCertificate(_) | Hello::IssueCertificate(_) | Hello::Greet
+        )
+    {
         if connection.greeting.is_some() {
             let welcome = Welcome {
                 refusal: Some(Refusal::OutOfDate),

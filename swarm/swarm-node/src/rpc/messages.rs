@@ -46,7 +46,7 @@ pub enum Hello {
     Control,
     /// Carries another manager's requests for task logs.
     Logs,
-    /// Carries what a node brings along from another epoch, before its first session.
+    /// Says what a node from another epoch or history runs, before its first session.
     Return,
     /// Only exchanges epochs, then closes.
     Greet,
@@ -92,6 +92,30 @@ impl Hello {
     }
 }
 
+/// Why a manager does not serve a peer, whatever its certificate says.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(
+    feature = "unstable",
+    expect(missing_docs, reason = "the messages explain them")
+)]
+pub enum Denial {
+    #[error("this node was removed from the swarm")]
+    Removed,
+    #[error("the node is not part of this cluster")]
+    UnknownNode,
+    #[error("the manager has no leader that could confirm the node's membership")]
+    NoLeader,
+    #[error("the node is not a manager")]
+    NotManager,
+    #[error("the certificate has expired, and the node has had a newer one")]
+    Superseded,
+    #[error(
+        "the node has no certificate that proves its id to these managers; it has to leave, and join as a new node"
+    )]
+    UnprovenId,
+}
+
 /// A node's request for its first certificate. `Debug` omits the token.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub struct IssueRequest {
@@ -107,7 +131,7 @@ pub struct IssueRequest {
     /// public address, and rejects the node if that fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback_port: Option<u16>,
-    /// The id that the node wants to keep, if it comes from another epoch of this cluster.
+    /// The id that the node wants to keep, if it comes from another epoch. Its certificate has to prove it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returning: Option<NodeId>,
     /// The version of the node.

@@ -20,6 +20,7 @@
 //! | sender | limit |
 //! |---|---|
 //! | anyone, until the purpose of the connection has been authorised | 64 KiB |
+//! | a member, for its registration | 256 KiB |
 //! | a worker, in its session | 4 MiB, plus 4 KiB for each node of the cluster |
 //! | a manager | none, because assignments and snapshots grow with the cluster |
 //!

@@ -17,7 +17,7 @@ use super::{
     greeting::{Opening, Welcome},
     logs::LogRequest,
     messages::{IssueReply, Location},
-    session::{LeaderMessage, Request, Response, ReturnRefusal, ReturnStep, WorkerMessage},
+    session::{LeaderMessage, Request, Response, ReturnReply, ReturnRequest, WorkerMessage},
 };
 
 #[test]
@@ -41,8 +41,8 @@ fn the_messages_of_version_0_3_lose_no_field() {
             "Location" => rewrite::<Location>(json),
             "LogRequest" => rewrite::<LogRequest>(json),
             "Opening" => rewrite::<Opening>(json),
-            "ReturnRefusal" => rewrite::<ReturnRefusal>(json),
-            "ReturnStep" => rewrite::<ReturnStep>(json),
+            "ReturnReply" => rewrite::<ReturnReply>(json),
+            "ReturnRequest" => rewrite::<ReturnRequest>(json),
             "State" => State::from_json(json.as_bytes()).unwrap().to_json(),
             "Welcome" => rewrite::<Welcome>(json),
             "WorkerMessage" => rewrite::<WorkerMessage>(json),
@@ -72,7 +72,7 @@ fn every_operation_and_message_has_a_sample() {
         ("ControlReply ", variants::<ControlReply>()),
         ("ControlRequest ", variants::<ControlRequest>()),
         ("LeaderMessage ", variants::<LeaderMessage>()),
-        ("ReturnStep ", variants::<ReturnStep>()),
+        ("ReturnReply ", variants::<ReturnReply>()),
         ("WorkerMessage ", variants::<WorkerMessage>()),
     ] {
         assert!(!names.is_empty(), "{context}");

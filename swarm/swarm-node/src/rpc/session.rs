@@ -5,10 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use swarm_diagnosis::ClusterReport;
 use swarm_state::{
-    Assignment, AssignmentChanges, AttachRequest, Command, ListChanges, NetworkId, RequestError,
-    Survivor, TaskId, TaskStatusUpdate, Timestamp,
+    Assignment, AssignmentChanges, AttachRequest, Command, HistoryPosition, ListChanges, NetworkId,
+    RequestError, TaskId, TaskStatusUpdate, Timestamp,
     leader::Move,
-    object::{AttachmentReport, HostNetworks},
+    object::{AttachmentReport, Hold, HostNetworks},
+    returning::RunningWorkloads,
     spec::NodeDescription,
     store::{Batch, Changes, Sequence},
 };
@@ -34,22 +35,26 @@ pub(crate) const fn worker_message_limit(nodes: usize) -> usize {
     nodes.saturating_mul(4 << 10).saturating_add(4 << 20)
 }
 
-/// From a node that comes from another epoch. Each is answered by a `Result<(), ReturnRefusal>`.
+/// The size limit for the first message of a session, which leaves room for the longest lists of routes.
+#[cfg(feature = "manager")]
+pub(crate) const REGISTRATION_LIMIT: usize = 256 << 10;
+
+/// From a node that comes from another epoch or history.
 #[derive(Debug, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum ReturnStep {
-    Salvage(Box<Survivor>),
-    /// Sent once all workloads have been taken in.
-    Finish {
-        revision: u64,
-    },
+pub(crate) struct ReturnRequest {
+    /// As in [`WorkerMessage::Register`].
+    pub(crate) seen: Option<HistoryPosition>,
+    pub(crate) running: RunningWorkloads,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum ReturnRefusal {
-    UnknownNode,
-    Workload(RequestError),
+pub(crate) enum ReturnReply {
+    /// This manager has all that the node has seen.
+    SameHistory,
+    /// The node may forget what it has seen, and open a session.
+    Accepted,
+    Held(Hold),
 }
 
 /// From a worker to the leader.
@@ -65,6 +70,8 @@ pub(crate) enum WorkerMessage {
         moved: Option<Move>,
         /// The host's own networks; `None` before they were read for the first time.
         routes: Option<HostNetworks>,
+        /// The last [`LeaderMessage::Position`] of this epoch.
+        seen: Option<HistoryPosition>,
     },
     /// The full list of the host's own networks, sent whenever it changes.
     Routes(HostNetworks),
@@ -136,6 +143,8 @@ pub(crate) enum LeaderMessage {
         /// The cluster time, which does not go backwards when the leader changes.
         time: Timestamp,
     },
+    /// The state from which the next assignment or update of the store comes, or a later one.
+    Position(HistoryPosition),
     /// The complete assignment of the node.
     Assignment(Box<Assignment>),
     /// What has changed in the assignment since the last message of the session.
@@ -158,8 +167,10 @@ pub(crate) enum LeaderMessage {
     Question { request: u64, question: Question },
     /// The node was removed from the swarm.
     Removed,
-    /// The leader has never heard of the node, which must have joined after the state that was recovered.
-    UnknownNode,
+    /// The leader lacks history that the node has seen. The node has to send a [`ReturnRequest`].
+    MissingHistory,
+    /// The leader does not accept what the node says about itself.
+    Rejected(RequestError),
     /// The leader cannot tell yet whether the node is still running at another address. The worker must retry.
     Undecided,
     /// The worker is a clone: the node is also running at `original`, which keeps the identity.

@@ -165,8 +165,7 @@ pub(crate) fn check_chain(identity: &NodeIdentity) -> Result<(), TlsError> {
     Ok(())
 }
 
-/// Whether a previously accepted certificate chain verifies against the given root, ignoring expiry.
-#[cfg(feature = "manager")]
+/// Whether a certificate chain verifies against the given root, ignoring expiry.
 pub(crate) fn is_issued_below(ca_pem: &str, certificates: &[CertificateDer<'_>]) -> bool {
     let Ok(verifier) = client_verifier(ca_pem) else {
         return false;
@@ -356,7 +355,7 @@ fn roots(ca_pem: &str) -> Result<Arc<RootCertStore>, TlsError> {
     Ok(Arc::new(roots))
 }
 
-fn chain_and_key(
+pub(crate) fn chain_and_key(
     identity: &NodeIdentity,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let chain = CertificateDer::pem_slice_iter(identity.cert_pem().as_bytes())

@@ -106,6 +106,15 @@ impl Worker {
         }
     }
 
+    /// Lets the node follow these managers, even though they may lack what its own manager has told it.
+    #[cfg(feature = "manager")]
+    pub(crate) fn abandon_history(&self, managers: Vec<SocketAddr>) {
+        self.managers.history.position.send_replace(None);
+        for manager in managers {
+            self.managers.add_address(manager);
+        }
+    }
+
     /// Whether the managers of the node's epoch have taken it in.
     pub(crate) fn has_returned(&self) -> bool {
         let epoch = self.credentials().epochs.own();

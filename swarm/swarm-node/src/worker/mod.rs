@@ -21,6 +21,7 @@ mod no_runtime;
 mod recovery;
 mod reports;
 mod saved;
+mod seen_history;
 mod session;
 mod standby;
 #[cfg(feature = "tasks")]
@@ -55,6 +56,7 @@ use self::{
     network::{NodeNetwork, gossip, host_routes, release_acks, retries, saved_endpoints},
     recovery::{StartWorkerError, recover},
     reports::ReportSenders,
+    seen_history::SeenHistory,
     session::{Session, clock_check, managers::ManagerAccess},
     store_copy::StoreCopy,
 };
@@ -140,7 +142,8 @@ pub(crate) async fn start(
     }
 
     let recovered = recover(&config, node, saved.as_ref()).await?;
-    let managers = ManagerAccess::new(managers, credentials);
+    let history = SeenHistory::load(&config.node.data_dir, node, credentials.epochs.own()).await;
+    let managers = ManagerAccess::new(managers, credentials, history);
     managers.suggest(suggested);
     let leader = LeaderRequests::default();
     let store = StoreCopy::open(&config.node.data_dir, node, role, leader.clone()).await;
@@ -192,6 +195,7 @@ async fn remove_state(config: &NodeConfig) -> Vec<DataPlaneFailure> {
     }
 
     saved::delete(data_dir).await;
+    seen_history::delete(data_dir).await;
     store_copy::delete(data_dir).await;
     saved_endpoints::delete(data_dir).await;
     failures
@@ -211,6 +215,7 @@ impl Worker {
         // pending.
         saved::save(&mut saved::file(self.data_dir()), &self.cluster).await;
         saved_endpoints::save(&mut saved_endpoints::file(self.data_dir()), &self.network).await;
+        self.managers.history.save().await;
         self.store.purge().await;
         if let Some(agent) = self.cluster.gossip() {
             agent.shutdown().await;
@@ -371,6 +376,10 @@ impl Worker {
             machine: session::machine(&self.cluster, &self.managers),
             is_new_node: self.is_new_node,
         };
+        self.group.spawn_loop(
+            "position file",
+            self.managers.history.clone().save_changes(),
+        );
         self.group.spawn("session", session.keep_up());
 
         let pace = self.network.data_plane.pace().clone();

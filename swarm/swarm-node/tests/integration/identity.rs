@@ -64,7 +64,7 @@ fn managers_with_new_addresses_find_each_other_through_a_worker() {
 
 /// The former managers return with a quorum while the new one is off, and the worker has restarted.
 #[test(slow, namespaces)]
-fn former_managers_are_fenced_by_a_worker() {
+fn former_managers_with_a_quorum_report_a_conflict_and_are_not_obeyed() {
     let mut cluster = Cluster::new(4);
     cluster.init();
     (1..4).for_each(|node| cluster.join(node, node < 3));
@@ -84,19 +84,17 @@ fn former_managers_are_fenced_by_a_worker() {
     cluster.crash_daemon(0);
     cluster.stop_daemon(3);
     (1..4).for_each(|node| cluster.restart_daemon(node));
-    wait_until("the former managers say so", TIMEOUT, || {
-        // The finding appears when the log is set aside, which is before the manager stops.
-        (1..3).all(|node| {
-            has_finding(&cluster, node, Cause::FormerManager)
-                && !cluster.nodes[node].handle.local_status().is_manager
-        })
+    cluster.create_network_at(1, "with-their-quorum");
+    wait_until("the worker finds no leader", TIMEOUT, || {
+        has_finding(&cluster, 3, Cause::NoLeader)
     });
-    let spec = published_service(1);
-    let refused = cluster.try_create_service(1, spec).unwrap_err();
-    assert!(refused.contains("worker"), "{refused}");
     assert_eq!(cluster.shims(3), shims);
 
     cluster.restart_daemon(0);
+    wait_until("both sides report the conflict", TIMEOUT, || {
+        (0..3).all(|node| has_finding(&cluster, node, Cause::RecoveryConflict))
+    });
+    (1..3).for_each(|node| cluster.join(node, false));
     wait_until("they are its workers", TIMEOUT, || {
         (1..3).all(|node| node_state(&cluster, id(&cluster, node)) == NodeState::Ready)
     });
@@ -105,7 +103,7 @@ fn former_managers_are_fenced_by_a_worker() {
 
 /// Two managers are forced to continue alone, each while the other one is off.
 #[test(slow, namespaces)]
-fn two_forced_clusters_keep_their_states_until_one_replaces_the_other() {
+fn two_forced_clusters_keep_their_states_until_one_joins_the_other() {
     let mut cluster = Cluster::new(2);
     cluster.init();
     cluster.join(1, true);
@@ -121,13 +119,13 @@ fn two_forced_clusters_keep_their_states_until_one_replaces_the_other() {
     };
     request.spec.orchestration.task_history_retention_limit = Some(2);
     let handle = cluster.nodes[1].handle.clone();
-    let winner = cluster
+    let second = cluster
         .run(1, async move { handle.init_with(request).await })
         .unwrap();
     cluster.read(1, |state| {
         assert_eq!(state.cluster().unwrap().spec.history_limit(), Some(2));
         assert_eq!(
-            state.node(winner).unwrap().spec.availability,
+            state.node(second).unwrap().spec.availability,
             Availability::Pause
         );
     });
@@ -138,23 +136,13 @@ fn two_forced_clusters_keep_their_states_until_one_replaces_the_other() {
     });
     cluster.create_network_at(0, "still-working");
 
-    let request = InitRequest {
-        force_new_cluster: true,
-        replace: true,
-        ..InitRequest::default()
-    };
-    cluster
-        .run(1, cluster.nodes[1].handle.init_with(request))
-        .unwrap();
-    wait_until("the first one is a worker", TIMEOUT, || {
-        !cluster.nodes[0].handle.local_status().is_manager
-    });
-    assert!(cluster.nodes[1].handle.local_status().is_manager);
+    cluster.join(1, false);
+    assert!(!cluster.nodes[1].handle.local_status().is_manager);
 }
 
 /// Neither restored manager has the address of the other one in its state.
 #[test(slow, namespaces)]
-fn a_replacement_takes_over_from_another_restore_of_the_same_backup() {
+fn a_second_restore_of_the_same_backup_takes_no_worker_from_the_first() {
     let mut cluster = Cluster::new(4);
     cluster.init();
     cluster.join(1, false);
@@ -171,16 +159,15 @@ fn a_replacement_takes_over_from_another_restore_of_the_same_backup() {
         });
         restored.unwrap();
 
-        let epoch = cluster.read(host, |state| state.cluster().unwrap().epoch);
-        wait_until(
-            "the worker has an assignment of this manager",
-            TIMEOUT,
-            || cluster.nodes[1].handle.assignment().unwrap().epoch == epoch,
-        );
+        let epoch = cluster.read(2, |state| state.cluster().unwrap().epoch);
+        wait_until("the worker has an assignment of the first", TIMEOUT, || {
+            cluster.nodes[1].handle.assignment().unwrap().epoch == epoch
+        });
     }
-    wait_until("the first one has given way", TIMEOUT, || {
-        has_finding(&cluster, 2, Cause::FormerManager)
+    wait_until("the worker reports the second", TIMEOUT, || {
+        has_finding(&cluster, 1, Cause::RecoveryConflict)
     });
+    cluster.create_network_at(2, "still-working");
 }
 
 #[test(namespaces)]

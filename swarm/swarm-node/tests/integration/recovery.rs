@@ -14,7 +14,7 @@ use crate::{
     specs::published_service,
 };
 
-/// Two of three managers are lost. They return after the third one has continued without them.
+/// Two of three managers are lost. They return one at a time after the third one has continued without them.
 #[test(namespaces)]
 fn one_of_three_managers_continues_the_swarm_alone() {
     let mut cluster = Cluster::new(4);
@@ -38,7 +38,6 @@ fn one_of_three_managers_continues_the_swarm_alone() {
     before.root_ca.former_managers.extend(lost); // they may have copies of its key
     let after = cluster.read(2, settings).unwrap();
     assert_ne!(after.epoch, before.epoch);
-    before.recovered_at = after.recovered_at;
     before.epoch = after.epoch;
     before.replaced_managers = [0, 1]
         .map(|node| SocketAddr::new(cluster.nodes[node].addr, 2377))
@@ -60,8 +59,6 @@ fn one_of_three_managers_continues_the_swarm_alone() {
 
     for node in [0, 1] {
         cluster.restart_daemon(node);
-    }
-    for node in [0, 1] {
         wait_until(
             "the former manager is a worker",
             Duration::from_secs(20),

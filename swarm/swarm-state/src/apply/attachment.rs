@@ -204,7 +204,10 @@ impl State {
 
     /// Checks that the node may have another attachment or reservation with this id.
     pub(super) fn check_new_id(&self, node: NodeId, id: TaskId) -> Result<(), RequestError> {
-        if self.knows_workload(id) {
+        if self.attachments.contains_key(&id)
+            || self.reservations.contains_key(&id)
+            || self.tasks.contains_key(&id)
+        {
             let text = format!("the id {id} is in use");
             return Err(RequestError::new(RequestErrorKind::AlreadyExists, text));
         }
@@ -240,7 +243,7 @@ impl State {
     }
 
     /// The host of a manager may enter any network, because a manager could also run a task there.
-    pub(super) fn network_to_attach(
+    pub(crate) fn network_to_attach(
         &self,
         node: NodeId,
         request: &AttachRequest,

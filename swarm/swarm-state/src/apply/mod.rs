@@ -15,6 +15,7 @@ mod members;
 mod names;
 mod network;
 mod node;
+mod node_claims;
 mod plan;
 mod policy_default;
 mod ports;
@@ -22,7 +23,6 @@ mod recovery;
 mod removed_services;
 mod reservation;
 mod routes;
-mod salvage;
 mod secret;
 mod service;
 mod store;
@@ -31,7 +31,7 @@ mod task;
 use std::fmt;
 
 use crate::label_check::check_labels;
-use crate::object::{ManagerStatus, Meta};
+use crate::object::{Hold, ManagerStatus, Meta};
 use crate::{
     Change, Command, ObjectKind, Operation, Reply, ReplyValue, RequestError, RequestErrorKind,
     State,
@@ -53,6 +53,18 @@ impl State {
         let previous_index = self.index;
         self.index = previous_index.max(index);
         self.advance_time(command.at);
+
+        // A manager that resumes from a memory snapshot is still in its old span. If that went on, it would
+        // eventually seem to include what the held node has seen.
+        if let Operation::HoldNode {
+            hold: Hold::MissingHistory,
+            ..
+        } = command.operation
+        {
+            self.history.begin_span(index, command.at);
+        } else {
+            self.history.record(index, command.at);
+        }
 
         let needs_cluster = !matches!(
             command.operation,
@@ -152,8 +164,7 @@ impl State {
                 self.force_new_cluster(changes, *node, &manager, *epoch, rehearsal.as_deref())
             }
             ReadmitNode { node } => self.readmit_node(changes, node),
-            Salvage { node, survivor } => self.salvage(changes, *node, survivor, &command.random),
-            FinishReturn { node, revision } => self.finish_return(*node, *revision),
+            HoldNode { node, hold } => self.hold_node(changes, *node, hold),
 
             CreateNetwork { id, spec } => self.create_network(changes, *id, spec, random.next()),
             GrowNetwork { id, subnet } => self.grow_network(changes, *id, subnet),

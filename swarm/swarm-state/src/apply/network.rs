@@ -114,6 +114,13 @@ impl State {
             return Err(error);
         }
 
+        // This may be a lost network that is created again, in which held nodes still use addresses.
+        if self.nodes.values().any(|node| {
+            node.status.is_returning && (node.may_be_running() || node.status.hold.is_some())
+        }) {
+            self.skip_ahead(id);
+        }
+
         Ok(ReplyValue::Warning(warning))
     }
 

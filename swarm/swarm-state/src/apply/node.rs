@@ -5,7 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::address::{node_owner, task_owner};
 use super::{check_version, failed_precondition, not_found};
-use crate::object::{HostNetworks, ManagerStatus, Meta, Node, NodeStatus, Renewal, TaskState};
+use crate::object::{
+    Hold, HostNetworks, ManagerStatus, Meta, Node, NodeStatus, Renewal, TaskState,
+};
 use crate::spec::{Availability, NodeDescription, NodeRole, NodeSpec, NodeState};
 use crate::{
     Change, NewNode, NodeId, NodeStatusUpdate, ObjectKind, Operation, ReplyValue, RequestError,
@@ -172,12 +174,18 @@ impl State {
                 .map_err(failed_precondition)?;
         }
 
+        let is_name_taken = self.owner_of_hostname(&description.hostname, id).is_some();
         let change = self.nodes.update(&id, |node| {
+            if !node.owns_hostname(&description.hostname) {
+                node.status.has_duplicate_name = is_name_taken;
+            }
             node.description = description.clone();
             node.status.addr = Some(addr);
             node.status.has_left = false;
             node.status.is_unconfirmed = false;
             node.status.is_returning = false;
+            node.status.is_drained_to_return = false;
+            node.status.hold = None;
             node.data_path_addr = data_path_addr.or(Some(addr));
             node.meta.update(self.index, self.now, self.leader_clock);
             set_state(node, NodeState::Ready, "", self.now)
@@ -185,6 +193,7 @@ impl State {
 
         changes.push(change.ok_or_else(|| not_found(ObjectKind::Node, id))?);
         self.raise_cluster_version();
+        self.pass_on_hostnames();
 
         // A node that registers has learned of the current epoch, so it no longer needs to be told.
         if let Some(cluster) = &mut self.cluster {
@@ -216,9 +225,11 @@ impl State {
             };
             changes.push(set_state(node, update.state, message, self.now));
             node.status.has_left = update.has_left;
+            node.status.hold = None;
             node.meta.update(self.index, self.now, self.leader_clock);
         }
 
+        self.pass_on_hostnames();
         Ok(ReplyValue::Done)
     }
 
@@ -267,21 +278,22 @@ impl State {
         change.add_detail_if_changed("role", node.spec.role, spec.role);
         changes.push(change);
 
-        // No reconciler looks after the tasks of a lost service. Only a drain that is ordered now stops them,
-        // because one in the backup was lifted before they started.
-        if spec.availability == Availability::Drain && node.spec.availability != Availability::Drain
-        {
-            let lost = self
-                .tasks_on(id)
-                .filter(|task| self.service(task.service_id).is_none());
-            for task in lost.map(|task| task.id).collect::<Vec<_>>() {
-                self.set_desired(changes, task, TaskState::Remove);
-            }
+        // A new label on a node that the backup has as drained is no order to drain it.
+        let is_drained_to_return = node.status.is_returning
+            && spec.availability == Availability::Drain
+            && (node.status.is_drained_to_return
+                || node.spec.availability != Availability::Drain
+                || node.spec == *spec);
+
+        // Such a node returns with a copy of the store whose revisions we may have used again.
+        if is_drained_to_return && node.status.hold == Some(Hold::MissingHistory) {
+            self.store.renumber(self.now);
         }
 
         // Only the desired role changes here. The observed role follows with the Raft membership.
         if let Some(node) = self.nodes.get_mut(&id) {
             node.spec = spec.clone();
+            node.status.is_drained_to_return = is_drained_to_return;
             node.meta
                 .update_spec(self.index, self.now, self.leader_clock);
         }
@@ -305,7 +317,7 @@ impl State {
                  It must be demoted to worker before removal"
             )));
         }
-        if !force && node.status.state == NodeState::Ready {
+        if !force && (node.status.state == NodeState::Ready || node.status.hold.is_some()) {
             let text = format!("node {id} is not down and can't be removed");
             return Err(failed_precondition(text));
         }
@@ -326,6 +338,7 @@ impl State {
         self.store.remove_node(id);
         self.nodes.remove(&id);
         self.raise_cluster_version();
+        self.pass_on_hostnames();
 
         // Lock the node out, since its certificate is still valid and it has the current keys.
         self.removed_nodes.insert(id);

@@ -5,7 +5,7 @@ use overlay_ipam::Command as IpamCommand;
 use super::address::network_key;
 use super::node::{UNCONFIRMED, set_state};
 use super::not_found;
-use crate::object::{Cluster, Epoch, ManagerStatus};
+use crate::object::{Cluster, Epoch, Hold, ManagerStatus};
 use crate::spec::{Availability, NodeRole, NodeState};
 use crate::{Change, NetworkId, NewNode, NodeId, ObjectKind, ReplyValue, RequestError, State};
 
@@ -73,19 +73,24 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
-    pub(super) fn finish_return(
+    pub(super) fn hold_node(
         &mut self,
+        changes: &mut Vec<Change>,
         id: NodeId,
-        revision: u64,
+        hold: &Hold,
     ) -> Result<ReplyValue, RequestError> {
         let node = self
             .nodes
             .get_mut(&id)
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
 
-        if std::mem::take(&mut node.status.is_returning) {
-            self.store.overtake(revision);
+        node.status.is_returning = true;
+        node.status.hold = Some(hold.clone());
+        if node.status.state != NodeState::Down {
+            node.status.is_unconfirmed = true;
+            changes.push(set_state(node, NodeState::Unknown, HELD, self.now));
         }
+        node.meta.update(self.index, self.now, self.leader_clock);
         Ok(ReplyValue::Done)
     }
 
@@ -106,7 +111,6 @@ impl State {
             cluster.replaced_managers.extend(replaced);
             cluster.replaced_managers.remove(&manager.addr);
             cluster.epoch = epoch;
-            cluster.recovered_at = Some(self.now);
         }
         self.store.begin_epoch(self.now);
 
@@ -124,6 +128,8 @@ impl State {
         // counts as ready.
         for node in self.nodes.values_mut() {
             node.status.is_returning = true;
+            node.status.is_drained_to_return = false;
+            node.status.hold = None;
             if node.status.state == NodeState::Ready {
                 node.status.is_unconfirmed = true;
                 changes.push(set_state(node, NodeState::Unknown, UNCONFIRMED, self.now));
@@ -157,3 +163,6 @@ impl State {
         }
     }
 }
+
+const HELD: &str =
+    "ahead of the managers' state; its workloads keep running until an operator decides";

@@ -10,20 +10,6 @@ use crate::state::RemovedService;
 use crate::{Change, NetworkId, ServiceId, State, TaskId};
 
 impl State {
-    /// The ids and names of the services that a recovery has lost, and whose tasks are still running.
-    pub fn lost_services(&self) -> impl Iterator<Item = (ServiceId, &str)> {
-        self.removed_services
-            .iter()
-            .filter(|(id, _)| self.tasks_of(**id).any(Task::should_run))
-            .map(|(id, service)| (*id, service.name.as_str()))
-    }
-
-    /// Finds one of the [`lost_services`](Self::lost_services) by its name.
-    pub fn lost_service(&self, name: &str) -> Option<ServiceId> {
-        self.lost_services()
-            .find_map(|(id, lost)| (lost == name).then_some(id))
-    }
-
     /// The tasks stay in the state until their nodes have stopped them.
     pub(super) fn remove_tasks_of(&mut self, changes: &mut Vec<Change>, id: ServiceId) {
         let tasks: Vec<TaskId> = self.tasks_of(id).map(|task| task.id).collect();

@@ -45,9 +45,6 @@ impl State {
             }),
         };
         self.allocate_and_store(service, spec)?;
-        if let Some(predecessor) = self.lost_service(&spec.name) {
-            self.remove_tasks_of(changes, predecessor);
-        }
 
         changes.push(Change::created(ObjectKind::Service, id, &spec.name));
         Ok(self.with_bypass_warnings(self.audit_warning(id), &[id]))
@@ -99,11 +96,6 @@ impl State {
         changes: &mut Vec<Change>,
         id: ServiceId,
     ) -> Result<ReplyValue, RequestError> {
-        if self.lost_services().any(|(lost, _)| lost == id) {
-            self.remove_tasks_of(changes, id);
-            return Ok(ReplyValue::Done);
-        }
-
         let service = self
             .services
             .share(&id)

@@ -6,7 +6,6 @@ mod nodes;
 mod sent;
 mod services;
 mod shared;
-mod survivors;
 mod tasks;
 mod types;
 

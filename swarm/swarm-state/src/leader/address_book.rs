@@ -58,6 +58,11 @@ impl AddressBook {
         next.copied().unwrap_or(hints.recorded)
     }
 
+    /// Where each manager last authenticated itself.
+    pub const fn seen(&self) -> &BTreeMap<NodeId, SocketAddr> {
+        &self.seen
+    }
+
     /// Whether this is the address at which `node` last authenticated itself.
     pub fn has_seen(&self, node: NodeId, addr: SocketAddr) -> bool {
         self.seen.get(&node) == Some(&addr)

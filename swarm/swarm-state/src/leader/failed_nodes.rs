@@ -118,7 +118,8 @@ impl Leader {
         // By raising the heartbeat period, the user asks us to tolerate longer outages, so gossip alone
         // is then not enough to take a node's tasks away.
         let trusts_gossip = heartbeat_period(state) <= Dispatcher::DEFAULT_PERIOD.duration();
-        let is_overdue = self.silence(now, node) > CRASH_GRACE && !self.is_awaited(now, node);
+        let is_overdue =
+            self.silence(now, node) > CRASH_GRACE && !self.is_awaited(now, state, node);
         let mut contact = Contact {
             is_silent: trusts_gossip && is_overdue && members.dead.contains(&node),
             since: now,
@@ -158,15 +159,17 @@ impl Leader {
         now <= session.last_message + CRASH_GRACE && !owes_report
     }
 
-    fn is_awaited(&self, now: Instant, node: NodeId) -> bool {
+    fn is_awaited(&self, now: Instant, state: &State, node: NodeId) -> bool {
         self.awaited
             .get(&node)
             .is_some_and(|seen| now < *seen + RESTART_TIMEOUT)
-            && !self.sessions.contains_key(&node)
+            && state
+                .node(node)
+                .is_some_and(|node| node.status.is_returning)
     }
 
     fn has_failed(&self, now: Instant, state: &State, node: NodeId, contact: Contact) -> bool {
-        if self.is_awaited(now, node) {
+        if self.is_awaited(now, state, node) {
             return false;
         }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Epoch, KeyBytes, Meta};
 use crate::spec::{SwarmSpec, is_default};
-use crate::{ClusterId, ClusterVersion, NodeId, Timestamp, Version};
+use crate::{ClusterId, ClusterVersion, NodeId, Version};
 
 /// The cluster object, of which each state has one.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -42,9 +42,6 @@ pub struct Cluster {
     /// The epoch of its managers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub epoch: Epoch,
-    /// When that epoch began, unless it is the first one.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub recovered_at: Option<Timestamp>,
     /// The addresses of managers from previous epochs that may not have heard of the current one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub replaced_managers: BTreeSet<SocketAddr>,
@@ -69,7 +66,6 @@ impl Cluster {
             gossip_keys: Vec::new(),
             unlock_key: None,
             epoch: Epoch::default(),
-            recovered_at: None,
             replaced_managers: BTreeSet::new(),
         }
     }

@@ -17,7 +17,7 @@ pub use cluster::{Cluster, GossipKey, JoinTokens, StoredCa};
 pub use encryption::{Cipher, KeyBytes, KeyRotation, KeyRotationStep, Keyring, NetworkKeys};
 pub use epoch::Epoch;
 pub use network::{DataPlaneMode, EngineNetwork, Network};
-pub use node::{HostNetworks, ManagerStatus, Node, NodeStatus, Renewal};
+pub use node::{Hold, HostNetworks, ManagerStatus, Node, NodeStatus, Renewal};
 pub use secret::{Config, Secret};
 pub(crate) use service::UNPUBLISHED_PORT_TIMEOUT;
 pub use service::{JobStatus, Service, ServiceEndpoint, UpdateState, UpdateStatus, VirtualIp};

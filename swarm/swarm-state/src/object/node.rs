@@ -85,6 +85,11 @@ impl Node {
         status.state == NodeState::Unknown && !status.is_unconfirmed && !status.is_returning
     }
 
+    /// Whether the tasks that are pinned to this host name may run here.
+    pub fn owns_hostname(&self, name: &str) -> bool {
+        !self.status.has_duplicate_name && self.description.hostname.eq_ignore_ascii_case(name)
+    }
+
     /// Whether the scheduler can assign tasks to it.
     pub fn is_schedulable(&self) -> bool {
         self.status.state == NodeState::Ready
@@ -197,9 +202,29 @@ pub struct NodeStatus {
     /// See [`Node::is_unconfirmed`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_unconfirmed: bool,
-    /// Whether the node comes from another epoch, and has yet to say what it brings along.
+    /// Whether the node comes from another epoch or history, and has not registered in this one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_returning: bool,
+    /// Whether an operator has given up the tasks of this returning node. A drain that is as old as the
+    /// restored state does not count, because it was lifted before those tasks started.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_drained_to_return: bool,
+    /// Why its last attempt to return has failed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hold: Option<Hold>,
+    /// Whether the node has joined under the host name of another one, which is still running.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_duplicate_name: bool,
+}
+
+/// Why a node keeps its workloads as they are, and takes no assignment.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Hold {
+    /// It has seen changes that the managers lack, although there was no recovery.
+    MissingHistory,
+    /// An assignment would end some of its workloads, which the text names.
+    Workloads(String),
 }
 
 /// A manager's membership in the Raft group. The leader is not stored, since Raft determines it.

@@ -220,6 +220,7 @@ pub struct TaskStatus {
     /// The task's container.
     pub container: Option<ContainerStatus>,
     /// The task's host-mode ports, with the numbers that its node assigned.
+    #[serde(deserialize_with = "crate::spec::closed::ports")]
     pub port_status: Vec<PortConfig>,
     /// The ports on which its program listens, while it runs.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]

@@ -86,10 +86,10 @@ fn plan_earlier_runs(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTask
     }
 }
 
-/// Deletes the tasks of a removed service. Those of a [lost](State::lost_services) one keep running.
+/// Deletes the tasks of a removed service.
 pub(super) fn plan_without_service(plan: &mut PlanBuilder<'_>, service: ServiceId) {
     for task in plan.state.tasks_of(service) {
-        if task.desired_state < TaskState::Remove && task.has_ended() {
+        if task.desired_state < TaskState::Remove {
             plan.set_desired(task, TaskState::Remove);
         }
         remove(plan, task);

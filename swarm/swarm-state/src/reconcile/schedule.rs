@@ -176,8 +176,7 @@ impl<'a> Demand<'a> {
     }
 
     fn has_data_on(&self, node: &Node) -> bool {
-        self.data_host
-            .is_none_or(|host| host.eq_ignore_ascii_case(&node.description.hostname))
+        self.data_host.is_none_or(|host| node.owns_hostname(host))
     }
 
     fn load_on<'l>(&self, loads: &'l Loads, node: &Node) -> Cow<'l, Load> {

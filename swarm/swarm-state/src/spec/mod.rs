@@ -5,6 +5,7 @@
 
 mod access;
 mod attachable;
+pub(crate) mod closed;
 mod container;
 mod duration;
 mod endpoint;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::keyword::keywords;
 use super::lenient::nullable;
-use super::{Extra, Labels, Platform, ResourceLimits};
+use super::{Extra, Labels, Platform, ResourceLimits, closed};
 use crate::InstalledVersion;
 
 /// The body of `POST /nodes/{id}/update`.
@@ -31,7 +31,7 @@ pub struct NodeSpec {
     pub extra: Extra,
 }
 
-/// What a node reports about itself.
+/// What a node reports about itself. Unlike a specification, it keeps no unknown fields.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct NodeDescription {
@@ -39,10 +39,10 @@ pub struct NodeDescription {
     #[serde(deserialize_with = "nullable")]
     pub hostname: String,
     /// Architecture and operating system.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "closed::platform")]
     pub platform: Platform,
     /// The node's processors and memory.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "closed::resources")]
     pub resources: ResourceLimits,
     /// The program that runs its tasks.
     #[serde(deserialize_with = "nullable")]
@@ -67,9 +67,6 @@ pub struct NodeDescription {
         skip_serializing_if = "Option::is_none"
     )]
     pub tls_info: Option<TlsInfo>,
-    /// Unknown fields.
-    #[serde(flatten)]
-    pub extra: Extra,
 }
 
 /// Docker or Podman on a node.
@@ -120,9 +117,6 @@ pub struct EngineDescription {
     /// The engine's plugins.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub plugins: Vec<EnginePlugin>,
-    /// Unknown fields.
-    #[serde(flatten)]
-    pub extra: Extra,
 }
 
 /// A plugin of the engine.
@@ -135,9 +129,6 @@ pub struct EnginePlugin {
     /// Such as `overlay`.
     #[serde(deserialize_with = "nullable")]
     pub name: String,
-    /// Unknown fields.
-    #[serde(flatten)]
-    pub extra: Extra,
 }
 
 keywords! {

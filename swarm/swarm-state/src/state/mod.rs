@@ -18,6 +18,7 @@ pub(crate) use self::former_attachments::FormerAttachment;
 use self::former_attachments::FormerAttachments;
 use self::plan_cache::PlanCache;
 pub(crate) use self::removed_service::RemovedService;
+use crate::history::{History, HistoryPosition};
 use crate::object::{
     AttachmentGrant, Cluster, Config, EngineNetwork, HostNetworks, KeyRotation, Network, Node,
     Secret, Service, Task,
@@ -45,6 +46,8 @@ use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp}
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct State {
     pub(crate) index: u64,
+    #[serde(default)]
+    pub(crate) history: History,
     pub(crate) now: Timestamp,
     /// The leader's clock when it proposed the last entry.
     pub(crate) leader_clock: Option<Timestamp>,
@@ -110,6 +113,7 @@ impl State {
     pub fn new() -> Self {
         Self {
             index: 0,
+            history: History::default(),
             now: Timestamp::default(),
             leader_clock: None,
             former_leads: Vec::new(),
@@ -146,6 +150,7 @@ impl State {
     #[must_use]
     pub fn to_snapshot(&self) -> Self {
         Self {
+            history: self.history.clone(),
             former_leads: self.former_leads.clone(),
             time_jumps: self.time_jumps.clone(),
             cluster: self.cluster.clone(),
@@ -200,6 +205,16 @@ impl State {
     /// Index of the last entry that was applied.
     pub const fn index(&self) -> u64 {
         self.index
+    }
+
+    /// The position of that entry.
+    pub fn position(&self) -> HistoryPosition {
+        self.history.end()
+    }
+
+    /// Whether this state has passed through a position that a node has seen.
+    pub fn has_passed(&self, seen: HistoryPosition) -> bool {
+        self.history.contains(seen)
     }
 
     /// Time of the last entry that was applied.

@@ -157,30 +157,17 @@ impl Store {
         }
     }
 
-    /// Leaves the revisions of the previous epoch behind.
-    ///
-    /// A recovery can lose writes that nodes have seen. If their revisions were used again, a stale condition
-    /// could hold and a worker could miss a change. The time in microseconds is usually beyond them all, and
-    /// [`overtake`](Self::overtake) makes sure.
     pub(crate) fn begin_epoch(&mut self, now: Timestamp) {
         self.term = 0; // the new Raft group has its own terms
-        self.renumber_after(now.as_millis().saturating_mul(1000));
+        self.renumber(now);
     }
 
-    /// Makes every revision greater than `seen`, which a node knows from another epoch.
-    pub(crate) fn overtake(&mut self, seen: u64) {
-        let oldest = self.entries.values().map(|entry| entry.revision).min();
-        let is_ahead = seen.saturating_add(REVISION_GAP / 2) < oldest.unwrap_or(self.revision);
-
-        // The history would also take `seen` for one of its own revisions.
-        if !is_ahead || self.history.after(seen).is_some() {
-            self.renumber_after(seen);
-        }
-    }
-
-    fn renumber_after(&mut self, revision: u64) {
-        // The limit keeps a wrong clock or a hostile node from using up the revisions.
-        self.revision = self.revision.max(revision.min(u64::MAX / 4)) + REVISION_GAP;
+    /// Leaves the revisions of lost writes behind.
+    ///
+    /// If they were used again, a stale condition could hold and a worker could miss a change. The time in
+    /// microseconds is beyond them all, unless the clock is behind that of an earlier recovery.
+    pub(crate) fn renumber(&mut self, now: Timestamp) {
+        self.revision = self.revision.max(now.as_millis() * 1000) + REVISION_GAP;
         self.history = History::starting_at(self.revision);
         for entry in self.entries.values_mut() {
             entry.revision = self.revision;
@@ -284,5 +271,5 @@ fn size(key: &str, value: Option<&Value>) -> usize {
     value.map_or(0, |value| KEY_OVERHEAD + key.len() + value.0.len())
 }
 
-/// Leaves room for the writes that one node has seen and another has not.
+/// Leaves room for the lost writes even if the clock is behind.
 const REVISION_GAP: u64 = 1 << 20;

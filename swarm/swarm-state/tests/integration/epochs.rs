@@ -1,12 +1,14 @@
 //! What the state says about nodes, workloads and revisions after a recovery.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
-use swarm_state::object::{Epoch, TaskState};
+use swarm_state::object::{Epoch, Hold, TaskState};
+use swarm_state::returning::RunningWorkloads;
 use swarm_state::spec::{Availability, NodeRole, NodeState};
 use swarm_state::{
-    NewNode, NodeId, Operation, ReplyValue, ServiceId, Survivor, TaskId, Version, assignment,
+    AttachRequest, NewNode, NodeId, Operation, ReplyValue, ServiceId, Version, assignment,
 };
 
 use crate::support::{World, image, images, web};
@@ -38,36 +40,6 @@ fn nodes_and_their_tasks_are_unconfirmed_until_they_register() {
 }
 
 #[test]
-fn a_task_that_is_newer_than_the_backup_takes_the_slot_of_its_predecessor() {
-    let mut world = World::new(1);
-    world.create_network(json!({"Name": "app"}));
-    let service = world.create_service(web("web", 1, 8080, &["app"]));
-    world.settle();
-    let backup = world.state.clone();
-
-    world.report(world.running(service)[0].id, TaskState::Failed);
-    world.run_for(Duration::from_secs(10));
-    let task = world.running(service)[0].clone();
-    let survivor = surviving_task(&world, task.id);
-
-    world.state = backup;
-    let mut replaced = world.clone();
-    return_with(&mut world, survivor.clone());
-    let [kept] = world.running(service)[..] else {
-        panic!("the service has one replica");
-    };
-    assert_eq!((kept.id, &kept.networks[1]), (task.id, &task.networks[1]));
-
-    // This time, another node runs a replacement first.
-    recover(&mut replaced);
-    replaced.add_node(2);
-    replaced.set_node(replaced.nodes[0], NodeState::Down);
-    replaced.run_for(Duration::from_secs(10));
-    assert!(salvage(&mut replaced, survivor));
-    assert!(!replaced.state.knows_workload(task.id));
-}
-
-#[test]
 fn an_update_that_is_newer_than_the_backup_is_rolled_back() {
     let mut world = World::new(1);
     let service = world.create_service(web("web", 1, 8080, &[]));
@@ -76,58 +48,42 @@ fn an_update_that_is_newer_than_the_backup_is_rolled_back() {
 
     world.update_service(service, |spec| image(spec, "newer"));
     world.run_for(Duration::from_secs(10));
-    let survivor = surviving_task(&world, world.running(service)[0].id);
+    let running = workloads(&world, Vec::new());
 
     world.state = backup.state.clone();
-    return_with(&mut world, survivor);
+    recover(&mut world);
+    assert!(knows_all(&world, &running));
+    world.register(world.nodes[0], Version::current()).unwrap();
+    world.run_for(Duration::from_secs(10));
     assert_eq!(images(&world, service), images(&backup, service));
 }
 
 #[test]
-fn a_lost_service_runs_until_an_operator_decides() {
+fn a_newer_service_holds_its_node_until_an_operator_decides() {
     let mut world = World::new(1);
     let backup = world.state.clone();
-    let network = world.create_network(json!({"Name": "app"}));
-    let id = world.create_service(web("web", 1, 8080, &["app"]));
+    world.create_service(web("web", 1, 8080, &[]));
     world.settle();
-    let mut vips = world
-        .state
-        .service(id)
-        .unwrap()
-        .endpoint
-        .virtual_ips
-        .clone();
-    vips.retain(|vip| vip.network == network);
-    let survivor = surviving_task(&world, world.running(id)[0].id);
+    let running = workloads(&world, Vec::new());
 
+    // The backup's drain was lifted before the task started.
     world.state = backup;
-    let mut too_late = world.clone();
     world.set_availability(world.nodes[0], Availability::Drain);
-    return_with(&mut world, survivor.clone());
-    assert_eq!(world.state.lost_service("web"), Some(id));
-    let assigned = assignment(&world.state, world.nodes[0]).unwrap();
-    assert_eq!(assigned.service(id).unwrap().virtual_ips, vips);
-    assert_eq!(assigned.service(id).unwrap().ports, []);
+    recover(&mut world);
+    let mut node = world.state.node(world.nodes[0]).unwrap().clone();
+    node.spec.labels.insert("zone".to_owned(), "a".to_owned());
+    world.ok(Operation::UpdateNode {
+        id: node.id,
+        version: node.meta.version,
+        spec: node.spec,
+    });
+    assert!(!knows_all(&world, &running));
 
-    let [mut created, mut removed, mut drained] = [(); 3].map(|()| world.clone());
-    created.create_service(web("web", 1, 8080, &["app"]));
-    removed.ok(Operation::RemoveService { id });
-    drained.set_availability(world.nodes[0], Availability::Active);
-    drained.set_availability(world.nodes[0], Availability::Drain);
-    for mut decided in [created, removed, drained] {
-        decided.settle();
-        assert_eq!(decided.state.tasks_of(id).count(), 0);
-    }
-
-    recover(&mut too_late);
-    too_late.now = too_late.now.plus(Duration::from_secs(8 * 24 * 3600));
-    assert!(
-        salvage(&mut too_late.clone(), survivor.clone()),
-        "the clock has only jumped"
-    );
-    too_late.run_for(Duration::from_secs(8 * 24 * 3600));
-    assert!(!salvage(&mut too_late, survivor));
-    assert!(too_late.state.network(network).is_none());
+    let [mut created, mut drained] = [world.clone(), world];
+    created.create_service(web("web", 1, 8080, &[]));
+    assert!(knows_all(&created, &running));
+    drained.set_availability(drained.nodes[0], Availability::Drain);
+    assert!(knows_all(&drained, &running));
 }
 
 #[test]
@@ -146,56 +102,100 @@ fn each_recovery_from_a_backup_outranks_the_certificates_issued_since() {
 }
 
 #[test]
-fn an_address_goes_to_its_later_holder_unless_the_earlier_one_has_returned() {
-    let mut world = World::new(2);
-    world.create_network(json!({"Name": "app", "Attachable": true}));
-    let request = world.attach_request("old", "app");
-    let old = world.attach(world.nodes[1], request).unwrap();
-    let backup = world.state.clone();
+fn a_returning_attachment_takes_an_address_only_from_its_own_node() {
+    for holder in [0, 1] {
+        let mut world = World::new(2);
+        world.create_network(json!({"Name": "app", "Attachable": true}));
+        let request = world.attach_request("old", "app");
+        let old = world.attach(world.nodes[holder], request).unwrap();
+        let backup = world.state.clone();
 
-    world.detach(old.id);
-    world.now = world.now.plus(Duration::from_secs(3600));
-    let mut request = world.attach_request("new", "app");
-    request.addresses = vec![old.interface.addresses[0].addr()];
-    let new = world.attach(world.nodes[0], request.clone()).unwrap();
-    let assigned = assignment(&world.state, world.nodes[0]).unwrap();
-    let survivor = assigned.surviving_attachment(request).unwrap();
+        world.detach(old.id);
+        world.run_for(Duration::from_secs(60));
+        let mut request = world.attach_request("new", "app");
+        request.addresses = vec![old.interface.addresses[0].addr()];
+        let new = world.attach(world.nodes[0], request.clone()).unwrap();
+        let running = workloads(&world, vec![request]);
 
-    world.state = backup;
-    recover(&mut world);
-    let mut returned = world.clone();
-    assert!(salvage(&mut world, survivor.clone()));
-    assert_eq!(
-        world.state.attachments().get(&new.id).unwrap().interface,
-        new.interface
-    );
+        world.state = backup;
+        recover(&mut world);
+        assert!(
+            !reattach(&mut world, &running),
+            "it is in use, or in quarantine"
+        );
+        world.run_for(Duration::from_secs(60));
+        assert_eq!(reattach(&mut world, &running), holder == 0);
 
-    returned
-        .register(returned.nodes[1], Version::current())
-        .unwrap();
-    assert!(!salvage(&mut returned, survivor));
+        let winner = if holder == 0 { new } else { old };
+        assert_eq!(
+            world.state.attachments()[&winner.id].interface,
+            winner.interface
+        );
+    }
 }
 
 #[test]
-fn revisions_pass_those_of_a_returning_node_whatever_the_clock_says() {
+fn a_returning_worker_enters_no_private_network_and_creates_nothing() {
     let mut world = World::new(2);
+    world.create_network(json!({"Name": "private"}));
+    world.create_network(json!({"Name": "app", "Attachable": true}));
+    world.create_service(web("db", 0, 8080, &["app"]));
     recover(&mut world);
-    let node = world.nodes[1];
 
-    let revision = world.state.store().revision() * 2;
-    world.ok(Operation::FinishReturn { node, revision });
-    let raised = world.state.store().revision();
-    assert!(raised > revision);
+    for (network, service) in [
+        ("private", None),
+        ("lost", None),
+        ("app", Some("db")),
+        ("app", Some("lost")),
+    ] {
+        let mut request = world.attach_request("claimed", network);
+        request.service = service.map(str::to_owned);
+        request.is_running = true;
+        RunningWorkloads::default()
+            .reattach(&world.state, world.nodes[1], &request)
+            .unwrap_err();
+    }
+}
 
-    // A node can do that only once, and cannot use up the revisions.
-    let revision = u64::MAX;
-    world.ok(Operation::FinishReturn { node, revision });
-    assert_eq!(world.state.store().revision(), raised);
-    world.ok(Operation::FinishReturn {
-        node: world.nodes[0],
-        revision,
-    });
-    assert!(world.state.store().revision() < u64::MAX / 2);
+#[test]
+fn a_state_that_was_rolled_back_never_catches_up_with_what_a_node_has_seen() {
+    let mut world = World::new(2);
+    let snapshot = world.state.clone();
+    world.create_service(web("web", 1, 8080, &[]));
+    world.settle();
+    let seen = world.state.position();
+    assert!(world.state.has_passed(seen));
+
+    // A boot begins with the new leader's empty entry. A machine that resumes with its memory has none.
+    let hold = Operation::HoldNode {
+        node: world.nodes[1],
+        hold: Hold::MissingHistory,
+    };
+    for (gap, first) in [(2, Operation::Tick {}), (1, hold)] {
+        let mut state = snapshot.clone();
+        let now = world.now.plus(Duration::from_secs(60));
+        state.apply(state.index() + gap, &first.at(now)).unwrap();
+        for _ in 0..100 {
+            state
+                .apply(state.index() + 1, &Operation::Tick {}.at(now))
+                .unwrap();
+            assert!(state.has_passed(snapshot.position()) && !state.has_passed(seen));
+        }
+    }
+}
+
+#[test]
+fn a_node_that_has_missed_very_many_elections_is_not_held() {
+    let mut world = World::new(1);
+    let seen = world.state.position();
+    for _ in 0..1000 {
+        world.now = world.now.plus(Duration::from_secs(1));
+        world
+            .state
+            .apply(world.state.index() + 2, &Operation::Tick {}.at(world.now))
+            .unwrap();
+        assert!(world.state.has_passed(seen));
+    }
 }
 
 #[test]
@@ -213,10 +213,6 @@ fn a_readmitted_node_is_not_taken_for_a_failed_join() {
     };
 
     world.ok(Operation::ReadmitNode { node });
-    world.ok(Operation::FinishReturn {
-        node: id,
-        revision: 0,
-    });
     world.ok(Operation::AbandonJoin { id });
     assert!(world.state.node(id).is_some());
 }
@@ -231,26 +227,19 @@ fn recover(world: &mut World) {
     });
 }
 
-fn surviving_task(world: &World, id: TaskId) -> Survivor {
-    assignment(&world.state, world.nodes[0])
-        .unwrap()
-        .surviving_task(id)
-        .unwrap()
+fn workloads(world: &World, attachments: Vec<AttachRequest>) -> RunningWorkloads {
+    let assignment = assignment(&world.state, world.nodes[0]).unwrap();
+    RunningWorkloads::new(&assignment, &BTreeMap::new(), attachments)
 }
 
-fn salvage(world: &mut World, survivor: Survivor) -> bool {
-    let reply = world.ok(Operation::Salvage {
-        node: world.nodes[0],
-        survivor: Box::new(survivor),
-    });
-    reply.value == ReplyValue::Refused(Vec::new())
+fn knows_all(world: &World, running: &RunningWorkloads) -> bool {
+    let node = world.state.node(world.nodes[0]).unwrap();
+    running.unknown_services(&world.state, node).is_empty()
 }
 
-fn return_with(world: &mut World, survivor: Survivor) {
-    recover(world);
-    assert!(salvage(world, survivor));
-    world.register(world.nodes[0], Version::current()).unwrap();
-    world.run_for(Duration::from_secs(10));
+fn reattach(world: &mut World, running: &RunningWorkloads) -> bool {
+    let operation = running.reattach(&world.state, world.nodes[0], &running.attachments[0]);
+    world.ok(operation.unwrap().unwrap()).value == ReplyValue::Refused(Vec::new())
 }
 
 fn running(world: &World, service: ServiceId) -> u64 {

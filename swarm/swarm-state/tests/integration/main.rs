@@ -39,6 +39,7 @@ mod leader;
 mod liveness;
 mod migrated;
 mod model;
+mod node_claims;
 mod outages;
 mod placement;
 mod quarantine;

@@ -437,14 +437,12 @@ fn prefixes_must_be_unique() {
 fn unknown_fields_that_cannot_be_read_again() {
     let nested = format!("{}1{}", "[".repeat(110), "]".repeat(110));
     for value in [nested.as_str(), "9.91106920748276e-30"] {
-        let description = serde_json::from_str(&format!(r#"{{"Unknown":{value}}}"#)).unwrap();
+        let spec = serde_json::from_str(&format!(r#"{{"Unknown":{value}}}"#)).unwrap();
         let id = NodeId::from_random([1; 16]);
-        let addr = "192.0.2.1".parse().unwrap();
-        let operation = Operation::RegisterNode {
+        let operation = Operation::UpdateNode {
             id,
-            description: Box::new(description),
-            addr,
-            data_path_addr: None,
+            version: 1,
+            spec,
         };
         assert!(
             operation.at(Timestamp::default()).to_entry().is_err(),

@@ -148,10 +148,7 @@ pub(crate) async fn remove(
     State(app): State<AppState>,
     Path(term): Path<String>,
 ) -> Result<StatusCode, ApiError> {
-    let id = app.find(|state| match state.lost_service(&term) {
-        Some(lost) => Ok(lost),
-        None => Ok(state.find_service(&term)?.id),
-    })?;
+    let id = app.find(|state| Ok(state.find_service(&term)?.id))?;
     app.propose(Operation::RemoveService { id }).await?;
     Ok(StatusCode::OK)
 }

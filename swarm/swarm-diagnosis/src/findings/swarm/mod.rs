@@ -29,7 +29,6 @@ pub fn examine(
 ) -> Vec<Finding> {
     let mut findings = nodes::examine(state, running);
     findings.extend(services::examine(state, state.time_at(clock)));
-    findings.extend(state.lost_services().map(|(_, name)| lost_service(name)));
     findings.extend(volumes::examine(state));
     findings.extend(full_networks(state, clock));
     findings.extend(route_conflicts(state));
@@ -40,18 +39,6 @@ pub fn examine(
     let specs = state.services().values().map(|service| &service.spec);
     findings.extend(unencrypted_ingress(state, specs));
     findings
-}
-
-fn lost_service(name: &str) -> Finding {
-    Finding::new(
-        Cause::LostService,
-        format!(
-            "service {name} is newer than the state that was recovered; its tasks keep running, but \
-             are not restarted, and the routing mesh does not publish its ports"
-        ),
-        "Create the service again, which replaces these tasks, or remove it by its name",
-    )
-    .about(name.to_owned())
 }
 
 fn full_networks(state: &State, clock: Timestamp) -> Vec<Finding> {

@@ -10,7 +10,7 @@ use swarm_state::{
 };
 
 use crate::{
-    findings::{Cause, Finding},
+    findings::{Cause, Finding, leader_contact::held_node},
     wording::wording,
 };
 
@@ -26,7 +26,11 @@ enum Absence {
 
 pub(super) fn examine(state: &State, running: &BTreeSet<NodeId>) -> Vec<Finding> {
     let mut groups: BTreeMap<Absence, Vec<&Node>> = BTreeMap::new();
-    for node in state.nodes().values().filter(|node| is_down(node)) {
+    for node in state
+        .nodes()
+        .values()
+        .filter(|node| is_down(node) && node.status.hold.is_none())
+    {
         groups.entry(absence(node, running)).or_default().push(node);
     }
 
@@ -34,6 +38,12 @@ pub(super) fn examine(state: &State, running: &BTreeSet<NodeId>) -> Vec<Finding>
     for (absence, mut nodes) in groups {
         nodes.sort_by_key(|node| node.display_name());
         findings.push(down_nodes(state, absence, &nodes));
+    }
+    for node in state.nodes().values() {
+        if let Some(hold) = &node.status.hold {
+            let subject = format!("node {}", arguments(state, &[node]));
+            findings.push(held_node(&subject, hold).about(subject));
+        }
     }
     findings.extend(quorum_at_risk(state));
     findings
@@ -44,7 +54,7 @@ pub fn silent_nodes(state: &State, silent: &[NodeId]) -> Option<Finding> {
     let ready = silent
         .iter()
         .filter_map(|id| state.node(*id))
-        .filter(|node| !is_down(node));
+        .filter(|node| !is_down(node) && node.status.hold.is_none());
     let names = list_names(ready.map(Node::display_name));
     if names.is_empty() {
         return None;

@@ -7,6 +7,7 @@ use swarm_state::store::Entry;
 
 /// A point in the store's history. Each write that changes something has a higher revision than all before
 /// it. Revisions are not consecutive: after a restore they jump ahead, so that none is used twice.
+/// Only a node that joins the other side of a recovery conflict can see them go back.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(transparent)]
 pub struct Revision(pub(super) u64);

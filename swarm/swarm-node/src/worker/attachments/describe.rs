@@ -77,6 +77,7 @@ pub(super) fn refresh(attachments: &Attachments, mut status: AttachmentStatus) -
     if let Some(assignment) = attachments.cluster.assignment()
         && let Some(attachment) = assignment.attachment(status.id)
     {
+        status.network_id = attachment.interface.network_id; // differs if it was created again after a restore
         status.addresses.clone_from(&attachment.interface.addresses);
     }
 

@@ -6,7 +6,7 @@ use rustls::AlertDescription;
 use swarm_diagnosis::findings::leader_contact::SessionFailure;
 
 use crate::{
-    rpc::{DialError, FrameError},
+    rpc::{DialError, FrameError, messages::Denial},
     security::tls::clock_problem,
 };
 
@@ -17,6 +17,15 @@ impl From<&DialError> for SessionFailure {
         }
         if let DialError::OutOfDate { .. } = error {
             return Self::Certificate(error.to_string());
+        }
+        if let DialError::Denied { denial, .. } = error {
+            return match denial {
+                Denial::UnknownNode => Self::UnknownNode,
+                Denial::NoLeader => Self::NotLeader,
+                Denial::Removed | Denial::NotManager | Denial::Superseded | Denial::UnprovenId => {
+                    Self::Certificate(denial.to_string())
+                }
+            };
         }
         if let DialError::Unanswered { source, .. } = error {
             return source.into();

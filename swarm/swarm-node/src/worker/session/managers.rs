@@ -15,6 +15,7 @@ use crate::{
         messages::{Hello, RenewRequest},
     },
     security::{NodeIdentity, NodeKey},
+    worker::seen_history::SeenHistory,
 };
 
 /// The managers' addresses, and the credentials that this node presents to them.
@@ -24,6 +25,7 @@ pub(crate) struct ManagerAccess {
     suggested: Mutex<Vec<SocketAddr>>,
     credentials: watch::Sender<Credentials>,
     pub(in crate::worker) contact: Arc<LeaderContact>,
+    pub(in crate::worker) history: SeenHistory,
 }
 
 /// Why the node could not renew its certificate.
@@ -53,12 +55,17 @@ impl RenewError {
 }
 
 impl ManagerAccess {
-    pub(in crate::worker) fn new(addresses: Vec<SocketAddr>, credentials: Credentials) -> Self {
+    pub(in crate::worker) fn new(
+        addresses: Vec<SocketAddr>,
+        credentials: Credentials,
+        history: SeenHistory,
+    ) -> Self {
         Self {
             addresses: Mutex::new(addresses),
             suggested: Mutex::default(),
             credentials: watch::Sender::new(credentials),
             contact: Arc::default(),
+            history,
         }
     }
 

@@ -17,10 +17,12 @@ use swarm_diagnosis::{
     Diagnostics,
     findings::{Finding, leader_contact::SessionFailure, status_message::StatusMessage},
     trace::runner::watch::Watches,
+    wording::wording,
 };
 use swarm_io::{Spawner, blocking, is_new_failure, tick};
 use swarm_state::{
     Assignment, RequestError, Timestamp,
+    returning::RunningWorkloads,
     spec::NodeDescription,
     worker::{self, Report, WorkerInput, WorkerSession},
 };
@@ -41,12 +43,11 @@ use super::{
 };
 use crate::{
     clock,
-    credentials::Credentials,
     gossip::members,
     rpc::{
         Connection, DialError, FrameError, FrameReader, FrameWriter,
         logs::LogRequest,
-        messages::Hello,
+        messages::{Denial, Hello},
         questions::Question,
         session::{LeaderMessage, Response, StorePage, WorkerMessage},
     },
@@ -195,9 +196,8 @@ impl Session {
     }
 
     async fn connect(&self, manager: SocketAddr) -> WorkerInput {
-        let credentials = self.managers.credentials();
-        if let Err(failure) = self.announce_return(&credentials, manager).await {
-            return self.give_up(manager, failure).await;
+        if let Err(end) = self.ask_to_return(manager).await {
+            return end;
         }
 
         tracing::debug!(%manager, "opening a session");
@@ -206,50 +206,38 @@ impl Session {
         } else {
             Hello::Session
         };
-        let dialed = self.dial(&credentials, manager, &hello).await;
-
-        // A completed handshake shows that this is a manager, even if we only dialled it on a guess.
-        if matches!(
-            dialed,
-            Ok(_) | Err(DialError::Unanswered { .. } | DialError::OutOfDate { .. })
-        ) {
-            self.managers.add_address(manager);
-        }
-
-        match dialed {
+        match self.dial(manager, &hello).await {
             Ok(connection) => self.run(connection).await,
-            Err(error) => {
-                tracing::debug!(%error, "cannot connect to a manager");
-                self.record_failure(manager, (&error).into());
-                WorkerInput::Closed
-            }
+            Err(end) => end,
         }
     }
 
-    /// Does nothing unless the node comes from another epoch.
-    async fn announce_return(
-        &self,
-        credentials: &Credentials,
-        manager: SocketAddr,
-    ) -> Result<(), SessionFailure> {
-        let revision = credentials.epochs.stored.seen_revision;
-        let survivors = match self.cluster.assignment() {
-            Some(saved) if saved.epoch != credentials.epochs.own() => {
-                returning::survivors(&saved, &self.attachments, &self.reports)
-            }
-            None if revision > 0 => Vec::new(),
-            Some(_) | None => return Ok(()),
-        };
+    /// Does nothing unless the node comes from another epoch or history.
+    async fn ask_to_return(&self, manager: SocketAddr) -> Result<(), WorkerInput> {
+        let history = &self.managers.history;
+        let epoch = self.managers.credentials().epochs.own();
+        let saved = self.cluster.assignment();
+        if !*history.has_diverged.borrow()
+            && saved.as_ref().is_none_or(|saved| saved.epoch == epoch)
+        {
+            return Ok(());
+        }
 
-        let dialed = self.dial(credentials, manager, &Hello::Return).await;
-        let connection = dialed.map_err(|error| SessionFailure::from(&error))?;
-        returning::announce(connection, survivors, revision).await
+        let connection = self.dial(manager, &Hello::Return).await?;
+        let attachments = self.attachments.running();
+        let running = saved
+            .map(|saved| RunningWorkloads::new(&saved, &self.reports.tasks.borrow(), attachments));
+        if let Err(failure) = returning::ask(connection, history, running.unwrap_or_default()).await
+        {
+            return Err(self.give_up(manager, failure).await);
+        }
+        Ok(())
     }
 
     async fn give_up(&self, manager: SocketAddr, failure: SessionFailure) -> WorkerInput {
         let needs_operator = matches!(
             failure,
-            SessionFailure::UnknownNode | SessionFailure::Stranded(_)
+            SessionFailure::UnknownNode | SessionFailure::Held(_) | SessionFailure::Rejected(_)
         );
         self.record_failure(manager, failure);
 
@@ -270,16 +258,32 @@ impl Session {
         }
     }
 
-    async fn dial(
-        &self,
-        credentials: &Credentials,
-        addr: SocketAddr,
-        hello: &Hello,
-    ) -> Result<Connection, DialError> {
+    async fn dial(&self, addr: SocketAddr, hello: &Hello) -> Result<Connection, WorkerInput> {
         let limit = self.machine().dial_timeout(clock::instant());
         let after = limit.unwrap_or(Duration::MAX);
-        let dialed = timeout(after, credentials.dial(addr, hello)).await;
-        dialed.unwrap_or(Err(DialError::Timeout { addr, after }))
+        let dialed = timeout(after, self.managers.credentials().dial(addr, hello))
+            .await
+            .unwrap_or(Err(DialError::Timeout { addr, after }));
+
+        // A completed handshake shows that this is a manager, even if we only dialled it on a guess.
+        if matches!(
+            dialed,
+            Ok(_) | Err(DialError::Unanswered { .. } | DialError::OutOfDate { .. })
+        ) {
+            self.managers.add_address(addr);
+        }
+
+        match dialed {
+            Ok(connection) => Ok(connection),
+            Err(DialError::Denied {
+                denial: Denial::Removed,
+                ..
+            }) => Err(WorkerInput::Removed),
+            Err(error) => {
+                tracing::debug!(%error, "cannot connect to a manager");
+                Err(self.give_up(addr, (&error).into()).await)
+            }
+        }
     }
 
     async fn run(&self, connection: Connection) -> WorkerInput {
@@ -322,14 +326,7 @@ impl Session {
         let mut has_assignment = false;
 
         loop {
-            // Partial frames count as a sign of life too, because a large assignment can take long to arrive.
-            let limit = self.machine().read_timeout();
-            let received = reader.recv_with_progress(Some(limit), || {
-                self.leader.progress.note();
-                self.machine()
-                    .handle_input(clock::instant(), WorkerInput::Received);
-            });
-            let message = match received.await {
+            let message = match self.receive(&mut reader).await {
                 Ok(message) => message,
                 Err(error) => {
                     if has_assignment {
@@ -339,13 +336,6 @@ impl Session {
                     return WorkerInput::Closed;
                 }
             };
-
-            // A redirect does not count as contact, because it comes from a manager that is not the leader.
-            if !matches!(message, LeaderMessage::Redirect { .. }) {
-                self.managers.credentials().epochs.note_leader_message();
-                self.machine()
-                    .handle_input(clock::instant(), WorkerInput::Received);
-            }
 
             match message {
                 LeaderMessage::Assignment(assignment) => {
@@ -382,8 +372,17 @@ impl Session {
                     return WorkerInput::Redirected(leader);
                 }
                 LeaderMessage::Removed => return WorkerInput::Removed,
-                LeaderMessage::UnknownNode => {
-                    return self.give_up(manager, SessionFailure::UnknownNode).await;
+                LeaderMessage::Position(position) => {
+                    self.managers.history.position.send_replace(Some(position));
+                }
+                LeaderMessage::MissingHistory => {
+                    self.managers.history.has_diverged.send_replace(true);
+                    return WorkerInput::Undecided;
+                }
+                LeaderMessage::Rejected(error) => {
+                    return self
+                        .give_up(manager, SessionFailure::Rejected(wording().message(&error)))
+                        .await;
                 }
                 LeaderMessage::Undecided => return WorkerInput::Undecided,
                 LeaderMessage::Duplicate { original } => {
@@ -397,6 +396,25 @@ impl Session {
                 }
             }
         }
+    }
+
+    async fn receive(&self, reader: &mut FrameReader) -> Result<LeaderMessage, FrameError> {
+        // Partial frames count as a sign of life too, because a large assignment can take long to arrive.
+        let limit = self.machine().read_timeout();
+        let received = reader.recv_with_progress(Some(limit), || {
+            self.leader.progress.note();
+            self.machine()
+                .handle_input(clock::instant(), WorkerInput::Received);
+        });
+        let message = received.await?;
+
+        // A redirect does not count as contact, because it comes from a manager that is not the leader.
+        if !matches!(message, LeaderMessage::Redirect { .. }) {
+            self.managers.credentials().epochs.note_leader_message();
+            self.machine()
+                .handle_input(clock::instant(), WorkerInput::Received);
+        }
+        Ok(message)
     }
 
     /// Starts the tasks that talk to the leader on their own initiative, until `end`.
@@ -504,6 +522,11 @@ impl Session {
                 }
             })
             .await;
+
+        // What the node has acknowledged in another history says nothing about this one's releases.
+        if self.managers.history.has_diverged.send_replace(false) {
+            self.reports.release_seq.send_replace(0);
+        }
     }
 
     async fn write_loop(
@@ -552,7 +575,11 @@ impl Session {
         let reports = &self.reports;
         let tasks = reports.tasks.borrow();
         let routes = reports.host_routes.borrow();
-        let release_seq = *reports.release_seq.borrow();
+        let release_seq = if *self.managers.history.has_diverged.borrow() {
+            0
+        } else {
+            *reports.release_seq.borrow()
+        };
 
         let reports = worker::Reports {
             tasks: &tasks,
@@ -578,6 +605,7 @@ impl Session {
                     data_path_addr: Some(self.network.config.addresses.data_path.advertised),
                     moved: self.network.config.moved,
                     routes,
+                    seen: *self.managers.history.position.borrow(),
                 }
             }
             Report::Routes(routes) => WorkerMessage::Routes(routes),

@@ -1,77 +1,38 @@
-//! Tells the managers of a new epoch what this node brings along.
+//! Asks managers of another epoch or history whether this node can take their assignment.
 //!
-//! Their assignment would unplug every workload that they do not know. So the node opens no session, and
-//! stays on its old assignment, until they have taken in all of them.
+//! It would end every workload that they do not know. So the node opens no session, and stays on its old
+//! assignment, until they accept all that it runs.
 
 use std::time::Duration;
 
-use swarm_diagnosis::{findings::leader_contact::SessionFailure, wording::wording};
-use swarm_state::{Assignment, Survivor, object::TaskState};
+use swarm_diagnosis::findings::leader_contact::SessionFailure;
+use swarm_state::returning::RunningWorkloads;
 
 use crate::{
     rpc::{
         Connection,
-        session::{ReturnRefusal, ReturnStep},
+        session::{ReturnReply, ReturnRequest},
     },
-    worker::{attachments::Attachments, reports::ReportSenders},
+    worker::seen_history::SeenHistory,
 };
 
-pub(super) fn survivors(
-    assignment: &Assignment,
-    attachments: &Attachments,
-    reports: &ReportSenders,
-) -> Vec<Survivor> {
-    let mut survivors = Vec::new();
-    for request in attachments.running() {
-        survivors.extend(assignment.surviving_attachment(request));
-    }
-
-    let reported = reports.tasks.borrow();
-    for task in assignment.tasks.iter().map(|assigned| &assigned.task) {
-        let state = reported.get(&task.id).unwrap_or(&task.status).state;
-        if (TaskState::Starting..=TaskState::Running).contains(&state) {
-            survivors.extend(assignment.surviving_task(task.id));
-        }
-    }
-    survivors
-}
-
-pub(super) async fn announce(
+pub(super) async fn ask(
     mut connection: Connection,
-    survivors: Vec<Survivor>,
-    revision: u64,
+    history: &SeenHistory,
+    running: RunningWorkloads,
 ) -> Result<(), SessionFailure> {
-    // Carry on after a refusal, so that the addresses of the other workloads are not given away meanwhile.
-    let mut result = Ok(());
-    for survivor in survivors {
-        let name = survivor.name().to_owned();
-        if let Some(reason) = take(&mut connection, ReturnStep::Salvage(Box::new(survivor))).await?
-        {
-            result = Err(SessionFailure::Stranded(format!(
-                "cannot take in {name}: {reason}"
-            )));
-        }
-    }
-    result?;
-
-    take(&mut connection, ReturnStep::Finish { revision })
-        .await
-        .map(drop)
-}
-
-/// Returns the reason if a workload is refused.
-async fn take(
-    connection: &mut Connection,
-    step: ReturnStep,
-) -> Result<Option<String>, SessionFailure> {
+    let seen = *history.position.borrow();
     let reply = async {
-        connection.send(&step).await?;
+        connection.send(&ReturnRequest { seen, running }).await?;
         connection.recv(REPLY_TIMEOUT).await
     };
     match reply.await {
-        Ok(Ok(())) => Ok(None),
-        Ok(Err(ReturnRefusal::Workload(error))) => Ok(Some(wording().message(&error))),
-        Ok(Err(ReturnRefusal::UnknownNode)) => Err(SessionFailure::UnknownNode),
+        Ok(ReturnReply::SameHistory) => Ok(()),
+        Ok(ReturnReply::Accepted) => {
+            history.position.send_replace(None);
+            Ok(())
+        }
+        Ok(ReturnReply::Held(hold)) => Err(SessionFailure::Held(hold)),
         Err(error) => Err(SessionFailure::from(&error)),
     }
 }

@@ -99,8 +99,11 @@ impl StoreCopy {
             .await;
         let latest = revision_in(answer.map_err(|_| no_leader())??)?;
 
+        // Before the first update of a session, the revision may be that of another epoch.
         let mut content = self.subscribe();
-        let arrived = content.wait_for(|content| content.revision() >= Some(latest));
+        let arrived = content.wait_for(|content| {
+            content.confirmed_at.is_some() && content.revision() >= Some(latest)
+        });
         match progress.timeout(LEADER_TIMEOUT, arrived).await {
             Ok(_) => Ok(latest),
             Err(_) => Err(unavailable(

@@ -61,7 +61,6 @@ fn a_majority_outlives_a_forced_minority_which_comes_back_with_one_join() {
     assert!(!BackupSummary::check(&stray.backup()).unwrap().is_complete);
     stray.force().unwrap();
     stray.put("minority");
-    let seen = stray.get().revision;
 
     // The two sides meet while the majority has no leader.
     first.stop();
@@ -76,7 +75,6 @@ fn a_majority_outlives_a_forced_minority_which_comes_back_with_one_join() {
 
     stray.join(&second.ticket()).unwrap();
     assert_eq!(stray.get().value, b"majority");
-    assert!(stray.get().revision > seen);
     stray.wait_for(Cause::FormerManager);
 }
 
@@ -92,8 +90,14 @@ fn a_replaced_manager_keeps_its_workloads_and_its_log_which_can_be_used_again() 
     let spare = Host::new(&mut lab, 9);
     spare.restore(&backup, safely().replace()).unwrap();
     assert_ne!(id(&spare.node), id(&manager.node));
-    manager.wait_until_it_sees("saved");
-    worker.wait_until_it_sees("saved");
+    for host in [&manager, &worker] {
+        host.wait_for(Cause::RecoveryConflict);
+        assert_eq!(host.get().value, b"newer");
+    }
+    for host in [&manager, &worker] {
+        host.join(&spare.ticket()).unwrap();
+        assert_eq!(host.get().value, b"saved");
+    }
     client.reach(&server);
 
     manager.wait_for(Cause::FormerManager);
@@ -124,7 +128,7 @@ fn a_replaced_manager_keeps_its_workloads_and_its_log_which_can_be_used_again() 
 }
 
 #[test(slow, namespaces)]
-fn hosts_networks_and_workloads_that_are_newer_than_the_backup_survive() {
+fn newer_hosts_and_attachments_return_once_their_networks_are_declared_again() {
     let mut lab = Lab::new().unwrap();
     let manager = Host::found(&mut lab);
     let [early, retired] = [2, 3].map(|number| manager.add(&mut lab, number, Role::Worker));
@@ -138,7 +142,9 @@ fn hosts_networks_and_workloads_that_are_newer_than_the_backup_survive() {
             .run(manager.node.cluster().remove_peer(id(&retired.node)))
     });
     let late = manager.add(&mut lab, 4, Role::Worker);
-    let network = NetworkOptions::new("later").encrypted();
+    let network = NetworkOptions::new("later")
+        .encrypted()
+        .subnet("10.9.0.0/24".parse().unwrap());
     retry(|| {
         manager
             .machine
@@ -156,6 +162,16 @@ fn hosts_networks_and_workloads_that_are_newer_than_the_backup_survive() {
     let restored = Host::new(&mut lab, 9);
     restored.restore(&backup, safely()).unwrap();
     let newcomer = restored.attach("app", None);
+    early.wait_for(Cause::CannotReturn);
+    for [client, server] in &pairs {
+        client.reach(server);
+    }
+
+    retry(|| {
+        restored
+            .machine
+            .run(restored.node.ensure_network(network.clone()))
+    });
     early.wait_until_it_sees("saved");
     assert!(early.get().revision > seen);
 

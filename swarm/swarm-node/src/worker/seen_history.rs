@@ -1,0 +1,88 @@
+//! Remembers how far this node has followed the managers' history, so that a leader which was rolled back
+//! cannot roll the node back too.
+
+use std::{
+    fs::File,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use swarm_io::{files, is_new_failure};
+use swarm_state::{HistoryPosition, NodeId, object::Epoch};
+use tokio::{sync::watch, time::sleep};
+
+/// Clones share their state.
+#[derive(Clone)]
+pub(super) struct SeenHistory {
+    path: PathBuf,
+    /// A position that was saved for another node or epoch means nothing.
+    owner: (NodeId, Epoch),
+    pub(super) position: watch::Sender<Option<HistoryPosition>>,
+    /// Whether the node's assignment comes from a history that its leader lacks.
+    pub(super) has_diverged: watch::Sender<bool>,
+}
+
+impl SeenHistory {
+    pub(super) async fn load(data_dir: &Path, node: NodeId, epoch: Epoch) -> Self {
+        let path = file(data_dir);
+        let owner = (node, epoch);
+        let position = match files::load::<((NodeId, Epoch), _)>(&path).await {
+            Ok(Some((saved_for, position))) if saved_for == owner => position,
+            Ok(_) => None,
+            Err(error) => {
+                tracing::warn!(%error, "cannot tell whether the managers were rolled back while this node was off");
+                None
+            }
+        };
+
+        Self {
+            path,
+            owner,
+            position: watch::Sender::new(position),
+            has_diverged: watch::Sender::new(false),
+        }
+    }
+
+    /// Saves the positions that are set after this call, until the worker stops.
+    pub(super) fn save_changes(self) -> impl Future<Output = ()> {
+        let mut positions = self.position.subscribe();
+        async move {
+            while positions.changed().await.is_ok() {
+                self.save().await;
+                sleep(SAVE_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Overwrites the file in place, so that this works on a full disk. There is no fsync, because the
+    /// position changes often, and an older one only makes the check more lenient.
+    pub(super) async fn save(&self) {
+        let json = serde_json::to_string(&(self.owner, *self.position.borrow()))
+            .expect("a position is plain data");
+        let written = files::with(&self.path, move |path| {
+            let file = File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(path)?;
+            file.write_all_at(format!("{json:159}\n").as_bytes(), 0)
+        });
+
+        if let Err(error) = written.await
+            && is_new_failure(&self.path, &error)
+        {
+            tracing::warn!(file = %self.path.display(), %error, "cannot save the position in the managers' history");
+        }
+    }
+}
+
+pub(super) async fn delete(data_dir: &Path) {
+    files::discard(&file(data_dir)).await;
+}
+
+fn file(data_dir: &Path) -> PathBuf {
+    data_dir.join("position")
+}
+
+const SAVE_INTERVAL: Duration = Duration::from_millis(250);
