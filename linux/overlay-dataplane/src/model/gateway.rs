@@ -88,7 +88,7 @@ impl GatewayAddresses {
 
         Self {
             address,
-            last: address.addr(),
+            last: inherited.last().copied().unwrap_or(address.addr()),
             inherited,
         }
     }
@@ -117,6 +117,7 @@ impl GatewayAddresses {
                 && !used.contains(addr)
             {
                 self.inherited.remove(addr);
+                self.last = self.last.max(*addr);
                 return Some(*addr);
             }
         }
@@ -170,6 +171,13 @@ mod tests {
             addresses.allocate(&[addr(3)].into(), &present),
             Some(addr(2))
         );
+    }
+
+    #[test]
+    fn an_adopted_address_is_not_the_next_one_after_its_release() {
+        let mut addresses = GatewayAddresses::new("192.0.2.1/29".parse().unwrap(), &[]);
+        addresses.allocate(&BTreeSet::new(), &[addr(2).into()]);
+        assert_eq!(addresses.allocate(&BTreeSet::new(), &[]), Some(addr(3)));
     }
 
     #[test]
