@@ -29,7 +29,7 @@ pub(super) async fn admit(
     .await
 }
 
-/// Decides from the present state. Connections that stay open ask again whenever that changes.
+/// Decides from the current state. Connections that stay open ask again whenever that changes.
 pub(super) fn check(
     manager: &ManagerCore,
     peer: Option<&PeerIdentity>,

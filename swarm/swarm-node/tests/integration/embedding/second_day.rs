@@ -195,7 +195,9 @@ fn programs_restart_without_a_leader_and_a_watch_follows_a_forced_cluster_and_a_
     let manager = first.run(guide::start(&first.data_dir(), None)).unwrap();
     let service = first.run(guide::declare(&manager)).unwrap();
     let ticket = first.run(manager.cluster().ticket(Role::Worker)).unwrap();
-    let worker = second.join(&manager, Role::Worker);
+    let worker = second
+        .run(guide::start(&second.data_dir(), Some(&ticket)))
+        .unwrap();
     second.run(guide::declare(&worker)).unwrap();
     first.run(manager.store().put("job", "saved")).unwrap();
     let backup = first.run(manager.cluster().backup()).unwrap();
