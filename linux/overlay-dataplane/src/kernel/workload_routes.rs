@@ -14,6 +14,7 @@
 use std::{
     collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    path::Path,
 };
 
 use ipnet::IpNet;
@@ -144,6 +145,11 @@ fn add_neighbour_probes(desired: &mut Desired, topology: &Topology, namespace: &
         .iter()
         .flat_map(|workload| topology.interfaces(workload));
     for link in links.filter(|link| link.network.is_in_user_space()) {
+        // Linux 5.x hides these settings in a user namespace.
+        if !Path::new("/proc/sys/net/ipv4/neigh/lo/mcast_solicit").exists() {
+            return;
+        }
+
         for address in &link.interface.addresses {
             let version = match address {
                 IpNet::V4(_) => "ipv4",

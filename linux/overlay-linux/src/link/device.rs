@@ -28,7 +28,7 @@ use crate::netns::NetNs;
 pub struct Link {
     /// The type of the device.
     pub kind: LinkKind,
-    /// The MAC address, or `None` to leave it as it is.
+    /// The MAC address, or `None` to leave it as it is. A new link then gets a random one.
     pub mac: Option<MacAddr>,
     /// The MTU in bytes, or `None` to leave it as it is.
     pub mtu: Option<u32>,
@@ -109,7 +109,7 @@ pub struct NetnsLink {
     pub netns: Arc<NetNs>,
     /// The link's name in that namespace, such as `eth0`.
     pub name: LinkName,
-    /// The MAC address, or `None` to leave it as it is.
+    /// The MAC address, or `None` to leave it as it is. A new link then gets a random one.
     pub mac: Option<MacAddr>,
     /// The MTU in bytes, or `None` to leave it as it is.
     pub mtu: Option<u32>,

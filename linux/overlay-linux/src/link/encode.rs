@@ -1,5 +1,6 @@
 //! Encodes links, addresses and routes as netlink messages.
 
+use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, AsRawFd};
 
@@ -207,10 +208,19 @@ fn put_settings(
     mtu: Option<u32>,
     gso_max_size: Option<u32>,
 ) {
+    // udev replaces an address that the kernel has picked, which deletes the link's permanent neighbours.
+    let mac = mac.map_or_else(random_mac, MacAddr::octets);
+
     let attributes = &mut message.attributes;
-    attributes.extend(mac.map(|mac| LinkAttribute::Address(mac.octets().to_vec())));
+    attributes.push(LinkAttribute::Address(mac.to_vec()));
     attributes.extend(mtu.map(LinkAttribute::Mtu));
     attributes.extend(gso_max_size.map(LinkAttribute::GsoMaxSize));
+}
+
+/// A locally administered unicast address.
+fn random_mac() -> [u8; 6] {
+    let [first, b, c, d, e, f, ..] = RandomState::new().hash_one(()).to_ne_bytes();
+    [first & 0xfc | 0x02, b, c, d, e, f]
 }
 
 pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {

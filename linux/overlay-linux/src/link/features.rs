@@ -38,7 +38,8 @@ impl Feature {
         Self::set(link, &[(self, false)])
     }
 
-    /// Turns features on or off for a virtual link in the calling thread's namespace.
+    /// Turns features on or off for a virtual link in the calling thread's namespace. A feature that the
+    /// link does not have stays off.
     ///
     /// # Errors
     ///
@@ -48,7 +49,10 @@ impl Feature {
 
         // A `struct ethtool_sfeatures` has a mask and the new values for each block of 32 features.
         let mut blocks = Vec::new();
-        for names in known.chunks(32) {
+        for (names, present) in known
+            .chunks(32)
+            .zip(present_features(link, known.len() / 32)?)
+        {
             let [mut mask, mut values] = [0, 0];
             for (bit, name) in names.iter().enumerate() {
                 for (feature, is_on) in features {
@@ -58,7 +62,7 @@ impl Feature {
                     }
                 }
             }
-            blocks.push([mask, values]);
+            blocks.push([mask & present, values & present]);
         }
         let count = u32::try_from(blocks.len()).map_err(io::Error::other)?;
         let mut command = [&[ETHTOOL_SFEATURES, count], blocks.as_flattened()].concat();
@@ -86,6 +90,23 @@ impl Feature {
             Self::ListSegmentation => &["tx-gso-list"],
         }
     }
+}
+
+/// For each block of 32 features, those that are on or can be changed.
+fn present_features(link: &LinkName, blocks: usize) -> io::Result<Vec<u32>> {
+    let count = u32::try_from(blocks).map_err(io::Error::other)?;
+    let mut command = vec![ETHTOOL_GFEATURES, count];
+    let header_len = command.len();
+    command.resize(header_len + blocks * 4, 0);
+    // SAFETY: There is room for the four words of every block that the command asks for.
+    unsafe { ethtool(link, &mut command) }?;
+
+    let words = command.split_off(header_len);
+    let (blocks, _) = words.as_chunks();
+    Ok(blocks
+        .iter()
+        .map(|[changeable, _requested, active, _fixed]| changeable | active)
+        .collect())
 }
 
 /// The names of all features, in the order of their bits. That is the same for all links, but not for

@@ -293,7 +293,8 @@ fn a_macvlan_may_have_the_name_of_a_link_of_the_host() {
     let netlink = Netlink::open_in(&host).unwrap();
     let task = Task::new(5);
     let mut desired = Desired::default();
-    desired.links.insert(name("eth0"), Link::bridge());
+    let cable = NetnsLink::new(netns(), name("cable"));
+    desired.links.insert(name("eth0"), Link::veth(cable));
     desired
         .links
         .insert(task.key(), Link::macvlan(name("eth0"), task.peer()));
