@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use test_harness::{runtime_layer, wait_until};
 
 fn main() -> ExitCode {
+    test_harness::set_kernel_check(overlay_dataplane::check_kernel);
     test_harness::main()
 }
 

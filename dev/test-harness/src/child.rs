@@ -86,6 +86,7 @@ fn meet_requirements(test: &Test) {
     }
 
     if test.privileges != Privileges::Unchanged {
+        crate::kernel::require_kernel();
         #[cfg(target_os = "linux")]
         crate::linux::acquire(test.privileges);
         #[cfg(not(target_os = "linux"))]

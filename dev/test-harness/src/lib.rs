@@ -4,6 +4,7 @@
 mod child;
 mod corpus;
 mod filters;
+mod kernel;
 #[cfg(target_os = "linux")]
 mod linux;
 mod panics;
@@ -21,6 +22,7 @@ pub use child::cannot_run;
 pub use corpus::replay_corpus;
 #[doc(hidden)]
 pub use inventory;
+pub use kernel::{require_kernel, set_kernel_check};
 pub use panics::{assert_no_panic, forbid_background_panics};
 pub use programs::{example, require_program, require_tun, runtime_layer};
 #[doc(hidden)]

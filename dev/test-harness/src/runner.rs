@@ -132,6 +132,7 @@ fn run_process(test: &Test, mode: Mode, captures: bool) -> io::Result<Outcome> {
         .args([mode.flag(), test.name()])
         .arg(outcome_file.path())
         .stdin(Stdio::null());
+    crate::kernel::pass_result(&mut command);
 
     // The same commit gets the same result on every machine. `dev/scripts/explore` tries other seeds.
     if !is_set(SEED_VARIABLE) {

@@ -30,7 +30,10 @@
 #[macro_use]
 extern crate test_harness;
 #[cfg(test)]
-use test_harness::main;
+fn main() -> std::process::ExitCode {
+    test_harness::set_kernel_check(check_kernel);
+    test_harness::main()
+}
 
 mod connections;
 mod data_plane;

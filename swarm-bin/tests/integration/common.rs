@@ -106,6 +106,7 @@ pub struct CommandOutput {
 impl UserSession {
     pub fn start(user: User) -> Self {
         require_namespaces(user);
+        test_harness::require_kernel();
 
         let root = nix::unistd::geteuid().is_root();
         let home = tempfile::Builder::new()

@@ -25,5 +25,6 @@ mod support;
 fn main() -> std::process::ExitCode {
     swarm_node::runtime::run_helper_process();
     test_harness::forbid_background_panics();
+    test_harness::set_kernel_check(swarm_node::check_kernel);
     test_harness::main()
 }

@@ -55,6 +55,7 @@ use std::{
 };
 
 fn main() -> ExitCode {
+    test_harness::set_kernel_check(overlay_dataplane::check_kernel);
     test_harness::main()
 }
 
