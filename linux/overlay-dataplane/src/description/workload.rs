@@ -58,6 +58,9 @@ pub struct Workload {
     /// Whether outbound connections, and those to published ports with a wildcard socket, use the
     /// namespace's address on the gateway bridge instead of an overlay address. They then survive
     /// the removal of this workload, provided that all workloads of the namespace set this.
+    ///
+    /// This is meant for a namespace whose networks change, so its DNS server also takes precedence
+    /// over one that Docker adds later.
     pub uses_gateway_addr: bool,
     /// Where each of the `host_ports` is exposed. Ports without an entry are open on all addresses.
     pub publish_on: BTreeMap<PortKey, PublishOn>,

@@ -12,16 +12,19 @@ use overlay_linux::nft::{
 use super::{DNS_PORT, FORWARDER_ADDR, SERVER_PORT};
 
 /// Adds the redirect rules to a table in a workload's namespace. `servers` maps the address of each
-/// of our servers to the other servers in the namespace that it forwards to.
+/// of our servers to the other servers in the namespace that it forwards to. `may_change_networks` is
+/// whether a container engine can connect the namespace to its own networks while it is in use.
 pub(crate) fn add_port_rules(
     rules: &mut Ruleset,
     table: TableKey,
     servers: &BTreeMap<Ipv4Addr, &[IpAddr]>,
+    may_change_networks: bool,
 ) {
-    // Docker redirects 127.0.0.11:53 to its own server at priority -100. If the namespace has other
-    // servers, run just before that, so that Docker's sees only the queries that we forward.
-    // Otherwise keep the standard priority, which lets a workload redirect its own queries.
-    let mut chain = if servers.values().any(|others| !others.is_empty()) {
+    // Docker redirects 127.0.0.11:53 to its own server at priority -100, from the moment that it connects a
+    // namespace, and even after it has disconnected it. Wherever that can happen, run just before Docker, so that it
+    // sees only the queries that we forward. Elsewhere the standard priority lets a workload redirect its own queries.
+    let has_other_servers = servers.values().any(|others| !others.is_empty());
+    let mut chain = if has_other_servers || may_change_networks {
         let forwarded = Rule::new().when(Field::IpSource, IpAddr::from(FORWARDER_ADDR));
         Chain::base(BaseChain::nat(Hook::Output, -101)).rule(forwarded.verdict(Verdict::Accept))
     } else {

@@ -214,7 +214,13 @@ fn ruleset(
     let workloads = namespace.workloads.iter().rev();
     let dns_servers =
         workloads.map(|workload| (workload.dns_addr, workload.namespace_dns_servers.as_slice()));
-    dns::add_port_rules(&mut rules, TableKey::ip(TABLE), &dns_servers.collect());
+    let may_change_networks = namespace.uses_gateway_addr();
+    dns::add_port_rules(
+        &mut rules,
+        TableKey::ip(TABLE),
+        &dns_servers.collect(),
+        may_change_networks,
+    );
 
     if namespace.is_on_gateway_bridge() {
         for &ip in topology.gateway.ip_versions() {
