@@ -17,6 +17,7 @@ pub mod dns;
 mod endpoint;
 mod mesh;
 mod policy;
+mod service;
 mod view;
 mod vip;
 
@@ -28,5 +29,6 @@ pub use endpoint::{Endpoint, NamedPort, Phase, PortKey, PublishedPort};
 pub use ipnet::IpNet;
 pub use mesh::{PortTable, ServingTask};
 pub use policy::ServicePolicy;
+pub use service::Service;
 pub use view::View;
 pub use vip::VirtualIp;

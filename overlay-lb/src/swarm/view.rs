@@ -7,7 +7,7 @@ use alloc::{
 };
 use core::net::IpAddr;
 
-use super::{Endpoint, Phase, PortKey, ServicePolicy};
+use super::{Endpoint, Phase, PortKey, Service, ServicePolicy};
 
 /// An indexed set of the tasks on one network.
 ///
@@ -33,13 +33,12 @@ pub struct View {
     by_address: Index<IpAddr>,
     by_vip: Index<IpAddr>,
     by_port: Index<PortKey>,
-    /// The ids of the services that have each name, with or without endpoints.
-    reserved_names: Index<String>,
-    /// Each stack's aliases, in lower case.
-    reserved_aliases: BTreeMap<String, BTreeSet<String>>,
+    services: BTreeMap<Arc<str>, Service>,
+    services_by_name: Index<String>,
+    services_by_vip: Index<IpAddr>,
 }
 
-/// Maps a key, such as a name or an address, to the ids of the endpoints that have it.
+/// Maps a key, such as a name or an address, to the ids of the endpoints or services that have it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Index<K>(BTreeMap<K, BTreeSet<Arc<str>>>);
 
@@ -83,48 +82,55 @@ impl View {
         }
     }
 
-    /// Declares every service alias as a `(stack, alias)` pair. Within that stack, the alias then
-    /// never resolves to another stack's service, even while its own service has no endpoints.
-    pub fn reserve_aliases<'a>(&mut self, aliases: impl IntoIterator<Item = (&'a str, &'a str)>) {
-        self.reserved_aliases.clear();
-        for (stack, alias) in aliases {
-            self.reserved_aliases
-                .entry(stack.into())
-                .or_default()
-                .insert(alias.to_ascii_lowercase());
-        }
+    /// Adds or replaces a service, so that it keeps its names and VIPs while it has no endpoints.
+    ///
+    /// No hostname can then stand in for it, and within its stack, neither can another stack's service.
+    pub fn insert_service(&mut self, id: &str, service: Service) {
+        self.remove_service(id);
+
+        let id = Arc::<str>::from(id);
+        self.update_service_indexes(&service, |ids| {
+            ids.insert(Arc::clone(&id));
+        });
+        self.services.insert(id, service);
     }
 
-    pub(super) fn is_reserved(&self, stack: Option<&str>, alias: &str) -> bool {
-        let Some(stack) = stack else {
-            return false;
-        };
-
-        self.reserved_aliases
-            .get(stack)
-            .is_some_and(|aliases| aliases.contains(alias))
+    /// Removes the service with this id. Its endpoints stay.
+    pub fn remove_service(&mut self, id: &str) -> Option<Service> {
+        let service = self.services.remove(id)?;
+        self.update_service_indexes(&service, |ids| {
+            ids.remove(id);
+        });
+        Some(service)
     }
 
-    /// Declares a name or alias of a service, so that no hostname can stand in for it while the
-    /// service has no endpoints.
-    pub fn reserve_name(&mut self, service_id: &str, name: &str) {
-        self.reserved_names
-            .change(name.to_ascii_lowercase(), |ids| {
-                ids.insert(service_id.into());
-            });
+    /// The services with this name or alias, in lower case: those of a stack, or all if none is given.
+    pub(super) fn services_named(
+        &self,
+        name: &str,
+        stack: Option<&str>,
+    ) -> impl Iterator<Item = &Service> {
+        let ids = self.services_by_name.0.get(name).into_iter().flatten();
+        ids.filter_map(|id| self.services.get(id))
+            .filter(move |service| stack.is_none() || service.stack.as_deref() == stack)
     }
 
-    /// Undoes [`reserve_name`](Self::reserve_name).
-    pub fn release_name(&mut self, service_id: &str, name: &str) {
-        self.reserved_names
-            .change(name.to_ascii_lowercase(), |ids| {
-                ids.remove(service_id);
-            });
+    pub(super) fn service_with_vip(&self, vip: IpAddr) -> Option<&Service> {
+        self.services
+            .get(self.services_by_vip.0.get(&vip)?.first()?)
+    }
+
+    /// Whether the name, in lower case, is an alias in this stack.
+    pub(super) fn is_reserved(&self, stack: Option<&str>, name: &str) -> bool {
+        stack.is_some()
+            && self
+                .services_named(name, stack)
+                .any(|service| !service.name.eq_ignore_ascii_case(name))
     }
 
     /// Whether a service has this name or alias, in lower case.
     pub(super) fn has_service(&self, name: &str) -> bool {
-        self.by_name.0.contains_key(name) || self.reserved_names.0.contains_key(name)
+        self.by_name.0.contains_key(name) || self.services_by_name.0.contains_key(name)
     }
 
     /// The endpoint with this id.
@@ -173,10 +179,12 @@ impl View {
         self.endpoints.values()
     }
 
-    /// Whether a task has this address or virtual IP.
+    /// Whether a task or a service has this address.
     #[must_use]
     pub fn contains_address(&self, addr: IpAddr) -> bool {
-        self.by_address.0.contains_key(&addr) || self.by_vip.0.contains_key(&addr)
+        self.by_address.0.contains_key(&addr)
+            || self.by_vip.0.contains_key(&addr)
+            || self.services_by_vip.0.contains_key(&addr)
     }
 
     /// Tasks whose service has this name or alias, in lower case.
@@ -206,7 +214,8 @@ impl View {
 
     /// All virtual IPs, in ascending order.
     pub fn vips(&self) -> impl Iterator<Item = IpAddr> {
-        self.by_vip.0.keys().copied()
+        let all = self.by_vip.0.keys().chain(self.services_by_vip.0.keys());
+        BTreeSet::from_iter(all.copied()).into_iter()
     }
 
     /// All published ports, in ascending order.
@@ -254,6 +263,21 @@ impl View {
         self.endpoints.insert(id, endpoint);
 
         old
+    }
+
+    /// Applies `change` to the index entry of each name and VIP of the service.
+    fn update_service_indexes(
+        &mut self,
+        service: &Service,
+        change: impl Fn(&mut BTreeSet<Arc<str>>),
+    ) {
+        for name in service.aliases.iter().chain([&service.name]) {
+            self.services_by_name
+                .change(name.to_ascii_lowercase(), &change);
+        }
+        for vip in &service.vips {
+            self.services_by_vip.change(*vip, &change);
+        }
     }
 
     /// Applies `change` to the index entry of each name, address, VIP and port of the endpoint.

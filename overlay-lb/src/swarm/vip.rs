@@ -39,7 +39,10 @@ impl View {
     #[must_use]
     pub fn virtual_ip(&self, vip: IpAddr) -> Option<VirtualIp> {
         let tasks = self.with_vip(vip);
-        let policy = tasks.first()?.policy;
+        if tasks.is_empty() && self.service_with_vip(vip).is_none() {
+            return None;
+        }
+        let policy = tasks.first().map(|task| task.policy).unwrap_or_default();
 
         let mut ready = Vec::new();
         let mut preferred = Vec::new();

@@ -6,7 +6,7 @@ use overlay_lb::Protocol;
 use overlay_lb::swarm::dns::{
     Answer, Kind, Query, QueryError, Question, ResponseCode, TASK_TTL_S, VIP_TTL_S, answer,
 };
-use overlay_lb::swarm::{Endpoint, NamedPort, Phase, View};
+use overlay_lb::swarm::{Endpoint, NamedPort, Phase, Service, View};
 
 #[test]
 fn a_removed_service_keeps_its_vip_and_the_names_that_nobody_else_has() {
@@ -193,8 +193,9 @@ fn a_host_name_never_hides_a_service() {
 fn a_host_name_in_the_own_stack_never_hides_a_service_outside_it() {
     let running = View::new([task("db", 1)]).named("back");
     let mut stopped = View::new([]).named("back");
-    stopped.reserve_name("id-db", "DB");
-    stopped.reserve_name("id-db", "alias-of-db");
+    let mut db = Service::new("DB");
+    db.aliases = vec!["alias-of-db".into()];
+    stopped.insert_service("id-db", db);
 
     for name in [
         "db",
@@ -217,14 +218,52 @@ fn a_host_name_in_the_own_stack_never_hides_a_service_outside_it() {
 }
 
 #[test]
+fn a_service_without_a_task_resolves_to_its_empty_vip() {
+    let mut view = idle_database();
+    for name in ["shop_db", "DB", "db.idle"] {
+        assert_eq!(ask(&view, name), addresses(&["10.0.9.2"], TASK_TTL_S));
+    }
+    assert_eq!(ask(&view, "tasks.db"), Answer::NxDomain);
+    let vip = "10.0.9.2".parse().unwrap();
+    assert!(view.virtual_ip(vip).unwrap().slots.is_empty());
+
+    view.remove_service("idle");
+    assert_eq!(ask(&view, "db"), Answer::NxDomain);
+    assert!(view.virtual_ip(vip).is_none() && !view.contains_address(vip));
+}
+
+#[test]
+fn an_empty_vip_yields_to_whatever_runs_except_in_its_own_stack() {
+    let mut container = Endpoint::new("c1", "node-1", Phase::Ready);
+    container.container_name = "db".into();
+    container.addresses = vec!["10.0.1.77".parse().unwrap()];
+    let mut of_other_stack = task("blog_db", 1);
+    of_other_stack.stack = Some("blog".into());
+    of_other_stack.aliases = vec!["db".into()];
+
+    for holder in [container, of_other_stack] {
+        let idle = idle_database();
+        let running = View::new([holder.clone()]);
+        let mut both = idle.clone();
+        both.insert(holder);
+
+        for views in [&[&idle, &running][..], &[&both]] {
+            let question = Question::new("db", Kind::A);
+            assert_eq!(answer(views, question), ask(&running, "db"));
+            assert_eq!(answer(views, question.with_stack("shop")), ask(&idle, "db"));
+        }
+    }
+}
+
+#[test]
 fn a_host_name_resolves_again_when_no_service_reserves_it() {
     let mut view = View::new([named("db", task("web", 1))]);
-    view.reserve_name("a", "db");
-    view.reserve_name("b", "db");
+    view.insert_service("a", Service::new("db"));
+    view.insert_service("b", Service::new("db"));
 
-    view.release_name("a", "db");
+    view.remove_service("a");
     assert_eq!(ask(&view, "db"), Answer::NxDomain);
-    view.release_name("b", "db");
+    view.remove_service("b");
     assert_eq!(ask(&view, "db"), addresses(&["10.0.1.101"], TASK_TTL_S));
 }
 
@@ -697,4 +736,15 @@ fn endpoints_travel_as_json() {
         "{text}"
     );
     assert_eq!(serde_json::from_str::<Endpoint>(&text).unwrap(), web);
+}
+
+fn idle_database() -> View {
+    let mut service = Service::new("shop_db");
+    service.aliases = vec!["db".into()];
+    service.stack = Some("shop".into());
+    service.vips = vec!["10.0.9.2".parse().unwrap()];
+
+    let mut view = View::default().named("idle");
+    view.insert_service("idle", service);
+    view
 }

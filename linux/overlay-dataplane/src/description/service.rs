@@ -10,8 +10,8 @@ use crate::NetworkId;
 
 /// A named group of workloads, made up of the [`Endpoint`](super::Endpoint)s that refer to it.
 ///
-/// The service's name, VIPs and ports are active as long as it has a member that is not
-/// [`Gone`](super::Phase::Gone).
+/// A service has its VIPs, and the names that resolve to them, even without members. Its ports are open
+/// as long as it has a member that is not [`Gone`](super::Phase::Gone).
 ///
 /// ```
 /// use overlay_dataplane::{Protocol, Service};
@@ -98,6 +98,11 @@ impl Service {
             name: &self.name,
             stack: self.stack.as_deref(),
         }
+    }
+
+    /// The networks in which it has VIPs or names.
+    pub(crate) fn networks(&self) -> BTreeSet<&NetworkId> {
+        self.vips.keys().chain(self.aliases.keys()).collect()
     }
 
     /// Creates a service with the given name, and no VIPs or ports.

@@ -314,22 +314,30 @@ impl Server {
         let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
         let answer = (self.resolver)(query.question().with_rotation(rotation));
 
-        // A name that the cluster does not have may still belong to a container engine's network
-        // that the namespace is also in.
-        let may_be_in_namespace =
-            answer == Answer::NxDomain && !self.upstreams.borrow().in_namespace.is_empty();
-        if answer == Answer::Forward || may_be_in_namespace {
+        if answer == Answer::Forward || self.may_be_in_namespace(&query) {
             return Verdict::Forward(query);
         }
+        Verdict::Reply(self.reply(&query, &answer, udp))
+    }
 
-        self.counters.count(if answer == Answer::NxDomain {
+    /// A name under which nothing runs in the cluster may belong to a container engine's network that the
+    /// namespace is also in.
+    fn may_be_in_namespace(&self, query: &Query) -> bool {
+        let has_namespace_servers = !self.upstreams.borrow().in_namespace.is_empty();
+        let mut question = query.question();
+        question.ignores_empty_vips = true;
+        has_namespace_servers && (self.resolver)(question) == Answer::NxDomain
+    }
+
+    fn reply(&self, query: &Query, answer: &Answer, udp: bool) -> Vec<u8> {
+        self.counters.count(if *answer == Answer::NxDomain {
             Outcome::NotFound
         } else {
             Outcome::Answered
         });
 
         let max_len = if udp { query.max_udp_len() } else { u16::MAX };
-        Verdict::Reply(query.reply(&answer, max_len))
+        query.reply(answer, max_len)
     }
 
     async fn forward(&self, query: &Query, packet: &[u8], udp: bool) -> Vec<u8> {
@@ -339,18 +347,17 @@ impl Server {
         };
 
         let upstreams = Arc::clone(&self.upstreams.borrow());
-        let has_namespace_servers = !upstreams.in_namespace.is_empty();
 
         // A name such as `db` may belong to another network of the namespace, but it must not reach
         // the external servers.
-        if has_namespace_servers && (self.resolver)(query.question()) == Answer::NxDomain {
-            let answer = upstreams.ask_namespace(query, packet, udp).await;
-            let code = answer.as_ref().and_then(|answer| query.code_in(answer));
-            self.counters.count(match code {
-                Some(_) => Outcome::of_upstream(code),
-                None => Outcome::NotFound,
-            });
-            return answer.unwrap_or_else(|| query.empty_reply(ResponseCode::NxDomain));
+        if self.may_be_in_namespace(query) {
+            if let Some(answer) = upstreams.ask_namespace(query, packet, udp).await
+                && let code @ Some(ResponseCode::NoError) = query.code_in(&answer)
+            {
+                self.counters.count(Outcome::of_upstream(code));
+                return answer;
+            }
+            return self.reply(query, &(self.resolver)(query.question()), udp);
         }
 
         let answer = upstreams.forward(query, packet, udp).await;

@@ -13,7 +13,7 @@ use overlay_lb::swarm::{
 
 use super::{State, workloads::AttachedWorkload};
 use crate::{
-    HostAccess, LinkName, NetworkId, NetworkKind, Service, ServiceId, Workload,
+    HostAccess, LinkName, NetworkKind, Service, Workload,
     dns::{DnsClient, Origin, ServerId, Upstream},
     kernel::tap,
 };
@@ -52,23 +52,6 @@ impl State {
         match stack {
             Some(stack) => answer(&views, question.with_stack(stack)),
             None => answer(&views, question),
-        }
-    }
-
-    /// Keeps hostnames from standing in for a service while it has no members.
-    pub(super) fn reserve_names(&mut self, id: &ServiceId, service: &Service) {
-        for (network, name) in names_of(service) {
-            if let Some(state) = self.networks.get_mut(network) {
-                state.view.reserve_name(id.as_str(), name);
-            }
-        }
-    }
-
-    pub(super) fn release_names(&mut self, id: &ServiceId, service: &Service) {
-        for (network, name) in names_of(service) {
-            if let Some(state) = self.networks.get_mut(network) {
-                state.view.release_name(id.as_str(), name);
-            }
         }
     }
 
@@ -230,17 +213,6 @@ impl State {
         let state = self.services.get(workload.service.as_ref()?)?;
         Some(&state.service)
     }
-}
-
-/// The name and the aliases of a service in each network that it mentions, possibly repeated.
-pub(super) fn names_of(service: &Service) -> impl Iterator<Item = (&NetworkId, &String)> {
-    let networks = service.vips.keys().chain(service.aliases.keys());
-    networks.flat_map(|network| {
-        let aliases = service.aliases.get(network).into_iter().flatten();
-        aliases
-            .chain([&service.name])
-            .map(move |name| (network, name))
-    })
 }
 
 fn is_router(attached: &AttachedWorkload) -> bool {

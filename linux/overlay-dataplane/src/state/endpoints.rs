@@ -297,24 +297,6 @@ impl State {
         }
 
         self.find_contradictions(ingress.map(|(id, _)| id.clone()));
-
-        if mem::take(&mut self.has_changed_stacks) {
-            self.reserve_aliases_of_stacks();
-        }
-    }
-
-    /// An alias of a stack must not resolve to another stack's service, even while the stack's own
-    /// service has no member.
-    fn reserve_aliases_of_stacks(&mut self) {
-        for (id, network) in &mut self.networks {
-            let mut reserved = Vec::new();
-            for service in self.services.values().map(|state| &state.service) {
-                if let (Some(stack), Some(aliases)) = (&service.stack, service.aliases.get(id)) {
-                    reserved.extend(aliases.iter().map(|alias| (stack.as_str(), alias.as_str())));
-                }
-            }
-            network.view.reserve_aliases(reserved);
-        }
     }
 
     /// Takes a snapshot of the tables, which is cheap because they are copy-on-write.

@@ -80,8 +80,6 @@ pub struct State {
     ports: Ports,
     /// Ports whose entry in `ports` is out of date until the end of the update.
     changed_ports: BTreeSet<PortKey>,
-    /// Whether the aliases of stacks are out of date until the end of the update.
-    has_changed_stacks: bool,
     /// Increases with each change that can affect the topology.
     topology_version: u64,
 }
@@ -125,7 +123,6 @@ impl State {
             pins: None,
             ports: Ports::default(),
             changed_ports: BTreeSet::new(),
-            has_changed_stacks: false,
             topology_version: 0,
         }
     }
@@ -235,12 +232,9 @@ impl State {
             None => {
                 let mut state = NetworkState::new(&id, network, &self.this_host);
                 for (service_id, service) in self.services() {
-                    for (_, name) in dns::names_of(service).filter(|(network, _)| **network == id) {
-                        state.view.reserve_name(service_id.as_str(), name);
-                    }
+                    state.add_service(&id, service_id, service);
                 }
                 self.networks.insert(id, state);
-                self.has_changed_stacks = true;
             }
         }
 
@@ -329,7 +323,11 @@ impl State {
         // Each member holds a copy of the service's names, VIPs and ports, so reinsert them all.
         let members = self.take_service(&id);
         self.note_service_change(&id, &service);
-        self.reserve_names(&id, &service);
+        for network in service.networks() {
+            if let Some(state) = self.networks.get_mut(network) {
+                state.add_service(network, &id, &service);
+            }
+        }
         self.claims
             .add(&ObjectId::Service(id.clone()), claims::of_service(&service));
 
@@ -360,7 +358,11 @@ impl State {
 
         if let Some(state) = self.services.remove(id) {
             self.note_service_change(id, &state.service);
-            self.release_names(id, &state.service);
+            for network in state.service.networks() {
+                if let Some(network) = self.networks.get_mut(network) {
+                    network.remove_service(id);
+                }
+            }
             self.claims.remove(
                 &ObjectId::Service(id.clone()),
                 claims::of_service(&state.service),
@@ -371,8 +373,6 @@ impl State {
 
     /// Records what a service affects besides its members, when it is added or removed.
     fn note_service_change(&mut self, id: &ServiceId, service: &Service) {
-        self.has_changed_stacks |= service.stack.is_some();
-
         // The name of a local workload's service decides which published ports it may use.
         let is_local = self
             .workloads()

@@ -7,12 +7,12 @@ use std::{
     sync::Arc,
 };
 
-use overlay_lb::swarm::View;
+use overlay_lb::swarm::{self, View};
 use overlay_linux::link::RemoteEndpoint;
 
 use super::error::UpdateError;
 use crate::{
-    Endpoint, HostId, Network, NetworkId, WorkloadId,
+    Endpoint, HostId, Network, NetworkId, Service, ServiceId, WorkloadId,
     model::tables::{self, FloodList, Members, RemoteEndpoints, VirtualIps},
 };
 
@@ -54,6 +54,30 @@ impl NetworkState {
     pub(super) fn set_network(&mut self, id: &NetworkId, network: Network) {
         self.view = mem::take(&mut self.view).named(dns_name(id, &network));
         self.network = network;
+    }
+
+    /// Gives a service its names and VIPs, if it is in this network.
+    pub(super) fn add_service(&mut self, network: &NetworkId, id: &ServiceId, service: &Service) {
+        if !service.networks().contains(network) {
+            return;
+        }
+
+        let mut entry = swarm::Service::new(&service.name);
+        entry.stack.clone_from(&service.stack);
+        entry.aliases = service.aliases.get(network).cloned().unwrap_or_default();
+
+        // A removed service has its VIPs only through its last members.
+        if !service.is_removed {
+            entry.vips = service.vips.get(network).cloned().unwrap_or_default();
+        }
+        self.changed_vips.extend(&entry.vips);
+        self.view.insert_service(id.as_str(), entry);
+    }
+
+    pub(super) fn remove_service(&mut self, id: &ServiceId) {
+        if let Some(service) = self.view.remove_service(id.as_str()) {
+            self.changed_vips.extend(service.vips);
+        }
     }
 
     /// Checks that an interface or a service may have this address.

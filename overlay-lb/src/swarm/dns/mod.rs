@@ -19,7 +19,8 @@
 //! except from `all-tasks`.
 //!
 //! Names are case-insensitive. If several stacks use the same alias, the client's own stack wins.
-//! If a name exists in several networks, the first view that has an address for it is used.
+//! If a name exists in several networks, the first view that has an address for it is used. A VIP
+//! without a ready task is only returned if nothing that runs has the name.
 //!
 //! [`Query`] parses requests and builds responses; the caller provides the sockets.
 
@@ -56,6 +57,9 @@ pub struct Question<'a> {
     /// How far to rotate the addresses. Pass a counter to spread out clients that always use the
     /// first.
     pub rotation: u64,
+    /// Whether to ignore VIPs that have no ready task. This tells a caller with other sources of names
+    /// whether those should take precedence.
+    pub ignores_empty_vips: bool,
 }
 
 /// DNS record types.
@@ -121,6 +125,7 @@ impl<'a> Question<'a> {
             kind,
             stack: None,
             rotation: 0,
+            ignores_empty_vips: false,
         }
     }
 
@@ -170,6 +175,7 @@ fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answ
     let mut found = search(question.stack, |stack| {
         lookup_in_networks(views, name, |view, name| lookup(view, name, stack))
     });
+    found.retain(|found| !(found.is_empty_vip && question.ignores_empty_vips));
 
     // Try hostnames last. Anyone can pick any hostname, so one must never shadow a service, even if
     // that is in another network or stack, or has no task at the moment.
@@ -188,7 +194,8 @@ fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answ
 
     // The name exists from here on, so a lack of addresses is `NoData`. `NxDomain` would tell the
     // resolver that there are no records of any type.
-    let Some(first) = found.into_iter().find(|found| !found.addrs.is_empty()) else {
+    found.retain(|found| !found.addrs.is_empty());
+    let Some(first) = found.into_iter().min_by_key(|found| found.is_empty_vip) else {
         return Answer::NoData;
     };
     let mut addrs: Vec<IpAddr> = first
@@ -325,6 +332,8 @@ fn answer_srv(views: &[&View], name: SrvName<'_>, question: Question<'_>) -> Ans
 struct Found {
     addrs: BTreeSet<IpAddr>,
     ttl_s: u32,
+    /// Whether these are VIPs without a ready task.
+    is_empty_vip: bool,
 }
 
 /// Looks up `NAME` or `NAME.NETWORK`. Returns a result for each network in which the name exists.
@@ -350,6 +359,32 @@ fn lookup_hostname(view: &View, name: &str, stack: Option<&str>) -> Option<Found
 }
 
 fn lookup(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
+    let of_tasks = lookup_tasks(view, name, stack);
+    if of_tasks
+        .as_ref()
+        .is_some_and(|found| !found.addrs.is_empty())
+    {
+        return of_tasks;
+    }
+
+    // Programs such as nginx exit if a name does not resolve, so a service has its VIP before its first task.
+    let addrs: BTreeSet<IpAddr> = view
+        .services_named(name, stack)
+        .flat_map(|service| service.vips.iter().copied())
+        .collect();
+    if addrs.is_empty() {
+        return of_tasks;
+    }
+
+    // The TTL is short, because something else with this name may start first.
+    Some(Found {
+        addrs,
+        ttl_s: TASK_TTL_S,
+        is_empty_vip: true,
+    })
+}
+
+fn lookup_tasks(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
     if let Some(service) = name.strip_prefix("tasks.") {
         return Some(discoverable_tasks(&tasks_of_service(view, service, stack)?));
     }
@@ -423,6 +458,7 @@ fn discoverable_tasks(tasks: &[&Endpoint]) -> Found {
     Found {
         addrs,
         ttl_s: TASK_TTL_S,
+        is_empty_vip: false,
     }
 }
 
@@ -433,6 +469,7 @@ fn starting_and_ready_tasks(tasks: &[&Endpoint]) -> Found {
     Found {
         addrs: tasks.flat_map(|task| &task.addresses).copied().collect(),
         ttl_s: TASK_TTL_S,
+        is_empty_vip: false,
     }
 }
 
@@ -453,11 +490,16 @@ fn virtual_ips_or_tasks(tasks: &[&Endpoint]) -> Found {
     }
 
     // A VIP lasts as long as its service, so return it even while no task is ready.
-    if addrs.is_empty() {
+    let is_empty_vip = addrs.is_empty();
+    if is_empty_vip {
         addrs.extend(tasks.iter().flat_map(|task| &task.vips));
     }
 
-    Found { addrs, ttl_s }
+    Found {
+        addrs,
+        ttl_s,
+        is_empty_vip,
+    }
 }
 
 /// The name of the task with an address, or of the service with that VIP. A discoverable task is
@@ -470,9 +512,10 @@ fn name_of(view: &View, addr: IpAddr) -> Option<String> {
         .with_address(addr)
         .filter(|task| !task.container_name.is_empty())
         .min_by_key(|task| !task.is_discoverable());
-    let name = match task {
-        Some(task) => &task.container_name,
-        None => &view.with_vip(addr).first().copied()?.service_name,
+    let name = match (task, view.with_vip(addr).first().copied()) {
+        (Some(task), _) => &task.container_name,
+        (None, Some(backend)) => &backend.service_name,
+        (None, None) => &view.service_with_vip(addr)?.name,
     };
 
     Some(match view.network() {
