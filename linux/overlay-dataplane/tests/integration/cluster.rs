@@ -1,6 +1,14 @@
 //! Hosts with data planes. The test is their control plane.
 
-use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    net::IpAddr,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use overlay_dataplane::{
     Algorithm, Config, DataPlane, Endpoint, FastPath, FastPathObstacle, Forwarding, Host,
@@ -349,10 +357,20 @@ impl Kind {
     }
 }
 
-/// `TEST_FAST_PATH=off` runs the tests with the rules alone.
-fn fast_path_setting() -> FastPath {
-    std::env::var("TEST_FAST_PATH").map_or(FastPath::Auto, |text| text.parse().unwrap())
+/// Turns the fast path on for the data planes that this test starts from now on. Each test has its own process.
+pub(crate) fn use_fast_path() {
+    USES_FAST_PATH.store(true, Ordering::Relaxed);
 }
+
+/// Tests have the setting that we ship, unless they ask for the fast path or `TEST_FAST_PATH=auto` repeats them with it.
+fn fast_path_setting() -> FastPath {
+    if USES_FAST_PATH.load(Ordering::Relaxed) {
+        return FastPath::Auto;
+    }
+    std::env::var("TEST_FAST_PATH").map_or(FastPath::default(), |text| text.parse().unwrap())
+}
+
+static USES_FAST_PATH: AtomicBool = AtomicBool::new(false);
 
 fn addresses(last: u8) -> [ipnet::IpNet; 2] {
     [format!("192.0.2.{last}/24"), format!("fd99::{last}/64")].map(|net| net.parse().unwrap())

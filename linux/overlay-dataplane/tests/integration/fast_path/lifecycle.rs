@@ -22,6 +22,7 @@ use crate::{
 #[test(slow, root, programs("ip", "tc", "bpftool"))]
 fn it_is_replaced_without_loss_and_leaves_nothing() {
     // Before Linux 6.6 we would add and remove this qdisc ourselves, which drops packets.
+    crate::cluster::use_fast_path();
     let cluster = Cluster::new(2);
     shell(cluster.hosts[0].netns(), "tc qdisc add dev eth1 clsact");
     let mut pair = Pair::on(cluster);

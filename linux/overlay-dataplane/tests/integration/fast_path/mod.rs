@@ -11,7 +11,7 @@ use overlay_dataplane::{FastPathObstacle, FastPathStatus, NetNs, Protocol, Servi
 use test_harness::wait_until;
 
 use crate::{
-    cluster::{Cluster, Kind},
+    cluster::{Cluster, Kind, use_fast_path},
     programs::{BLOCK_LEN, ask_udp, echo_block, expect, ip, serve, serve_echo, shell, udp_socket},
 };
 
@@ -21,6 +21,7 @@ const LEASE: Duration = Duration::from_millis(150);
 
 #[test(root, programs("ethtool"))]
 fn it_carries_both_ip_versions_between_hosts_and_within_one() {
+    use_fast_path();
     for cluster in [Cluster::new(2), Cluster::with_ipv6_underlay(2)] {
         let pair = Pair::on(cluster);
         let neighbour = pair.cluster.add_dual_stack_workload(0, 12, &[1]);
@@ -51,6 +52,7 @@ fn it_carries_both_ip_versions_between_hosts_and_within_one() {
 
 #[test(root, programs("ethtool"))]
 fn it_carries_the_routing_mesh() {
+    use_fast_path();
     let cluster = Cluster::new(2);
     let service = Service::new("web")
         .with_port(Protocol::Udp, 8080, 80)
@@ -71,6 +73,7 @@ fn it_carries_the_routing_mesh() {
 
 #[test(ordinary_user)]
 fn without_root_it_says_why_and_traffic_flows() {
+    use_fast_path();
     let pair = Pair::on(Cluster::new(2));
     assert_eq!(
         pair.status(0).obstacle,
@@ -89,6 +92,7 @@ struct Pair {
 impl Pair {
     /// Returns once their traffic takes the fast path.
     fn new() -> Self {
+        use_fast_path();
         let pair = Self::on(Cluster::new(2));
         pair.expect_fast();
         pair
