@@ -16,6 +16,7 @@ mod names;
 mod network;
 mod node;
 mod node_claims;
+mod one_shot;
 mod plan;
 mod policy_default;
 mod ports;

@@ -99,6 +99,7 @@ impl State {
 
         let mut task = self.new_task(&service, create);
         self.set_expected_ports(&service, &mut task);
+        task.may_complete = self.may_complete(&task);
         changes.push(Change::created(ObjectKind::Task, create.task, &task.name));
         self.allocate_addresses(&service, &mut task);
         self.tasks.insert(task.id, task);
@@ -458,6 +459,7 @@ impl State {
             not_before: create.not_before,
             expected_ports: BTreeSet::new(),
             may_be_standby: false,
+            may_complete: false,
             filled_hostname: None,
             generic_resources: Vec::new(),
             running_since: None,

@@ -52,6 +52,9 @@ pub struct Task {
     /// created, which suggests that this one may be a standby that never listens.
     #[serde(default, skip_serializing_if = "is_default")]
     pub may_be_standby: bool,
+    /// Whether exiting with 0 is a success however soon it happens, going by the task's predecessor.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub may_complete: bool,
     /// The task's host name, if the specification has a template for it. The managers fill the template
     /// when they assign the task, so that DNS and the task agree even if labels change later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -345,6 +348,8 @@ keywords! {
         StopTimeout = "stop-timeout",
         /// The container engine has stopped, or has lost the container.
         Engine = "engine",
+        /// Someone has removed or restarted its container through the engine.
+        User = "user",
     }
 
     /// The state of a task. Tasks only ever move forward through these states.

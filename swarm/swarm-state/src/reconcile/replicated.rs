@@ -6,7 +6,7 @@ use super::builder::PlanBuilder;
 use super::restart::{has_given_up, is_filled};
 use super::service_tasks::ServiceWithTasks;
 use crate::object::{Service, Task, TaskSlot, TaskState};
-use crate::spec::{ReplicatedJobMode, ServiceMode};
+use crate::spec::{ReplicatedJobMode, ServiceMode, UpdateOrder};
 use crate::{NodeId, State, Timestamp};
 
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
@@ -49,7 +49,7 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
         // A binary search works because `filled_slots` comes from a `BTreeSet`, and so is sorted.
         let empty_slots = slots.filter(|slot| filled_slots.binary_search(slot).is_err());
         for slot in empty_slots.take(missing.min(MAX_SLOTS_PER_PLAN)) {
-            plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);
+            fill_slot(plan, service_tasks, slot);
         }
         return;
     }
@@ -57,6 +57,21 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
     for slot in surplus_slots(plan.state, service_tasks, &filled_slots, replicas) {
         remove_slot(plan, service_tasks, slot);
     }
+}
+
+/// The slot's last task may still be stopping, after the service was scaled down or a job was started again.
+fn fill_slot(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, slot: u64) {
+    let service = service_tasks.service;
+    let slot = TaskSlot::Replica(slot);
+    let must_wait = service_tasks.of_all_runs(slot).any(|old| !old.has_ended())
+        && service.update_config().order() == UpdateOrder::StopFirst;
+
+    let desired = if must_wait {
+        TaskState::Ready
+    } else {
+        TaskState::Running
+    };
+    plan.create_successor(service, slot, desired, None);
 }
 
 fn finished_slots(service: &Service) -> BTreeSet<u64> {
@@ -153,7 +168,7 @@ fn run_job(
         !finished.contains(slot) && needs_run(service, tasks, now)
     });
     for slot in open_slots.take(available.min(MAX_SLOTS_PER_PLAN)) {
-        plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);
+        fill_slot(plan, service_tasks, slot);
     }
 }
 

@@ -124,6 +124,11 @@ fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Time
         return false;
     }
 
+    // The policy is about the program. It does not apply when the engine or the host has stopped the task.
+    if previous.was_failed_by_node() {
+        return true;
+    }
+
     let policy = previous.spec.restart_policy();
     let is_wanted = match policy.condition() {
         RestartCondition::Any => true,
@@ -137,11 +142,15 @@ fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Time
         return true;
     };
 
-    // An update resets the count, and the first task of a specification is not a restart.
-    let restarts = tasks
+    // An update resets the count. Each later task is a restart, unless its node had failed the one before it.
+    let attempts = tasks
         .iter()
-        .filter(|task| task.spec_version == previous.spec_version)
-        .skip(1);
+        .filter(|task| task.spec_version == previous.spec_version);
+    let restarts = attempts
+        .clone()
+        .zip(attempts.skip(1))
+        .filter(|(before, _)| !before.was_failed_by_node())
+        .map(|(_, task)| task);
     let end = previous.ended_at.unwrap_or(now);
     let counted = restarts.filter(|task| {
         policy

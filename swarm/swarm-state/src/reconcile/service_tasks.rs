@@ -46,6 +46,12 @@ impl<'a> ServiceWithTasks<'a> {
         self.task_slots.get(&task_slot).map_or(&[], Vec::as_slice)
     }
 
+    /// Like [`tasks_in`](Self::tasks_in), but with those of a job's earlier runs.
+    pub(super) fn of_all_runs(&self, task_slot: TaskSlot) -> impl Iterator<Item = &'a Task> {
+        let earlier = self.earlier_runs.get(&task_slot).into_iter().flatten();
+        earlier.chain(self.tasks_in(task_slot)).copied()
+    }
+
     pub(super) fn tasks(&self) -> impl Iterator<Item = &'a Task> {
         self.task_slots.values().flatten().copied()
     }

@@ -471,7 +471,7 @@ fn pause(service: &Service, reason: &str) -> PlanStep {
 
 /// Whether the task has failed before it ran for the monitor time.
 fn has_failed_early(task: &Task, monitor: Duration) -> bool {
-    if !has_failed(task) {
+    if !has_failed(task) || has_succeeded(task) {
         return false;
     }
 
@@ -480,6 +480,11 @@ fn has_failed_early(task: &Task, monitor: Duration) -> bool {
         // The task never started.
         _ => true,
     }
+}
+
+/// Whether the task has exited with 0, as it was expected to.
+fn has_succeeded(task: &Task) -> bool {
+    task.may_complete && task.status.state == TaskState::Complete
 }
 
 fn has_failed(task: &Task) -> bool {
@@ -539,7 +544,7 @@ fn has_result(service: &Service, tasks: &[&Task], config: &UpdateConfig, now: Ti
         }
 
         let was_monitored = has_started(task, monitor_time(config), now);
-        was_monitored && (runs || tolerates_failure)
+        was_monitored && (runs || tolerates_failure || has_succeeded(task))
     })
 }
 

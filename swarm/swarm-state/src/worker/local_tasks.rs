@@ -97,7 +97,7 @@ impl LocalTasks {
 
     /// The tasks that must not start yet, because an earlier task of their slot may still run on this node.
     ///
-    /// The managers cannot ensure this: they wait only for a minute, and not for a task that they have deleted.
+    /// The managers cannot ensure this: their wait is limited, and does not cover a task that they have deleted.
     pub fn held_back(&self, assignment: &Assignment) -> BTreeSet<TaskId> {
         let mut stopping = BTreeSet::new();
         for (id, name) in &self.supervised {

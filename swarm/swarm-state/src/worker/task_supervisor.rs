@@ -680,6 +680,9 @@ const fn explain(cause: ExitCause) -> Option<&'static str> {
             Some("killed because it did not stop within its grace period; see --stop-grace-period")
         }
         ExitCause::Engine => Some("the container engine has stopped, or has lost the container"),
+        ExitCause::User => {
+            Some("the node has lost the container, because someone removed or restarted it")
+        }
     }
 }
 

@@ -51,6 +51,54 @@ fn a_failing_update_pauses_or_rolls_back() {
     }
 }
 
+#[test]
+fn a_quick_success_fails_an_update_only_if_it_was_not_expected() {
+    use UpdateState::{Completed, Paused};
+
+    for (versions, condition, delay_s, expected) in [
+        (["true", "true", "true"], "none", 5, [Completed, Completed]),
+        (
+            ["true", "true", "true"],
+            "on-failure",
+            5,
+            [Completed, Completed],
+        ),
+        (
+            ["true", "true", "true"],
+            "any",
+            3600,
+            [Completed, Completed],
+        ),
+        (["true", "false", "true"], "none", 5, [Paused, Completed]),
+        (["sleep", "true", "true"], "any", 5, [Paused, Paused]),
+        (["sleep", "true", "true"], "on-failure", 5, [Paused, Paused]),
+    ] {
+        for mode in [
+            json!({"Replicated": {"Replicas": 1}}),
+            json!({"Global": {}}),
+        ] {
+            let policy = json!({"Condition": condition, "Delay": delay_s * 1_000_000_000_u64});
+            let mut world = World::new(3);
+            let service = create(&mut world, versions[0], &policy, &mode);
+            world.run_for(Duration::from_secs(1));
+
+            for (version, state) in versions[1..].iter().zip(expected) {
+                world.update_service(service, |spec| {
+                    image(spec, version);
+                    let container = spec.task_template.container_spec.as_mut().unwrap();
+                    container.args.push("changed".to_owned());
+                });
+                world.run_for(Duration::from_secs(60));
+                assert_eq!(
+                    update_state(&world, service),
+                    Some(state),
+                    "{versions:?} {policy} {mode}"
+                );
+            }
+        }
+    }
+}
+
 /// As in SwarmKit: the failures are tolerated, and no task is started any more.
 #[test]
 fn an_update_with_tolerated_failures_ends() {

@@ -7,7 +7,7 @@ use swarm_state::object::{TaskState, TaskStatus};
 use swarm_state::spec::{Availability, NodeState};
 use swarm_state::{Operation, ServiceId, TaskId, TaskStatusUpdate};
 
-use crate::support::{World, image, images};
+use crate::support::{World, create, image, images};
 
 #[test]
 fn a_task_that_cannot_run_elsewhere_survives_a_long_absence() {
@@ -220,6 +220,39 @@ fn a_task_that_a_reboot_took_is_replaced_at_once_whatever_its_restart_policy() {
     });
     world.settle();
     assert_eq!(world.running(service).len(), 1);
+}
+
+#[test]
+fn a_task_that_its_engine_stopped_is_replaced_and_uses_up_no_attempt() {
+    for (policy, attempts) in [
+        (json!({"Condition": "none"}), 0),
+        (json!({"Condition": "on-failure", "MaxAttempts": 1}), 1),
+    ] {
+        for mode in [
+            json!({"Replicated": {"Replicas": 1}}),
+            json!({"Global": {}}),
+            json!({"ReplicatedJob": {}}),
+        ] {
+            let mut world = World::new(1);
+            let service = create(&mut world, "sleep", &policy, &mode);
+            world.run_for(SECOND * 600);
+
+            for (is_node_at_fault, expected) in [(true, 1), (true, 1), (false, attempts)] {
+                let task = world.running(service)[0].id;
+                let status = TaskStatus {
+                    state: TaskState::Failed,
+                    is_node_at_fault,
+                    ..TaskStatus::default()
+                };
+                world.ok(Operation::UpdateTaskStatuses {
+                    node: world.nodes[0],
+                    updates: vec![TaskStatusUpdate { task, status }],
+                });
+                world.run_for(SECOND * 10);
+                assert_eq!(world.running(service).len(), expected, "{policy} {mode}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -14,6 +14,45 @@ use swarm_state::{
 use crate::support::{World, web};
 
 #[test]
+fn a_successor_waits_for_the_whole_grace_period() {
+    for (mode, cause) in [
+        ("Replicated", "drain"),
+        ("Replicated", "scale"),
+        ("ReplicatedJob", "update"),
+    ] {
+        let mut world = World::new(2);
+        let service = world.create_service(json!({
+            "Name": "db",
+            "Mode": {mode: {}},
+            "TaskTemplate": {"ContainerSpec": {"Image": "sleep", "StopGracePeriod": 600_000_000_000_u64}},
+        }));
+        world.settle();
+
+        let node = world.running(service)[0].node_id.unwrap();
+        match cause {
+            "drain" => world.set_availability(node, Availability::Drain),
+            "update" => world.update_service(service, |spec| spec.task_template.force_update += 1),
+            _ => {
+                world.scale(service, 0);
+                world.plan();
+                world.scale(service, 1);
+            }
+        }
+
+        for (seconds, expected) in [
+            (0, TaskState::Ready),
+            (659, TaskState::Ready),
+            (1, TaskState::Running),
+        ] {
+            world.now = world.now.plus(Duration::from_secs(seconds));
+            world.plan();
+            let successor = world.state.tasks_of(service).find(|task| task.should_run());
+            assert_eq!(successor.unwrap().desired_state, expected, "{cause}");
+        }
+    }
+}
+
+#[test]
 fn tasks_of_a_removed_node_move_whatever_the_restart_policy_is() {
     let mut world = World::new(2);
     let (policy, mode) = (
@@ -339,12 +378,12 @@ fn the_new_task_of_a_drained_node_waits_until_the_old_one_has_stopped() {
             (TaskState::Ready, false)
         );
         let mut late = world.clone();
-        late.now = late.now.plus(Duration::from_secs(60));
+        late.now = late.now.plus(Duration::from_secs(70));
         late.plan();
         assert_eq!(
             late.state.task(new.id).unwrap().desired_state,
             TaskState::Running,
-            "after one minute"
+            "one minute after the grace period"
         );
         world.settle();
         assert_eq!(world.running(service)[0].id, new.id);

@@ -496,6 +496,7 @@ fn assigned_task() -> AssignedTask {
         not_before: Timestamp::default(),
         expected_ports: BTreeSet::new(),
         may_be_standby: false,
+        may_complete: false,
         filled_hostname: None,
         generic_resources: Vec::new(),
         running_since: None,

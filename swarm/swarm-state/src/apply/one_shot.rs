@@ -1,0 +1,51 @@
+//! Tells a program that is meant to exit, such as a cron job, from a server that exits by mistake.
+//!
+//! Both can end with the exit code 0 right after their start, so only their history shows the difference. That is
+//! decided when a task is created, because its predecessor may have been deleted by the time it ends.
+
+use std::time::Duration;
+
+use crate::State;
+use crate::object::{Task, TaskState};
+use crate::spec::RestartCondition;
+use crate::table::Key;
+
+impl State {
+    /// The value of [`Task::may_complete`] for a task that is about to be added.
+    pub(super) fn may_complete(&self, new: &Task) -> bool {
+        let policy = new.spec.restart_policy();
+        if policy.condition() == RestartCondition::Any && policy.delay().duration() < MIN_PERIOD {
+            return false;
+        }
+
+        let slot = match new.node_id {
+            Some(node) => Key::Node(node),
+            None => Key::Slot(new.service_id, new.slot),
+        };
+        let predecessor = self
+            .tasks
+            .find(&slot)
+            .filter(|task| task.service_id == new.service_id)
+            .max_by_key(|task| (task.spec_version, task.meta.created_at));
+
+        // A new slot, as on a node that has just joined, goes by another one.
+        predecessor
+            .or_else(|| self.tasks_of(new.service_id).next())
+            .is_none_or(|predecessor| suggests_one_shot(predecessor, new))
+    }
+}
+
+fn suggests_one_shot(predecessor: &Task, new: &Task) -> bool {
+    // One broken version of a server must not excuse the next. But whoever runs the same program again expects it to exit.
+    if predecessor.status.state == TaskState::Complete {
+        return predecessor.may_complete
+            || predecessor.spec.container_spec == new.spec.container_spec;
+    }
+
+    // A task that has failed, or never ran, only passes on what was known before it.
+    let has_served = predecessor.running_since.is_some() && !predecessor.has_ended_by_itself();
+    predecessor.may_complete && !has_served
+}
+
+/// A program that is always restarted, but only after this long, runs periodically instead of serving.
+const MIN_PERIOD: Duration = Duration::from_secs(30);
