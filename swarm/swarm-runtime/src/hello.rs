@@ -33,6 +33,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use nix::sys::signal::{SigSet, Signal};
 use socket2::SockRef;
 use tokio::{
     net::{TcpListener, TcpStream, UdpSocket},
@@ -64,6 +65,12 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
             1
         }
     }
+}
+
+/// The signals on which the program exits. As PID 1 it would lose those that come before it has its handlers, unless
+/// they are blocked from its start.
+pub(crate) fn stop_signals() -> SigSet {
+    Signal::SIGTERM | Signal::SIGINT
 }
 
 #[derive(Debug)]
@@ -107,6 +114,7 @@ async fn serve(
     // Default signal actions do not apply to PID 1.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    stop_signals().thread_unblock()?;
 
     let port = listener.local_addr()?.port();
     eprintln!(

@@ -23,7 +23,7 @@ use overlay_linux::userns::{Namespaces, unshare};
 
 use crate::{
     catalog::{self, Catalog, Program},
-    etc,
+    etc, hello,
     launch::{LaunchSpec, TaskFile},
     memory_files,
     task_dir::TaskDir,
@@ -87,6 +87,14 @@ fn exec_program(dir: &TaskDir, files: Option<&OsString>) -> Result<Infallible, i
     };
 
     memory_files::install(&files, &scratch)?;
+
+    if program
+        .args
+        .first()
+        .is_some_and(|arg| arg == hello::COMMAND)
+    {
+        hello::stop_signals().thread_block()?;
+    }
 
     // The task's user may not be allowed to execute the daemon's binary, so the built-in program
     // starts as the daemon's user and drops its privileges itself.

@@ -3,7 +3,12 @@
 
 #[macro_use]
 extern crate test_harness;
-use test_harness::main;
 
+mod hello;
 mod logs;
 mod records;
+
+fn main() -> std::process::ExitCode {
+    swarm_runtime::run_helper_process();
+    test_harness::main()
+}
