@@ -115,6 +115,37 @@ api_objects! {
     }
 }
 
+impl SystemInfo {
+    /// Why the Docker that has given this answer cannot run tasks, and what to do about it.
+    #[must_use]
+    pub fn incompatibility(&self) -> Option<&'static str> {
+        let has_option = |name| self.security_options.iter().any(|option| option == name);
+        let is_sandboxed = ["runsc", "kata"]
+            .iter()
+            .any(|name| self.default_runtime.contains(name));
+
+        // A pause container has to mount our files, and to enter a network namespace of ours.
+        Some(if has_option("name=userns") {
+            "dockerd runs with the setting userns-remap, under which its containers cannot join the swarm's \
+             networks; use a Docker without it"
+        } else if has_option("name=rootless") {
+            "dockerd is rootless, so its containers cannot join the swarm's networks; use a Docker that runs as root"
+        } else if self.docker_root_dir.starts_with("/var/snap/")
+            || self.operating_system.starts_with("Ubuntu Core")
+        {
+            "Docker is installed as a snap, which cannot see the files that tasks need; copy its volumes, and \
+             replace it with the package docker.io or docker-ce"
+        } else if self.operating_system == "Docker Desktop" {
+            "Docker Desktop runs its containers in a virtual machine, where they cannot join the swarm's networks; \
+             use the package docker.io or docker-ce"
+        } else if is_sandboxed {
+            "Docker's default runtime cannot join the network namespaces of tasks; set default-runtime to runc"
+        } else {
+            return None;
+        })
+    }
+}
+
 impl SwarmInfoView {
     /// Whether the daemon belongs to a swarm, even if it is locked or has failed.
     pub fn is_member(&self) -> bool {

@@ -136,7 +136,8 @@ fn an_engine_may_start_late_hang_and_restart(layer: &str) {
     }
     host.start_engine();
     if layer == "docker" {
-        host.expect_task("kept", "^(Failed|Complete)");
+        host.expect_task("kept", "^Failed.*engine has stopped");
+        host.expect_task("kept", "^Running");
     } else {
         assert_eq!(host.container("kept"), kept);
     }
@@ -191,6 +192,35 @@ fn a_daemon_in_other_namespaces_shares_the_engine(layer: &str) {
     host.sh(&format!("{other} swarm leave --force"));
     host.eventually("test $(engine ps -aq | wc -l) = 2");
     assert_eq!(host.container("first"), first);
+}
+
+#[test(slow, root)]
+fn what_ended_before_a_restart_of_the_engine_does_not_run_again() {
+    let host = Host::with_swarm("docker");
+    host.create(
+        "job",
+        "busybox sh -c 'until test -e /tmp/end; do sleep 0.2; done'",
+    );
+    host.create("removed", IDLE);
+    host.create("server", IDLE);
+    host.container("server");
+    host.sh(&format!("engine rm -f {}", host.container("removed")));
+    host.expect_task("removed", "^Failed");
+
+    // Without a daemon, nothing but the times shows that the job was not interrupted.
+    let job = host.container("job");
+    host.stop("daemon", "TERM");
+    host.sh(&format!(
+        "engine exec -d {job} touch /tmp/end; engine wait {job}; sleep 3"
+    ));
+    host.stop("engine", "TERM");
+    host.start_engine();
+    host.start_daemon();
+
+    host.expect_task("job", "^Complete");
+    host.expect_task("server", "^Failed");
+    host.expect_task("server", "^Running");
+    assert_eq!(host.sh("docker service ps -q job removed | wc -l"), "2");
 }
 
 #[test(slow, root)]

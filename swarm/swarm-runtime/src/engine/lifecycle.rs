@@ -92,8 +92,8 @@ pub(super) fn next_step(facts: Facts, observed: Option<Observed>) -> Step {
 }
 
 impl Observed {
-    /// Interprets an inspection. `has_pause` is whether the task's pause container is running.
-    pub(super) fn new(state: &ContainerState, has_pause: bool) -> Self {
+    /// Interprets an inspection. `is_interrupted` is whether the container was stopped along with its pause container.
+    pub(super) fn new(state: &ContainerState, is_interrupted: bool) -> Self {
         let has_exited = match state.status.as_str() {
             "exited" | "stopped" | "dead" | "removing" => true,
             "created" | "configured" | "initialized" => false,
@@ -114,11 +114,10 @@ impl Observed {
         let code = state.exit_code;
         let cause = if code != 0 && state.oom_killed {
             ExitCause::OutOfMemory
-        } else if code == 0 || has_pause {
-            ExitCause::Program
-        } else {
-            // The pause container is gone too, so blame the engine rather than the application.
+        } else if is_interrupted {
             ExitCause::Engine
+        } else {
+            ExitCause::Program
         };
         Self::Exited { code, cause }
     }

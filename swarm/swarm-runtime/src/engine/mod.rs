@@ -23,6 +23,7 @@ mod discovery;
 mod exec;
 mod held_namespace;
 mod images;
+mod interruption;
 mod lifecycle;
 mod memory_dir;
 mod monitor;

@@ -55,6 +55,7 @@ pub(super) async fn save_labels(data_dir: &Path, labels: &BTreeMap<String, Strin
 }
 
 fn apply(info: SystemInfo, status: &mut EngineStatus) {
+    status.incompatibility = info.incompatibility().map(str::to_owned);
     status.generic_resources = info.generic_resources;
     status.labels = info
         .labels
@@ -64,22 +65,6 @@ fn apply(info: SystemInfo, status: &mut EngineStatus) {
         .collect();
 
     status.is_in_swarm_mode = info.swarm.is_member();
-
-    // In both modes, a pause container lacks the privileges to enter our namespace.
-    let setting = info
-        .security_options
-        .iter()
-        .find_map(|option| match option.as_str() {
-            "name=userns" => Some("userns-remap"),
-            "name=rootless" => Some("rootless"),
-            _ => None,
-        });
-    status.incompatibility = setting.map(|setting| {
-        format!(
-            "dockerd runs with the setting {setting}, under which its containers cannot join \
-                 the swarm's networks"
-        )
-    });
 }
 
 const LABELS_FILE: &str = "engine-labels.json";
@@ -90,6 +75,27 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn engines_that_cannot_see_our_files_or_namespaces_are_incompatible() {
+        for (info, word) in [
+            (
+                json!({"DockerRootDir": "/var/snap/docker/common/var-lib-docker"}),
+                "snap",
+            ),
+            (
+                json!({"DockerRootDir": "/mnt/docker", "OperatingSystem": "Ubuntu Core 22"}),
+                "snap",
+            ),
+            (json!({"OperatingSystem": "Docker Desktop"}), "Desktop"),
+            (json!({"SecurityOptions": ["name=rootless"]}), "rootless"),
+            (json!({"DefaultRuntime": "runsc"}), "default-runtime"),
+        ] {
+            let mut status = EngineStatus::default();
+            apply(from_value(info).unwrap(), &mut status);
+            assert!(status.incompatibility.unwrap().contains(word), "{word}");
+        }
+    }
 
     #[test]
     fn labels_are_split_once_and_userns_remap_is_named() {

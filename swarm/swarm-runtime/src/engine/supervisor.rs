@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     discovery::Engine,
+    interruption::is_interrupted,
     lifecycle::{Observed, Step, next_step},
     own_mounts::EtcDir,
     pause,
@@ -81,9 +82,8 @@ async fn reconcile(shared: &Shared, task: &Task) -> Option<TaskExit> {
         match step {
             Step::Inspect => tokio::select! {
                 answer = inspect(shared, task) => match answer {
-                    Ok(Some(found)) => {
-                        let has_pause = pause::runs(&task.memory).await;
-                        observed = Some(Observed::new(&found.state, has_pause));
+                    Ok(Some((state, found))) => {
+                        observed = Some(state);
                         details = found;
                     }
                     Ok(None) => observed = Some(Observed::Missing),
@@ -112,6 +112,12 @@ async fn reconcile(shared: &Shared, task: &Task) -> Option<TaskExit> {
             Step::Poll if facts.has_process_ended => wait(task, SHORT_INTERVAL).await,
             Step::Poll => wait(task, LONG_INTERVAL).await,
             Step::Wait => task.wakeups.notified().await,
+            // The engine itself would not have spared the pause container.
+            Step::Finish(exit)
+                if exit.cause == ExitCause::Engine && pause::runs(&task.memory).await =>
+            {
+                return Some(exit.with_cause(ExitCause::User));
+            }
             Step::Finish(exit) => return Some(exit),
         }
     }
@@ -121,7 +127,10 @@ async fn wait(task: &Task, limit: Duration) {
     let _ = timeout(limit, task.wakeups.notified()).await;
 }
 
-async fn inspect(shared: &Shared, task: &Task) -> Result<Option<ContainerDetails>, EngineError> {
+async fn inspect(
+    shared: &Shared,
+    task: &Task,
+) -> Result<Option<(Observed, ContainerDetails)>, EngineError> {
     let client = shared.working_engine().await.client;
     let mut path = task.path("/json");
 
@@ -132,7 +141,15 @@ async fn inspect(shared: &Shared, task: &Task) -> Result<Option<ContainerDetails
         };
         path = format!("/containers/{id}/json");
     }
-    client.get(&path).find().await
+    let Some(details) = client.get(&path).find().await? else {
+        return Ok(None);
+    };
+
+    let is_interrupted = is_interrupted(shared, &client, task, &details).await?;
+    Ok(Some((
+        Observed::new(&details.state, is_interrupted),
+        details,
+    )))
 }
 
 async fn adopt(task: &Task, details: &ContainerDetails) {

@@ -137,8 +137,10 @@ impl Worker {
             .assigned_tasks()
             .into_iter()
             .map(|assigned| assigned.task);
+
+        // An engine that has already shut down will never say how a dead task has exited.
         tasks
-            .filter(|task| started.contains(&task.status.state))
+            .filter(|task| started.contains(&task.status.state) && !task.status.is_node_at_fault)
             .collect()
     }
 }
@@ -169,7 +171,7 @@ pub(crate) async fn stop_unsupervised(config: &NodeConfig, shutdown: Shutdown) {
     record_interrupted(config, ids).await;
 
     let mut stops = Vec::new();
-    for task in &running {
+    for task in running.iter().filter(|task| task.netns.is_some()) {
         let spec = &task.launch.spec;
         let signal = spec
             .container_spec

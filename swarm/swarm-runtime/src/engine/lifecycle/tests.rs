@@ -35,7 +35,7 @@ fn the_model_finds_the_fault_of_each_wrong_rule() {
 fn the_exit_code_of_a_container_that_has_not_exited_is_ignored() {
     let observe = |status: &str, started_at: &str| {
         let state = serde_json::json!({"Status": status, "StartedAt": started_at, "ExitCode": 0});
-        Observed::new(&serde_json::from_value(state).unwrap(), true)
+        Observed::new(&serde_json::from_value(state).unwrap(), false)
     };
 
     assert_eq!(
