@@ -66,7 +66,7 @@ impl ManagerCore {
             };
             source.read(remote)
         });
-        stream::select_all(nodes).boxed()
+        logs::merge(nodes.collect(), options)
     }
 }
 

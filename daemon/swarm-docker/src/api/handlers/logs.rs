@@ -1,6 +1,6 @@
 //! `docker service logs`: the output of tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -135,11 +135,14 @@ async fn follow(
         last_request: 0,
     };
 
+    if options.tail != Some(0) {
+        let tasks = started_tasks(&node, service).unwrap_or_default();
+        followed.add_after_backlog(tasks, options, &sender).await;
+    }
+
     while let Some(mut tasks) = started_tasks(&node, service) {
         tasks.retain(|task| !followed.tasks.contains_key(task));
-        if !tasks.is_empty() {
-            followed.add(tasks, options);
-        }
+        followed.add(tasks, options);
 
         // `--tail` only applies to existing output, so tasks that start later are streamed in full.
         options.tail = None;
@@ -195,8 +198,49 @@ struct Followed {
 }
 
 impl FollowedTasks {
+    /// Sends what the tasks have logged so far, in order of time, and then follows each from its last line. Tasks
+    /// whose logs could not be read at all are not added.
+    async fn add_after_backlog(
+        &mut self,
+        tasks: Vec<TaskId>,
+        options: LogOptions,
+        sender: &mpsc::Sender<TaskLine>,
+    ) {
+        let mut so_far = options;
+        so_far.follow = false;
+        let Ok(mut backlog) = self.node.raw().logs(tasks.clone(), so_far).await else {
+            return;
+        };
+
+        let mut quiet = BTreeSet::from_iter(tasks);
+        let mut read_until = BTreeMap::new();
+        while let Some(item) = backlog.next().await {
+            match item {
+                LogItem::Line(line) => {
+                    quiet.remove(&line.task);
+                    advance(read_until.entry(line.task).or_default(), &line);
+                    let _ = sender.send(line).await;
+                }
+                LogItem::Gap { tasks, .. } => quiet.retain(|task| !tasks.contains(task)),
+            }
+        }
+
+        // Without any tail, the engine would search each log from its beginning.
+        let mut rest = options;
+        rest.tail = options.tail.map(|lines| lines.max(CATCH_UP_LINES));
+        self.add(Vec::from_iter(quiet), rest);
+        for (task, at_ns) in read_until {
+            rest.since_ns = at_ns.saturating_add(1);
+            self.add(vec![task], rest);
+        }
+    }
+
     /// Starts following these tasks, all in one request.
     fn add(&mut self, tasks: Vec<TaskId>, options: LogOptions) {
+        if tasks.is_empty() {
+            return;
+        }
+
         // Choose where to resume if the request breaks before the first line. With `--tail 0`, that must not
         // replay earlier output.
         let now_ns = clock::now_ns();
@@ -244,8 +288,7 @@ impl FollowedTasks {
         match item {
             LogItem::Line(line) => {
                 if let Some(followed) = self.tasks.get_mut(&line.task) {
-                    // Not the maximum, or one line from a clock that was ahead would hide all later ones.
-                    followed.read_until = line.at_ns;
+                    advance(&mut followed.read_until, &line);
                 }
                 vec![line]
             }
@@ -295,6 +338,15 @@ impl FollowedTasks {
         self.tasks.insert(task, followed);
 
         is_lasting.then(|| gap_notice(&self.node, task, reason))?
+    }
+}
+
+/// Moves the time from which a task's log resumes to a line that has been received.
+fn advance(read_until: &mut u64, line: &TaskLine) {
+    // Lines of stdout and stderr can be slightly out of order, and must not be repeated. But after a large step
+    // back, one line from a clock that was ahead would hide all later ones.
+    if !(1..MAX_DISORDER_NS).contains(&read_until.saturating_sub(line.at_ns)) {
+        *read_until = line.at_ns;
     }
 }
 
@@ -485,6 +537,9 @@ const SYSTEM_ERROR: u8 = 3;
 const LAST_LINES_DELAY: Duration = Duration::from_millis(500);
 /// The number of lines buffered for a slow client before backpressure pauses the tasks' streams.
 const FOLLOW_BUFFER_LINES: usize = 256;
+/// With `--tail`, how many lines a task can log while the earlier ones are being sent, and lose none.
+const CATCH_UP_LINES: usize = 50_000;
+const MAX_DISORDER_NS: u64 = 1_000_000_000;
 const MULTIPLEXED: &str = "application/vnd.docker.multiplexed-stream";
 const RAW: &str = "application/vnd.docker.raw-stream";
 

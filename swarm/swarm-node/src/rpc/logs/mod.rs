@@ -13,6 +13,8 @@
 
 #[cfg(feature = "manager")]
 mod client;
+#[cfg(any(feature = "manager", feature = "tasks"))]
+mod merge;
 mod server;
 #[cfg(feature = "unstable")]
 mod task_logs;
@@ -25,6 +27,8 @@ use swarm_state::{NodeId, TaskId, logs::Stream};
 pub(crate) use client::WeakLogClient;
 #[cfg(feature = "manager")]
 pub(crate) use client::{LogClient, LogInbox, LogOutbox, RemoteLogs};
+#[cfg(any(feature = "manager", feature = "tasks"))]
+pub(crate) use merge::merge;
 pub(crate) use server::serve;
 #[cfg(feature = "unstable")]
 pub use task_logs::TaskLogs;
@@ -198,6 +202,22 @@ mod tests {
             assert!(remote.next().await.is_some());
         }
         assert!(remote.next().await.is_none());
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn logs_are_merged_by_time_without_reading_them_to_their_end() {
+        let sources = vec![
+            stream::iter((10..).step_by(10)).map(line).boxed(),
+            stream::empty().boxed(),
+            stream::iter([1, 2, 10, 25]).map(line).boxed(),
+        ];
+
+        let mut merged = merge(sources, LogOptions::ALL);
+        for expected in [1, 2, 10, 10, 20, 25, 30, 40] {
+            let item = merged.next().await;
+            assert!(matches!(item, Some(LogItem::Line(line)) if line.at_ns == expected));
+        }
     }
 
     #[test]

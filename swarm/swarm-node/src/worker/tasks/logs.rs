@@ -2,13 +2,13 @@
 
 use std::future;
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt};
 use swarm_runtime::LogReader;
 use swarm_state::{NodeId, TaskId};
 
 use crate::{
     config::NodeConfig,
-    rpc::{LogItem, LogOptions, TaskLine},
+    rpc::{LogItem, LogOptions, TaskLine, logs::merge},
 };
 
 /// The merged output of these tasks.
@@ -18,16 +18,16 @@ pub(in crate::worker) async fn output(
     tasks: Vec<TaskId>,
     options: LogOptions,
 ) -> impl Stream<Item = LogItem> + use<> {
-    let mut readers = stream::SelectAll::new();
+    let mut readers = Vec::new();
     for task in tasks {
         // A task that has not started, or that was removed, has no log.
         if let Some(runtime) = &config.runtime
             && let Ok(reader) = runtime.logs(task.as_str(), options).await
         {
-            readers.push(task_lines(reader, task, node));
+            readers.push(task_lines(reader, task, node).boxed());
         }
     }
-    readers
+    merge(readers, options)
 }
 
 /// The lines of a reader, up to its first error, which becomes a gap.
