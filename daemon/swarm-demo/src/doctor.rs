@@ -1,6 +1,5 @@
 //! `swarm-bin doctor`: checks the daemon's swarm or, if there is none, whether this machine can run one.
 
-use std::error::Error as _;
 use std::io;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -16,7 +15,7 @@ use swarm_client::cli::{SwarmCheck, describe_engine};
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::out;
 use swarm_client::table::Table;
-use swarm_node::DataPlaneFailure;
+use swarm_diagnosis::wording::explain_kernel_failures;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -171,27 +170,6 @@ impl ProbeArgs {
     }
 }
 
-/// Explains how to solve a [`swarm_node::check_kernel`] failure.
-pub fn kernel_remedy(failures: &[DataPlaneFailure]) -> &'static str {
-    let is_denied = failures.iter().any(|failure| failure.permission_denied);
-    if failures.iter().any(is_at_limit) {
-        "each node and task needs namespaces of its own"
-    } else if is_denied && userns::is_host_root() {
-        "check what restricts this process: its capabilities, a container, AppArmor or SELinux"
-    } else if is_denied {
-        "the kernel does not allow unprivileged users to do this: run swarm-bin with sudo"
-    } else {
-        "load the kernel's modules as root with `modprobe -a bridge macvlan veth vxlan nf_tables nf_nat nft_socket nft_fwd_netdev nft_dup_netdev nft_fib_inet`, or use a kernel that has them"
-    }
-}
-
-fn is_at_limit(failure: &DataPlaneFailure) -> bool {
-    let cause = failure
-        .source()
-        .and_then(|cause| cause.downcast_ref::<io::Error>());
-    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::QuotaExceeded)
-}
-
 fn check_root() -> CheckResult {
     let passed = geteuid().is_root();
     let note = if passed {
@@ -308,11 +286,7 @@ fn check_kernel() -> Result<String, String> {
         return Ok(String::new());
     };
 
-    let lines: String = failures
-        .iter()
-        .map(|failure| format!("{failure}\n"))
-        .collect();
-    Err(lines + kernel_remedy(&failures))
+    Err(explain_kernel_failures(&failures))
 }
 
 /// Tries to mount `/proc` from a child process, because `unshare` only puts children into the new PID namespace.

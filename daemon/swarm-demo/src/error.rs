@@ -5,9 +5,8 @@ use overlay_linux::nft::NftError;
 use overlay_linux::userns::UserNsError;
 use swarm_client::api::ApiError;
 use swarm_client::system_error::SystemError;
+use swarm_diagnosis::wording::explain_kernel_failures;
 use swarm_node::DataPlaneFailure;
-
-use crate::doctor::kernel_remedy;
 
 /// Why the demo did not start, or which step failed.
 #[derive(Debug, thiserror::Error)]
@@ -20,9 +19,8 @@ pub enum DemoError {
     #[error("{0}\n`swarm-bin doctor` checks everything that the demo needs")]
     System(#[from] SystemError),
     #[error(
-        "the kernel rejected part of a node's network configuration:\n{}{}\n`swarm-bin doctor` checks everything that the demo needs",
-        failures.iter().map(|failure| format!("{failure}\n")).collect::<String>(),
-        kernel_remedy(failures)
+        "{}\nOr run the demo in a Linux VM: see docs/handbook/demo.md. `cargo run -p five-crates` shows the base crates on any kernel",
+        explain_kernel_failures(failures)
     )]
     Kernel { failures: Vec<DataPlaneFailure> },
     #[error(

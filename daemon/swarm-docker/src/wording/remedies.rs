@@ -21,6 +21,12 @@ impl Remedies for Docker {
         format!("Correct the address, or confirm it with --data-path-addr {advertised}={local}")
     }
 
+    fn repair_engine(&self) -> String {
+        "Start or repair the engine; the node then recovers automatically. If another engine has replaced it, \
+         give the daemon that one's socket with --engine"
+            .to_owned()
+    }
+
     fn check_kernel(&self) -> String {
         "The node keeps retrying. If this persists, look for missing kernel modules with \
          \"swarm-bin doctor --computer\""

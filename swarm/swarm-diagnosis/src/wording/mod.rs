@@ -6,6 +6,7 @@
 
 mod command;
 mod errors;
+mod kernel;
 mod remedies;
 
 use std::sync::OnceLock;
@@ -14,6 +15,7 @@ use swarm_state::{RequestError, RequestErrorKind};
 
 pub use command::Command;
 pub use errors::{Errors, Setting};
+pub use kernel::explain_kernel_failures;
 pub use remedies::Remedies;
 
 /// The words of one program. The provided methods are those of the library.

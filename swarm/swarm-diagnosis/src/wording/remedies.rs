@@ -31,6 +31,11 @@ pub trait Remedies {
             .to_owned()
     }
 
+    /// The container engine does not answer, or cannot run tasks.
+    fn repair_engine(&self) -> String {
+        "Start or repair the engine; the node then recovers automatically".to_owned()
+    }
+
     /// The container engine at `socket` runs a swarm of its own.
     fn end_engine_swarm_mode(&self, socket: &str) -> String {
         format!(

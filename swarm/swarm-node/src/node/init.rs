@@ -2,13 +2,12 @@
 
 use swarm_state::{NodeId, RequestError, RequestErrorKind, spec::LabelPlace};
 
-use super::{RawNode, active::ActiveNode, advertise};
+use super::{RawNode, active::ActiveNode, advertise, host_check::check_host};
 use crate::{
     config::InitRequest,
     launch::{Launch, parse_availability},
     manager::bootstrap::{check_data_path_port, create_swarm},
     state_file::{delete_incomplete, delete_membership},
-    untrusted_text::check_hostname,
 };
 
 impl RawNode {
@@ -47,7 +46,7 @@ impl RawNode {
             Err(_) if request.force_new_cluster => return self.force_new_cluster(request).await,
             checked => checked?,
         }
-        check_hostname(&self.inner.config.hostname)?;
+        check_host(&self.inner.config).await?;
 
         let active = init(&self.launch(), request).await?;
         let id = active.node_id;

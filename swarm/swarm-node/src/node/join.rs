@@ -17,6 +17,7 @@ use super::{
     Membership, RawNode,
     active::ActiveNode,
     advertise::{self, AddressOptions},
+    host_check::check_host,
 };
 use crate::{
     clock,
@@ -33,7 +34,6 @@ use crate::{
         CertRole, JoinToken, NodeIdentity, NodeKey, identity::MAX_CLOCK_SKEW, tls::rough_duration,
     },
     state_file::{StateFile, delete_incomplete, delete_membership},
-    untrusted_text::check_hostname,
 };
 
 /// Why a node could not join.
@@ -109,7 +109,7 @@ impl RawNode {
 
     pub(super) async fn join_now(&self, request: JoinRequest) -> Result<(), RequestError> {
         self.membership().check_not_in_swarm()?;
-        check_hostname(&self.inner.config.hostname)?;
+        check_host(&self.inner.config).await?;
 
         // Generate the key once for all attempts. The manager derives the node id from the CSR, so a retry after a lost
         // reply does not add a second node.

@@ -24,6 +24,7 @@ mod follow;
 mod force_new_cluster;
 #[cfg(feature = "unstable")]
 mod gateway;
+mod host_check;
 #[cfg(feature = "manager")]
 mod init;
 #[cfg(feature = "unstable")]

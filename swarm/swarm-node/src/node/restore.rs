@@ -8,6 +8,7 @@ use super::{
     active::READY_TIMEOUT,
     advertise,
     force_new_cluster::with_addresses,
+    host_check::check_host,
     living_managers::{LivingManagers, check_closed},
 };
 use crate::{
@@ -21,7 +22,6 @@ use crate::{
     },
     security::NodeIdentity,
     state_file::{StateFile, delete_incomplete, delete_membership},
-    untrusted_text::check_hostname,
 };
 
 /// What a restore means for the cluster that the backup comes from.
@@ -100,7 +100,7 @@ impl RawNode {
         mode: RestoreMode,
     ) -> Result<NodeId, RequestError> {
         self.membership().check_not_in_swarm()?;
-        check_hostname(&self.inner.config.hostname)?;
+        check_host(&self.inner.config).await?;
 
         let backup = blocking(move || backup::parse(&backup)).await?;
 

@@ -41,9 +41,11 @@ mod security;
 mod services;
 mod specs;
 mod task_options;
+mod unfit_hosts;
 
 fn main() -> std::process::ExitCode {
     swarm_node::runtime::run_helper_process();
     test_harness::forbid_background_panics();
+    test_harness::set_kernel_check(swarm_node::check_kernel);
     test_harness::main()
 }

@@ -29,6 +29,6 @@ pub fn examine_engine(engine: &ContainerEngine) -> Option<Finding> {
         format!(
             "the container engine does not work, so this node is not assigned tasks that need it ({failure})"
         ),
-        "Start or restart the engine; the node then recovers automatically",
+        wording().repair_engine(),
     ))
 }
