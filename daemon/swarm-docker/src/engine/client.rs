@@ -65,6 +65,10 @@ impl Engine {
         self.status.min_api_version.parse().ok()
     }
 
+    pub(super) fn name_and_version(&self) -> String {
+        format!("{} {}", self.status.name, self.status.version)
+    }
+
     pub(crate) fn socket(&self) -> &Path {
         &self.status.socket
     }
@@ -282,7 +286,7 @@ impl Engine {
     fn unavailable(&self, reason: impl Display) -> ApiError {
         let socket = self.status.socket.display();
         let text = format!(
-            "cannot use the container engine at {socket}: {reason}. Start or restart it; commands \
+            "cannot use the container engine at {socket}: {reason}. Start or restart it; most commands \
              for the swarm do not need it"
         );
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)

@@ -77,7 +77,8 @@ impl Engine {
         self.forward(request).await
     }
 
-    /// The path with the client's API version, or with the engine's if that is older.
+    /// The path with the client's API version, or with the engine's if that is older. The request has been
+    /// [made to mean the same](super::compatibility) in both.
     fn uri_for(&self, request: &Request) -> Result<Uri, ApiError> {
         let path = request
             .uri()

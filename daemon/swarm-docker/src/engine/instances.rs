@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::StatusCode;
+use axum::extract::Request;
 use axum::response::Response;
 use swarm_api::{ContainerDetails, NetworkView};
 use swarm_node::runtime::network_holder_name;
 use swarm_state::object::EngineNetwork;
+use tokio::time::timeout;
 
 use super::Engine;
 use super::client::unless_not_found;
@@ -16,6 +17,7 @@ use super::kind::task_of;
 use super::lookup::QUERY_TIMEOUT;
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
+use crate::api::handlers::networks::InUseByContainers;
 use crate::api::handlers::networks::lookup::engine_networks;
 
 /// Finds such a network by its name or ID in the swarm.
@@ -47,43 +49,63 @@ pub(super) async fn provide(app: &AppState, term: &str) -> Result<bool, ApiError
     Ok(true)
 }
 
-/// Runs a request that may remove such networks from the swarm, and then frees their names and subnets on
-/// this host. The node would do that too, but not in time for the client's next request.
-pub(super) async fn remove_after(
+/// Handles a request that may remove such networks from the swarm.
+///
+/// The engine is asked first, because a removal from the swarm cannot be undone if the engine then objects.
+pub(super) async fn remove<F: Future<Output = Response>>(
     app: &AppState,
     engine: &Engine,
-    request: impl Future<Output = Response>,
+    mut request: Request,
+    handle: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
     let before = engine_networks(app);
-    let response = request.await;
+    let in_use = engine
+        .within(REMOVE_TIMEOUT, find_in_use(engine, &before))
+        .await?;
+    request.extensions_mut().insert(in_use);
+    let response = handle(request).await;
 
-    for network in before {
-        if response.status().is_success() && find(app, network.id.as_str()).is_none() {
-            let name = &network.spec.name;
-            let removed = engine
-                .within(REMOVE_TIMEOUT, remove(app, engine, name))
-                .await;
-            removed.map_err(|error| {
-                let text = format!(
-                    "network {name} was removed from the swarm, but this node is still trying to \
-                     remove it from its engine: {}",
-                    error.message
-                );
-                ApiError::new(error.status, text)
-            })?;
+    // The node frees the names and subnets on this host anyway, but not in time for the client's next request.
+    if before
+        .iter()
+        .any(|network| find(app, network.id.as_str()).is_none())
+    {
+        let removed = timeout(
+            REMOVE_TIMEOUT,
+            app.node.raw().remove_stale_engine_networks(),
+        )
+        .await;
+        if !matches!(removed, Ok(Ok(()))) {
+            tracing::debug!(
+                ?removed,
+                "a removed network is still in the container engine"
+            );
         }
     }
     Ok(response)
 }
 
-async fn remove(app: &AppState, engine: &Engine, name: &str) -> Result<(), ApiError> {
-    // The error may be about the instance of another network.
-    if let Err(error) = app.node.raw().remove_stale_engine_networks().await
-        && inspect(engine, name).await?.is_some()
-    {
-        return Err(ApiError::new(StatusCode::CONFLICT, error.message));
+async fn find_in_use(
+    engine: &Engine,
+    networks: &[Arc<EngineNetwork>],
+) -> Result<InUseByContainers, ApiError> {
+    // The managers know about the tasks, whose containers may linger after they have ended.
+    let prefix_of_tasks = network_holder_name("");
+
+    let mut in_use = InUseByContainers::default();
+    for network in networks {
+        let instance = inspect(engine, &network.spec.name).await?;
+        let endpoints = instance
+            .and_then(|instance| instance.containers)
+            .unwrap_or_default();
+        if endpoints
+            .values()
+            .any(|endpoint| !endpoint.name.starts_with(&prefix_of_tasks))
+        {
+            in_use.0.insert(network.id);
+        }
     }
-    Ok(())
+    Ok(in_use)
 }
 
 async fn inspect(engine: &Engine, name: &str) -> Result<Option<NetworkView>, ApiError> {

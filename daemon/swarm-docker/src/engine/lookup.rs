@@ -41,17 +41,49 @@ pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiErr
         return Ok(Container::OfEngine(engine, details));
     }
 
-    let term = truncated(term);
+    let shown = truncated(term);
     match processes.pop() {
         Some(task) if processes.is_empty() => Ok(Container::Process(Box::new(task))),
         Some(_) => Err(ApiError::bad_request(format!(
-            "multiple IDs found with provided prefix: {term}"
+            "multiple IDs found with provided prefix: {shown}"
         ))),
         None => {
             check_engine_is_found(app)?;
-            Err(ApiError::not_found(format!("No such container: {term}")))
+            let mut text = format!("No such container: {shown}");
+            if let Some(host) = other_host_of_task(app, term) {
+                text +=
+                    &format!("; it belongs to a task on node {host}, so run this command there");
+            }
+            Err(ApiError::not_found(text))
         }
     }
+}
+
+/// The other node that has the container of a task. A worker only knows the names of those in its own networks.
+fn other_host_of_task(app: &AppState, term: &str) -> Option<String> {
+    let is_prefix_of = |id: &str| term.len() >= SHORT_ID_LEN && id.starts_with(term);
+    let of_manager = app.node.raw().read(|state| {
+        let task = state.tasks().values().find(|task| {
+            let container = task.status.container.as_ref();
+            container.is_some_and(|container| is_prefix_of(&container.id))
+                || is_prefix_of(task.id.as_str())
+                || task.container_name() == term
+        })?;
+        let node = state.node(task.node_id?)?;
+        Some((node.id, node.description.hostname.clone()))
+    });
+
+    let (node, host) = of_manager.unwrap_or_else(|_| {
+        let assignment = app.node.raw().assignment()?;
+        let task = assignment
+            .services
+            .iter()
+            .flat_map(|service| &service.tasks)
+            .find(|task| is_prefix_of(task.id.as_str()) || task.container_name == term)?;
+        let node = assignment.nodes.iter().find(|node| node.id == task.node)?;
+        Some((node.id, node.hostname.clone()))
+    })?;
+    (Some(node) != app.own_node_id()).then_some(host)
 }
 
 /// Whether `term` refers to an engine network. Swarm networks take precedence.

@@ -11,6 +11,7 @@
 pub(crate) mod api_socket;
 pub(crate) mod attached;
 mod client;
+pub(crate) mod compatibility;
 pub(crate) mod containers;
 pub(crate) mod distribution;
 mod endpoints;
@@ -22,6 +23,7 @@ mod labels;
 mod lookup;
 mod mount_lists;
 pub(crate) mod networks;
+mod newer_options;
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;

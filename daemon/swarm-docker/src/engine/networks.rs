@@ -22,6 +22,7 @@ use crate::api::error::ApiError;
 use crate::api::extract::Params;
 use crate::api::handlers::networks::incomplete_prune;
 use crate::api::handlers::networks::lookup::{GATEWAY_BRIDGE, find_own, is_predefined};
+use crate::api::version::ApiVersion;
 use crate::engine::attached;
 use crate::engine::lookup::{QUERY_TIMEOUT, is_local, is_of_engine};
 
@@ -43,11 +44,13 @@ pub(crate) async fn combine(
         (Method::POST, ["networks", "create"]) => create(&app, &engine, request, next).await,
         (Method::POST, ["networks", "prune"]) if params.text("scope") == "swarm" => {
             attached::catch_up(&app).await;
-            instances::remove_after(&app, &engine, next.run(request)).await
+            instances::remove(&app, &engine, request, |request| next.run(request)).await
         }
         (Method::POST, ["networks", "prune"]) => {
-            let pruned = async { prune(&app, &engine, request, next).await.into_response() };
-            instances::remove_after(&app, &engine, pruned).await
+            attached::catch_up(&app).await;
+            let prune_both =
+                |request| async { prune(&app, &engine, request, next).await.into_response() };
+            instances::remove(&app, &engine, request, prune_both).await
         }
         (Method::GET | Method::DELETE, ["networks", term])
             if params.text("scope") != "swarm" && is_of_engine(&app, &decoded(term)).await? =>
@@ -69,7 +72,7 @@ pub(crate) async fn combine(
             if find_own(&app, &decoded(term)).is_some_and(|network| network.driver == "overlay") {
                 return Ok(next.run(request).await);
             }
-            instances::remove_after(&app, &engine, next.run(request)).await
+            instances::remove(&app, &engine, request, |request| next.run(request)).await
         }
         (Method::POST, ["networks", term, action @ ("connect" | "disconnect")]) => {
             let term = &decoded(term);
@@ -150,7 +153,17 @@ async fn create(
     next: Next,
 ) -> Result<Response, ApiError> {
     // Rebuild the request first, so that it is passed on as the client spelled it.
-    let (parts, mut body) = read_request(request).await?;
+    let (parts, mut body) = read_request::<serde_json::Value>(request).await?;
+
+    // Before API 1.44, Docker allows two networks with the same name by default, and newer clients no longer object.
+    if let Some(fields) = body.as_object_mut()
+        && parts
+            .extensions
+            .get()
+            .is_none_or(|client: &ApiVersion| *client >= ApiVersion(1, 44))
+    {
+        fields.insert("CheckDuplicate".to_owned(), true.into());
+    }
     let request = json_request(parts, &body);
     crate::api::json::restore_case(&mut body);
     let body: NetworkSpec = serde_json::from_value(body)?;
@@ -203,7 +216,6 @@ async fn prune(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    attached::catch_up(app).await;
     let (own, of_engine) = ask_both::<NetworksPruned>(engine, request, next, PRUNE_TIMEOUT).await?;
     let of_engine = of_engine.map_err(|mut error| {
         let deleted: Vec<&str> = own.networks_deleted.iter().map(String::as_str).collect();

@@ -19,7 +19,7 @@ use crate::{
             tasks, unsupported,
         },
     },
-    engine::{self, containers, distribution},
+    engine::{self, compatibility, containers, distribution},
     server::system,
 };
 
@@ -42,6 +42,7 @@ pub(crate) fn routes(app: AppState) -> Router {
         .route("/secrets/create", post(secrets::create::<Secret>))
         .merge(container_routes())
         .merge(engine_routes(&app))
+        .route_layer(from_fn_with_state(app.clone(), compatibility::keep_meaning))
         .fallback(unsupported::page_not_found)
         .method_not_allowed_fallback(unsupported::page_not_found)
         .with_state(app)

@@ -74,6 +74,7 @@ impl Site {
             .iter()
             .map(|&layer| match layer {
                 "docker" => docker_layer(),
+                "docker20" => "docker".to_owned(),
                 _ => layer.to_owned(),
             })
             .collect();
@@ -198,6 +199,23 @@ impl Machine {
     pub fn reboot(&mut self) {
         println!("{}: reboot", self.name);
         self.node.reboot(&mut self.site.lab.borrow_mut()).unwrap();
+    }
+
+    /// Creates a writable control group for a nested systemd, and returns its path. It is below the test's own, so the
+    /// test's resource limits still apply.
+    pub fn create_cgroup(&self) -> String {
+        self.sh(
+            "mkdir /run/cgroup; unshare --cgroup mount -t cgroup2 cgroup2 /run/cgroup
+             group=$(mktemp -d /run/cgroup/systemd-test.XXXXXX); chmod 755 $group; echo $group",
+        )
+    }
+
+    /// Kills the processes of such a group and removes it, because it would outlive the machine.
+    pub fn remove_cgroup(&self, path: &str) {
+        self.run(&format!(
+            "echo 1 > {path}/cgroup.kill
+             for attempt in $(seq 100); do find {path} -type d -delete && break; sleep 0.1; done"
+        ));
     }
 
     /// The name and the content of each file in `/var/log`.

@@ -1,10 +1,12 @@
 //! The `docker` command and Compose use our socket for everything, with dockerd or Podman behind it.
 
 mod engine_networks;
+mod everyday;
 mod forwarding;
 mod hardware;
 mod interruptions;
 mod mounted_socket;
+mod older_engines;
 mod open_connections;
 mod overlay_networks;
 

@@ -21,11 +21,7 @@ impl Server {
         machine.write("/root/power.sh", include_str!("power.sh"));
         machine.run(include_str!("install.sh")).expect_success();
 
-        // The new group is below the test's own, so the test's resource limits still apply.
-        let cgroup = machine.sh(
-            "mkdir /run/cgroup; unshare --cgroup mount -t cgroup2 cgroup2 /run/cgroup
-             group=$(mktemp -d /run/cgroup/systemd-test.XXXXXX); chmod 755 $group; echo $group",
-        );
+        let cgroup = machine.create_cgroup();
         let server = Self { machine, cgroup };
         server.power_on();
         server
@@ -66,11 +62,7 @@ impl Drop for Server {
         // The machine checks its logs for panics, and prints them if the test has failed.
         self.machine
             .run("journalctl --directory /var/log/journal > /var/log/journal.log");
-        self.machine.run(&format!(
-            "kill -KILL $(cat /root/init.pid) || true
-             for attempt in $(seq 100); do find {} -type d -delete && break; sleep 0.1; done",
-            self.cgroup
-        ));
+        self.machine.remove_cgroup(&self.cgroup);
     }
 }
 

@@ -15,7 +15,7 @@ use swarm_node::{AttachOptions, AttachmentStatus, HostPort};
 
 use super::observe::{Snapshot, inode};
 use super::plan::{Attached, Namespace};
-use super::{default_route, engine_networks, files, policy, ports};
+use super::{aliases, default_route, engine_networks, files, policy, ports};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record, Request, cannot_write};
 use crate::api::error::ApiError;
@@ -205,10 +205,20 @@ async fn attach_all(
     let mut result = Ok(());
     for endpoint in &record.endpoints {
         let options = endpoint_options(shared.clone(), record, endpoint, &seen.details);
-        match app.node.attach(options).await {
-            Ok(attachment) => attached.push(attachment.status().clone()),
-            Err(error) => result = result.and(Err(error)),
+        let status = match app.node.attach(options).await {
+            Ok(attachment) => attachment.status().clone(),
+            Err(error) => {
+                result = result.and(Err(error.into()));
+                continue;
+            }
+        };
+
+        if matches!(&record.request, Some(Request::Connect(new)) if new.network.id == endpoint.network.id)
+        {
+            let chosen = aliases::chosen(endpoint, &seen.details.config);
+            result = result.and(aliases::check_granted(app, &chosen, &status));
         }
+        attached.push(status);
     }
 
     result?;

@@ -8,7 +8,7 @@ use swarm_node::Network;
 
 use super::forward::record_of;
 use super::reconcile::not_connected;
-use super::{engine_networks, policy, worker};
+use super::{aliases, engine_networks, policy, worker};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record, Request as Change, engine_endpoint};
 use crate::api::app::workers::Job;
@@ -139,6 +139,7 @@ async fn connect(
         return Err(ApiError::not_found(text));
     };
     let endpoint = Endpoint::parse(network, settings)?;
+    aliases::check_free(app, &aliases::chosen(&endpoint, &details.config))?;
     let network = endpoint.network.name.clone();
 
     let id = &details.id;

@@ -18,7 +18,7 @@ use swarm_node::runtime::EtcDir;
 use swarm_state::spec::LabelPlace;
 
 use super::connect::overlay_network;
-use super::{engine_networks, pause, policy, ports, worker};
+use super::{aliases, engine_networks, pause, policy, ports, worker};
 use crate::api::app::AppState;
 use crate::api::app::records::{
     self, Endpoint, Record, chosen_mac, engine_endpoint, parse_optional, unsupported,
@@ -42,7 +42,18 @@ pub(crate) async fn create(
     labels::check(&body, LabelPlace::Container)?;
 
     let created = match requested_networks(&app, &engine, &body).await? {
-        Some(record) => create_attached(&app, &engine, parts, body, record).await?,
+        Some(record) => {
+            // This is only a warning, because tools such as Watchtower create an existing container again.
+            let conflicts = record
+                .endpoints
+                .iter()
+                .filter_map(|endpoint| aliases::check_free(&app, &endpoint.aliases).err());
+            let warnings = Vec::from_iter(conflicts.map(|error| error.message));
+
+            let mut created = create_attached(&app, &engine, parts, body, record).await?;
+            created.warnings.extend(warnings);
+            created
+        }
         None => create_plain(&engine, parts, body).await?,
     };
     Ok((StatusCode::CREATED, Json(created)).into_response())

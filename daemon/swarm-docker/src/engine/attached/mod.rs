@@ -19,6 +19,7 @@
 //! Either way, the container can also be in [the engine's networks](engine_networks). Our DNS server then
 //! forwards unknown names to the engine's.
 
+mod aliases;
 mod attachments;
 mod connect;
 mod create;

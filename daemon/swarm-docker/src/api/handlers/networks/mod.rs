@@ -4,12 +4,13 @@ mod gateway;
 pub(crate) mod lookup;
 
 use std::borrow::Borrow;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use overlay_core::mtu;
 use overlay_core::wire::IpVersion;
 use swarm_api::{
@@ -29,6 +30,11 @@ use crate::api::filters::Filters;
 use crate::clock;
 
 pub(crate) use lookup::service_network;
+
+/// A request extension with the swarm's bridge, macvlan and ipvlan networks that have standalone containers on this
+/// node. Only the engine knows of those.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct InUseByContainers(pub(crate) BTreeSet<NetworkId>);
 
 /// `docker network ls`.
 pub(crate) async fn list(
@@ -118,6 +124,7 @@ pub(crate) async fn create(
 /// `docker network rm`.
 pub(crate) async fn remove(
     State(app): State<AppState>,
+    in_use: Option<Extension<InUseByContainers>>,
     Path(term): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let network = lookup::find(lookup::all(&app), &term, "")?;
@@ -139,7 +146,9 @@ pub(crate) async fn remove(
     }
 
     // The only local network that gets this far is the gateway bridge, which the swarm is using.
-    let Ok(id) = network.id.parse::<NetworkId>() else {
+    let id = network.id.parse::<NetworkId>().ok();
+    let Extension(InUseByContainers(in_use)) = in_use.unwrap_or_default();
+    let Some(id) = id.filter(|id| !in_use.contains(id)) else {
         let text = format!("error while removing network: network {name} has active endpoints");
         return Err(ApiError::forbidden(text));
     };
@@ -247,13 +256,14 @@ pub(crate) async fn set_default(
 /// networks are never removed.
 pub(crate) async fn prune(
     State(app): State<AppState>,
+    in_use: Option<Extension<InUseByContainers>>,
     params: Params,
 ) -> Result<Json<NetworksPruned>, ApiError> {
     let filters = params.filters(&["label", "label!", "until"])?;
 
     let is_manager = app.node.status().role == Some(swarm_node::Role::Manager);
     let networks_deleted = if is_manager {
-        remove_unused(&app, &filters).await?
+        remove_unused(&app, &filters, &in_use.unwrap_or_default()).await?
     } else {
         None
     };
@@ -472,7 +482,11 @@ fn check_mtu(spec: &NetworkSpec) -> Result<(), String> {
 }
 
 /// Removes the unused networks that match the filters, and returns their names.
-async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<String>>, ApiError> {
+async fn remove_unused(
+    app: &AppState,
+    filters: &Filters,
+    in_use: &InUseByContainers,
+) -> Result<Option<Vec<String>>, ApiError> {
     let until = filters.until()?;
 
     let mut unused = lookup::all(app);
@@ -484,7 +498,9 @@ async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<S
 
     let mut deleted = Vec::new();
     for network in unused {
-        let Ok(id) = network.id.parse() else { continue };
+        let Some(id) = network.id.parse().ok().filter(|id| !in_use.0.contains(id)) else {
+            continue;
+        };
         match app
             .node
             .raw()
