@@ -136,10 +136,23 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<Bytes, ApiError> {
         let body = Some(self.json_body(path, body)?);
-        let stream = self.request_stream(Method::POST, path, body).await?;
+        self.request_bytes(Method::POST, path, body).await
+    }
+
+    pub(crate) async fn get_bytes(&self, path: &str) -> Result<Bytes, ApiError> {
+        self.request_bytes(Method::GET, path, None).await
+    }
+
+    async fn request_bytes(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Bytes>,
+    ) -> Result<Bytes, ApiError> {
+        let stream = self.request_stream(method.clone(), path, body).await?;
         match stream.collect().await {
             Ok(collected) => Ok(collected.to_bytes()),
-            Err(source) => Err(self.broken(&Method::POST, path, source)),
+            Err(source) => Err(self.broken(&method, path, source)),
         }
     }
 

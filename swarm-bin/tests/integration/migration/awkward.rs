@@ -82,9 +82,9 @@ fn set_live_restore(machine: &Machine, is_on: bool) {
     ));
 }
 
-const EXPORT_BACK: &str = "swarm-bin migrate export back.export --node ssh://node02";
+pub const EXPORT_BACK: &str = "swarm-bin migrate export back.export --node ssh://node02";
 const FIXTURE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../daemon/swarm-client/tests/fixtures/0.3/swarm.export"
 );
-const EXPORT: &str = "swarm-bin -H unix:///run/docker.sock migrate export swarm.export --node ssh://root@node02/run/docker.sock";
+pub const EXPORT: &str = "swarm-bin -H unix:///run/docker.sock migrate export swarm.export --node ssh://root@node02/run/docker.sock";

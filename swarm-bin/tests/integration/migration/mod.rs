@@ -1,11 +1,13 @@
 //! Follows `docs/handbook/from-docker.md` from a real Docker swarm to ours, and back.
 
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use crate::documented::documented_commands;
 use crate::machine::{Machine, Site};
 
 mod awkward;
+mod checks;
 
 struct Hosts {
     manager: Machine,
@@ -63,7 +65,13 @@ fn the_guide_moves_a_swarm_with_its_data_and_back() {
 
 impl Hosts {
     fn with_docker_swarm() -> Self {
-        let site = Site::new();
+        let hosts = Self::new(&Site::new());
+        hosts.manager.sh("docker swarm init --advertise-addr eth1");
+        hosts.follow("node02# docker swarm join --token TOKEN 192.168.99.1");
+        hosts
+    }
+
+    fn new(site: &Rc<Site>) -> Self {
         let [manager, worker] = ["node01", "node02"].map(|name| {
             let machine = site.add_machine(name, &["docker"]);
 
@@ -84,10 +92,7 @@ impl Hosts {
         worker.sh("mkdir /run/sshd; ssh-keygen -q -t ed25519 -N '' -f key
              $(command -v sshd) -f /dev/null -h /root/key -o StrictModes=no");
 
-        manager.sh("docker swarm init --advertise-addr eth1");
-        let hosts = Self { manager, worker };
-        hosts.follow("node02# docker swarm join --token TOKEN 192.168.99.1");
-        hosts
+        Self { manager, worker }
     }
 
     fn deploy(&self) {

@@ -71,15 +71,11 @@ impl<'a> Helper<'a> {
         let (archive, mut command) =
             helper_image::build().map_err(MigrateError::file(Path::new("/proc/self/exe")))?;
         command.extend(["migrate", "helper"].map(str::to_owned));
-        engine
-            .post_bytes(&format!("/images/create?fromSrc=-&repo={NAME}"), archive)
-            .await?;
-        let image: Image = engine.get_as(&format!("/images/{NAME}/json")).await?;
         Ok(Self {
             swarm,
             engine,
             node,
-            image: image.id,
+            image: import_image(engine, archive).await?,
             command,
         })
     }
@@ -167,6 +163,15 @@ impl<'a> Helper<'a> {
     }
 }
 
+/// Makes a root file system the helper's image, and returns its ID.
+pub(super) async fn import_image(engine: &Client, archive: Vec<u8>) -> Result<String, ApiError> {
+    engine
+        .post_bytes(&format!("/images/create?fromSrc=-&repo={NAME}"), archive)
+        .await?;
+    let image: Image = engine.get_as(&format!("/images/{NAME}/json")).await?;
+    Ok(image.id)
+}
+
 /// Removes the services, secrets, containers and images of all helpers.
 pub(super) async fn clean_up(swarm: &Swarm) -> Result<(), MigrateError> {
     let filter = [("label", NAME)];
@@ -185,6 +190,7 @@ pub(super) async fn clean_up(swarm: &Swarm) -> Result<(), MigrateError> {
         if engine.get(&format!("/images/{NAME}/json")).await.is_err() {
             continue;
         }
+        found(engine.delete(&format!("/containers/{NAME}")).await)?;
         for _ in 0..MAX_POLLS {
             let left: Vec<ContainerSummary> = engine.get_as(&containers).await?;
             if left.is_empty() {
@@ -208,7 +214,7 @@ pub(super) fn labels() -> Labels {
     Labels::from([(NAME.to_owned(), String::new())])
 }
 
-/// The name of the image, and the label of everything else.
+/// The name of the image and of the one standalone container, and the label of everything else.
 pub(super) const NAME: &str = "swarm-bin-migration-helper";
 /// Ends the task if the export is killed.
 const LIFETIME: Duration = Duration::from_secs(15 * 60);

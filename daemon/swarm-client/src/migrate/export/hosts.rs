@@ -1,12 +1,10 @@
 //! Checks what the scratch daemon lacks: the engines, images and networks of the real hosts.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-
 use ipnet::IpNet;
 use swarm_api::{ContainerDetails, Image, NetworkView, NodeView, SystemInfo};
 use swarm_state::spec::RestartCondition;
 
+use super::data_paths::DataPaths;
 use crate::api::{ApiError, Client};
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Service, Snapshot, Spec};
@@ -128,40 +126,18 @@ pub(super) async fn check_for_docker(swarm: &Swarm, report: &mut Report) -> Resu
 pub(super) async fn check_for_us(
     swarm: &Swarm,
     snapshot: &Snapshot,
+    data_paths: &DataPaths,
     report: &mut Report,
 ) -> Result<(), ApiError> {
     check_engines(swarm, report).await?;
 
     let mut used = subnets::node_addresses(snapshot);
-    let mut tunnel_addresses = BTreeSet::new();
+    used.extend(data_paths.all.iter().copied().map(IpNet::from));
     for engine in swarm.engines.values() {
         for network in engine.get_as::<Vec<NetworkView>>("/networks").await? {
             if network.driver == "bridge" {
                 used.extend(subnets::of(&portable::network(network)));
-            } else if network.driver == "overlay"
-                && let Some(details) = found(
-                    engine
-                        .get_as::<NetworkView>(&format!("/networks/{}", network.id))
-                        .await,
-                )?
-            {
-                tunnel_addresses.extend(
-                    details
-                        .peers
-                        .iter()
-                        .filter_map(|peer| peer.ip.parse::<IpAddr>().ok()),
-                );
             }
-        }
-    }
-
-    for addr in tunnel_addresses {
-        if !used.contains(&addr.into()) {
-            used.push(addr.into());
-            let detail = format!(
-                "a node has its tunnels on {addr}; add `--data-path-addr {addr}` to its `swarm init` or `swarm join`"
-            );
-            report.add(Status::Differs, "swarm", detail);
         }
     }
     check_subnets(snapshot, &used, report);
@@ -190,20 +166,8 @@ async fn check_engines(swarm: &Swarm, report: &mut Report) -> Result<(), ApiErro
             continue;
         };
         let info: SystemInfo = engine.get_as("/info").await?;
-        if info
-            .security_options
-            .iter()
-            .any(|option| option == "name=userns" || option == "name=rootless")
-        {
-            let detail = "its engine is rootless or has userns-remap, and could run no tasks";
-            report.add(Status::Refused, object, detail);
-        }
-        if ["runsc", "kata"]
-            .iter()
-            .any(|name| info.default_runtime.contains(name))
-        {
-            let detail = "its default runtime cannot join the network namespaces of our tasks";
-            report.add(Status::Refused, object, detail);
+        if let Some(reason) = info.incompatibility() {
+            report.add(Status::Refused, object, reason);
         }
         if ["17.", "18.", "19."]
             .iter()

@@ -1,6 +1,7 @@
 //! `migrate export`: reads a swarm, rehearses its import, and writes the file if nothing would be lost.
 
 mod containers;
+mod data_paths;
 mod helper;
 mod helper_image;
 mod hosts;
@@ -15,6 +16,7 @@ use std::path::PathBuf;
 
 use swarm_api::SwarmView;
 
+use self::data_paths::DataPaths;
 use super::error::MigrateError;
 use super::report::{Report, Status};
 use super::snapshot::{Service, Snapshot};
@@ -78,12 +80,13 @@ impl ExportArgs {
 
         let mut report = Report::default();
         let snapshot = self.read(&swarm, &settings, &mut report).await?;
+        let data_paths = DataPaths::read(&swarm, &snapshot, &mut report).await?;
 
         out::stderr_line("rehearsing the import");
         review::review(&snapshot, &mut report);
         hosts::check_images(&swarm, &snapshot, &mut report).await?;
         if swarm.is_docker {
-            hosts::check_for_us(&swarm, &snapshot, &mut report).await?;
+            hosts::check_for_us(&swarm, &snapshot, &data_paths, &mut report).await?;
             rehearsal::for_us(scratch, &snapshot, &mut report).await?;
         } else {
             hosts::check_for_docker(&swarm, &mut report).await?;
@@ -97,7 +100,7 @@ impl ExportArgs {
             return Err(MigrateError::WouldLose { options });
         }
 
-        report.steps = steps::remaining(&swarm, &snapshot, &self.file).await?;
+        report.steps = steps::remaining(&swarm, &snapshot, &data_paths, &self.file).await?;
         file::write(&self.file, &snapshot, passphrase.as_deref())?;
         out::stderr_line(format_args!("saved the swarm in {}", self.file.display()));
         report.print(self.json);

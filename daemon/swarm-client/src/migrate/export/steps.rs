@@ -7,6 +7,7 @@ use std::path::Path;
 use swarm_api::ContainerSummary;
 use swarm_state::spec::{Availability, NodeRole};
 
+use super::data_paths::DataPaths;
 use crate::api::ApiError;
 use crate::daemon_address::DEFAULT_SOCKET;
 use crate::migrate::import::stack_file_step;
@@ -17,6 +18,7 @@ use crate::migrate::swarm::Swarm;
 pub(super) async fn remaining(
     swarm: &Swarm,
     snapshot: &Snapshot,
+    data_paths: &DataPaths,
     file: &Path,
 ) -> Result<Vec<String>, ApiError> {
     let (old, new, service) = if swarm.is_docker {
@@ -37,7 +39,7 @@ pub(super) async fn remaining(
         let first = nodes.first().unwrap_or(node);
         form += &format!(
             "\n{host}# docker -H unix://{new} swarm {}",
-            init_or_join(node, first, snapshot)
+            init_or_join(node, first, snapshot, data_paths)
         );
 
         // A node cannot join if the first ingress network happens to cover its address. The import creates a new one.
@@ -56,15 +58,18 @@ pub(super) async fn remaining(
         leave += &remove_engine_networks(snapshot);
     }
 
-    let mut steps = vec![
-        format!(
-            "Keep a copy of {file} in a safe place. Export again if the swarm changes or a task moves."
-        ),
+    let mut steps = vec![format!(
+        "Keep a copy of {file} in a safe place. Export again if the swarm changes or a task moves."
+    )];
+    if swarm.is_docker {
+        steps.push("On every host, check that it can run a node. If one cannot, stop here:\n# swarm-bin doctor --computer".to_owned());
+    }
+    steps.extend([
         stop_tasks(swarm, &nodes, old).await?,
         leave,
         format!("On every host:\n# systemctl {service} --now swarm-bin"),
         form,
-    ];
+    ]);
     for object in &snapshot.skipped {
         if matches!(
             object.split_once('/'),
@@ -199,10 +204,13 @@ fn remove_engine_networks(snapshot: &Snapshot) -> String {
     commands
 }
 
-fn init_or_join(node: &Node, first: &Node, snapshot: &Snapshot) -> String {
+fn init_or_join(node: &Node, first: &Node, snapshot: &Snapshot, data_paths: &DataPaths) -> String {
     let mut options = format!("--advertise-addr {}", address(node));
     if node.port.is_some() {
         options += &format!(" --listen-addr {}", address(node));
+    }
+    if let Some(addr) = data_paths.by_host.get(&node.host) {
+        options += &format!(" --data-path-addr {addr}");
     }
     let availability = node.spec.availability;
     if availability != Availability::Active {
