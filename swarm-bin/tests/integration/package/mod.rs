@@ -80,7 +80,7 @@ fn prepare(host: &Machine) {
 }
 
 /// Builds the package from the program under test, and returns its path.
-fn build(version: &str, directory: &Path) -> String {
+pub fn build(version: &str, directory: &Path) -> String {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../dev/scripts/deb"));
     script
         .args(["--version", version])

@@ -22,6 +22,7 @@ stop() {
 
 case " $* " in
     *" daemon-reload "*) ;;
+    *" systemd-networkd.service "*) exit 3 ;;
     *" is-active "*) is_active ;;
     *" restart "*) stop; start ;;
     *" stop "*) stop ;;
