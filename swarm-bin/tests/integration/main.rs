@@ -13,6 +13,7 @@
 extern crate test_harness;
 
 mod addresses;
+mod booted;
 mod both_clients;
 mod commands;
 mod common;
@@ -59,5 +60,6 @@ mod versions;
 mod web;
 
 fn main() -> std::process::ExitCode {
+    test_harness::set_kernel_check(swarm_node::check_kernel);
     test_harness::main()
 }
