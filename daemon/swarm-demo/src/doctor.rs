@@ -129,14 +129,15 @@ impl ProbeArgs {
             };
         }
 
-        // Root needs no user namespace.
-        let is_required = !geteuid().is_root();
-        let entered = userns::enter_as_root().map(|()| "the demo needs no root".to_owned());
-        print_result(
-            "user namespaces",
-            is_required,
-            entered.map_err(|error| error.to_string()),
-        );
+        // Neither root's demo nor its daemon is in a user namespace, where the kernel allows less.
+        if !swarm_node::has_privileges() {
+            let entered = userns::enter_as_root().map(|()| "the demo needs no root".to_owned());
+            print_result(
+                "user namespaces",
+                true,
+                entered.map_err(|error| error.to_string()),
+            );
+        }
 
         let created = unshare(
             Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC,
