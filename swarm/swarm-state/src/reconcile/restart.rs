@@ -124,8 +124,8 @@ fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Time
         return false;
     }
 
-    // The policy is about the program. It does not apply when the engine or the host has stopped the task.
-    if previous.was_failed_by_node() {
+    // The policy is about the program. It does not apply when the engine, a drain or a reboot has stopped the task.
+    if was_interrupted(service, previous) {
         return true;
     }
 
@@ -142,14 +142,14 @@ fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Time
         return true;
     };
 
-    // An update resets the count. Each later task is a restart, unless its node had failed the one before it.
+    // An update resets the count. Each later task is a restart, unless the one before it was interrupted.
     let attempts = tasks
         .iter()
         .filter(|task| task.spec_version == previous.spec_version);
     let restarts = attempts
         .clone()
         .zip(attempts.skip(1))
-        .filter(|(before, _)| !before.was_failed_by_node())
+        .filter(|(before, _)| !was_interrupted(service, before))
         .map(|(_, task)| task);
     let end = previous.ended_at.unwrap_or(now);
     let counted = restarts.filter(|task| {
@@ -158,6 +158,12 @@ fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Time
             .is_none_or(|window| end.since(task.meta.created_at) < window.duration())
     });
     u64::try_from(counted.count()).unwrap_or(u64::MAX) < limit
+}
+
+fn was_interrupted(service: &Service, task: &Task) -> bool {
+    // A drain gives other tasks their successors at once, whereas a global one has to wait for its node.
+    let was_drained = service.spec.mode.is_global() && task.status.state == TaskState::Shutdown;
+    task.was_failed_by_node() || was_drained
 }
 
 /// Whether a slot needs no new task, because it has one or the restart policy forbids another.
