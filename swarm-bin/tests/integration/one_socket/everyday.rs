@@ -46,6 +46,22 @@ fn logs_are_in_order_and_the_wrong_node_names_the_right_one() {
 }
 
 #[test(slow, root)]
+fn following_a_log_of_podman_neither_repeats_nor_loses_a_line() {
+    let node = add_manager(&Site::new(), "podman5");
+    node.sh(&format!(
+        "{CREATE} --name count busybox sh -c 'for i in $(seq 99999); do echo $i; sleep 0.05; done'"
+    ));
+    node.eventually("docker service logs --raw count | grep -x 30");
+
+    for tail in ["all", "3"] {
+        node.sh(&format!(
+            "docker service logs --raw --follow --tail {tail} count | head -n 100 > lines
+             seq $(head -n 1 lines) 99999 | head -n 100 | diff - lines"
+        ));
+    }
+}
+
+#[test(slow, root)]
 fn a_service_has_its_name_without_a_task_and_no_alias_takes_it() {
     let [manager, worker] = two_nodes();
     manager.sh(&format!(

@@ -33,11 +33,14 @@ impl ManagerCore {
     /// Sends one request to each node that has some of these tasks.
     pub(super) fn collect_logs(
         &self,
-        tasks: Vec<TaskId>,
+        mut tasks: Vec<TaskId>,
         options: LogOptions,
     ) -> BoxStream<'static, LogItem> {
         let mut tasks_by_node: BTreeMap<NodeId, Vec<TaskId>> = BTreeMap::new();
         self.read(|state| {
+            // Of two lines with the same time, that of the older task comes first.
+            tasks.sort_by_key(|id| state.task(*id).map(|task| task.meta.created_at));
+
             // Tasks that were never assigned, or were rejected, have no output to ask for.
             for id in tasks {
                 if let Some(task) = state.task(id)

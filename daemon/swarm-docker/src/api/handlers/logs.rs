@@ -22,6 +22,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use super::log_position::LogPosition;
 use crate::api::app::AppState;
 use crate::api::error::{ApiError, truncated};
 use crate::api::extract::Params;
@@ -191,8 +192,8 @@ struct Followed {
     /// The request that currently delivers this task's output.
     request: u64,
     requested_at_ns: u64,
-    /// The timestamp of the last line received, from which a broken stream resumes.
-    read_until: u64,
+    /// Where a broken stream resumes.
+    position: LogPosition,
     /// The number of consecutive requests that failed quickly.
     failures: u32,
 }
@@ -213,12 +214,15 @@ impl FollowedTasks {
         };
 
         let mut quiet = BTreeSet::from_iter(tasks);
-        let mut read_until = BTreeMap::new();
+        let mut positions = BTreeMap::<TaskId, LogPosition>::new();
         while let Some(item) = backlog.next().await {
             match item {
                 LogItem::Line(line) => {
                     quiet.remove(&line.task);
-                    advance(read_until.entry(line.task).or_default(), &line);
+                    positions
+                        .entry(line.task)
+                        .or_default()
+                        .advance(line.at_ns, &line.line);
                     let _ = sender.send(line).await;
                 }
                 LogItem::Gap { tasks, .. } => quiet.retain(|task| !tasks.contains(task)),
@@ -229,9 +233,15 @@ impl FollowedTasks {
         let mut rest = options;
         rest.tail = options.tail.map(|lines| lines.max(CATCH_UP_LINES));
         self.add(Vec::from_iter(quiet), rest);
-        for (task, at_ns) in read_until {
-            rest.since_ns = at_ns.saturating_add(1);
-            self.add(vec![task], rest);
+        for (task, mut position) in positions {
+            rest.since_ns = position.rewind();
+            let followed = Followed {
+                request: self.request(vec![task], rest, Duration::ZERO),
+                requested_at_ns: clock::now_ns(),
+                position,
+                failures: 0,
+            };
+            self.tasks.insert(task, followed);
         }
     }
 
@@ -255,7 +265,7 @@ impl FollowedTasks {
             let followed = Followed {
                 request,
                 requested_at_ns: now_ns,
-                read_until,
+                position: LogPosition::new(read_until),
                 failures: 0,
             };
             self.tasks.insert(task, followed);
@@ -287,10 +297,10 @@ impl FollowedTasks {
     fn handle(&mut self, request: u64, item: LogItem, options: LogOptions) -> Vec<TaskLine> {
         match item {
             LogItem::Line(line) => {
-                if let Some(followed) = self.tasks.get_mut(&line.task) {
-                    advance(&mut followed.read_until, &line);
-                }
-                vec![line]
+                let followed = self.tasks.get_mut(&line.task);
+                let is_new = followed
+                    .is_none_or(|followed| followed.position.advance(line.at_ns, &line.line));
+                Vec::from_iter(is_new.then_some(line))
             }
             // The leader has changed, or the connection to a node is lost.
             LogItem::Gap { tasks, reason } => tasks
@@ -330,23 +340,13 @@ impl FollowedTasks {
         // Use `==`, so that the client is warned once per outage and not at every retry.
         let is_lasting = followed.failures == REPORTED_FAILURES;
 
-        let since_ns = followed.read_until.saturating_add(1);
         let mut rest = options;
-        rest.since_ns = since_ns;
+        rest.since_ns = followed.position.rewind();
         followed.request = self.request(vec![task], rest, RETRY_INTERVAL);
         followed.requested_at_ns = now_ns;
         self.tasks.insert(task, followed);
 
         is_lasting.then(|| gap_notice(&self.node, task, reason))?
-    }
-}
-
-/// Moves the time from which a task's log resumes to a line that has been received.
-fn advance(read_until: &mut u64, line: &TaskLine) {
-    // Lines of stdout and stderr can be slightly out of order, and must not be repeated. But after a large step
-    // back, one line from a clock that was ahead would hide all later ones.
-    if !(1..MAX_DISORDER_NS).contains(&read_until.saturating_sub(line.at_ns)) {
-        *read_until = line.at_ns;
     }
 }
 
@@ -539,7 +539,6 @@ const LAST_LINES_DELAY: Duration = Duration::from_millis(500);
 const FOLLOW_BUFFER_LINES: usize = 256;
 /// With `--tail`, how many lines a task can log while the earlier ones are being sent, and lose none.
 const CATCH_UP_LINES: usize = 50_000;
-const MAX_DISORDER_NS: u64 = 1_000_000_000;
 const MULTIPLEXED: &str = "application/vnd.docker.multiplexed-stream";
 const RAW: &str = "application/vnd.docker.raw-stream";
 

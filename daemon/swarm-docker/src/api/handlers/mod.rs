@@ -4,6 +4,7 @@ pub(crate) mod attachments;
 pub(crate) mod backup;
 pub(crate) mod diagnosis;
 pub(crate) mod ipam;
+mod log_position;
 pub(crate) mod logs;
 pub(crate) mod networks;
 pub(crate) mod nodes;
