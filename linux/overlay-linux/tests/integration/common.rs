@@ -6,15 +6,37 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use nix::errno::Errno;
 use overlay_core::{MacAddr, Vni};
 use overlay_linux::link::{
     Desired, FdbEntry, Link, LinkName, NeighbourKey, Netlink, NetnsLink, Ownership, Report, Route,
     Vxlan,
 };
 use overlay_linux::netns::NetNs;
+use overlay_linux::nft::{Chain, Nft, NftError, Rule, Ruleset, Statement, TableKey};
 
 pub fn netns() -> Arc<NetNs> {
     Arc::new(NetNs::create().unwrap())
+}
+
+/// Ends the test on a kernel that lacks the statement `fwd`, such as that of WSL2.
+pub fn require_fwd() {
+    let rule = Rule::new().then(Statement::Transmit(1_u32.into()));
+    let mut ruleset = Ruleset::default();
+    ruleset
+        .table(TableKey::netdev("probe"))
+        .chain("probe", Chain::default().rule(rule));
+
+    let applied = Nft::open_in(&netns()).unwrap().reconcile(&ruleset);
+    if matches!(
+        applied,
+        Err(NftError::Rejected {
+            errno: Errno::ENOENT,
+            ..
+        })
+    ) {
+        test_harness::cannot_run("this kernel lacks the module nft_fwd_netdev");
+    }
 }
 
 pub fn name(name: &str) -> LinkName {

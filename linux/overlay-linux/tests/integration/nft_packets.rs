@@ -99,6 +99,7 @@ fn servers_of_a_virtual_ip_change_as_elements_and_are_used_in_turn() {
 
 #[test(namespaces)]
 fn forwarded_flows_keep_the_client_address() {
+    crate::common::require_fwd();
     let world = World::new();
     let mut ingress = Nft::open_in(&world.ingress).unwrap();
     ingress.reconcile(&world.rules(NODE)).unwrap();

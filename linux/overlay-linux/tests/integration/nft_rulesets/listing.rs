@@ -34,6 +34,7 @@ fn chains_and_rules_are_listed_by_nft() {
 
 #[test(namespaces, programs("nft"))]
 fn maps_select_chains_at_ingress() {
+    crate::common::require_fwd();
     in_namespace(|nft| {
         let ruleset = fabric(&[1, 2, 1, 2]);
         nft.reconcile(&ruleset).unwrap();
