@@ -30,7 +30,6 @@ services:
     command: sh /srv/serve.sh none
     ports: ["8003:80"]
     deploy:
-      mode: global
       restart_policy: {condition: none, delay: 1s}
 
   finished:
