@@ -18,7 +18,7 @@ pub fn set_kernel_check<E: Display>(check: fn() -> Result<(), Vec<E>>) {
         return;
     }
 
-    // Without namespaces this prints nothing, and each test reports that by itself.
+    // Without namespaces this prints nothing, because each test already reports that.
     #[cfg(target_os = "linux")]
     crate::linux::acquire(crate::registry::Privileges::Namespaces);
     if let Some(failure) = check().err().unwrap_or_default().first() {

@@ -1,6 +1,6 @@
 //! The options that the Engine API has gained since 1.41, and that an older engine would silently ignore.
 //!
-//! They are taken from Docker's history of the API. An option is not listed if an older engine rejects it by itself, or
+//! They are taken from Docker's history of the API. An option is not listed if an older engine already rejects it, or
 //! if it only asks for more detail in the response.
 
 use serde_json::Value;
