@@ -30,6 +30,8 @@ services:
     command: sh /srv/serve.sh none
     ports: ["8003:80"]
     deploy:
+      mode: global
+      placement: {constraints: [node.role == manager]}
       restart_policy: {condition: none, delay: 1s}
 
   finished:

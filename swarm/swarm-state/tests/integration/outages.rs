@@ -256,6 +256,27 @@ fn a_task_that_its_engine_stopped_is_replaced_and_uses_up_no_attempt() {
 }
 
 #[test]
+fn a_global_task_returns_after_a_drain_unless_it_had_ended_by_itself() {
+    for (program, expected) in [("sleep", 2), ("true", 1), ("false", 1)] {
+        for mode in [json!({"Global": {}}), json!({"GlobalJob": {}})] {
+            let mut world = World::new(1);
+            let service = create(&mut world, program, &json!({"Condition": "none"}), &mode);
+            world.run_for(SECOND * 60);
+
+            for availability in [Availability::Drain, Availability::Active] {
+                world.set_availability(world.nodes[0], availability);
+                world.run_for(SECOND * 60);
+            }
+            assert_eq!(
+                world.state.tasks_of(service).count(),
+                expected,
+                "{program} {mode}"
+            );
+        }
+    }
+}
+
+#[test]
 fn an_update_a_drain_or_a_whole_day_ends_the_wait() {
     let (mut waiting, service, task) = outage(pinned());
     waiting.run_for(SECOND * 60);
