@@ -160,7 +160,7 @@ fn a_node_without_gossip_is_told_from_one_that_is_down() {
         &cluster,
         0,
         "app late:8080",
-        "dns",
+        "backend",
         "gossip has not reached master",
     );
 

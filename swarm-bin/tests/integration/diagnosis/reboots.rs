@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use test_harness::wait_until;
 
-use super::{TIMEOUT, expect_finding, findings};
+use super::{TIMEOUT, findings};
 use crate::common::{Cluster, User, is_running, kill_process};
 
 #[test(slow, programs("docker", "nsenter", "curl"))]
@@ -13,7 +13,7 @@ fn reboots_are_not_reported_as_a_crash_loop() {
     cluster.create_swarm("worker");
     for options in [
         "steady --restart-delay 100ms",
-        "once --restart-condition none",
+        "once --restart-delay 100ms --restart-condition none",
     ] {
         let create =
             format!("service create --constraint node.role==worker --name {options} hello");
@@ -33,26 +33,20 @@ fn reboots_are_not_reported_as_a_crash_loop() {
         fs::rename(&records, records.with_extension(reboots.to_string())).unwrap();
 
         let daemon = cluster.start_daemon(1);
-        wait_until("the task is replaced", TIMEOUT, || {
-            let tasks = cluster
-                .docker(0, "service ps steady --format {{.CurrentState}}:{{.Error}}")
-                .stdout;
-            tasks.matches("the node restarted").count() == reboots && tasks.contains("Running")
-        });
+        for service in ["steady", "once"] {
+            let list = format!("service ps {service} --format {STATE_AND_ERROR}");
+            wait_until("the task is replaced", TIMEOUT, || {
+                let tasks = cluster.docker(0, &list).stdout;
+                tasks.matches("the node restarted").count() == reboots && tasks.contains("Running")
+            });
+        }
         daemon_pid = daemon.program_pid();
         daemons.push(daemon);
     }
 
-    let all = findings(&cluster);
-    assert!(
-        !all.iter().any(|finding| finding.problem.contains("steady")),
-        "{all:#?}"
-    );
-
-    let missing = expect_finding(
-        &cluster,
-        None,
-        &["once.1 was interrupted by its node", "node01"],
-    );
-    assert!(!missing.remedy.contains("logs"), "{missing:?}");
+    for finding in findings(&cluster) {
+        assert!(!finding.problem.contains("replicas"), "{finding:?}");
+    }
 }
+
+const STATE_AND_ERROR: &str = "{{.CurrentState}}:{{.Error}}";

@@ -60,7 +60,7 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
     let repaired = [
         ("lonely web:8080", "dns", "network front"),
         ("far shop_api:8080", "dns", "far is in network loose"),
-        ("web idle:8080", "dns", "scaled to 0"),
+        ("web idle:8080", "backend", "scaled to 0"),
         ("web shy:80", "socket", "only on loopback"),
         ("192.168.99.10 node01:9001", "socket", "but on 8080/tcp"),
         ("locked 192.168.99.10:7000", "firewall", "(internal)"),
@@ -103,7 +103,14 @@ fn expect_corrected_traces(cluster: &Cluster) {
         let arguments = command.strip_prefix("swarm-bin trace ").unwrap();
         expect_connection(cluster, 0, arguments);
     }
-    expect_failure(cluster, 0, "web unplaced:80", "dns", "no suitable node");
+    expect_failure(cluster, 0, "web unplaced:80", "backend", "no suitable node");
+    expect_failure(
+        cluster,
+        0,
+        "web tasks.unplaced:80",
+        "dns",
+        "no suitable node",
+    );
     expect_failure(cluster, 0, "web 7.shop_api:80", "dns", "has no replica 7");
     expect_failure(cluster, 0, "web localhost:81", "network", "itself");
 }

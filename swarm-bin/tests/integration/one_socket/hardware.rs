@@ -112,12 +112,8 @@ fn bridge_networks(engine: &str) {
         "docker network create -d bridge --scope swarm --attachable side
          docker run -d --name guest --network side busybox sleep 600",
     );
-    expect_error(
-        &node,
-        "docker network rm side",
-        "was removed from the swarm, but",
-    );
-    node.sh("docker rm -f guest");
+    expect_error(&node, "docker network rm side", "has active endpoints");
+    node.sh("docker rm -f guest; docker network rm side");
 
     node.sh("docker service rm web; docker network rm front; docker network create front");
     node.sh("docker network rm front");

@@ -105,12 +105,7 @@ fn obstacle(state: &State, tasks: &[&Task], now: Timestamp) -> Option<Reason> {
         .filter(|task| has_failed(task) && state.is_up_to_date(task));
     let last = failed.max_by_key(|task| ended_at(task))?;
     let is_final = now.since(ended_at(last)) > MAX_WAIT;
-    let what = if last.was_failed_by_node() {
-        "was interrupted by its node and is not restarted"
-    } else {
-        "has failed and is not restarted"
-    };
-    is_final.then(|| describe_end(state, last, what))
+    is_final.then(|| describe_end(state, last, "has failed and is not restarted"))
 }
 
 /// Describes a replica whose tasks keep exiting.
