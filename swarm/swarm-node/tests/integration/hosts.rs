@@ -442,7 +442,14 @@ fn an_alias_of_the_own_stack_never_means_another_stack() {
     wait_until("the other database is known", TIMEOUT, || {
         !resolve(&task, "tasks.b_db", false).1.is_empty()
     });
-    for name in ["db", "tasks.db", "1.db", "db.shared"] {
+
+    let own_vip = resolve(&task, "a_db", false).1;
+    assert_eq!(own_vip.len(), 1);
+    assert_ne!(own_vip, resolve(&task, "b_db", false).1);
+    for name in ["db", "db.shared"] {
+        assert_eq!(resolve(&task, name, false).1, own_vip, "{name}");
+    }
+    for name in ["tasks.db", "1.db"] {
         assert_eq!(resolve(&task, name, false).1, BTreeSet::new(), "{name}");
     }
 }
