@@ -31,20 +31,30 @@ impl State {
         // A new slot, as on a node that has just joined, goes by another one.
         predecessor
             .or_else(|| self.tasks_of(new.service_id).next())
-            .is_none_or(|predecessor| suggests_one_shot(predecessor, new))
+            .is_none_or(|predecessor| self.suggests_one_shot(predecessor, new))
+    }
+
+    fn suggests_one_shot(&self, predecessor: &Task, new: &Task) -> bool {
+        // A task that has failed, or never ran, only passes on what was known before it.
+        if predecessor.may_complete {
+            return !has_served(predecessor);
+        }
+
+        // A cron job that was once triggered while it still ran looks like a server, until it succeeds again. But
+        // if another version has served, this is the retry of a broken update.
+        let is_same_version = |task: &Task| task.spec.container_spec == new.spec.container_spec;
+        predecessor.status.state == TaskState::Complete
+            && is_same_version(predecessor)
+            && self
+                .tasks_of(new.service_id)
+                .filter(|task| has_served(task))
+                .all(is_same_version)
     }
 }
 
-fn suggests_one_shot(predecessor: &Task, new: &Task) -> bool {
-    // One broken version of a server must not excuse the next. But whoever runs the same program again expects it to exit.
-    if predecessor.status.state == TaskState::Complete {
-        return predecessor.may_complete
-            || predecessor.spec.container_spec == new.spec.container_spec;
-    }
-
-    // A task that has failed, or never ran, only passes on what was known before it.
-    let has_served = predecessor.running_since.is_some() && !predecessor.has_ended_by_itself();
-    predecessor.may_complete && !has_served
+/// Whether the task is running, or ran until it was stopped.
+fn has_served(task: &Task) -> bool {
+    task.running_since.is_some() && !task.has_ended_by_itself()
 }
 
 /// A program that is always restarted, but only after this long, runs periodically instead of serving.

@@ -99,6 +99,31 @@ fn a_quick_success_fails_an_update_only_if_it_was_not_expected() {
     }
 }
 
+#[test]
+fn forcing_the_update_of_a_server_that_exits_at_once_fails_again() {
+    for replicas in [1, 3] {
+        let mut world = World::new(1);
+        let policy = json!({"Condition": "on-failure"});
+        let mode = json!({"Replicated": {"Replicas": replicas}});
+        let service = create(&mut world, "sleep", &policy, &mode);
+        world.run_for(Duration::from_secs(60));
+
+        for attempt in 0..3 {
+            world.update_service(service, |spec| {
+                image(spec, "true");
+                spec.task_template.force_update = attempt;
+
+                // Without a delay, the next slot's turn comes as soon as the new task runs.
+                let config = json!({"Parallelism": 1, "Delay": 5_000_000_000_u64});
+                spec.update_config = serde_json::from_value(config).unwrap();
+            });
+            world.run_for(Duration::from_secs(60));
+            assert_eq!(update_state(&world, service), Some(UpdateState::Paused));
+            assert_eq!(world.running(service).len(), replicas - 1);
+        }
+    }
+}
+
 /// As in SwarmKit: the failures are tolerated, and no task is started any more.
 #[test]
 fn an_update_with_tolerated_failures_ends() {
