@@ -65,6 +65,12 @@ impl Engine {
         self.status.min_api_version.parse().ok()
     }
 
+    /// Returns the major version of the engine, if it is Podman.
+    pub(super) fn podman_version(&self) -> Option<u32> {
+        let (major, _) = self.status.version.split_once('.')?;
+        major.parse().ok().filter(|_| self.is_podman())
+    }
+
     pub(super) fn name_and_version(&self) -> String {
         format!("{} {}", self.status.name, self.status.version)
     }

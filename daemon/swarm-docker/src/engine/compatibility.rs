@@ -64,10 +64,14 @@ impl VersionGap {
         self.of_engine < version && self.of_client.is_none_or(|client| version <= client)
     }
 
+    fn lacks(&self, option: &NewerOption) -> bool {
+        let podman = self.engine.podman_version();
+        self.contains(option.since) && !podman.is_some_and(|version| option.is_in_podman(version))
+    }
+
     async fn check_options(&self, request: Request) -> Result<Request, ApiError> {
-        let missing = Vec::from_iter(
-            NewerOption::of(&self.route).filter(|option| self.contains(option.since)),
-        );
+        let missing =
+            Vec::from_iter(NewerOption::of(&self.route).filter(|option| self.lacks(option)));
         let (parts, mut body) = request.into_parts();
 
         // It is up to the handler whether it accepts an empty or malformed body.
@@ -144,7 +148,8 @@ impl VersionGap {
         if filters.boolean("all")? != Some(true) {
             return Err(ApiError::bad_request(format!(
                 "{} would delete named volumes too, so none were pruned; list the unused ones with \
-                 `docker volume ls -f dangling=true`, and remove those that you do not need",
+                 `docker volume ls -f dangling=true`, and remove those that you do not need. \
+                 If your command was `docker system prune`, repeat it without --volumes",
                 self.engine.name_and_version()
             )));
         }

@@ -9,6 +9,8 @@ use crate::api::version::ApiVersion;
 
 pub(super) struct NewerOption {
     pub(super) since: ApiVersion,
+    /// The major version from which Podman is known to apply it.
+    since_podman: Option<u32>,
     /// The method and the path, in which `*` stands for a name.
     request: &'static str,
     place: Place,
@@ -32,6 +34,10 @@ impl NewerOption {
                 Some((before, after)) => request.starts_with(before) && request.ends_with(after),
                 None => request == option.request,
             })
+    }
+
+    pub(super) fn is_in_podman(&self, version: u32) -> bool {
+        self.since_podman.is_some_and(|since| since <= version)
     }
 
     pub(super) const fn is_in_body(&self) -> bool {
@@ -93,6 +99,7 @@ fn is_set(value: &Value) -> bool {
 const fn since(minor: u32, request: &'static str, place: Place) -> NewerOption {
     NewerOption {
         since: ApiVersion(1, minor),
+        since_podman: None,
         request,
         place,
     }
@@ -111,7 +118,8 @@ const OPTIONS: &[NewerOption] = {
         since(42, "POST /containers/*/stop", Parameter("signal")),
         since(42, "POST /containers/*/restart", Parameter("signal")),
         since(42, "POST /volumes/create", Field(&["ClusterVolumeSpec"])),
-        since(43, CREATE, Field(&["HostConfig", "Annotations"])),
+        // Podman gives every container annotations, which tools such as Watchtower send back.
+        NewerOption { since_podman: Some(5), ..since(43, CREATE, Field(&["HostConfig", "Annotations"])) },
         since(44, CREATE, Field(&["Healthcheck", "StartInterval"])),
         since(44, CREATE, Field(&["HostConfig", "Mounts", "*", "BindOptions", "ReadOnlyForceRecursive"])),
         since(45, CREATE, Field(&["HostConfig", "Mounts", "*", "VolumeOptions", "Subpath"])),

@@ -46,6 +46,14 @@ fn requests_keep_their_meaning(engine: &str) {
         expect_error(&node, &format!("docker {command}"), text);
     }
 
+    let annotate = "docker create --name annotated --annotation team=blue busybox";
+    if engine == "podman5" {
+        node.sh(annotate);
+        node.sh("docker inspect annotated | grep team.*blue; docker rm annotated");
+    } else {
+        expect_error(&node, annotate, "Annotations is not supported");
+    }
+
     node.sh("docker volume prune -f --all --filter label=old");
     assert_eq!(node.sh("docker volume ls -q"), "database");
 
