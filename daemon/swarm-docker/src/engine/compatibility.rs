@@ -149,7 +149,7 @@ impl VersionGap {
             return Err(ApiError::bad_request(format!(
                 "{} would delete named volumes too, so none were pruned; list the unused ones with \
                  `docker volume ls -f dangling=true`, and remove those that you do not need. \
-                 If your command was `docker system prune`, repeat it without --volumes",
+                 If your command had --volumes, repeat it without that option",
                 self.engine.name_and_version()
             )));
         }
