@@ -67,8 +67,12 @@ impl Engine {
 
     /// Returns the major version of the engine, if it is Podman.
     pub(super) fn podman_version(&self) -> Option<u32> {
+        if !self.is_podman() {
+            return None;
+        }
+
         let (major, _) = self.status.version.split_once('.')?;
-        major.parse().ok().filter(|_| self.is_podman())
+        major.parse().ok()
     }
 
     pub(super) fn name_and_version(&self) -> String {

@@ -115,7 +115,7 @@ fn a_service_has_its_name_without_a_task_and_no_alias_takes_it() {
 
 #[test(slow, root)]
 fn a_bridge_in_use_stays_and_one_that_was_left_does_not_take_the_names() {
-    // Docker 20.10 cannot connect a pause container by itself, as it has to below.
+    // On Docker 20.10, the direct `network connect` below fails with a conflicting default route.
     let node = add_manager(&Site::new(), "docker-stable");
     node.sh(&format!(
         "docker network create --scope swarm --attachable --internal lan
