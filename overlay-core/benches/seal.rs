@@ -12,11 +12,11 @@ use std::hint::black_box;
 use std::net::IpAddr;
 use std::time::Instant;
 
-use overlay_core::Vni;
-use overlay_core::seal::{Algorithm, KeyId, Seal, SealKey, Session};
-use ring::aead::{
+use aws_lc_rs::aead::{
     AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey,
 };
+use overlay_core::Vni;
+use overlay_core::seal::{Algorithm, KeyId, Seal, SealKey, Session};
 
 const FRAME: usize = 1400;
 const BATCH: usize = 4_000;

@@ -1,6 +1,6 @@
 use std::{fmt, hint, num::ParseIntError, str::FromStr, time::Duration};
 
-use ring::aead;
+use aws_lc_rs::aead;
 
 use crate::Vni;
 

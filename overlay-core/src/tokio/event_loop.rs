@@ -268,7 +268,7 @@ async fn sleep_until_deadline(deadline: Option<Instant>) {
 
 #[cfg(feature = "seal")]
 fn new_session() -> Session {
-    use ring::rand::{SecureRandom, SystemRandom};
+    use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
     // A generator in this process would repeat itself after a VM's memory snapshot.
     let mut random = [0; 4];

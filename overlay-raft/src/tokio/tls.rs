@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ::tokio::net::TcpStream;
 use tokio_rustls::rustls::client::verify_server_name;
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tokio_rustls::rustls::pki_types::{
     CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName,
 };
@@ -53,7 +53,7 @@ impl Tls {
         name: &str,
     ) -> Result<Self, TlsError> {
         let name = ServerName::try_from(name.to_owned())?;
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(aws_lc_rs::default_provider());
 
         let mut roots = RootCertStore::empty();
         roots.add(authority)?;

@@ -1,6 +1,6 @@
 //! What the objects of the swarm have in common.
 
-use ring::digest;
+use aws_lc_rs::digest;
 use swarm_state::api_objects;
 
 api_objects! {

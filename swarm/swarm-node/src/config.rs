@@ -1,6 +1,6 @@
 //! Node configuration, and the requests that create or join a swarm.
 
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 use std::sync::Arc;
 use std::{fs, net::IpAddr, path::PathBuf, time::Duration};
 
@@ -20,7 +20,7 @@ pub struct NodeConfig {
     pub hostname: String,
     /// Runs the tasks that the managers assign, with the privileges of this process. With `None`, the
     /// default, the node runs no tasks, and no manager can change that.
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub runtime: Option<Arc<dyn swarm_runtime::TaskRuntime>>,
     /// The TCP port that managers listen on. Defaults to 2377, as in Docker.
     pub manager_port: u16,
@@ -34,7 +34,7 @@ pub struct NodeConfig {
     pub resync_interval: Duration,
     /// How often to look for images that the node pulled but that no current or previous service spec refers
     /// to. An image is removed once it has been found unused twice in a row. Defaults to 1 h.
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub image_cleanup_interval: Duration,
     /// Upstream DNS servers for names outside the swarm. If `None`, the node uses the container engine's
     /// servers and falls back to `/etc/resolv.conf`.
@@ -56,14 +56,14 @@ impl NodeConfig {
         Self {
             data_dir: data_dir.into(),
             hostname: hostname.unwrap_or_else(|| "localhost".to_owned()),
-            #[cfg(feature = "tasks")]
+            #[cfg(feature = "unstable")]
             runtime: None,
             manager_port: 2377,
             gossip_port: 7946,
             #[cfg(feature = "manager")]
             raft_tick: Duration::from_millis(100),
             resync_interval: Duration::from_secs(5),
-            #[cfg(feature = "tasks")]
+            #[cfg(feature = "unstable")]
             image_cleanup_interval: Duration::from_secs(3600),
             upstream_dns: None,
             fast_path: FastPath::default(),

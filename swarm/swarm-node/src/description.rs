@@ -8,7 +8,7 @@ use swarm_state::spec::{
 };
 
 use crate::config::NodeConfig;
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 use crate::runtime::{NameDefaults, RuntimeError};
 
 impl NodeConfig {
@@ -43,7 +43,7 @@ impl NodeConfig {
     }
 }
 
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 impl NodeConfig {
     pub(crate) const fn has_runtime(&self) -> bool {
         self.runtime.is_some()
@@ -98,7 +98,7 @@ impl NodeConfig {
     }
 }
 
-#[cfg(not(feature = "tasks"))]
+#[cfg(not(feature = "unstable"))]
 impl NodeConfig {
     pub(crate) const fn has_runtime(&self) -> bool {
         false

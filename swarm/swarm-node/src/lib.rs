@@ -96,7 +96,7 @@ pub use overlay_dataplane::{
     UnknownProtocol, WorkloadId, check_kernel, has_privileges,
 };
 pub use swarm_diagnosis::findings::{Cause, Finding, Severity};
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 pub use swarm_runtime as runtime;
 pub use worker::attachments::{AttachOptions, AttachmentStatus, Device};
 

@@ -492,7 +492,10 @@ pub(crate) fn find_signal(name: &str) -> Option<Signal> {
 /// Derives a stable, Docker-style container id (64 hexadecimal digits) for a task that runs without
 /// an engine.
 pub fn container_id(task: &str) -> String {
-    hex::encode(ring::digest::digest(&ring::digest::SHA256, task.as_bytes()))
+    hex::encode(aws_lc_rs::digest::digest(
+        &aws_lc_rs::digest::SHA256,
+        task.as_bytes(),
+    ))
 }
 
 #[cfg(test)]

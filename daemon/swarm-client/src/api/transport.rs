@@ -57,7 +57,7 @@ fn tls_config(files: &TlsFiles) -> io::Result<ClientConfig> {
     let key =
         PrivateKeyDer::from_pem_file(&files.key).map_err(|error| invalid(&files.key, &error))?;
 
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| {
             builder

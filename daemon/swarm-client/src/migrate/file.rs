@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use ring::digest;
+use aws_lc_rs::digest;
 use serde::{Deserialize, Serialize};
 
 use super::error::MigrateError;

@@ -115,7 +115,7 @@ impl MutualTls {
     ///
     /// A file is missing or invalid, or the key does not belong to the certificate.
     pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Self, TlsFileError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
 
         let mut roots = RootCertStore::empty();
         for root in read_certificates(ca)? {

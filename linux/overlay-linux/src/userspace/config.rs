@@ -1,10 +1,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use overlay_core::VXLAN_PORT;
 use overlay_core::offload::VerifiedChecksum;
 use overlay_core::seal::Session;
-use ring::rand::{SecureRandom, SystemRandom};
 
 /// The configuration of a [`UserPlane`](super::UserPlane). The default is for an IPv4 underlay.
 ///

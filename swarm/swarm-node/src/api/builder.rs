@@ -123,7 +123,7 @@ impl Builder {
 
     /// Lets the managers run tasks on this node, with this runtime. Without one, the node runs
     /// nothing, whatever the managers ask.
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub fn runtime(mut self, runtime: std::sync::Arc<dyn swarm_runtime::TaskRuntime>) -> Self {
         self.config.runtime = Some(runtime);
         self

@@ -119,7 +119,7 @@ impl Node {
     /// - **Repeating:** safe.
     /// - **Cancelling:** runs to completion.
     /// - **Needs:** nothing.
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub async fn evacuate(&self) {
         self.raw.evacuate().await;
     }

@@ -7,8 +7,8 @@
 
 use std::path::Path;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use overlay_raft::{Snapshot, SoleMember, StateMachine as _};
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use swarm_state::{Command, NodeId, RequestError, State, Timestamp, object::Cluster};
 

@@ -1,6 +1,6 @@
 //! Admits the nodes that present a join token, and removes those whose join has failed.
 
-use ring::digest;
+use aws_lc_rs::digest;
 use swarm_state::{
     NewNode, NodeId, Operation, RequestError, RequestErrorKind, State, object::Renewal,
     spec::NodeRole,

@@ -20,7 +20,7 @@ use super::{
     data_dir::{DataDirLock, Stage, StartError},
     store_writes::WriteQueue,
 };
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 use crate::worker::tasks::{Shutdown, stop_unsupervised};
 use crate::{config::NodeConfig, state_file::check_version, worker::attachments::CallOrder};
 
@@ -131,7 +131,7 @@ impl RawNode {
         self.inner.alarm.raised().await;
     }
 
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub(crate) async fn evacuate(&self) {
         let shutdown = Shutdown::begin();
         self.interrupt_launch();

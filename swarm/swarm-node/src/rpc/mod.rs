@@ -50,7 +50,7 @@ pub use frames::{FrameError, FrameReader, FrameWriter};
 pub use listener::ListenerStats;
 #[cfg(feature = "manager")]
 pub use listener::{Accepted, Listener, ListenerHandle};
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 pub use logs::TaskLine;
 #[cfg(feature = "unstable")]
 pub use logs::TaskLogs;

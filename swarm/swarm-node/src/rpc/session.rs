@@ -23,9 +23,9 @@ use crate::{
     untrusted_text::clean_task_status,
 };
 
-#[cfg(any(feature = "manager", feature = "tasks"))]
+#[cfg(feature = "manager")]
 pub(crate) const MAX_IMAGES_PER_REQUEST: usize = 100;
-#[cfg(any(feature = "manager", feature = "tasks"))]
+#[cfg(feature = "manager")]
 pub(crate) const MAX_TASKS_PER_REQUEST: usize = 100;
 
 /// The size limit for a worker's messages: 4 MiB, plus 4 KiB per node. Only a worker's report on its links to the other

@@ -368,5 +368,5 @@ pub(crate) fn chain_and_key(
 
 /// Passed explicitly, because the embedding program could replace the process-wide default.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }

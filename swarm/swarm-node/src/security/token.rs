@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ring::hmac;
+use aws_lc_rs::hmac;
 #[cfg(feature = "manager")]
 use subtle::ConstantTimeEq;
 
@@ -17,7 +17,7 @@ pub struct CaDigest(pub [u8; 32]);
 impl CaDigest {
     /// Computes the digest of a PEM string, including its line endings.
     pub fn of(ca_pem: &str) -> Self {
-        let digest = ring::digest::digest(&ring::digest::SHA256, ca_pem.as_bytes());
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, ca_pem.as_bytes());
         let mut bytes = [0; 32];
         bytes.copy_from_slice(digest.as_ref());
         Self(bytes)

@@ -11,7 +11,7 @@ use swarm_diagnosis::{
     Diagnostics,
     findings::{Finding, gateway},
 };
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 use swarm_state::AssignedTask;
 use swarm_state::Assignment;
 #[cfg(feature = "manager")]
@@ -40,7 +40,7 @@ impl Worker {
     }
 
     /// The assigned tasks, with the statuses that this node has reported.
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub(crate) fn assigned_tasks(&self) -> Vec<AssignedTask> {
         let assignment = self.assignment();
         assignment
@@ -84,13 +84,13 @@ impl Worker {
         self.leader.clone()
     }
 
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub(crate) fn has_session(&self) -> bool {
         self.managers.contact.has_session()
     }
 
     /// Notifies the receiver whenever a leader registers this node in a new session.
-    #[cfg(any(feature = "manager", feature = "tasks"))]
+    #[cfg(feature = "manager")]
     pub(crate) fn watch_sessions(&self) -> watch::Receiver<()> {
         self.cluster.session_started.subscribe()
     }

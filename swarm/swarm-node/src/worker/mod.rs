@@ -24,12 +24,12 @@ mod saved;
 mod seen_history;
 mod session;
 mod standby;
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 mod standby_drain;
 mod store_copy;
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 pub(crate) mod tasks;
-#[cfg(not(feature = "tasks"))]
+#[cfg(not(feature = "unstable"))]
 #[path = "without_tasks.rs"]
 pub(crate) mod tasks;
 #[cfg(feature = "unstable")]

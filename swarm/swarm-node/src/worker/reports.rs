@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 use swarm_state::{AssignedTask, Assignment};
 use swarm_state::{
     TaskId,
@@ -41,7 +41,7 @@ const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ReportSenders {
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub(super) fn set_task_status(&self, task: TaskId, status: TaskStatus) {
         self.tasks.send_modify(|tasks| {
             tasks.insert(task, status);
@@ -49,7 +49,7 @@ impl ReportSenders {
     }
 
     /// Returns the assigned tasks with their locally reported statuses, which can be newer than the assignment's.
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub(super) fn with_statuses(&self, assignment: &Assignment) -> Vec<AssignedTask> {
         let reported = self.tasks.borrow();
         let mut tasks = assignment.tasks.clone();

@@ -13,7 +13,7 @@ use super::{config::WorkerConfig, network::NodeNetwork, recovery::recover, saved
 #[derive(Clone)]
 pub(crate) struct Standby {
     pub(super) network: Arc<NodeNetwork>,
-    #[cfg_attr(not(feature = "tasks"), expect(dead_code, reason = "for draining"))]
+    #[cfg_attr(not(feature = "unstable"), expect(dead_code, reason = "for draining"))]
     pub(super) assignment: Arc<Assignment>,
 }
 

@@ -13,7 +13,7 @@
 
 #[cfg(feature = "manager")]
 mod client;
-#[cfg(any(feature = "manager", feature = "tasks"))]
+#[cfg(feature = "manager")]
 mod merge;
 mod server;
 #[cfg(feature = "unstable")]
@@ -27,7 +27,7 @@ use swarm_state::{NodeId, TaskId, logs::Stream};
 pub(crate) use client::WeakLogClient;
 #[cfg(feature = "manager")]
 pub(crate) use client::{LogClient, LogInbox, LogOutbox, RemoteLogs};
-#[cfg(any(feature = "manager", feature = "tasks"))]
+#[cfg(feature = "manager")]
 pub(crate) use merge::merge;
 pub(crate) use server::serve;
 #[cfg(feature = "unstable")]

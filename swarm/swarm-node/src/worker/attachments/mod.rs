@@ -40,7 +40,7 @@ use std::sync::Arc;
 use swarm_io::TaskGroup;
 use swarm_state::Assignment;
 
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 pub(crate) use self::readiness::drain_all;
 pub(crate) use self::{
     attach::{LEADER_TIMEOUT, attach},

@@ -74,7 +74,7 @@ pub(crate) async fn wait_until_drained(
 }
 
 /// Takes all attachments out of the load balancers, and waits until the other hosts have confirmed that.
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 pub(crate) async fn drain_all(attachments: &Attachments) {
     let entries = attachments.in_networks();
     // Mark them all before waiting for any, so that they drain concurrently.

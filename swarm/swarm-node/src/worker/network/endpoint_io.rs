@@ -42,7 +42,7 @@ pub(in crate::worker) struct EndpointIo {
 pub(in crate::worker) enum Patience {
     /// Wait at most [`CONFIRMATION_TIMEOUT`], and only for running daemons. A task has to make way for its
     /// replacement even while another node is away.
-    #[cfg_attr(not(feature = "tasks"), expect(dead_code, reason = "for tasks"))]
+    #[cfg_attr(not(feature = "unstable"), expect(dead_code, reason = "for tasks"))]
     Limited,
     /// Wait for every host that might send it connections. An attachment's owner sets its own timeout, and
     /// must not be told that a drain has finished when it hasn't.

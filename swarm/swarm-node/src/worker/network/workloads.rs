@@ -13,7 +13,7 @@ use swarm_state::{AssignedTask, Assignment, TaskId, object::AttachmentGrant, spe
 
 use super::describe::{interface, publish_on};
 use crate::model::HostPort;
-#[cfg(feature = "tasks")]
+#[cfg(feature = "unstable")]
 use crate::runtime::LaunchSpec;
 
 /// What only this node knows about a workload.
@@ -31,7 +31,7 @@ pub(in crate::worker) struct LocalWorkload {
 /// The interfaces that a task has in bridge, macvlan and ipvlan networks.
 #[derive(Clone, Debug)]
 #[cfg_attr(
-    not(feature = "tasks"),
+    not(feature = "unstable"),
     allow(dead_code, reason = "only tasks have them")
 )]
 pub(in crate::worker) struct EngineInterfaces {
@@ -67,7 +67,7 @@ pub(in crate::worker) struct AttachmentSettings {
 }
 
 impl LocalWorkload {
-    #[cfg(feature = "tasks")]
+    #[cfg(feature = "unstable")]
     pub(in crate::worker) fn task(netns: Arc<NetNs>, launch: &LaunchSpec) -> Self {
         let host_ports = launch.host_ports.iter().map(|port| HostPort {
             protocol: port.protocol().into(),

@@ -116,7 +116,7 @@ pub fn lenient_client(identity: &NodeIdentity) -> Arc<rustls::ClientConfig> {
                 .unwrap(),
         ],
         rustls::pki_types::PrivateKeyDer::from_pem_slice(identity.key_pem().as_bytes()).unwrap(),
-        &rustls::crypto::ring::default_provider(),
+        &rustls::crypto::aws_lc_rs::default_provider(),
     );
     let resolver = rustls::sign::SingleCertAndKey::from(certified.unwrap());
     config.client_auth_cert_resolver = Arc::new(resolver);
