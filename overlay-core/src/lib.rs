@@ -19,7 +19,7 @@
 //! # Feature flags
 //!
 //! - `std` (default): [`Vtep`] and its types. Without it, the crate needs only `core` and `alloc`.
-//! - `seal`: the `seal` module, which encrypts datagrams using `ring`.
+//! - `seal`: the `seal` module, which encrypts datagrams using `aws-lc-rs`.
 //! - `serde`: serialisation of addresses, identifiers and network configuration.
 //! - `tokio`: the `tokio` module, a simple driver on one UDP socket.
 #![cfg_attr(not(feature = "std"), no_std)]

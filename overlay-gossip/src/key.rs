@@ -5,8 +5,7 @@ use std::fmt;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
-/// A secret that all members share: 16 bytes (AES-128), 32 (AES-256) or, with the feature `aes192`,
-/// 24 (AES-192).
+/// A secret that all members share: 16 bytes (AES-128), 24 (AES-192) or 32 (AES-256).
 ///
 /// The secret is omitted from `Debug` output.
 ///
@@ -31,9 +30,6 @@ pub enum KeyError {
     #[error("a key must be 16, 24 or 32 bytes, not {len}")]
     #[expect(missing_docs, reason = "the message names the field")]
     Length { len: usize },
-    /// The key is 24 bytes long, but the `aes192` feature is disabled.
-    #[error("a 24-byte key requires the aes192 feature")]
-    NoAes192,
     /// The string is not valid base64.
     #[error("not base64")]
     Base64,
@@ -44,14 +40,11 @@ impl Key {
     ///
     /// # Errors
     ///
-    /// [`KeyError::Length`] unless the key is 16, 24 or 32 bytes long, or [`KeyError::NoAes192`]
-    /// for a 24-byte key without the `aes192` feature.
+    /// [`KeyError::Length`] unless the key is 16, 24 or 32 bytes long.
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, KeyError> {
         let bytes = bytes.as_ref();
         match bytes.len() {
-            16 | 32 => Ok(Self(bytes.to_vec())),
-            24 if cfg!(feature = "aes192") => Ok(Self(bytes.to_vec())),
-            24 => Err(KeyError::NoAes192),
+            16 | 24 | 32 => Ok(Self(bytes.to_vec())),
             len => Err(KeyError::Length { len }),
         }
     }

@@ -18,7 +18,6 @@
 //! - `serf`: the `serf` module, for joining clusters of serf agents.
 //! - `serde`: serialisation of members, records and other data types.
 //! - `tracing`: logs membership changes and the evidence behind each suspected failure.
-//! - `aes192`: support for 24-byte keys.
 //! - `sim-hooks`: hooks for this project's simulator; not part of the public API.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -46,7 +46,10 @@ impl ResolvConf {
         match fs::read("/etc/resolv.conf") {
             Ok(bytes) => Ok(Self::parse(&String::from_utf8_lossy(&bytes))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error),
+            Err(error) => Err(io::Error::new(
+                error.kind(),
+                format!("cannot read /etc/resolv.conf: {error}"),
+            )),
         }
     }
 

@@ -268,14 +268,9 @@ async fn sleep_until_deadline(deadline: Option<Instant>) {
 
 #[cfg(feature = "seal")]
 fn new_session() -> Session {
-    use aws_lc_rs::rand::{SecureRandom, SystemRandom};
-
     // A generator in this process would repeat itself after a VM's memory snapshot.
-    let mut random = [0; 4];
-    SystemRandom::new()
-        .fill(&mut random)
-        .expect("the kernel has random bytes after boot");
-    Session::at(since_1970(), u32::from_ne_bytes(random))
+    let random = getrandom::u32().expect("the kernel has random bytes after boot");
+    Session::at(since_1970(), random)
 }
 
 #[cfg(feature = "seal")]

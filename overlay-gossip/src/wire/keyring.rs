@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use aws_lc_rs::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::aead::{
+    AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
+};
 use aws_lc_rs::{hkdf, hmac};
 use rand::RngCore;
 
@@ -11,26 +13,15 @@ use crate::Key;
 
 /// The keys of the cluster, prepared for use: the first one encrypts, all of them decrypt.
 pub(crate) struct Keyring {
-    keys: Vec<Cipher>,
+    keys: Vec<LessSafeKey>,
     /// Derived from the first key.
     nonce_key: Option<hmac::Key>,
 }
 
-/// AES-GCM with one key.
-enum Cipher {
-    Ring(Box<LessSafeKey>),
-    /// `ring` does not support AES-192.
-    #[cfg(feature = "aes192")]
-    Aes192(Box<Aes192Gcm>),
-}
-
-#[cfg(feature = "aes192")]
-type Aes192Gcm = aes_gcm::AesGcm<aes_gcm::aes::Aes192, aes_gcm::aead::consts::U12>;
-
 impl Keyring {
     pub(crate) fn new(keys: &[Key]) -> Self {
         Self {
-            keys: keys.iter().filter_map(Cipher::new).collect(),
+            keys: keys.iter().map(cipher).collect(),
             nonce_key: keys.first().map(nonce_key),
         }
     }
@@ -70,7 +61,12 @@ impl Keyring {
     ) -> Option<Vec<u8>> {
         let key = self.keys.first()?;
         let mut body = plain.to_vec();
-        key.seal(nonce, aad, &mut body)?;
+        key.seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::from(aad),
+            &mut body,
+        )
+        .ok()?;
 
         let mut sealed = Vec::with_capacity(plain.len() + OVERHEAD);
         sealed.push(VERSION);
@@ -108,10 +104,12 @@ impl Keyring {
             // each key.
             plain.clear();
             plain.extend_from_slice(body);
-            let Some(len) = key.open(*nonce, aad, plain) else {
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let Ok(opened) = key.open_in_place(nonce, Aad::from(aad), plain) else {
                 continue;
             };
 
+            let len = opened.len();
             plain.truncate(len);
             if version == 0 {
                 remove_padding(plain)?;
@@ -131,62 +129,15 @@ fn nonce_key(key: &Key) -> hmac::Key {
         .into()
 }
 
-impl Cipher {
-    fn new(key: &Key) -> Option<Self> {
-        let algorithm = match key.as_bytes().len() {
-            16 => &AES_128_GCM,
-            #[cfg(feature = "aes192")]
-            24 => {
-                use aes_gcm::KeyInit;
-                let cipher = Aes192Gcm::new_from_slice(key.as_bytes()).ok()?;
-                return Some(Self::Aes192(Box::new(cipher)));
-            }
-            _ => &AES_256_GCM,
-        };
-
-        let unbound = UnboundKey::new(algorithm, key.as_bytes()).ok()?;
-        Some(Self::Ring(Box::new(LessSafeKey::new(unbound))))
-    }
-
-    /// Encrypts in place and appends the tag.
-    fn seal(&self, nonce: [u8; NONCE_LEN], aad: &[u8], body: &mut Vec<u8>) -> Option<()> {
-        match self {
-            Self::Ring(key) => {
-                let nonce = Nonce::assume_unique_for_key(nonce);
-                key.seal_in_place_append_tag(nonce, Aad::from(aad), body)
-                    .ok()
-            }
-            #[cfg(feature = "aes192")]
-            Self::Aes192(key) => {
-                use aes_gcm::AeadInOut;
-                key.encrypt_in_place(&nonce.into(), aad, body).ok()
-            }
-        }
-    }
-
-    /// Decrypts in place and returns the length of the plain text.
-    fn open(&self, nonce: [u8; NONCE_LEN], aad: &[u8], body: &mut [u8]) -> Option<usize> {
-        match self {
-            Self::Ring(key) => {
-                let nonce = Nonce::assume_unique_for_key(nonce);
-                key.open_in_place(nonce, Aad::from(aad), body)
-                    .ok()
-                    .map(|plain| plain.len())
-            }
-            #[cfg(feature = "aes192")]
-            Self::Aes192(key) => {
-                use aes_gcm::AeadInOut;
-                let (text, tag) = body.split_last_chunk_mut::<16>()?;
-                let opened = key.decrypt_inout_detached(
-                    &nonce.into(),
-                    aad,
-                    (&mut *text).into(),
-                    &(*tag).into(),
-                );
-                opened.ok().map(|()| text.len())
-            }
-        }
-    }
+fn cipher(key: &Key) -> LessSafeKey {
+    let algorithm = match key.as_bytes().len() {
+        16 => &AES_128_GCM,
+        24 => &AES_192_GCM,
+        _ => &AES_256_GCM,
+    };
+    LessSafeKey::new(
+        UnboundKey::new(algorithm, key.as_bytes()).expect("`Key` has checked the length"),
+    )
 }
 
 impl fmt::Debug for Keyring {

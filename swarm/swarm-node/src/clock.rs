@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
+use rand::{TryRngCore, rngs::OsRng};
 use swarm_state::Timestamp;
 
 /// Returns the wall-clock time.
@@ -36,8 +36,9 @@ pub(crate) fn instant() -> Instant {
 /// Cryptographically secure random bytes.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    SystemRandom::new()
-        .fill(&mut bytes)
+    // Ask the kernel, because a generator in this process would repeat itself after a VM snapshot is restored.
+    OsRng
+        .try_fill_bytes(&mut bytes)
         .expect("the kernel has random bytes after boot");
     bytes
 }

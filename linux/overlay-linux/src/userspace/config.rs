@@ -1,7 +1,6 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use overlay_core::VXLAN_PORT;
 use overlay_core::offload::VerifiedChecksum;
 use overlay_core::seal::Session;
@@ -97,9 +96,7 @@ fn new_session() -> Session {
 
     // A generator in this process would repeat itself after a VM's memory snapshot.
     let mut random = [0; 4];
-    SystemRandom::new()
-        .fill(&mut random)
-        .expect("the kernel has random bytes after boot");
+    getrandom::fill(&mut random).expect("the kernel has random bytes after boot");
     Session::at(since_1970, u32::from_ne_bytes(random))
 }
 
