@@ -85,11 +85,8 @@ pub(crate) enum DaemonError {
          without root, `swarm-bin demo --keep` starts a whole swarm on this computer"
     )]
     NotRoot,
-    #[error(
-        "a daemon creates networks, so it needs the capabilities CAP_NET_ADMIN and CAP_SYS_ADMIN, which this process lacks\n\
-         run it outside of the container, or start the container with --privileged"
-    )]
-    NoCapabilities,
+    #[error(transparent)]
+    Privileges(io::Error),
     #[error("{0}")]
     Listen(#[from] ListenError),
     #[error("cannot write {path}: {source}")]
@@ -124,9 +121,7 @@ impl DaemonArgs {
         if !nix::unistd::geteuid().is_root() {
             return Err(DaemonError::NotRoot);
         }
-        if !swarm_node::has_privileges() {
-            return Err(DaemonError::NoCapabilities);
-        }
+        swarm_node::check_privileges().map_err(DaemonError::Privileges)?;
 
         if let Err(error) = raise_file_limit() {
             tracing::warn!(%error, "cannot raise the open-file limit");

@@ -130,7 +130,7 @@ impl ProbeArgs {
         }
 
         // Neither root's demo nor its daemon is in a user namespace, where the kernel allows less.
-        if !swarm_node::has_privileges() {
+        if swarm_node::check_privileges().is_err() {
             let entered = userns::enter_as_root().map(|()| "the demo needs no root".to_owned());
             print_result(
                 "user namespaces",

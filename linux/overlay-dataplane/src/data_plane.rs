@@ -15,9 +15,8 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, FastPathObstacle,
-    FastPathStatus, Finding, HostId, ReplaceError, Report, State, Tunnel, WorkloadId,
-    WorkloadSettings,
+    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, Finding, HostId,
+    ReplaceError, Report, State, Tunnel, WorkloadId, WorkloadSettings, check_privileges,
     driver::{
         self, Request, Shared,
         lock::{LockError, NamespaceLock},
@@ -32,6 +31,8 @@ use crate::{
     pace::Pace,
     user_plane::seal_session::{SAVE_TIMEOUT, SealSession},
 };
+#[cfg(feature = "fast-path")]
+use crate::{FastPathObstacle, FastPathStatus};
 
 /// Configures this host's network to match a description of the cluster, and keeps it that way.
 ///
@@ -71,6 +72,9 @@ pub struct DataPlane {
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum StartError {
+    /// The process has failed [`check_privileges`].
+    #[error(transparent)]
+    Privileges(io::Error),
     /// [`Config::state_dir`] is not usable.
     #[error("cannot create the directory {}: {source}", path.display())]
     StateDir { path: PathBuf, source: io::Error },
@@ -92,14 +96,16 @@ impl DataPlane {
     /// Starts a data plane in the calling thread's network namespace. It changes nothing before the
     /// first [`update`](Self::update).
     ///
-    /// The process needs `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`; having them in a user namespace is
-    /// enough. Missing capabilities show up in the [`Report`] rather than as an error here.
-    ///
     /// # Errors
     ///
-    /// Fails if another data plane, run by root or the same user, still holds the namespace after
-    /// 2 s, or if the state directory or the driver thread cannot be created.
+    /// Fails if the process lacks a [capability](check_privileges); if another data plane, run by root
+    /// or the same user, still holds the namespace after 2 s; if the host's links and routes cannot be
+    /// read; or if the state directory or the driver thread cannot be created.
     pub fn start(config: Config) -> Result<Self, StartError> {
+        if !config.is_dry_run {
+            check_privileges().map_err(StartError::Privileges)?;
+        }
+
         // Lock first, because another data plane may be using the same state directory.
         let lock = (!config.is_dry_run).then(NamespaceLock::acquire);
         let lock = lock.transpose().map_err(|error| match error {
@@ -112,14 +118,15 @@ impl DataPlane {
             return Err(StartError::StateDir { path, source });
         }
 
-        // If the routes cannot be read, the first pass fails too, and reports the reason.
-        let routes = netlink::open_netlink().and_then(|netlink| netlink.routes());
-        let gateway = host::gateway_network(config.gateway, &[]);
+        let routes = netlink::open_netlink()
+            .and_then(|netlink| netlink.routes())
+            .map_err(io::Error::other)?;
+        let gateway = host::gateway_network(config.gateway, &[])?;
         let mut state = State::new(
             config.host.clone(),
             NetNs::current()?,
             underlay::supports_ipv6(),
-            GatewayAddresses::new(gateway, &routes.unwrap_or_default()),
+            GatewayAddresses::new(gateway, &routes),
         );
         state.pins = Some(Pins::new(&config.state_dir));
 
@@ -298,10 +305,13 @@ impl DataPlane {
     ///
     /// The counts exclude probes and include tunnel headers, counted once for a packet that is
     /// segmented later. A counter restarts at 0 after a reboot or when the peer's VTEP changes.
-    #[must_use]
-    pub fn sent_bytes(&self) -> BTreeMap<HostId, u64> {
+    ///
+    /// # Errors
+    ///
+    /// The counters cannot be read.
+    pub fn sent_bytes(&self) -> io::Result<BTreeMap<HostId, u64>> {
         let Some(topology) = self.shared.topology.borrow().clone() else {
-            return BTreeMap::new();
+            return Ok(BTreeMap::new());
         };
         self.shared.tunnel_traffic.sent_bytes(&topology)
     }
@@ -320,6 +330,7 @@ impl DataPlane {
 
     /// Whether the [fast path](crate::FastPath) is active or why not, and how many packets it has carried.
     #[must_use]
+    #[cfg(feature = "fast-path")]
     pub fn fast_path(&self) -> FastPathStatus {
         if self.shared.config.is_dry_run {
             return FastPathStatus {

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The types below describe the cluster. The Cargo feature `serde` makes them serialisable
-//! so that a control plane can send them to its hosts. The default feature `fast-path` adds the [`FastPath`].
+//! so that a control plane can send them to its hosts. The feature `fast-path` adds eBPF programs
+//! that speed up unencrypted networks. It is experimental, and **exempt from semver**.
 //!
 //! | type | describes |
 //! |---|---|
@@ -45,13 +46,14 @@ mod kernel;
 mod log_context;
 mod model;
 mod pace;
+mod privileges;
 mod state;
 mod user_plane;
 
 pub use connections::{Connections, Transport};
 pub use data_plane::{DataPlane, StartError};
 pub use description::*;
-pub use driver::check::{check_kernel, has_privileges};
+pub use driver::check::check_kernel;
 pub use driver::reconciler::remove_all;
 pub use health::finding::{Cause, Finding, Severity};
 #[cfg(any(test, fuzzing))]
@@ -64,11 +66,15 @@ pub use health::traffic::Traffic;
 pub use ipnet::{IpNet, Ipv4Net};
 pub use kernel::host;
 pub use kernel::namespace_sync::clear_namespace;
+#[cfg(not(feature = "fast-path"))]
+use model::fast_path::{FastPathObstacle, FastPathStatus};
+#[cfg(feature = "fast-path")]
 pub use model::fast_path::{FastPathObstacle, FastPathStatus};
 pub use model::open_files::OpenFileLimit;
 pub use model::peer::Peer;
 pub use model::report::{DataPlaneFailure, FailedObject, FailureSource, Report};
-pub use state::{Refusal, ReplaceError, Resource, State, UpdateError};
+pub use privileges::check_privileges;
+pub use state::{Refusal, ReplaceError, Resource, State, UpdateError, check_policy};
 #[doc(no_inline)]
 pub use tokio::sync::watch;
 

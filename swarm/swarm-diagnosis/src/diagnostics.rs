@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use overlay_dataplane::{FastPathObstacle, health::Pace};
+use overlay_dataplane::health::Pace;
 use swarm_state::TaskId;
 use tokio::{
     sync::watch,
@@ -84,8 +84,11 @@ impl Diagnostics {
         NodeReport {
             findings,
             links: self.links(),
+            #[cfg(not(feature = "fast-path"))]
+            fast_path: None,
+            #[cfg(feature = "fast-path")]
             fast_path: Some(self.node.data_plane.fast_path())
-                .filter(|status| status.obstacle != Some(FastPathObstacle::Off))
+                .filter(|status| status.obstacle != Some(overlay_dataplane::FastPathObstacle::Off))
                 .map(|status| status.to_string()),
         }
     }
@@ -123,7 +126,9 @@ impl Diagnostics {
 
     fn links(&self) -> Vec<LinkReport> {
         let data_plane = &self.node.data_plane;
-        let sent_bytes = data_plane.sent_bytes();
+
+        // A link without a count is shown as unknown.
+        let sent_bytes = data_plane.sent_bytes().unwrap_or_default();
 
         let mut links = Vec::new();
         for (host, tunnel) in data_plane.tunnels() {

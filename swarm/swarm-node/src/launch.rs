@@ -70,7 +70,7 @@ impl From<RequestError> for ResumeError {
 /// Returns the networks in use on a new node's host, including its future gateway bridge.
 pub(crate) async fn read_networks(config: WorkerConfig) -> Result<HostNetworks, RequestError> {
     let read = blocking(move || {
-        let gateway = host_routes::select_gateway(&config);
+        let gateway = host_routes::select_gateway(&config)?;
         host_routes::read(&config, gateway)
     });
     read.await.map_err(host_error)

@@ -2,7 +2,7 @@
 //!
 //! Start a [`Node`] on each host, [`init`](Node::init) a cluster on the first and [`join`](Node::join) it
 //! on the others. Then [`attach`](Node::attach) your containers and virtual machines to its networks. The
-//! README has a complete example, and describes the features `manager`, `tasks` and `unstable`.
+//! README has a complete example, and says what the crate brings into your build.
 //!
 //! ```text
 //!            Node ── init, join, ensure_network, ensure_service, attach, events, store
@@ -18,9 +18,8 @@
 //! | Cargo feature | adds |
 //! |---|---|
 //! | `manager` (default) | Raft and its log; without it, a node can only join as a worker |
-//! | `fast-path` (default) | the eBPF programs of the [`FastPath`] |
-//! | `tasks` | `Builder::runtime`, which lets the managers schedule tasks on this node |
-//! | `unstable` | the low-level `unstable` module, which is exempt from semver; implies the other two |
+//! | `fast-path` | experimental eBPF programs for unencrypted networks; exempt from semver |
+//! | `unstable` | tasks and the low-level `unstable` module; exempt from semver; implies the other two |
 //!
 //! The networking state of a host's kernel is a function of two inputs: the node's assignment from the
 //! leader, and the endpoints in the gossip tables.
@@ -90,11 +89,12 @@ pub use model::{
 };
 pub use overlay_core::{MacAddr, MacAddrError};
 pub use overlay_dataplane::{
-    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, FailureSource,
-    FastPath, FastPathObstacle, FastPathStatus, HostId, NetworkId, OpenFileLimit,
-    ParseFastPathError, Permission, PolicyClient, PortRange, Protocol, ServicePolicy,
-    UnknownProtocol, WorkloadId, check_kernel, has_privileges,
+    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, FailureSource, HostId,
+    NetworkId, OpenFileLimit, Permission, PolicyClient, PortRange, Protocol, ServicePolicy,
+    UnknownProtocol, WorkloadId, check_kernel, check_privileges,
 };
+#[cfg(feature = "fast-path")]
+pub use overlay_dataplane::{FastPath, FastPathObstacle, FastPathStatus, ParseFastPathError};
 pub use swarm_diagnosis::findings::{Cause, Finding, Severity};
 #[cfg(feature = "unstable")]
 pub use swarm_runtime as runtime;

@@ -11,7 +11,8 @@ use crate::table::Table;
 #[command(after_help = "\
 Run it on a manager. It asks every node which policies its kernel has.
 
-  MODE         open: no policy; audited: nothing is denied yet; enforced: at least one list is
+  MODE         open: no policy; audited: nothing is denied yet; enforced: at least one list is;
+               bypassed: a member has a way out through another network
   ENFORCED     the lists that deny what they do not allow; --json shows their entries
   AUDITED      the lists whose violations are only counted, for `swarm-bin map`
   PENDING ON   the nodes with the service's workloads or ports that have not confirmed its policy

@@ -79,7 +79,11 @@ pub struct Config {
     /// Whether to use eBPF where that is safe. Defaults to [`FastPath::Off`].
     /// [`DataPlane::fast_path`](crate::DataPlane::fast_path) returns the outcome.
     #[cfg_attr(feature = "serde", serde(default))]
+    #[cfg(feature = "fast-path")]
     pub fast_path: FastPath,
+    #[cfg(not(feature = "fast-path"))]
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub(crate) fast_path: FastPath,
 }
 
 impl Config {

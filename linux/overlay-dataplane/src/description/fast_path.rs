@@ -1,4 +1,8 @@
 //! The switch for the fast path.
+#![cfg_attr(
+    not(feature = "fast-path"),
+    allow(dead_code, unreachable_pub, reason = "the feature exports it")
+)]
 
 use std::{fmt, str::FromStr};
 

@@ -14,6 +14,9 @@ mod workload;
 pub use cluster::Description;
 pub use config::Config;
 pub use endpoint::{Endpoint, Interface};
+#[cfg(not(feature = "fast-path"))]
+pub(crate) use fast_path::FastPath;
+#[cfg(feature = "fast-path")]
 pub use fast_path::{FastPath, ParseFastPathError};
 pub use host::{GroPort, Host, HostProfile};
 pub use id::{HostId, NetworkId, ObjectId, ServiceId, WorkloadId};

@@ -45,6 +45,9 @@ pub struct Workload {
     /// The address of the workload's DNS server, within 127.0.0.0/8. Defaults to 127.0.0.11.
     /// Workloads with the same namespace and address share one server.
     pub dns_addr: Ipv4Addr,
+    /// A name that the workload itself can resolve even before it has an endpoint. It can always
+    /// resolve the names of its endpoints, whatever their phase.
+    pub name: Option<String>,
     /// The service that the workload belongs to. Its DNS queries prefer names from that service's
     /// stack.
     pub service: Option<ServiceId>,
@@ -73,7 +76,7 @@ pub struct Workload {
     pub dns_servers: Vec<IpAddr>,
     /// The DNS servers of the namespace's other networks, such as a container engine's bridge. Names that are not in
     /// the cluster are sent to them first, from inside the namespace, and then to [`dns_servers`](Self::dns_servers).
-    /// One of them may be at [`dns_addr`](Self::dns_addr), as Docker's is. The workload's own queries to them are
+    /// Docker's server at 127.0.0.11 is found automatically, and need not be listed. The workload's own queries to them are
     /// redirected to our server, so their order in its `resolv.conf` does not matter.
     pub namespace_dns_servers: Vec<IpAddr>,
     /// Whether the workload may send only from its own addresses. Defaults to `true` for a virtual
@@ -91,7 +94,8 @@ pub struct Workload {
     ///
     /// Workloads in one namespace share their outbound path, so each one's `allow_to` restricts
     /// them all. A virtual machine with `allow_from` receives no multicast, broadcast or link-local
-    /// traffic.
+    /// traffic. Interfaces that other programs give the namespace are
+    /// [never covered](crate::check_policy).
     pub access: Option<AccessPolicy>,
 }
 
@@ -237,6 +241,7 @@ impl Workload {
             interface_names: BTreeMap::new(),
             gateway_interface_name: None,
             dns_addr: Self::DEFAULT_DNS_ADDR,
+            name: None,
             service: None,
             host_ports: Vec::new(),
             runtime_holds_ports: false,

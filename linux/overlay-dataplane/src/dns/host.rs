@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use tokio::{sync::watch, task::spawn_blocking, time::Interval};
 
-use super::resolv_conf::read_host_servers;
+use super::resolv_conf::host_servers;
 
 /// Keeps `servers` up to date while any workload subscribes to it.
 ///
@@ -17,7 +17,7 @@ pub(super) async fn follow(servers: watch::Sender<Vec<IpAddr>>, mut rounds: Inte
         if servers.is_closed() {
             continue;
         }
-        let Ok(Ok(current)) = spawn_blocking(read_host_servers).await else {
+        let Ok(Ok(current)) = spawn_blocking(host_servers).await else {
             continue;
         };
 

@@ -193,9 +193,10 @@ impl DnsClient {
             // Configured servers never change, so the sender can be dropped right away.
             watch::channel(configured.clone()).1
         } else {
-            // A new workload must not have to wait for the next poll.
-            let current = host_servers();
-            if !current.is_empty() || host.is_closed() {
+            // A new workload must not have to wait for the next poll. After an error, the known servers stay.
+            if let Ok(current) = host_servers()
+                && (!current.is_empty() || host.is_closed())
+            {
                 host.send_replace(current);
             }
             host.subscribe()

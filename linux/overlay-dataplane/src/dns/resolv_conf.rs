@@ -15,16 +15,20 @@ use super::SERVER_ADDR;
 /// ```
 /// use overlay_dataplane::dns::resolv_conf;
 ///
-/// let text = resolv_conf(&["example".to_owned()], &["timeout:3".to_owned()]);
+/// let text = resolv_conf(&["example".to_owned()], &["timeout:3".to_owned()])?;
 /// assert_eq!(text, "nameserver 127.0.0.11\nsearch example\noptions timeout:3 ndots:0\n");
 ///
-/// assert!(!resolv_conf(&[".".to_owned()], &[]).contains("search"));
+/// assert!(!resolv_conf(&[".".to_owned()], &[])?.contains("search"));
+/// # Ok::<(), std::io::Error>(())
 /// ```
-#[must_use]
-pub fn resolv_conf(search: &[String], options: &[String]) -> String {
+///
+/// # Errors
+///
+/// The host's file exists but cannot be read.
+pub fn resolv_conf(search: &[String], options: &[String]) -> io::Result<String> {
     let mut search = search.to_vec();
     if search.is_empty() {
-        search = ResolvConf::of_host().unwrap_or_default().search;
+        search = ResolvConf::of_host()?.search;
     }
     search.retain(|domain| domain != ".");
 
@@ -37,16 +41,14 @@ pub fn resolv_conf(search: &[String], options: &[String]) -> String {
     if !search.is_empty() {
         text += &format!("search {}\n", search.join(" "));
     }
-    text + &format!("options {}\n", options.join(" "))
+    Ok(text + &format!("options {}\n", options.join(" ")))
 }
 
 /// The DNS servers in the host's `/etc/resolv.conf`. Like the C library, it uses the first three.
-#[must_use]
-pub fn host_servers() -> Vec<IpAddr> {
-    read_host_servers().unwrap_or_default()
-}
-
-/// Like [`host_servers`], but distinguishes a file that cannot be read from one that lists no server.
-pub(super) fn read_host_servers() -> io::Result<Vec<IpAddr>> {
+///
+/// # Errors
+///
+/// The host's file exists but cannot be read.
+pub fn host_servers() -> io::Result<Vec<IpAddr>> {
     Ok(ResolvConf::of_host()?.servers)
 }

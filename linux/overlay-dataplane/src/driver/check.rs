@@ -9,10 +9,7 @@ use std::{
 
 use ipnet::IpNet;
 use overlay_core::seal::Session;
-use overlay_linux::{
-    link::{Desired, Link, Netlink, NetnsLink, Ownership},
-    nft::Nft,
-};
+use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership};
 
 use crate::{
     DataPlaneFailure, Endpoint, Forwarding, Host, HostProfile, Interface, NetNs, Network, Protocol,
@@ -33,7 +30,7 @@ use crate::{
 /// The test configures a sample host, with workloads, published ports, VIPs and several kinds of
 /// network, in scratch namespaces that are deleted afterwards.
 ///
-/// Requires `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`, or a user namespace.
+/// Requires the same [capabilities](crate::check_privileges) as a data plane.
 ///
 /// # Errors
 ///
@@ -44,21 +41,6 @@ pub fn check_kernel() -> Result<(), Vec<DataPlaneFailure>> {
         Ok(failures) => Err(failures),
         Err(failure) => Err(vec![failure]),
     }
-}
-
-/// Whether this process may create network namespaces (`CAP_SYS_ADMIN`) and configure its own
-/// (`CAP_NET_ADMIN`). Root in a container often may do neither. Nothing is changed.
-#[must_use]
-pub fn has_privileges() -> bool {
-    let may_create = !is_denied(NetNs::create());
-
-    // Even a read-only nf_tables request needs `CAP_NET_ADMIN`, which makes it a harmless test.
-    let may_configure = !is_denied(Nft::open().and_then(|mut nft| nft.is_unchanged()));
-    may_create && may_configure
-}
-
-fn is_denied<T>(result: Result<T, impl Error + Send + Sync + 'static>) -> bool {
-    result.is_err_and(|error| DataPlaneFailure::of_host(error).permission_denied)
 }
 
 fn program_example() -> Result<Vec<DataPlaneFailure>, DataPlaneFailure> {

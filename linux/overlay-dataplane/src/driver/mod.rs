@@ -622,7 +622,9 @@ fn log_failure(failure: &DataPlaneFailure) {
         // Most of these last only until the next update.
         FailedObject::Description => tracing::info!(error, "the description contradicts itself"),
         FailedObject::Network(network) => tracing::warn!(%network, error, "data plane failure"),
-        FailedObject::Workload(workload) => tracing::warn!(%workload, error, "data plane failure"),
+        FailedObject::Workload(workload) | FailedObject::Policy(workload) => {
+            tracing::warn!(%workload, error, "data plane failure")
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Cause, Shared, reconciler::Reconciler};
 use crate::{
-    DataPlaneFailure, Report,
+    DataPlaneFailure, FailedObject, Report,
     connections::Departures,
     health::path_mtu,
     kernel::{
@@ -15,6 +15,7 @@ use crate::{
         topology::{DesiredState, Topology},
         underlay::Underlay,
     },
+    state::check_bypass,
 };
 
 /// State carried from one pass to the next.
@@ -94,6 +95,7 @@ impl Passes {
         self.routers.sync(&desired, &mut report);
         path_mtu::add_failures(&mut report, &topology);
         report.find_gateway_conflicts(&topology);
+        self.handle_other_networks(shared, &mut report);
 
         // Wake the subscribers only if the topology differs, since most passes change only
         // endpoints.
@@ -101,6 +103,23 @@ impl Passes {
             published.replace(Arc::clone(&topology)) != Some(topology)
         });
         report
+    }
+
+    /// A container engine can connect a namespace to its own networks at any time.
+    fn handle_other_networks(&self, shared: &Shared, report: &mut Report) {
+        for (namespace, others) in self.reconciler.namespaces().other_networks() {
+            if others.has_docker_dns && shared.write_state().add_docker_dns(&namespace.netns) {
+                shared.changed.notify_one();
+            }
+
+            for workload in &namespace.workloads {
+                let checked = check_bypass(others, &workload.access)
+                    .and_then(|()| check_bypass(others, &workload.audited_access));
+                if let Err(error) = checked {
+                    report.add_failure(FailedObject::Policy(workload.id.clone()), error);
+                }
+            }
+        }
     }
 
     /// Forwards packets without changing the kernel.

@@ -120,6 +120,10 @@ impl Reconciler {
         self.last.as_ref().map(|last| &last.desired)
     }
 
+    pub(crate) const fn namespaces(&self) -> &Namespaces {
+        &self.namespaces
+    }
+
     /// See [`HostRules::socket`].
     pub(crate) const fn host_socket(&mut self) -> Option<&mut Nft> {
         self.rules.socket()

@@ -112,7 +112,11 @@ impl Environment for HostEnvironment<'_> {
     }
 
     fn sent_bytes(&self) -> BTreeMap<IpAddr, u64> {
-        self.shared.tunnel_traffic.sent_by_vtep(self.topology)
+        // Without counts, no tunnel is sampled for its traffic in this round.
+        self.shared
+            .tunnel_traffic
+            .sent_by_vtep(self.topology)
+            .unwrap_or_default()
     }
 
     fn sent_to(&self, peer: IpAddr) -> Option<Counter> {

@@ -37,14 +37,17 @@ pub struct NetworksInUse {
 /// overlaps neither the [`networks_in_use`] nor `avoided` (pass the other hosts' addresses and the
 /// overlay subnets). If no candidate is free, the search is repeated ignoring routed networks, and
 /// then ignoring `avoided` as well.
-#[must_use]
-pub fn gateway_network(configured: Option<Ipv4Net>, avoided: &[IpNet]) -> Ipv4Net {
-    if let Some(gateway) = existing_gateway_network().or(configured) {
-        return gateway;
+///
+/// # Errors
+///
+/// The kernel's links or routes, or the host's DNS servers, cannot be read.
+pub fn gateway_network(configured: Option<Ipv4Net>, avoided: &[IpNet]) -> io::Result<Ipv4Net> {
+    if let Some(gateway) = existing_gateway_network()?.or(configured) {
+        return Ok(gateway);
     }
 
-    let in_use = networks_in_use(&dns::host_servers()).unwrap_or_default();
-    select_gateway(&in_use, avoided)
+    let in_use = networks_in_use(&dns::host_servers()?)?;
+    Ok(select_gateway(&in_use, avoided))
 }
 
 /// The default choices for the gateway bridge's address, in Docker's order: the first address of
@@ -151,19 +154,19 @@ pub(crate) fn is_own_link(interface: &Interface) -> bool {
     is_own_link_group(interface.group.into())
 }
 
-fn existing_gateway_network() -> Option<Ipv4Net> {
-    let bridge = netlink::open_netlink()
-        .ok()?
+fn existing_gateway_network() -> io::Result<Option<Ipv4Net>> {
+    let netlink = netlink::open_netlink().map_err(io::Error::other)?;
+    let bridge = netlink
         .interface(GATEWAY_BRIDGE)
-        .ok()??;
-    if !is_own_link(&bridge) {
-        return None;
-    }
+        .map_err(io::Error::other)?;
+    let Some(bridge) = bridge.filter(is_own_link) else {
+        return Ok(None);
+    };
 
-    bridge.addresses.iter().find_map(|net| match net {
+    Ok(bridge.addresses.iter().find_map(|net| match net {
         IpNet::V4(net) => Some(*net),
         IpNet::V6(_) => None,
-    })
+    }))
 }
 
 fn select_gateway(in_use: &NetworksInUse, avoided: &[IpNet]) -> Ipv4Net {

@@ -19,6 +19,7 @@ pub(crate) mod multicast;
 pub(crate) mod namespace;
 pub(crate) mod namespace_sync;
 pub(crate) mod netlink;
+pub(crate) mod other_networks;
 pub(crate) mod peer_tags;
 pub(crate) mod probe_rules;
 pub(crate) mod reserved_ports;

@@ -14,7 +14,7 @@ use overlay_linux::{
 
 use crate::{
     MacAddr,
-    kernel::{netlink, workload_routes},
+    kernel::{netlink, other_networks::OtherNetworks, workload_routes},
     model::link_names,
 };
 
@@ -23,6 +23,8 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inventory {
     pub(crate) foreign_links: BTreeSet<LinkName>,
+    pub(crate) own_links: BTreeSet<LinkName>,
+    pub(crate) other_networks: OtherNetworks,
     /// Whether any link other than the loopback device is up.
     is_connected: bool,
     /// Our device on the gateway bridge.
@@ -39,13 +41,17 @@ impl Inventory {
         let netlink = Netlink::open_in(netns)?;
         let our_group = netlink::ownership_of_links().group().in_other_namespaces();
 
-        let mut inventory = Self::default();
+        let mut inventory = Self {
+            other_networks: OtherNetworks::read(netns)?,
+            ..Self::default()
+        };
         for interface in netlink.interfaces().map_err(io::Error::other)? {
             inventory.is_connected |= interface.up && interface.name.as_str() != "lo";
             if interface.group != our_group {
                 inventory.foreign_links.insert(interface.name);
                 continue;
             }
+            inventory.own_links.insert(interface.name.clone());
 
             // Our gateway device is the one with a /32 address in the gateway subnet. Its name is configurable, so we
             // cannot go by that.

@@ -13,7 +13,7 @@ use overlay_linux::{
 
 use crate::{
     DataPlaneFailure, FailedObject, NetNs, Report, WorkloadId,
-    kernel::{workload_routes, workload_rules::WorkloadRules},
+    kernel::{other_networks::OtherNetworks, workload_routes, workload_rules::WorkloadRules},
     model::{
         gateway::GatewayBridge,
         open_files::OpenFileLimit,
@@ -44,6 +44,7 @@ struct AppliedNamespace {
     /// The namespace's version at the last check, taken before its routes were read.
     checked: Option<NamespaceVersion>,
     default_sources: Vec<IpAddr>,
+    other_networks: OtherNetworks,
     /// `None` if the rules have to be read.
     rules: Option<WorkloadRules>,
 }
@@ -77,6 +78,13 @@ impl Namespaces {
                 rules.forget_if_changed();
             }
         }
+    }
+
+    /// Each namespace with the other networks that it had when its routes were last read.
+    pub(crate) fn other_networks(&self) -> impl Iterator<Item = (&LocalNamespace, &OtherNetworks)> {
+        self.applied
+            .values()
+            .map(|applied| (&applied.inputs.namespace, &applied.other_networks))
     }
 
     /// Whether there are few enough namespaces that reading them all is cheap.
@@ -241,6 +249,7 @@ impl Namespaces {
             routes: None,
             checked: None,
             default_sources: Vec::new(),
+            other_networks: OtherNetworks::default(),
             rules: None,
         })
     }
@@ -292,6 +301,7 @@ impl AppliedNamespace {
         let outcome = match workload_routes::sync(topology, &self.inputs.namespace) {
             Ok(synced) => {
                 report.changes += synced.changes;
+                self.other_networks = synced.other_networks;
 
                 // The rules for published ports are generated from these addresses.
                 if self.default_sources != synced.default_sources {

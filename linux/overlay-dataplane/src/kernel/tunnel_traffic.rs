@@ -13,6 +13,7 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -56,28 +57,29 @@ impl TunnelTraffic {
     }
 
     /// The bytes sent to each host, including all headers. Hosts without a counter in the kernel are left out.
-    pub(crate) fn sent_bytes(&self, topology: &Topology) -> BTreeMap<HostId, u64> {
-        let by_vtep = self.sent_by_vtep(topology);
-        topology
+    pub(crate) fn sent_bytes(&self, topology: &Topology) -> io::Result<BTreeMap<HostId, u64>> {
+        let by_vtep = self.sent_by_vtep(topology)?;
+        Ok(topology
             .peers
             .iter()
             .filter_map(|(host, peer)| Some((host.clone(), *by_vtep.get(&peer.vtep)?)))
-            .collect()
+            .collect())
     }
 
     /// The same by VTEP.
-    pub(crate) fn sent_by_vtep(&self, topology: &Topology) -> BTreeMap<IpAddr, u64> {
+    pub(crate) fn sent_by_vtep(&self, topology: &Topology) -> io::Result<BTreeMap<IpAddr, u64>> {
         let table = IpFields::of(topology.underlay.addr).table(TABLE);
         let mut by_vtep = self
             .lock()
-            .and_then(|mut nft| nft.bytes_by_address(&table, SENT).ok())
-            .unwrap_or_default();
+            .ok_or_else(|| io::Error::other("cannot open an nf_tables socket"))?
+            .bytes_by_address(&table, SENT)
+            .map_err(io::Error::other)?;
 
         for (&vtep, bytes) in &mut by_vtep {
             let fast = self.fast_path.traffic(vtep);
             *bytes += fast.sent_bytes + fast.sent_packets * ip_and_udp_len(vtep);
         }
-        by_vtep
+        Ok(by_vtep)
     }
 
     /// The datagrams sent to a peer, and the bytes of their UDP payloads.

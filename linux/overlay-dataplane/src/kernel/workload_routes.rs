@@ -25,6 +25,7 @@ use overlay_linux::link::{
 use crate::{
     kernel::{
         host_access, multicast, netlink,
+        other_networks::OtherNetworks,
         routing_mesh::{delivery, mesh_network},
     },
     model::{
@@ -40,6 +41,7 @@ pub(crate) struct SyncedRoutes {
     /// The source addresses of the current default routes, which need not be ours. Only filled in
     /// if the namespace has published ports.
     pub(crate) default_sources: Vec<IpAddr>,
+    pub(crate) other_networks: OtherNetworks,
 }
 
 /// Adds what is missing. The namespace's links must exist.
@@ -101,7 +103,29 @@ pub(crate) fn sync(
     Ok(SyncedRoutes {
         changes: restored? + given? + withdrawn? + owned,
         default_sources,
+        other_networks: other_networks(namespace, &present)?,
     })
+}
+
+/// Most namespaces have routes only through our devices, and need no closer look.
+fn other_networks(
+    namespace: &LocalNamespace,
+    routes: &[Route],
+) -> Result<OtherNetworks, LinkError> {
+    let are_all_ours = routes
+        .iter()
+        .filter_map(|route| route.dev.as_ref())
+        .all(|device| {
+            device.as_str() == "lo"
+                || *device == namespace.gateway_interface
+                || namespace
+                    .interfaces()
+                    .any(|interface| interface.name == *device)
+        });
+    if are_all_ours {
+        return Ok(OtherNetworks::default());
+    }
+    OtherNetworks::read(&namespace.netns).map_err(netlink::open_error)
 }
 
 /// Deletes our tables and policy rules. The remaining routes disappear with their links.

@@ -1,4 +1,8 @@
 //! Whether the fast path is in use, and why not.
+#![cfg_attr(
+    not(feature = "fast-path"),
+    allow(dead_code, unreachable_pub, reason = "the feature exports it")
+)]
 
 use std::{collections::BTreeMap, fmt};
 

@@ -83,6 +83,10 @@ pub enum FailedObject {
     Network(NetworkId),
     /// A workload's interfaces or VIPs.
     Workload(WorkloadId),
+    /// A workload's `allow_to` and `publish_from`, because another network of its namespace
+    /// [bypasses them](crate::check_policy). The workload stays connected, and the policy still
+    /// applies to our own interfaces.
+    Policy(WorkloadId),
 }
 
 impl Report {
@@ -108,7 +112,9 @@ impl Report {
             .all(|object| {
                 matches!(
                     object,
-                    FailedObject::OtherProgram | FailedObject::Description
+                    FailedObject::OtherProgram
+                        | FailedObject::Description
+                        | FailedObject::Policy(_)
                 )
             })
     }
@@ -121,16 +127,23 @@ impl Report {
             .find(|failure| failure.object == FailedObject::Host)
     }
 
-    /// Returns the first failure that may have left a workload without an interface or a VIP. Do
-    /// not start the workload's process while there is one.
+    /// Returns the first failure that may have left a workload without an interface, a VIP or its
+    /// policy. Do not start the workload's process while there is one.
     #[must_use]
     pub fn workload_failure(&self, workload: impl Into<WorkloadId>) -> Option<&DataPlaneFailure> {
         if self.is_aborted {
             return self.host_failure();
         }
 
-        let index = self.incomplete_workloads.get(&workload.into())?;
-        self.failures.get(*index)
+        let workload = workload.into();
+        if let Some(index) = self.incomplete_workloads.get(&workload) {
+            return self.failures.get(*index);
+        }
+
+        let policy = FailedObject::Policy(workload);
+        self.failures
+            .iter()
+            .find(|failure| failure.object == policy)
     }
 
     /// The report for a pass that gave up before creating the links.
@@ -195,9 +208,10 @@ impl Report {
                         .interfaces
                         .iter()
                         .any(|interface| interface.network == *failed),
-                    FailedObject::Host | FailedObject::OtherProgram | FailedObject::Description => {
-                        false
-                    }
+                    FailedObject::Host
+                    | FailedObject::OtherProgram
+                    | FailedObject::Description
+                    | FailedObject::Policy(_) => false,
                 });
             if let Some(index) = index {
                 self.incomplete_workloads.insert(id.clone(), index);
@@ -240,7 +254,7 @@ impl DataPlaneFailure {
     /// The affected workload, if the failure is confined to one.
     pub(crate) const fn workload(&self) -> Option<&WorkloadId> {
         match &self.object {
-            FailedObject::Workload(id) => Some(id),
+            FailedObject::Workload(id) | FailedObject::Policy(id) => Some(id),
             FailedObject::Host
             | FailedObject::OtherProgram
             | FailedObject::Description
@@ -260,7 +274,7 @@ impl fmt::Display for DataPlaneFailure {
         match &self.object {
             FailedObject::Host | FailedObject::OtherProgram | FailedObject::Description => {}
             FailedObject::Network(id) => write!(f, "network {id}: ")?,
-            FailedObject::Workload(id) => write!(f, "workload {id}: ")?,
+            FailedObject::Workload(id) | FailedObject::Policy(id) => write!(f, "workload {id}: ")?,
         }
         if let Some(id) = &self.impaired_network {
             write!(f, "network {id}: ")?;

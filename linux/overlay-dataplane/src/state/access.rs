@@ -7,22 +7,57 @@ use std::{
 
 use ipnet::IpNet;
 
-use super::State;
+use super::{State, UpdateError};
 use crate::{
-    AccessPolicy, AllowList, Permission, PolicyClient, PortKey, PublishedPort, Service, Workload,
-    kernel::routing_mesh,
+    AccessPolicy, AllowList, NetNs, Permission, PolicyClient, PortKey, PublishedPort, Service,
+    Workload,
+    kernel::{other_networks::OtherNetworks, routing_mesh},
     model::topology::{MeshAccess, Mode, PortAccess},
 };
 
+/// Checks that a policy can be enforced in a namespace. Blocks briefly, and changes nothing.
+///
+/// A policy covers only the data plane's own interfaces. Neighbours on any other interface are never
+/// restricted, and a default route through one, as in a Docker bridge network, would defeat `allow_to`
+/// and `publish_from` altogether. [`State::set_workload`] makes this check for a new workload. If the
+/// policy or the route comes later, it is [reported](crate::FailedObject::Policy) instead.
+///
+/// # Errors
+///
+/// [`UpdateError::PolicyBypassed`] if there is such a route and the policy has one of these lists, even
+/// an audited one. Also fails if the namespace cannot be read.
+pub fn check_policy(netns: &NetNs, policy: &AccessPolicy) -> Result<(), UpdateError> {
+    if !policy.lists_addresses() {
+        return Ok(());
+    }
+    let others = OtherNetworks::read(netns).map_err(UpdateError::namespace)?;
+    check_bypass(&others, policy)
+}
+
+pub(crate) fn check_bypass(
+    others: &OtherNetworks,
+    policy: &AccessPolicy,
+) -> Result<(), UpdateError> {
+    match &others.bypass {
+        Some(device) if policy.lists_addresses() => Err(UpdateError::PolicyBypassed {
+            device: device.clone(),
+        }),
+        Some(_) | None => Ok(()),
+    }
+}
+
 impl State {
-    /// The effective policy of a workload: its own, or else its service's. Members of the same service are always
-    /// allowed to connect.
+    /// A workload's own policy, or else its service's.
+    pub(super) fn policy_of<'s>(&'s self, workload: &'s Workload) -> Option<&'s AccessPolicy> {
+        let inherited = self.service_of(workload).map(|service| &service.access);
+        workload.access.as_ref().or(inherited)
+    }
+
+    /// The lists that apply to a workload. Members of the same service are always allowed to connect.
     pub(super) fn access_of(&self, workload: &Workload, mode: Mode) -> AccessPolicy {
         let service = self.service_of(workload);
-        let inherited = service.map(|service| &service.access);
-        let effective = workload.access.as_ref().or(inherited);
-
-        let mut policy = effective
+        let mut policy = self
+            .policy_of(workload)
             .map(|policy| mode.part_of(policy))
             .unwrap_or_default();
         if let Some(clients) = &mut policy.allow_from {
@@ -53,10 +88,7 @@ impl State {
     /// Whether the policy of a local workload includes this service through its stack or `*`.
     pub(super) fn is_in_listed_group(&self, client: &Service) -> bool {
         self.workloads()
-            .filter_map(|(_, workload)| {
-                let inherited = self.service_of(workload).map(|service| &service.access);
-                workload.access.as_ref().or(inherited)
-            })
+            .filter_map(|(_, workload)| self.policy_of(workload))
             .flat_map(|policy| policy.allow_from.iter().chain(&policy.audit_allow_from))
             .flat_map(AllowList::entries)
             .any(|entry| {

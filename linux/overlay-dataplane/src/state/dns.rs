@@ -13,8 +13,8 @@ use overlay_lb::swarm::{
 
 use super::{State, workloads::AttachedWorkload};
 use crate::{
-    HostAccess, LinkName, NetworkKind, Service, Workload,
-    dns::{DnsClient, Origin, ServerId, Upstream},
+    HostAccess, LinkName, NetNs, NetworkKind, Service, Workload,
+    dns::{DnsClient, Origin, SERVER_ADDR, ServerId, Upstream},
     kernel::tap,
 };
 
@@ -30,12 +30,36 @@ impl State {
                 entry.or_insert_with(|| DnsClient {
                     netns: Arc::clone(&attached.netns),
                     upstream_servers: self.upstream_servers(attached, &shared.gateway_interface),
-                    namespace_servers: attached.workload.namespace_dns_servers.clone(),
+                    namespace_servers: self.namespace_dns_servers(attached),
                     own_addresses: self.own_addresses(namespace),
                 });
             }
         }
         clients
+    }
+
+    /// The servers of the namespace's other networks: those that were described, and Docker's.
+    pub(super) fn namespace_dns_servers(&self, attached: &AttachedWorkload) -> Vec<IpAddr> {
+        let mut servers = attached.workload.namespace_dns_servers.clone();
+        let shared = self.namespaces.get(&attached.netns.inode());
+        if shared.is_some_and(|shared| shared.has_docker_dns)
+            && !servers.contains(&SERVER_ADDR.into())
+        {
+            servers.push(SERVER_ADDR.into());
+        }
+        servers
+    }
+
+    /// Records that Docker's DNS server runs in a namespace. Returns whether that is news.
+    pub(crate) fn add_docker_dns(&mut self, netns: &NetNs) -> bool {
+        match self.namespaces.get_mut(&netns.inode()) {
+            Some(shared) if !shared.has_docker_dns => {
+                shared.has_docker_dns = true;
+                self.topology_version += 1;
+                true
+            }
+            Some(_) | None => false,
+        }
     }
 
     /// Answers a DNS question with the endpoints of all networks of the server's namespace.
@@ -49,10 +73,12 @@ impl State {
         let stack = members
             .filter(|member| member.workload.dns_addr == server.addr)
             .find_map(|member| self.service_of(&member.workload)?.stack.as_deref());
-        match stack {
+        let found = match stack {
             Some(stack) => answer(&views, question.with_stack(stack)),
             None => answer(&views, question),
-        }
+        };
+        self.answer_own_name(server.namespace, question, &found)
+            .unwrap_or(found)
     }
 
     /// Resolves a query from the host. Every router covers all exposed networks, so the host needs
@@ -186,7 +212,7 @@ impl State {
     }
 
     /// The addresses of the workloads in a namespace, and the VIPs of their services.
-    fn own_addresses(&self, namespace: u64) -> Vec<IpAddr> {
+    pub(super) fn own_addresses(&self, namespace: u64) -> Vec<IpAddr> {
         let mut addresses = Vec::new();
         for (_, AttachedWorkload { workload, .. }) in self.members(namespace) {
             addresses.extend(

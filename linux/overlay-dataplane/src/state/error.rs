@@ -77,6 +77,12 @@ pub enum UpdateError {
     /// The DNS server listens on the loopback device.
     #[error("the address {addr} of the DNS server is not in 127.0.0.0/8")]
     DnsAddress { addr: Ipv4Addr },
+    /// See [`check_policy`](crate::check_policy).
+    #[error(
+        "allow-to and publish-from cannot be enforced, because the default route through {device} \
+         belongs to another network, such as a container engine's bridge"
+    )]
+    PolicyBypassed { device: LinkName },
     /// The host itself cannot be a workload.
     #[error("a workload cannot use the host's network namespace")]
     HostNamespace,

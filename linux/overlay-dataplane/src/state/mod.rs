@@ -13,6 +13,7 @@ mod endpoints;
 mod error;
 mod namespaces;
 mod network_state;
+mod own_names;
 mod peers;
 mod replace;
 mod taps;
@@ -25,6 +26,8 @@ use std::{
     sync::Arc,
 };
 
+pub(crate) use access::check_bypass;
+pub use access::check_policy;
 use claims::Claims;
 pub use error::{Refusal, ReplaceError, Resource, UpdateError};
 use namespaces::SharedNamespace;

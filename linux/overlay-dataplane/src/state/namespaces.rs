@@ -24,6 +24,8 @@ pub(super) struct SharedNamespace {
     /// The source address of outbound connections on the gateway bridge. It is taken from the first
     /// workload to join, and is kept when that workload leaves.
     pub(super) bridge_addr: Ipv4Addr,
+    /// Docker leaves its server and its DNAT rules in place after a disconnect, so this stays set.
+    pub(super) has_docker_dns: bool,
     /// Sorted by precedence, independently of the order in which they were described.
     workloads: Vec<WorkloadId>,
 }
@@ -190,6 +192,7 @@ impl State {
         let namespace = SharedNamespace {
             gateway_interface,
             bridge_addr,
+            has_docker_dns: inventory.other_networks.has_docker_dns,
             workloads,
         };
         self.namespaces.insert(inode, namespace);

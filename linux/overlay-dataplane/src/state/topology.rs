@@ -199,7 +199,7 @@ impl State {
             tap: attached.tap.clone(),
             bridge_addr: attached.bridge_addr,
             dns_addr: workload.dns_addr,
-            namespace_dns_servers: workload.namespace_dns_servers.clone(),
+            namespace_dns_servers: self.namespace_dns_servers(attached),
             ingress,
             mesh_access: ingress.and_then(|_| self.mesh_access(workload)),
             interfaces,

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{State, UpdateError, claims};
+use super::{State, UpdateError, check_bypass, claims};
 use crate::{
     LinkName, NetNs, NetworkId, NetworkKind, ObjectId, PublishedPort, Workload, WorkloadId,
     WorkloadKind,
@@ -53,6 +53,7 @@ impl State {
     /// - an address is outside its network's subnets
     /// - an interface name or host port is taken
     /// - the namespace is the host's, or cannot be configured
+    /// - the workload is new, and its policy [cannot be enforced](crate::check_policy)
     /// - the gateway bridge has no free address
     /// - a TAP device is missing, in use or unsuitable
     /// - the process is close to its open-file limit
@@ -102,6 +103,16 @@ impl State {
         let gateway_interface = self.gateway_interface(&id, inode, &workload, &devices, &inventory);
         self.check_devices(&id, inode, &devices, &gateway_interface)?;
         check_foreign_links(&inventory, &devices, &gateway_interface)?;
+
+        // Refusing a workload that already runs would leave it with an older policy or, after a restart, disconnect it.
+        let first_device = devices
+            .first()
+            .map_or(&gateway_interface, |device| &device.name);
+        let is_connected = inventory.own_links.contains(first_device)
+            || self.members(inode).any(|(member, _)| *member == id);
+        if !is_connected && let Some(policy) = self.policy_of(&workload) {
+            check_bypass(&inventory.other_networks, policy)?;
+        }
 
         let bridge_addr = self.bridge_addr(&id, inode, &devices, &inventory)?;
         if !self.namespaces.contains_key(&inode) {

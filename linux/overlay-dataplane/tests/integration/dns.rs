@@ -171,6 +171,16 @@ pub(crate) fn query(id: u16, labels: &[&str]) -> Vec<u8> {
     packet
 }
 
+/// The last IPv4 address in the answer of a workload's server, or "nothing".
+pub(crate) fn lookup(netns: &NetNs, name: &str) -> String {
+    let socket = udp_socket(netns, ip("127.0.0.11"), 53);
+    let answer = exchange(&socket, &query(1, &Vec::from_iter(name.split('.'))));
+    match answer[..] {
+        [.., 0, 4, a, b, c, d] => format!("{a}.{b}.{c}.{d}"),
+        _ => "nothing".to_owned(),
+    }
+}
+
 pub(crate) fn exchange(socket: &UdpSocket, query: &[u8]) -> Vec<u8> {
     socket.set_read_timeout(Some(answer_timeout())).unwrap();
     try_exchange(socket, query).unwrap()

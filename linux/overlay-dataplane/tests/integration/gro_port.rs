@@ -34,7 +34,7 @@ fn datagrams_are_merged_once_both_hosts_have_the_port() {
     pair.wait_until_merged();
 
     // The tunnel's counter covers both ports.
-    let sent = || pair.cluster.planes[0].sent_bytes()[&HostId::from("1")];
+    let sent = || pair.cluster.planes[0].sent_bytes().unwrap()[&HostId::from("1")];
     let before = sent();
     pair.transfer();
     assert!(sent() - before >= BLOCK_LEN as u64);

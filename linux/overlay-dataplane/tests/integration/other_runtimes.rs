@@ -162,7 +162,7 @@ fn a_workload_that_fails_does_not_affect_the_others() {
 
 /// Gives the namespace an `eth0` with a default route, like a bridge network of Podman or Docker.
 /// Returns the router, which also has 192.0.2.99.
-fn add_foreign_network(netns: &NetNs) -> Arc<NetNs> {
+pub(crate) fn add_foreign_network(netns: &NetNs) -> Arc<NetNs> {
     let router = add_neighbour(netns, "eth0");
     shell(
         &router,

@@ -79,7 +79,7 @@ fn send_block(cluster: &Cluster, network: u8, kind: Kind) {
 }
 
 fn sent(cluster: &Cluster, from: usize, to: &str) -> usize {
-    let bytes = cluster.planes[from].sent_bytes()[&HostId::from(to)];
+    let bytes = cluster.planes[from].sent_bytes().unwrap()[&HostId::from(to)];
     bytes.try_into().unwrap()
 }
 

@@ -57,8 +57,8 @@ pub struct Question<'a> {
     /// How far to rotate the addresses. Pass a counter to spread out clients that always use the
     /// first.
     pub rotation: u64,
-    /// Whether to ignore VIPs that have no ready task. This tells a caller with other sources of names
-    /// whether those should take precedence.
+    /// Whether to ignore VIPs that have no ready task, and names that have no address at the moment.
+    /// This tells a caller with other sources of names whether those should take precedence.
     pub ignores_empty_vips: bool,
 }
 
@@ -175,7 +175,9 @@ fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answ
     let mut found = search(question.stack, |stack| {
         lookup_in_networks(views, name, |view, name| lookup(view, name, stack))
     });
-    found.retain(|found| !(found.is_empty_vip && question.ignores_empty_vips));
+    if question.ignores_empty_vips {
+        found.retain(|found| !found.is_empty_vip && !found.addrs.is_empty());
+    }
 
     // Try hostnames last. Anyone can pick any hostname, so one must never shadow a service, even if
     // that is in another network or stack, or has no task at the moment.

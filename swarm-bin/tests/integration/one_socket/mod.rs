@@ -1,5 +1,6 @@
 //! The `docker` command and Compose use our socket for everything, with dockerd or Podman behind it.
 
+mod embedders;
 mod engine_networks;
 mod everyday;
 mod forwarding;

@@ -61,7 +61,7 @@ impl ClusterView for SwarmView<'_> {
         let id = workload.as_str().parse().ok()?;
         Some(match self.assignment?.task(id) {
             Some(assigned) => format!("task {}", assigned.task.name),
-            None => format!("attachment {id}"),
+            None => format!("attachment {}", self.assignment?.attachment(id)?.name),
         })
     }
 
@@ -92,6 +92,12 @@ fn explain(failure: &DataPlaneFailure, view: &SwarmView<'_>) -> Finding {
         None => failure.to_string(),
     };
 
+    if let FailedObject::Policy(workload) = &failure.object {
+        let remedy =
+            "Disconnect the workload from that network, or remove these lists from its policy";
+        return Finding::new(Cause::BypassedPolicy, problem, remedy).about(workload.as_str());
+    }
+
     let remedy = remedy(failure, userns::is_host_root());
     Finding::new(Cause::DataPlaneFailure, problem.clone(), &remedy).about(problem)
 }
@@ -112,13 +118,10 @@ fn remedy(failure: &DataPlaneFailure, is_root: bool) -> String {
     remedy.to_owned()
 }
 
-/// The task or network that a failure is about, if its name is known.
+/// The workload or network that a failure is about, if its name is known.
 fn subject(failure: &DataPlaneFailure, view: &SwarmView<'_>) -> Option<String> {
     let network = match &failure.object {
-        FailedObject::Workload(id) => {
-            let assigned = view.assignment?.task(id.as_str().parse().ok()?)?;
-            return Some(format!("task {}", assigned.task.name));
-        }
+        FailedObject::Workload(id) | FailedObject::Policy(id) => return view.workload_name(id),
         FailedObject::Network(id) => id,
         FailedObject::Host | FailedObject::OtherProgram | FailedObject::Description | _ => {
             failure.impaired_network.as_ref()?

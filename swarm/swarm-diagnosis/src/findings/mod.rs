@@ -127,6 +127,8 @@ pub enum Cause {
     UnencryptedIngress,
     /// The access policy of a service names a service that does not exist.
     UnknownClient,
+    /// Another network of a workload, such as a container engine's bridge, bypasses its access policy.
+    BypassedPolicy,
     /// A node with a newer version reported a cause that this version does not have.
     #[serde(other)]
     Other,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, hash::Hasher, time::Duration};
 
 use fnv::FnvHasher;
-use overlay_dataplane::{AccessPolicy, DataPlane, FailedObject, State};
+use overlay_dataplane::{AccessPolicy, DataPlane, FailedObject, State, WorkloadId};
 use serde::{Deserialize, Serialize};
 use swarm_state::ServiceId;
 use tokio::time::timeout;
@@ -14,9 +14,14 @@ use crate::untrusted_text::printable;
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AppliedPolicies {
-    /// A pass of the data plane has succeeded with the policies that have these digests. A service
-    /// appears more than once if its ports and workloads do not all have the same policy.
-    Digests(BTreeSet<(ServiceId, u64)>),
+    /// A pass of the data plane has succeeded.
+    Applied {
+        /// The digests of its policies. A service appears more than once if its ports and workloads do not
+        /// all have the same policy.
+        digests: BTreeSet<(ServiceId, u64)>,
+        /// The services that have a member whose other networks bypass `allow-to` and `publish-from`.
+        bypassed: BTreeSet<ServiceId>,
+    },
     /// The data plane has failed for this reason, so the kernel may have any earlier policy.
     Failed(String),
 }
@@ -30,28 +35,39 @@ impl AppliedPolicies {
             return Self::Failed("it is paused or overloaded".to_owned());
         };
 
-        let failure = report.failures.iter().find(|failure| {
-            !matches!(
+        let mut bypassed = BTreeSet::new();
+        for failure in &report.failures {
+            if let FailedObject::Policy(workload) = &failure.object {
+                bypassed.extend(data_plane.read(|state| service_of(state, workload)));
+            } else if !matches!(
                 failure.object,
                 FailedObject::OtherProgram | FailedObject::Description
-            )
-        });
-        match failure {
-            Some(failure) => Self::Failed(failure.to_string()),
-            None => Self::Digests(digests),
+            ) {
+                return Self::Failed(failure.to_string());
+            }
         }
+        Self::Applied { digests, bypassed }
+    }
+
+    pub(super) fn is_bypassed(&self, service: ServiceId) -> bool {
+        matches!(self, Self::Applied { bypassed, .. } if bypassed.contains(&service))
     }
 
     /// Limits the size of an untrusted answer, and makes it printable.
     pub fn sanitize(&mut self) {
         match self {
-            Self::Digests(digests) if digests.len() > MAX_DIGESTS => {
+            Self::Applied { digests, bypassed } if digests.len() + bypassed.len() > MAX_DIGESTS => {
                 *self = Self::Failed("it reports too many policies".to_owned());
             }
-            Self::Digests(_) => {}
+            Self::Applied { .. } => {}
             Self::Failed(reason) => *reason = printable(reason, MAX_REASON_LEN),
         }
     }
+}
+
+fn service_of(state: &State, workload: &WorkloadId) -> Option<ServiceId> {
+    let service = state.workload(workload)?.service.as_ref()?;
+    service.as_str().parse().ok()
 }
 
 fn digests(state: &State) -> BTreeSet<(ServiceId, u64)> {

@@ -57,6 +57,8 @@ pub enum Protection {
     Audited,
     /// At least one list is enforced.
     Enforced,
+    /// Another network of one of its members bypasses `allow-to` and `publish-from`.
+    Bypassed,
 }
 
 /// Whether one node has applied the current policies.
@@ -81,7 +83,7 @@ pub enum Progress {
     Applied,
     /// It has not received a change yet.
     Behind,
-    /// Its data plane has failed.
+    /// Its data plane has failed, or cannot enforce a policy.
     Failed,
     /// It has not answered.
     Unreachable,
@@ -105,11 +107,11 @@ impl PolicyStatus {
 
             let mut status = ServiceStatus::new(state, service, &policy);
             for node in &mut nodes {
-                if is_pending(
-                    answers.get(&node.id),
-                    expected,
-                    enforcing.contains(&node.id),
-                ) {
+                let answer = answers.get(&node.id);
+                let is_needed = enforcing.contains(&node.id);
+                if is_needed && answer.is_some_and(|answer| answer.is_bypassed(service.id)) {
+                    status.set_bypassed_on(node);
+                } else if is_pending(answer, expected, is_needed) {
                     status.pending_nodes.push(node.name.clone());
                     node.set_behind();
                 }
@@ -145,12 +147,26 @@ impl ServiceStatus {
             pending_nodes: Vec::new(),
         }
     }
+
+    fn set_bypassed_on(&mut self, node: &mut NodeStatus) {
+        self.mode = Protection::Bypassed;
+        for lists in [&mut self.enforced, &mut self.audited] {
+            lists.retain(|label, _| label == "allow-from");
+        }
+        self.pending_nodes.push(node.name.clone());
+
+        node.state = Progress::Failed;
+        node.reason = Some(format!(
+            "a member of {} has a default route through another network, which bypasses its policy; the node's findings name it",
+            self.name
+        ));
+    }
 }
 
 impl NodeStatus {
     fn new(node: &Node, answer: Option<&AppliedPolicies>) -> Self {
         let (state, reason) = match answer {
-            Some(AppliedPolicies::Digests(_)) => (Progress::Applied, None),
+            Some(AppliedPolicies::Applied { .. }) => (Progress::Applied, None),
             Some(AppliedPolicies::Failed(reason)) => (
                 Progress::Failed,
                 Some(format!("its data plane cannot apply changes: {reason}")),
@@ -203,7 +219,7 @@ fn is_pending(
     expected: (ServiceId, u64),
     is_needed: bool,
 ) -> bool {
-    let Some(AppliedPolicies::Digests(digests)) = answer else {
+    let Some(AppliedPolicies::Applied { digests, .. }) = answer else {
         return is_needed;
     };
 
@@ -241,7 +257,10 @@ mod tests {
             (vec![old], true, true),
             (vec![old, new], true, true),
         ] {
-            let answer = AppliedPolicies::Digests(digests.into_iter().collect());
+            let answer = AppliedPolicies::Applied {
+                digests: digests.into_iter().collect(),
+                bypassed: BTreeSet::new(),
+            };
             assert_eq!(
                 is_pending(Some(&answer), new, true),
                 if_needed,

@@ -46,7 +46,7 @@ impl Node {
     /// | `NotFound` | no such network, service, namespace or TAP device |
     /// | `PermissionDenied` | the network or the service does not accept attachments |
     /// | `AlreadyExists` | the address, MAC address, name, interface name or host port is taken |
-    /// | `InvalidArgument` | the host's own namespace; a malformed option |
+    /// | `InvalidArgument` | the host's own namespace; a malformed option; a [policy](field@AttachOptions::access) that cannot be enforced |
     /// | `ResourceExhausted` | the subnet is full, or the process is out of file descriptors |
     pub async fn attach(&self, options: AttachOptions) -> Result<Attachment, Error> {
         let owner = options.owner_or_name().to_owned();
@@ -191,7 +191,7 @@ impl Attachment {
         &self.status
     }
 
-    /// Sets whether the workload appears in DNS and receives new connections to its service. Call this
+    /// Sets whether the workload appears in the others' DNS and receives new connections to its service. Call this
     /// whenever the result of your health check changes. Direct traffic to the workload's addresses and
     /// established TCP connections are not affected.
     ///

@@ -3,7 +3,9 @@
 use std::{net::IpAddr, path::PathBuf};
 
 use super::{Error, ErrorKind, Node, loopback, membership::Addresses};
-use crate::{FastPath, config::NodeConfig, node::RawNode};
+#[cfg(feature = "fast-path")]
+use crate::FastPath;
+use crate::{check_privileges, config::NodeConfig, errors::host_problem, node::RawNode};
 
 /// Configures and starts a [`Node`]. On a host with one IP address, the defaults are enough.
 ///
@@ -116,6 +118,7 @@ impl Builder {
 
     /// Sets whether eBPF programs carry the traffic of workloads where that is safe. Defaults to
     /// [`FastPath::Off`]. Nodes with different settings work together.
+    #[cfg(feature = "fast-path")]
     pub const fn fast_path(mut self, setting: FastPath) -> Self {
         self.config.fast_path = setting;
         self
@@ -141,7 +144,7 @@ impl Builder {
     ///
     /// # Errors
     /// `DataDirInUse`; `InvalidArgument` for port 0, or a test node with a runtime or a real node's directory;
-    /// `Host` if the data directory cannot be created;
+    /// `Host` if the process lacks a [capability](check_privileges), or the data directory cannot be created;
     /// `FailedPrecondition` if it belongs to a version that is too old or too new.
     pub async fn start(mut self) -> Result<Node, Error> {
         if self.config.manager_port == 0 || self.config.gossip_port == 0 {
@@ -151,6 +154,10 @@ impl Builder {
 
         if self.config.is_test_node {
             self.prepare_test_node().await?;
+        } else if let Err(error) = check_privileges() {
+            return Err(Error::from_request(
+                host_problem(error.to_string()).with_source(error),
+            ));
         }
 
         let raw = RawNode::start(self.config)

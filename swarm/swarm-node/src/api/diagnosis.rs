@@ -43,6 +43,7 @@ pub struct Observations {
     /// Its tunnels to the other nodes.
     pub links: Vec<Link>,
     /// Whether its [fast path](Node::fast_path) is active or why not, in words. `None` if it is turned off.
+    #[cfg(feature = "fast-path")]
     pub fast_path: Option<String>,
 }
 
@@ -154,6 +155,7 @@ impl NodeDiagnosis {
             report: answer.report.map(|report| Observations {
                 findings: report.findings,
                 links: report.links.iter().map(Link::of).collect(),
+                #[cfg(feature = "fast-path")]
                 fast_path: report.fast_path,
             }),
         }

@@ -171,6 +171,7 @@ impl Node {
     /// Returns whether the [fast path](crate::FastPath) is active or why not, and how many packets it has
     /// carried. `None` unless the node is active in a cluster.
     #[must_use]
+    #[cfg(feature = "fast-path")]
     pub fn fast_path(&self) -> Option<crate::FastPathStatus> {
         Some(self.raw.active()?.worker.data_plane().fast_path())
     }

@@ -121,7 +121,8 @@ fn check_address(address: Ipv4Net) -> Result<(), RequestError> {
 
 /// Rejects overlaps with directly attached networks. An explicit choice may overlap one that is merely routed.
 fn check_is_unused(address: Ipv4Net) -> Result<(), RequestError> {
-    let in_use = host::networks_in_use(&dns::host_servers()).map_err(host_error)?;
+    let dns_servers = dns::host_servers().map_err(host_error)?;
+    let in_use = host::networks_in_use(&dns_servers).map_err(host_error)?;
     let subnet = IpNet::V4(address.trunc());
 
     for used in in_use.attached {

@@ -1,4 +1,4 @@
-//! Replaces the `tasks` module when that feature is off.
+//! Replaces the `tasks` module when the feature `unstable` is off.
 //!
 //! The types are uninhabited, so the rest of the worker compiles without any `cfg` attributes.
 

@@ -4,11 +4,7 @@
 //! task's own containers exist. So one more pause container, the *holder*, joins these networks first.
 //! It has the task's label, and is swept when the task ends.
 
-use std::{
-    io,
-    net::{IpAddr, Ipv4Addr},
-    sync::Arc,
-};
+use std::{io, net::IpAddr, sync::Arc};
 
 use overlay_linux::netns::NetNs;
 use swarm_api::{ConnectRequest, ContainerDetails, EndpointSettings};
@@ -174,9 +170,6 @@ async fn describe(
         addresses: Vec::new(),
         dns_servers: Vec::new(),
     };
-    if !engine.is_podman() {
-        namespace.dns_servers.push(DOCKER_DNS.into());
-    }
 
     let mut dead_ends = Vec::new();
     for NetworkDefinition { spec, .. } in &launch.engine_networks {
@@ -218,4 +211,3 @@ const SLOT_LABEL: &str = "com.docker.swarm.overlay.slot";
 
 const CONNECT: &str = "connect the task to the engine's networks";
 const HOLDER: &str = "pause container for the engine's networks";
-const DOCKER_DNS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);

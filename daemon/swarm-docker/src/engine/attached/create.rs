@@ -99,7 +99,7 @@ async fn requested_networks(
     }
 
     // Validate the policy labels now, so that a mistake fails the create rather than the start.
-    policy::check(body, record.engine_endpoints.keys())?;
+    policy::parse(body)?;
 
     // As in Docker, the mode alone does not connect a network if the request lists others.
     if is_engine_mode {

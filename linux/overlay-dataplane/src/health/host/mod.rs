@@ -5,7 +5,7 @@ mod kernel_tables;
 mod open_files;
 mod saved_firewall;
 
-use std::{collections::BTreeMap, fs};
+use std::{collections::BTreeMap, fs, io};
 
 use overlay_linux::{
     address_conflict,
@@ -164,11 +164,14 @@ impl HostProblems {
 ///
 /// [`DataPlane::findings`](crate::DataPlane::findings) reports the same, but some seconds later and
 /// only for the device that leads to the other hosts.
-#[must_use]
-pub fn check_forwarding(uplink: &str, version: IpVersion) -> Option<Finding> {
-    let rules = Firewall::read().ok()?;
+///
+/// # Errors
+///
+/// The firewall cannot be read, for example because it is being changed.
+pub fn check_forwarding(uplink: &str, version: IpVersion) -> io::Result<Option<Finding>> {
+    let rules = Firewall::read()?;
     let of_rules = firewall::examine_forwarded(&rules, &Device::named(uplink), version);
-    of_rules.or_else(|| examine_sysctl(uplink))
+    Ok(of_rules.or_else(|| examine_sysctl(uplink)))
 }
 
 /// Finds the uplinks by looking up the routes to an arbitrary peer. If there is no peer, both default to the interface

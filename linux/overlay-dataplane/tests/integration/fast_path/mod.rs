@@ -46,7 +46,7 @@ fn it_carries_both_ip_versions_between_hosts_and_within_one() {
         // The counters of workloads and of tunnels include that traffic.
         let received = neighbour.run(Traffic::read).unwrap().unwrap();
         assert!(received.received_bytes > 2 * BLOCK_LEN, "{received:?}");
-        assert!(pair.cluster.planes[0].sent_bytes()["1"] > 4 * BLOCK_LEN);
+        assert!(pair.cluster.planes[0].sent_bytes().unwrap()["1"] > 4 * BLOCK_LEN);
     }
 }
 

@@ -173,7 +173,8 @@ fn route_clue(
 }
 
 fn no_forwarding(uplink: &str, peer: IpAddr) -> Option<LossCause> {
-    let finding = from_data_plane(check_forwarding(uplink, IpVersion::of(peer))?);
+    // Rules that cannot be read are no evidence, so the cause stays unknown.
+    let finding = from_data_plane(check_forwarding(uplink, IpVersion::of(peer)).ok()??);
     Some(LossCause::NoForwarding {
         problem: finding.problem,
         remedy: finding.remedy,

@@ -21,8 +21,9 @@ use super::{
 use crate::{
     clock,
     worker::network::{
-        endpoint_io::{connect, hosts_in},
+        endpoint_io::{connect, hosts_in, rejection},
         introduction::introduce,
+        policy_of_service,
     },
 };
 
@@ -38,6 +39,7 @@ pub(crate) async fn attach(
     request.check()?;
     options.check_access()?;
     let device = open(&options).await?;
+    check_policy(&attachments, &options, &device).await?;
 
     // Runtimes often start a container's replacement without detaching the old one, so free its addresses and
     // ports first.
@@ -112,6 +114,27 @@ fn is_same_attachment(present: &AttachOptions, wanted: &AttachOptions) -> bool {
 pub(super) async fn open(options: &AttachOptions) -> Result<OpenDevice, RequestError> {
     let options = options.clone();
     Ok(blocking(move || OpenDevice::open(&options)).await?)
+}
+
+/// The data plane checks this too, but by then a replacement has already disconnected its predecessor.
+async fn check_policy(
+    attachments: &Attachments,
+    options: &AttachOptions,
+    device: &OpenDevice,
+) -> Result<(), RequestError> {
+    let Some(netns) = device.netns().cloned() else {
+        return Ok(());
+    };
+
+    let assignment = attachments.cluster.assignment();
+    let of_service = options
+        .service
+        .as_ref()
+        .and_then(|name| policy_of_service(assignment.as_deref()?, name));
+    let policy = of_service.unwrap_or(&options.access).clone();
+    blocking(move || overlay_dataplane::check_policy(&netns, &policy))
+        .await
+        .map_err(rejection)
 }
 
 pub(super) async fn add(

@@ -228,6 +228,9 @@ fn cannot_open(what: &str, error: io::Error) -> OpenError {
 
     let text = match OpenFileLimit::cause_of(&error) {
         Some(limit) => format!("cannot open {what}: {limit}"),
+        None if error.kind() == io::ErrorKind::PermissionDenied => {
+            format!("cannot open {what}: {error}; a path in /proc needs CAP_SYS_PTRACE")
+        }
         None => format!("cannot open {what}: {error}"),
     };
     let errno = error.raw_os_error().map(Errno::from_raw);

@@ -28,8 +28,11 @@ use crate::model::HostPort;
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 #[non_exhaustive]
 pub struct AttachOptions {
-    /// The workload's cluster-wide DNS name, made of letters, digits, `-`, `_` and `.`. Attachments may share
-    /// a name, but can use a service's name only if they are members of that service.
+    /// The workload's cluster-wide DNS name, made of letters, digits, `-`, `_` and `.`. The workload itself
+    /// can always resolve it, and the others can while it is ready.
+    ///
+    /// Attachments may share a name. On one node and in one network they then need different
+    /// [owners](Self::owner), or the second replaces the first. Only its members can use a service's name.
     pub name: String,
     /// The namespace or TAP device to attach.
     pub device: Device,
@@ -84,8 +87,8 @@ pub struct AttachOptions {
     #[serde(default)]
     pub dns_servers: Vec<IpAddr>,
     /// The DNS servers of the namespace's other networks, such as a container engine's bridge. Names that the
-    /// swarm cannot resolve go to these servers first, from inside the namespace. If empty, the node uses any
-    /// servers that run on the host side of such bridges.
+    /// swarm cannot resolve go to these servers first, from inside the namespace. Docker's server is always
+    /// found automatically. If the list is empty, so are those on the host side of a bridge, such as Podman's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namespace_dns_servers: Vec<IpAddr>,
     /// Whether to restrict the workload to its own source addresses. Defaults to on for a TAP device and off
@@ -107,6 +110,11 @@ pub struct AttachOptions {
 
     /// Controls who may connect to the workload and its host ports, and where it may connect to. Service
     /// names must include their stack prefix. Members of a service use the service's policy instead.
+    ///
+    /// Interfaces that other programs give the namespace are never covered. If one of them has a default route,
+    /// as in a Docker bridge network, `attach` refuses `allow_to` and `publish_from`. A route or a service's
+    /// policy that comes later fails [`check`](crate::Attachment::check), and raises a
+    /// [finding](crate::Cause::BypassedPolicy).
     #[serde(default, skip_serializing_if = "AccessPolicy::is_open")]
     pub access: AccessPolicy,
 }

@@ -287,6 +287,7 @@ impl Entry {
             default_dns_servers: Vec::new(),
             engine_interfaces: None,
             attachment: Some(AttachmentSettings {
+                name: options.name,
                 interface: self.slot.interface.clone(),
                 has_network: self.options.has_network(),
                 dns_addr: self.slot.dns_addr,

@@ -289,15 +289,7 @@ pub(in crate::worker) async fn connect(
     id: TaskId,
     workload: LocalWorkload,
 ) -> Result<(), RequestError> {
-    let host_ports = network.attach(id, workload).await.map_err(|error| {
-        let text = format!("network sandbox join failed: {error}");
-        let kind = if matches!(error, UpdateError::OpenFileLimit(_)) {
-            RequestErrorKind::ResourceExhausted
-        } else {
-            RequestErrorKind::InvalidArgument
-        };
-        RequestError::new(kind, text).with_source(error)
-    })?;
+    let host_ports = network.attach(id, workload).await.map_err(rejection)?;
 
     // Attaching only changes the desired state. Kernel errors and port conflicts show up in the report of the
     // next pass.
@@ -321,6 +313,21 @@ pub(in crate::worker) async fn connect(
     }
 
     Ok(())
+}
+
+/// The error for a workload that the data plane does not accept.
+pub(in crate::worker) fn rejection(error: UpdateError) -> RequestError {
+    let mut text = format!("network sandbox join failed: {error}");
+    if matches!(error, UpdateError::PolicyBypassed { .. }) {
+        text += "; use only overlay networks for this workload";
+    }
+
+    let kind = if matches!(error, UpdateError::OpenFileLimit(_)) {
+        RequestErrorKind::ResourceExhausted
+    } else {
+        RequestErrorKind::InvalidArgument
+    };
+    RequestError::new(kind, text).with_source(error)
 }
 
 /// Awaits the future in `slot` and clears it, or waits forever if it is empty. Cancel-safe, for use in `select!`.

@@ -39,7 +39,7 @@ pub(in crate::worker) async fn run(
         let has_changed =
             changes.is_none_or(|changes| changes.links || changes.addresses || changes.routes);
         let config = network.config.clone();
-        let servers = blocking(move || dns_servers(&config)).await;
+        let servers = blocking(move || dns_servers(&config)).await.ok();
         if has_changed || read_with.as_ref() != Some(&servers) {
             read_with = update(&network, &report).await.then_some(servers);
         }
@@ -78,7 +78,7 @@ pub(crate) fn read(config: &WorkerConfig, gateway: Ipv4Net) -> io::Result<HostNe
         return Ok(HostNetworks::default());
     }
 
-    let in_use = host::networks_in_use(&dns_servers(config))?;
+    let in_use = host::networks_in_use(&dns_servers(config)?)?;
     Ok(HostNetworks {
         addresses: config.addresses.all(),
         gateway: Some(gateway.trunc().into()),
@@ -88,10 +88,18 @@ pub(crate) fn read(config: &WorkerConfig, gateway: Ipv4Net) -> io::Result<HostNe
 }
 
 /// Returns the gateway bridge's current address and subnet, or selects them if it doesn't exist yet.
-pub(crate) fn select_gateway(config: &WorkerConfig) -> Ipv4Net {
+pub(crate) fn select_gateway(config: &WorkerConfig) -> io::Result<Ipv4Net> {
     let mut avoided = config.swarm_networks.clone();
     avoided.extend(config.addresses.all().into_iter().map(IpNet::from));
-    avoided.extend(dns_servers(config).into_iter().map(IpNet::from));
+    avoided.extend(
+        config
+            .node
+            .upstream_dns
+            .iter()
+            .flatten()
+            .copied()
+            .map(IpNet::from),
+    );
 
     // The subnets that we have skipped before may belong to a container engine that has not started yet.
     if let Some(last) = last_gateway(&config.node.data_dir) {
@@ -132,9 +140,9 @@ pub(in crate::worker) fn networks_of(assignment: &Assignment) -> Vec<IpNet> {
     networks
 }
 
-fn dns_servers(config: &WorkerConfig) -> Vec<IpAddr> {
+fn dns_servers(config: &WorkerConfig) -> io::Result<Vec<IpAddr>> {
     let configured = config.node.upstream_dns.clone();
-    configured.unwrap_or_else(dns::host_servers)
+    configured.map_or_else(dns::host_servers, Ok)
 }
 
 /// If there are too many networks for a report, merges adjacent ones and keeps the largest.

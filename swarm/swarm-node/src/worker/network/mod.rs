@@ -63,7 +63,10 @@ use crate::model::{HostPort, Workload};
 
 pub(super) use self::{
     endpoints::publish_endpoints,
-    workloads::{AttachmentSettings, GATEWAY_INTERFACE, LocalDevice, LocalWorkload, port_key},
+    workloads::{
+        AttachmentSettings, GATEWAY_INTERFACE, LocalDevice, LocalWorkload, policy_of_service,
+        port_key,
+    },
 };
 
 /// This node's data plane, together with the inputs of its desired state.
@@ -122,12 +125,15 @@ impl NodeNetwork {
     fn start_blocking(config: &WorkerConfig, node: NodeId) -> Result<Self, StartError> {
         let source = config.addresses.data_path.local;
         let mut settings = Config::new(node.as_str(), source, &config.node.data_dir);
-        settings.gateway = Some(host_routes::select_gateway(config));
+        settings.gateway = Some(host_routes::select_gateway(config)?);
         settings.dns_servers.clone_from(&config.node.upstream_dns);
         settings.check_interval = config.node.resync_interval;
         settings.is_paused = true;
         settings.is_dry_run = config.node.is_test_node;
-        settings.fast_path = config.node.fast_path;
+        #[cfg(feature = "fast-path")]
+        {
+            settings.fast_path = config.node.fast_path;
+        }
         settings.socket_hold_time = Some(SOCKET_HOLD_TIME);
         settings.trusts_clock = false; // the leader sends its time with each session
 

@@ -49,6 +49,7 @@ pub(in crate::worker) enum LocalDevice {
 
 #[derive(Clone, Debug)]
 pub(in crate::worker) struct AttachmentSettings {
+    pub(in crate::worker) name: String,
     /// `None` for a TAP device.
     pub(in crate::worker) interface: Option<LinkName>,
     pub(in crate::worker) has_network: bool,
@@ -198,16 +199,12 @@ impl AttachmentSettings {
 
         // Either the service was removed, or the attachment started without a leader and is not a member yet.
         let former = attachment.and_then(|attachment| attachment.former_access.as_deref());
-        let wanted = assignment
-            .into_iter()
-            .flat_map(|assignment| &assignment.services)
-            .filter(|service| !service.is_removed)
-            .find(|service| service.name == *name || service.id.as_str() == name);
-        let policy = former.or(wanted.map(|service| &service.access));
+        let policy = former.or_else(|| policy_of_service(assignment?, name));
         policy.cloned().or_else(|| present_access(id, state))
     }
 
     fn apply(&self, workload: &mut Workload) {
+        workload.name = Some(self.name.clone());
         workload.dns_servers.clone_from(&self.dns_servers);
         workload
             .namespace_dns_servers
@@ -224,6 +221,19 @@ impl AttachmentSettings {
             workload.dns_addr = self.dns_addr;
         }
     }
+}
+
+/// The policy of the service with this name or id, if this node knows the service.
+pub(in crate::worker) fn policy_of_service<'a>(
+    assignment: &'a Assignment,
+    name: &str,
+) -> Option<&'a AccessPolicy> {
+    assignment
+        .services
+        .iter()
+        .filter(|service| !service.is_removed)
+        .find(|service| service.name == name || service.id.as_str() == name)
+        .map(|service| &service.access)
 }
 
 /// A task keeps its last policy while it stops. If even that is not known, it gets the strictest one.

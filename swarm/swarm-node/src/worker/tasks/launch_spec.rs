@@ -1,12 +1,12 @@
 //! Builds the `LaunchSpec` that is passed to the runtime.
 
-use std::{fs, net::IpAddr};
+use std::{fs, io, net::IpAddr};
 
 use overlay_dataplane::dns;
 use swarm_state::{
     AssignedTask, Assignment,
     object::Task,
-    spec::{GenericResource, Labels, NetworkTarget, PlaceholderError, Placeholders, TaskSpec},
+    spec::{GenericResource, Labels, NetworkTarget, Placeholders, TaskSpec},
 };
 
 use crate::{
@@ -19,10 +19,11 @@ use crate::{
 pub(in crate::worker) fn launch_spec(
     config: &NodeConfig,
     assigned: &AssignedTask,
-) -> Result<LaunchSpec, PlaceholderError> {
+) -> io::Result<LaunchSpec> {
     let task = &assigned.task;
     let mut spec = task.spec.container_spec.clone().unwrap_or_default();
-    with_placeholders(config, assigned, |values| values.expand(&mut spec))?;
+    with_placeholders(config, assigned, |values| values.expand(&mut spec))
+        .map_err(io::Error::other)?;
 
     // Prefer the hostname that the managers expanded, since that is the one in DNS. Ours could differ if a
     // label has changed since.
@@ -47,14 +48,14 @@ pub(in crate::worker) fn launch_spec(
 
     // With host networking, the task inherits the host's name resolution.
     if host_network {
-        let hosts = read_host_file("/etc/hosts");
+        let hosts = read_host_file("/etc/hosts")?;
         spec.hosts.extend(hosts.lines().map(str::to_owned));
     }
     let resolv_conf = if host_network {
-        read_host_file("/etc/resolv.conf")
+        read_host_file("/etc/resolv.conf")?
     } else {
         let config = spec.dns_config.unwrap_or_default();
-        dns::resolv_conf(&config.search, &config.options)
+        dns::resolv_conf(&config.search, &config.options)?
     };
 
     let mut launch = LaunchSpec::default();
@@ -171,8 +172,15 @@ fn overlay_addresses(assigned: &AssignedTask, assignment: Option<&Assignment>) -
 
 /// Reads one of the host's name resolution files. Decoding is lossy because libc accepts any encoding, and one Latin-1
 /// comment must not make us discard the whole file.
-fn read_host_file(path: &str) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+fn read_host_file(path: &str) -> io::Result<String> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(io::Error::new(
+            error.kind(),
+            format!("cannot read {path}: {error}"),
+        )),
+    }
 }
 
 #[cfg(test)]
@@ -183,7 +191,7 @@ mod tests {
     fn a_host_file_need_not_be_utf_8() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, b"# B\xfcro\n192.0.2.7 printer\n").unwrap();
-        let text = read_host_file(file.path().to_str().unwrap());
+        let text = read_host_file(file.path().to_str().unwrap()).unwrap();
         assert!(text.ends_with("\n192.0.2.7 printer\n"));
     }
 }

@@ -1,6 +1,6 @@
 //! Runs the tasks that the leader assigns to this node. Only a node with a runtime has this part.
 //!
-//! Without the `tasks` feature, this module is replaced by `without_tasks.rs`.
+//! Without the `unstable` feature, this module is replaced by `without_tasks.rs`.
 
 mod deleted_tasks;
 mod driver;

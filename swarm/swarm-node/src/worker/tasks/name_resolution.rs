@@ -1,6 +1,6 @@
 //! Applies the engine's defaults to the `/etc/resolv.conf` and `/etc/hosts` of a task.
 
-use std::{convert::Infallible, net::IpAddr, sync::Arc};
+use std::{convert::Infallible, io, net::IpAddr, sync::Arc};
 
 use overlay_dataplane::{dns, health::Pace};
 use overlay_linux::resolv_conf::Setting;
@@ -14,7 +14,10 @@ use crate::{
 
 /// Falls back on the engine's DNS servers, search domains and options where the service sets none, as Docker
 /// does. Does blocking I/O.
-pub(super) fn with_defaults(mut launch: LaunchSpec, defaults: NameDefaults) -> LaunchSpec {
+pub(super) fn with_defaults(
+    mut launch: LaunchSpec,
+    defaults: NameDefaults,
+) -> io::Result<LaunchSpec> {
     let spec = launch.spec.container_spec.as_ref();
     let own = spec
         .and_then(|spec| spec.dns_config.clone())
@@ -28,12 +31,12 @@ pub(super) fn with_defaults(mut launch: LaunchSpec, defaults: NameDefaults) -> L
         let servers = own_or(own.nameservers, servers);
         launch.resolv_conf = override_settings(&launch.resolv_conf, &servers, &search, &options);
     } else {
-        launch.resolv_conf = dns::resolv_conf(&search, &options);
+        launch.resolv_conf = dns::resolv_conf(&search, &options)?;
     }
     launch.default_dns_servers = defaults.servers;
 
     replace_host_gateway(&mut launch.hosts, &defaults.host_gateway);
-    launch
+    Ok(launch)
 }
 
 /// Resolves any remaining `host-gateway` entries to the task's own gateway. The task must already be connected.
@@ -58,8 +61,10 @@ pub(super) async fn follow_host_servers(runtime: Arc<dyn TaskRuntime>, task: Tas
     let mut applied = Vec::new();
     loop {
         // The host's file is briefly empty while it is being rewritten.
-        let servers = blocking(dns::host_servers).await;
-        if !servers.is_empty() && servers != applied {
+        if let Ok(servers) = blocking(dns::host_servers).await
+            && !servers.is_empty()
+            && servers != applied
+        {
             match runtime
                 .set_dns_servers(task.as_str(), servers.clone())
                 .await
@@ -132,7 +137,7 @@ mod tests {
         defaults.search = vec!["engine.test".to_owned()];
         defaults.options = vec!["rotate".to_owned()];
         defaults.host_gateway = vec![[172, 17, 0, 1].into()];
-        with_defaults(launch, defaults)
+        with_defaults(launch, defaults).unwrap()
     }
 
     #[test]

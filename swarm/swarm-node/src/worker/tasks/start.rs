@@ -102,7 +102,9 @@ pub(super) async fn prepare(
     if prepared.is_container {
         defaults = tasks.network.config.node.name_defaults().await?;
     }
-    let mut launch = blocking(move || name_resolution::with_defaults(launch, defaults)).await;
+    let mut launch = blocking(move || name_resolution::with_defaults(launch, defaults))
+        .await
+        .map_err(|error| error.to_string())?;
 
     // The image's own health check is only known now that the image has been pulled.
     let own_check = container.health_check.clone();

@@ -13,9 +13,9 @@ use overlay_lab::{Guest, Lab};
 use overlay_linux::{mount, netns::NetNs};
 use swarm_node::store::{Batch, Change, Store, inbox_prefix, outbox_prefix};
 use swarm_node::{
-    AttachOptions, Attachment, ClusterOptions, Error, ErrorKind, Event, Events, Id, LeaveOptions,
-    NetworkOptions, Node, RecoveryOptions, Role, Service, ServiceOptions, Ticket, Workload,
-    diagnosis::TraceRequest,
+    AccessPolicy, AttachOptions, Attachment, ClusterOptions, Error, ErrorKind, Event, Events, Id,
+    LeaveOptions, NetworkOptions, Node, RecoveryOptions, Role, Service, ServiceOptions, Ticket,
+    Workload, diagnosis::TraceRequest,
 };
 use test_harness::{require_tun, scaled, wait_until};
 use tokio::runtime::Runtime;
@@ -112,6 +112,56 @@ fn a_virtual_machine_reaches_a_container_as_the_guide_says() {
     NetNs::unpin(&netns).unwrap();
 }
 
+#[test(slow, namespaces, programs("ip"))]
+fn each_tenant_has_its_own_redis_and_reaches_only_the_internet() {
+    require_tun();
+    let mut lab = Lab::new().unwrap();
+    let addresses = |texts: [&str; 2]| texts.map(|text| text.parse().unwrap());
+    let host = lab
+        .add_host("host", &addresses(["192.0.2.1/24", "169.254.169.1/24"]))
+        .unwrap();
+    let cloud = lab
+        .add_host("cloud", &addresses(["192.0.2.2/24", "169.254.169.254/24"]))
+        .unwrap();
+    let _server = cloud.run(|| TcpListener::bind("0.0.0.0:80").unwrap());
+    host.netns().enter().unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
+    let tokio = Runtime::new().unwrap();
+    let node = tokio
+        .block_on(start(&dir.path().join("data"), None))
+        .unwrap();
+
+    let mut guests = Vec::new();
+    for tenant in ["acme", "zenith"] {
+        let guest = Guest::start(host.netns(), tenant).unwrap();
+        let vm = tokio.block_on(add_tenant(&node, tenant, tenant)).unwrap();
+        tokio.block_on(vm.set_ready(true)).unwrap();
+        let script = format!(
+            "ip link set eth0 address {} up; ip address add {} dev eth0; ip route add default via {}
+             echo nameserver {} > /etc/resolv.conf",
+            vm.mac, vm.addresses[0], vm.gateways[0], vm.dns_server
+        );
+        let resolv_conf = dir.path().join(tenant);
+        fs::write(&resolv_conf, "").unwrap();
+        boot(&guest, &script, &resolv_conf);
+
+        let _redis = guest.netns().run(|| TcpListener::bind("0.0.0.0:6379"));
+        let connect = |to: &str| guest.netns().run(|| TcpStream::connect(to)).unwrap();
+        wait_until("the VIP answers", TIMEOUT, || connect("redis:6379").is_ok());
+        let vip = connect("redis:6379").unwrap().peer_addr().unwrap().ip();
+        assert!(vm.addresses[0].contains(&vip) && vm.addresses[0].addr() != vip);
+
+        connect("192.0.2.2:80").unwrap();
+        connect("169.254.169.254:80").unwrap_err();
+        guests.push(guest);
+    }
+
+    tokio
+        .block_on(node.leave(LeaveOptions::default().force()))
+        .unwrap();
+}
+
 /// A job passes through the scheduler to a host, which reports back.
 async fn place_a_job(node: &Node) {
     let store = node.store();
@@ -188,6 +238,17 @@ async fn connect_vm(node: &Node) -> Result<String, Error> {
     }
     script += &format!("echo nameserver {} > /etc/resolv.conf\n", vm.dns_server);
     Ok(script)
+}
+
+async fn add_tenant(node: &Node, tenant: &str, tap: &str) -> Result<Attachment, Error> {
+    let network = node.ensure_network(NetworkOptions::new(tenant)).await?;
+    let internet = "internet".parse().expect("a valid list");
+    let policy = AccessPolicy::default().allow_to(internet);
+    let redis = ServiceOptions::new(format!("{tenant}-redis"), &network).access(policy);
+    let redis = node.ensure_service(redis).await?;
+
+    let vm = AttachOptions::tap("redis-1", tap, &network).member_of(&redis);
+    node.attach(vm.alias("redis")).await
 }
 
 async fn report_health(attachment: &Attachment, is_healthy: bool) -> Result<(), Error> {

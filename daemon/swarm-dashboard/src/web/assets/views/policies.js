@@ -5,7 +5,7 @@ import { plural, shortened } from "../format.js";
 import { matches, state } from "../store.js";
 import { badge, empty, isInSelectedStack, panel, policyLabels, row, stackSelector, table } from "./parts.js";
 
-const TONES = { open: "plain", audited: "warning", enforced: "good" };
+const TONES = { open: "plain", audited: "warning", enforced: "good", bypassed: "bad" };
 /** The table shows this many. The search selects others. */
 const MAX_ROWS = 200;
 

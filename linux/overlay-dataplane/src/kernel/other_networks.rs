@@ -1,0 +1,57 @@
+//! Recognises the networks that another program, such as a container engine, has given a workload's namespace.
+
+use std::io;
+
+use overlay_linux::{
+    link::{Interface, LinkName, Netlink, Route},
+    sockets,
+};
+
+use crate::{NetNs, dns, kernel::host::is_own_link};
+
+/// How the other networks of a namespace affect ours.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OtherNetworks {
+    /// The device of a default route that avoids the gateway bridge, where `allow_to` and `publish_from` are enforced.
+    pub(crate) bypass: Option<LinkName>,
+    /// Whether Docker's embedded DNS server runs in the namespace.
+    pub(crate) has_docker_dns: bool,
+}
+
+impl OtherNetworks {
+    pub(crate) fn read(netns: &NetNs) -> io::Result<Self> {
+        netns.run(|| {
+            let netlink = Netlink::open()?;
+            let interfaces = netlink.interfaces().map_err(io::Error::other)?;
+            let routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
+
+            // Docker's server has the same address as ours, and a random port.
+            let has_docker_dns = sockets::udp_listeners()?
+                .iter()
+                .any(|socket| socket.ip() == dns::SERVER_ADDR && socket.port() != dns::SERVER_PORT);
+
+            Ok(Self {
+                bypass: find_bypass(&interfaces, &routes),
+                has_docker_dns,
+            })
+        })?
+    }
+}
+
+fn find_bypass(interfaces: &[Interface], routes: &[Route]) -> Option<LinkName> {
+    // A workload may start a VPN, whose packets still pass the gateway. Its TUN or WireGuard device has no MAC address.
+    // Such a device that was there before any of ours must have another way out.
+    let is_attached = interfaces.iter().any(is_own_link);
+    let mut foreign = interfaces.iter().filter(|interface| {
+        let is_vpn = is_attached && interface.mac.is_none();
+        !is_own_link(interface) && interface.kind != "loopback" && !is_vpn
+    });
+
+    // A pair of /1 routes is the usual way to override a default route.
+    let bypass = foreign.find(|interface| {
+        routes.iter().any(|route| {
+            route.dest.prefix_len() <= 1 && route.dev.as_ref() == Some(&interface.name)
+        })
+    })?;
+    Some(bypass.name.clone())
+}
