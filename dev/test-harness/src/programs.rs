@@ -108,7 +108,7 @@ fn build_example(package: &str, name: &str) -> PathBuf {
         .args(["--all-features", "--message-format=json-render-diagnostics"])
         .stderr(Stdio::inherit());
 
-    // Cargo sets these for the test. The build script of `ring` runs again if they change.
+    // Cargo sets these for the test. Build scripts that read them run again if they change.
     for (variable, _) in env::vars_os() {
         let text = variable.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
