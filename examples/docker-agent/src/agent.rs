@@ -92,7 +92,12 @@ async fn declare(node: &Node, plan: &Plan) -> Result<()> {
 }
 
 async fn start(node: &Node, engine: &Engine, name: &str, spec: &Spec) -> Result<()> {
+    // Docker ties the application to the ID of its pause container, so it cannot use a new one.
     let pause = pause_name(name);
+    if !engine.has_run(&pause).await? {
+        remove(node, engine, name).await?;
+    }
+
     engine.run(&pause, pause_container(name, spec)).await?;
     let netns = engine.netns(&pause).await?;
     let netns = netns.ok_or("the pause container has exited")?;

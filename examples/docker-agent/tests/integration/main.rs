@@ -66,6 +66,11 @@ fn containers_have_their_network_from_the_start_and_after_every_restart() {
     assert_eq!(second.sh("docker exec client hostname -i"), address);
     second.sh("! grep -iE 'not permitted|denied' /run/agent.log");
 
+    let former = second.sh("docker inspect -f '{{.Id}}' client");
+    second.sh("docker rm -f client-pause");
+    second.eventually(&format!("! docker inspect {former}"));
+    expect_starts(&second, 1);
+
     second.set_plan(r#"{"containers": {}}"#);
     expect_nothing_left(&second);
 }

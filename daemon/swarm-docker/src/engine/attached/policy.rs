@@ -19,20 +19,24 @@ pub(super) fn parse(config: &ContainerConfig) -> Result<AccessPolicy, ApiError> 
     parse_access(&config.labels).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
-/// Refuses to add a network of the engine that would bypass the container's policy. The node is not asked for
-/// that, and could only report it once traffic has escaped.
-pub(super) fn check_engine_network(
+/// Checks that the policy is valid, and can be enforced while the container is also in these networks of
+/// the engine. Their traffic bypasses our gateway, where `allow-to` and `publish-from` are checked.
+pub(super) fn check<'a>(
     config: &ContainerConfig,
-    network: &str,
+    engine_networks: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), ApiError> {
-    if !parse(config)?.lists_addresses() {
+    let policy = parse(config)?;
+    if !policy.lists_addresses() {
         return Ok(());
     }
 
-    Err(ApiError::bad_request(format!(
-        "the labels allow-to and publish-from cannot be enforced in the network {network} of the \
-         container engine; use only overlay networks for this container"
-    )))
+    match engine_networks.into_iter().find(|name| *name != "none") {
+        Some(network) => Err(ApiError::bad_request(format!(
+            "the labels allow-to and publish-from cannot be enforced in the network {network} of the \
+             container engine; use only overlay networks for this container"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Rejects a policy on a container without an overlay network, whose traffic we never see.
@@ -67,11 +71,12 @@ mod tests {
             ("allow-to", "bridge", false),
             ("publish-from", "shop_default", false),
             ("audit-allow-to", "bridge", false),
+            ("allow-to", "none", true),
             ("allow-from", "bridge", true),
-            ("allow_to", "bridge", false),
+            ("allow_to", "none", false),
         ] {
             let config = labelled(key, "none");
-            let result = check_engine_network(&config, network);
+            let result = check(&config, [&network.to_owned()]);
             assert_eq!(result.is_ok(), is_accepted, "{key} in {network}");
         }
     }
