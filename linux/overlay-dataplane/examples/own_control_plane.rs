@@ -129,7 +129,10 @@ impl Agent {
         for (id, netns) in &self.namespaces {
             if let Some(endpoints) = description.endpoints.get(id) {
                 let interfaces = endpoints.iter().map(|endpoint| endpoint.interface.clone());
-                let workload = Workload::new(Arc::clone(netns), interfaces);
+                let mut workload = Workload::new(Arc::clone(netns), interfaces);
+                workload.service = endpoints
+                    .iter()
+                    .find_map(|endpoint| endpoint.service.clone());
                 description.workloads.insert(id.clone(), workload);
             }
         }

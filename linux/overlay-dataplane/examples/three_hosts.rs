@@ -33,7 +33,8 @@ async fn main() -> Outcome<()> {
 
         if number != 3 {
             let netns = Arc::new(NetNs::create()?);
-            let workload = Workload::new(Arc::clone(&netns), interfaces(number));
+            let mut workload = Workload::new(Arc::clone(&netns), interfaces(number));
+            workload.service = Some("web".into());
             plane.update(|state| state.set_workload(format!("web-{number}"), workload))?;
 
             let listener = netns.run(|| TcpListener::bind("0.0.0.0:80"))??;

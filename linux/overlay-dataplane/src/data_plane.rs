@@ -170,7 +170,7 @@ impl DataPlane {
 
     /// Replaces the whole description atomically.
     ///
-    /// The result depends only on `description`, not on what came before. Kernel objects that do
+    /// The new state depends only on `description`, not on what came before. Kernel objects that do
     /// not change are left alone, so repeating a call is harmless. The cost is proportional to the
     /// size of the description and DNS queries wait for it, so prefer [`update`](Self::update) for
     /// frequent changes in a large cluster.
@@ -178,7 +178,8 @@ impl DataPlane {
     /// # Errors
     ///
     /// Fails, changing nothing, if a `set_` method of [`State`] would reject one of the objects or
-    /// if two objects conflict.
+    /// if two objects conflict. A policy that [cannot be enforced](crate::check_policy) is an error only
+    /// for a workload that is not connected yet.
     pub fn replace(&self, description: Description) -> Result<(), ReplaceError> {
         let mut state = self.shared.write_state();
         let replacement = state.replaced_by(description)?;

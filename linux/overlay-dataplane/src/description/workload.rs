@@ -48,8 +48,8 @@ pub struct Workload {
     /// A name that the workload itself can resolve even before it has an endpoint. It can always
     /// resolve the names of its endpoints, whatever their phase.
     pub name: Option<String>,
-    /// The service that the workload belongs to. Its DNS queries prefer names from that service's
-    /// stack.
+    /// The service that the workload belongs to, which should be that of its endpoints. The service's
+    /// access policy applies to it, and its DNS queries prefer names from the service's stack.
     pub service: Option<ServiceId>,
     /// Ports that this workload publishes on this host only. Workloads in one namespace may
     /// [share](Self::can_share_port) a port, which is then served by the one that takes precedence

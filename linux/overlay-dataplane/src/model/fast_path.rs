@@ -30,7 +30,7 @@ pub struct FastPathStatus {
 
 /// Why traffic takes the ordinary path instead of the [fast path](crate::FastPath).
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the variants")]
+#[allow(missing_docs, reason = "the messages explain the variants")]
 #[non_exhaustive]
 pub enum FastPathObstacle {
     #[error("it is turned off")]

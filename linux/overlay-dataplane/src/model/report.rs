@@ -34,7 +34,7 @@ pub struct Report {
     pub profile: Option<HostProfile>,
     /// The addresses of each workload on the gateway bridge, if it has an interface there.
     pub gateway_addresses: BTreeMap<WorkloadId, Vec<IpAddr>>,
-    /// The number of changes made to the kernel.
+    /// The number of changes that the latest pass has made to the kernel.
     pub changes: usize,
     /// Whether the pass gave up before creating the links.
     is_aborted: bool,

@@ -126,6 +126,31 @@ impl State {
             .iter()
             .filter_map(|resource| self.examine(resource))
             .chain(self.endpoint_mismatches())
+            .chain(self.members_without_policy())
+    }
+
+    /// The local workloads that would escape a service's policy, because only their endpoints name the service.
+    fn members_without_policy(&self) -> impl Iterator<Item = Refusal> {
+        let inheriting = self
+            .workloads()
+            .filter(|(_, workload)| workload.access.is_none());
+        inheriting.filter_map(|(id, workload)| {
+            let service = workload
+                .interfaces
+                .iter()
+                .filter_map(|interface| self.endpoint(id, &interface.network)?.service.as_ref())
+                .filter(|service| workload.service.as_ref() != Some(service))
+                .find(|service| {
+                    self.services
+                        .get(*service)
+                        .is_some_and(|state| !state.service.access.is_open())
+                })?;
+
+            let error = UpdateError::ServiceMismatch {
+                service: service.clone(),
+            };
+            Some(Refusal::new(ObjectId::Workload(id.clone()), error))
+        })
     }
 
     /// The local workloads that disagree with their own endpoints.

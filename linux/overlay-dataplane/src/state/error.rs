@@ -41,6 +41,11 @@ pub enum UpdateError {
     /// A workload contradicts its own endpoint. It is rejected or reported like [`InUse`](Self::InUse).
     #[error("its endpoint in network {network} has a different host, IP address or MAC address")]
     EndpointMismatch { network: NetworkId },
+    /// Only a workload's endpoint names a service that has a policy. It is rejected or reported like [`InUse`](Self::InUse).
+    #[error(
+        "its endpoint is a member of service {service}, whose policy applies only if you set Workload::service too"
+    )]
+    ServiceMismatch { service: ServiceId },
     /// Each network needs its own VNI.
     #[error("VNI {vni} already belongs to network {network}")]
     VniInUse { vni: Vni, network: NetworkId },

@@ -90,6 +90,20 @@ fn a_tunnel_is_a_bypass_only_if_it_cannot_run_over_our_interfaces() {
     check_policy(&netns, &nowhere()).unwrap();
 }
 
+#[test(namespaces)]
+fn a_member_cannot_escape_its_policy_by_naming_no_service() {
+    let cluster = start();
+    set_policy_of_service(&cluster, nowhere());
+    let workload = attachment(&new_netns(), 11, 1, "eth0");
+    let endpoint = Endpoint::new("0", workload.interfaces[0].clone()).member_of("db");
+
+    let mut description = cluster.planes[0].read(State::description);
+    description.endpoints.insert("w11".into(), vec![endpoint]);
+    description.workloads.insert("w11".into(), workload);
+    let error = cluster.planes[0].replace(description).unwrap_err();
+    assert!(error.to_string().contains("Workload::service"), "{error}");
+}
+
 #[test(namespaces, programs("ip", "nft"))]
 fn the_names_of_a_docker_network_resolve_whichever_network_comes_first() {
     for is_docker_first in [true, false] {

@@ -164,6 +164,10 @@ impl Accelerator {
         }
     }
 
+    #[cfg_attr(
+        not(feature = "fast-path"),
+        allow(dead_code, reason = "the feature exports it")
+    )]
     pub(crate) fn status(&self) -> FastPathStatus {
         let programs = match self.programs.get() {
             Some(Ok(programs)) => programs,
