@@ -34,13 +34,18 @@ fn a_container_in_a_bridge_keeps_its_names_and_cannot_seem_restricted() {
     assert_eq!(status["enforced"], json!({}));
 
     node.sh(&format!("{engine} network disconnect project api"));
-    node.eventually("! swarm-bin doctor | grep 'cannot be enforced'");
     assert_eq!(policy_of_shop(&node)["mode"], "enforced");
+    node.eventually("! swarm-bin doctor | grep 'cannot be enforced'");
 
     // The same check covers the containers of our own socket, before their program runs.
     let run = "docker run --label allow-to=none --network app --network project -v /root:/out busybox touch /out/ran";
     expect_error(&node, run, REFUSAL);
     node.sh("test ! -e ran");
+
+    node.sh(&format!(
+        "{engine} create --name stopped --label allow-to=none busybox"
+    ));
+    expect_error(&node, "docker network connect app stopped", REFUSAL);
 }
 
 fn policy_of_shop(node: &Machine) -> Value {

@@ -1,10 +1,18 @@
 //! A node's evidence of the policies that its kernel enforces.
 
-use std::{collections::BTreeSet, hash::Hasher, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::Hasher,
+    sync::Arc,
+    time::Duration,
+};
 
 use fnv::FnvHasher;
-use overlay_dataplane::{AccessPolicy, DataPlane, FailedObject, State, WorkloadId};
+use overlay_dataplane::{
+    AccessPolicy, DataPlane, FailedObject, NetNs, State, UpdateError, check_policy,
+};
 use serde::{Deserialize, Serialize};
+use swarm_io::blocking;
 use swarm_state::ServiceId;
 use tokio::time::timeout;
 
@@ -35,18 +43,22 @@ impl AppliedPolicies {
             return Self::Failed("it is paused or overloaded".to_owned());
         };
 
-        let mut bypassed = BTreeSet::new();
-        for failure in &report.failures {
-            if let FailedObject::Policy(workload) = &failure.object {
-                bypassed.extend(data_plane.read(|state| service_of(state, workload)));
-            } else if !matches!(
+        let failure = report.failures.iter().find(|failure| {
+            !matches!(
                 failure.object,
-                FailedObject::OtherProgram | FailedObject::Description
-            ) {
-                return Self::Failed(failure.to_string());
-            }
+                FailedObject::OtherProgram | FailedObject::Description | FailedObject::Policy(_)
+            )
+        });
+        if let Some(failure) = failure {
+            return Self::Failed(failure.to_string());
         }
-        Self::Applied { digests, bypassed }
+
+        // The report learns of a new route only at the next periodic check, so look at the namespaces now.
+        let members = data_plane.read(members);
+        match blocking(move || find_bypassed(&members)).await {
+            Ok(bypassed) => Self::Applied { digests, bypassed },
+            Err(error) => Self::Failed(error.to_string()),
+        }
     }
 
     pub(super) fn is_bypassed(&self, service: ServiceId) -> bool {
@@ -65,9 +77,37 @@ impl AppliedPolicies {
     }
 }
 
-fn service_of(state: &State, workload: &WorkloadId) -> Option<ServiceId> {
-    let service = state.workload(workload)?.service.as_ref()?;
-    service.as_str().parse().ok()
+/// A local workload that belongs to a service, and has a namespace.
+struct Member {
+    service: ServiceId,
+    netns: Arc<NetNs>,
+    policy: AccessPolicy,
+}
+
+fn members(state: &State) -> Vec<Member> {
+    let services = BTreeMap::from_iter(state.services());
+    let members = state.workloads().filter_map(|(_, workload)| {
+        let service = workload.service.as_ref()?;
+        Some(Member {
+            service: service.as_str().parse().ok()?,
+            netns: Arc::clone(workload.netns()?),
+            policy: services.get(service)?.access.clone(),
+        })
+    });
+    members.collect()
+}
+
+fn find_bypassed(members: &[Member]) -> Result<BTreeSet<ServiceId>, UpdateError> {
+    let mut bypassed = BTreeSet::new();
+    for member in members {
+        match check_policy(&member.netns, &member.policy) {
+            Err(UpdateError::PolicyBypassed { .. }) => {
+                bypassed.insert(member.service);
+            }
+            result => result?,
+        }
+    }
+    Ok(bypassed)
 }
 
 fn digests(state: &State) -> BTreeSet<(ServiceId, u64)> {

@@ -80,7 +80,7 @@ pub(crate) async fn change_engine_network(
     };
 
     let change = if action == "connect" {
-        policy::check_engine_network(&details.config, &truncated(term))?;
+        policy::check_engine_networks(&details.config, [&truncated(term)])?;
         let network = engine_networks::name(engine, term).await?;
         let mut settings = body.endpoint_config.unwrap_or_default();
         if record.has_pause() {
@@ -142,12 +142,17 @@ async fn connect(
     aliases::check_free(app, &aliases::chosen(&endpoint, &details.config))?;
     let network = endpoint.network.name.clone();
 
-    policy::parse(&details.config)?;
-
     let id = &details.id;
     let record = match record_of(app, details).await.filter(Record::has_pause) {
         Some(record) => record,
-        None => record_without_pause(details)?,
+        None => {
+            let record = record_without_pause(details)?;
+            policy::check_engine_networks(
+                &details.config,
+                details.network_settings.networks.keys(),
+            )?;
+            record
+        }
     };
 
     // A container that was stopped when Docker left its own swarm still refers to that swarm's

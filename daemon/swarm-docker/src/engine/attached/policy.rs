@@ -19,9 +19,11 @@ pub(super) fn parse(config: &ContainerConfig) -> Result<AccessPolicy, ApiError> 
     parse_access(&config.labels).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
-/// Checks that the policy is valid, and can be enforced while the container is also in these networks of
-/// the engine. Their traffic bypasses our gateway, where `allow-to` and `publish-from` are checked.
-pub(super) fn check<'a>(
+/// Refuses a `network connect` after which these networks of the engine would bypass the container's policy.
+///
+/// The node makes this check when it attaches a namespace. That is too late here, because the program is
+/// already running by then, and its traffic has escaped.
+pub(super) fn check_engine_networks<'a>(
     config: &ContainerConfig,
     engine_networks: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), ApiError> {
@@ -76,7 +78,7 @@ mod tests {
             ("allow_to", "none", false),
         ] {
             let config = labelled(key, "none");
-            let result = check(&config, [&network.to_owned()]);
+            let result = check_engine_networks(&config, [&network.to_owned()]);
             assert_eq!(result.is_ok(), is_accepted, "{key} in {network}");
         }
     }
