@@ -85,6 +85,7 @@ mod tests {
 
     #[test(namespaces)]
     fn only_the_entries_that_a_pass_has_added_postpone_the_next_read() {
+        create_netns().unwrap().enter().unwrap();
         let neighbour = create_netns().unwrap();
         create_uplink(&NetNs::current().unwrap(), &neighbour).unwrap();
         let key = || NeighbourKey {

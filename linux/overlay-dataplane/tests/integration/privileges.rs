@@ -43,6 +43,7 @@ fn the_documented_capabilities_are_enough() {
 fn the_start_names_the_one_capability_that_is_missing() {
     for (name, capability) in documented().iter_names() {
         let start = thread::spawn(move || {
+            new_netns().enter().unwrap();
             keep_only(documented() - capability);
             let dir = tempfile::tempdir().unwrap();
             DataPlane::start(Config::new("0", ip("127.0.0.1"), dir.path())).map(drop)

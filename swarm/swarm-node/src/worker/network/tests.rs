@@ -174,7 +174,10 @@ impl Swarm {
         let config = WorkerConfig {
             installed: swarm_state::InstalledVersion::current(swarm_state::Timestamp::default()),
             moved: None,
-            node: NodeConfig::new(dir.path()),
+            node: NodeConfig {
+                is_test_node: true,
+                ..NodeConfig::new(dir.path())
+            },
             addresses: NodeAddresses {
                 control: addr,
                 data_path: addr,
@@ -184,13 +187,7 @@ impl Swarm {
             swarm_networks: Vec::new(),
         };
 
-        // A namespace has only one data plane, and tests run in parallel. A user who cannot create a
-        // namespace does not lock one either.
-        let start = || NodeNetwork::start_blocking(&config, node).unwrap();
-        let network = match NetNs::create() {
-            Ok(netns) => netns.run(start).unwrap(),
-            Err(_) => start(),
-        };
+        let network = NodeNetwork::start_blocking(&config, node).unwrap();
 
         let swarm = Self {
             network,
