@@ -1,10 +1,10 @@
 //! Imports configs, secrets and services.
 
 use swarm_api::{ConfigView, SecretView, ServiceView};
-use swarm_state::spec::ServiceSpec;
+use swarm_state::spec::{PublishMode, ResourceLimits, ServiceSpec};
 
-use super::pass::{Comparison, Pass};
-use super::{docker_placement, translate};
+use super::pass::{Comparison, Mode, Pass};
+use super::{docker_placement, tasks, translate};
 use crate::api::ApiError;
 use crate::migrate::error::MigrateError;
 use crate::migrate::portable;
@@ -82,8 +82,27 @@ pub(super) async fn import_services(pass: &mut Pass<'_>) -> Result<(), MigrateEr
             let create = async || create_service(swarm, spec.clone()).await;
             pass.ensure(&service.object(), compare, create).await?;
         }
+
+        // A scheduler places the tasks that are pending together in any order, so the order of creation is not enough.
+        if pass.mode == Mode::Apply
+            && competes_for_hosts(service)
+            && let Some(current) = find_service(swarm, service.name()).await?
+        {
+            tasks::wait_for_scheduler(swarm, &current).await?;
+        }
     }
     Ok(())
+}
+
+/// Whether the service needs a port or resources that another one could take first.
+fn competes_for_hosts(service: &Service) -> bool {
+    let is_running = service.replicas.iter().any(|replica| replica.is_running);
+    let has_host_port = service
+        .ports
+        .iter()
+        .any(|port| port.mode() == PublishMode::Host);
+    let reserves = service.spec.task_template.reservations() != ResourceLimits::default();
+    is_running && (has_host_port || reserves)
 }
 
 async fn import_in_steps(

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use swarm_api::TaskView;
+use swarm_api::{ServiceView, TaskView};
 use swarm_state::object::TaskState;
 
 use crate::api::ApiError;
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Node, Replica, Service, Snapshot};
-use crate::migrate::swarm::{Swarm, pause};
+use crate::migrate::swarm::{MANAGER_POLLS, Swarm, pause};
 use crate::{clock, out};
 
 /// Returns the services that still fall short when there is no point in waiting any longer.
@@ -64,6 +64,25 @@ pub(super) async fn wait(
         }
         pause().await;
     }
+}
+
+/// Waits until each task of the service has a node, or the reason why it has none.
+pub(super) async fn wait_for_scheduler(
+    swarm: &Swarm,
+    service: &ServiceView,
+) -> Result<(), ApiError> {
+    let expected = service.spec.replicas().unwrap_or(1);
+    let is_decided =
+        |task: &TaskView| task.status.state >= TaskState::Assigned || !task.status.err.is_empty();
+
+    for _ in 0..MANAGER_POLLS {
+        let tasks = swarm.tasks(&[("service", &service.id)]).await?;
+        if tasks.len() as u64 >= expected && tasks.iter().all(is_decided) {
+            break;
+        }
+        pause().await;
+    }
+    Ok(())
 }
 
 fn absent_replicas<'a>(
