@@ -260,9 +260,10 @@ impl DataPlane {
     ///
     /// The data plane checks in the background for firewall rules and sysctls that drop its traffic,
     /// full conntrack and neighbour tables, the limit of open files, and tunnels that are blocked,
-    /// lose packets or have a small path MTU. A problem of the host appears within about 10 s, one of
-    /// a tunnel in use within about 30 s, and one of an unused tunnel within five minutes. Each ends
-    /// with its cause. This call only formats the latest results; see also [`pace`](Self::pace).
+    /// lose packets or have a small path MTU. A problem of the host appears within about 10 s, and one of
+    /// a tunnel in use within about 30 s. An unused tunnel is only watched for a complete outage, unless you
+    /// [ask for more](Pace::hurry_for). Each finding ends with its cause.
+    /// This call only formats the latest results; see also [`pace`](Self::pace).
     ///
     /// Failures to configure the kernel appear in [`reports`](Self::reports) instead.
     #[must_use]
@@ -294,8 +295,8 @@ impl DataPlane {
 
     /// What the probes show about the tunnels to the other hosts that are not down.
     ///
-    /// A tunnel is checked as soon as it loses traffic, and otherwise at least every four minutes
-    /// among up to 240 hosts.
+    /// A tunnel is checked as soon as it loses traffic, and otherwise only while the [pace](Self::pace) is
+    /// quick, so the results of an unused one can be old.
     #[must_use]
     pub fn tunnels(&self) -> BTreeMap<HostId, Tunnel> {
         self.shared.tunnels_by_host()

@@ -65,7 +65,11 @@ impl Diagnostics {
     /// Speeds the checks up because an operator asks. If they were slow, this waits for their first results.
     pub async fn refresh(&self) {
         self.was_asked.store(true, Ordering::Relaxed);
-        if self.node.data_plane.pace().hurry() {
+
+        // Unused tunnels have no periodic check, so each gets its turn now.
+        let plane = &self.node.data_plane;
+        let tunnels = u16::try_from(plane.tunnels().len()).unwrap_or(u16::MAX);
+        if plane.pace().hurry_for(tunnels) {
             sleep(Pace::ROUND / 4).await;
 
             // An old answer is better than none.

@@ -165,13 +165,12 @@ fn health_checks_cause_hardly_any_probes_until_one_is_lost() {
         send();
     }
     for (sender, before) in senders.iter().zip(before) {
-        // One check may have had its turn.
+        // The last quick check may still have been under way.
         let after = large_samples(sender);
         assert!(before > 0 && after <= before + 4, "{before}, {after}");
         tamper(&sender.cluster, 1, "drop");
     }
 
-    // This is less than the minute until the next turn.
     for _ in 0..40 {
         send();
     }

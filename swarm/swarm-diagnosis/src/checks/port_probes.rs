@@ -172,8 +172,7 @@ impl Prober<'_> {
         let is_peer = |id| peers(assignment).any(|peer| peer.id == id);
         let mut answered = BTreeSet::new();
 
-        // An overloaded swarm answers late, and more probes would make that worse.
-        let end = tick(Pace::ROUND * self.node.data_plane.pace().slowdown());
+        let end = tick(Pace::ROUND);
         tokio::pin!(end);
 
         loop {

@@ -1,6 +1,7 @@
 //! Probes the other hosts, answers their probes, and computes the path MTU of the cluster.
 //!
-//! Only new and silent peers are probed unasked. For the others, the [sampler](crate::health::samples) sets the pace.
+//! Only peers that are new, silent or behind a narrow path are probed unasked. For the others,
+//! the [sampler](crate::health::samples) sets the pace.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -16,6 +17,7 @@ use super::{
     search::{MIN_SIZE, Outcome, Search},
     tunnel::{History, Tunnel, TunnelState},
 };
+use crate::pace::Pace;
 
 /// The path MTU discovery state machine of one host.
 #[derive(Debug)]
@@ -28,7 +30,6 @@ pub(crate) struct Discovery {
     checks: BTreeSet<(Instant, IpAddr)>,
     /// The earliest time at which the next round may start.
     next_round: Instant,
-    round_spacing: Duration,
     former: Option<FormerResult>,
     /// The smallest MTU that this host has measured itself.
     limit: u16,
@@ -92,7 +93,6 @@ impl Discovery {
             rounds: BTreeSet::new(),
             checks: BTreeSet::new(),
             next_round: now,
-            round_spacing: ROUND_SPACING,
             former: path_mtu.map(|mtu| FormerResult { mtu, expires }),
             limit: u16::MAX,
             path_mtu,
@@ -145,13 +145,6 @@ impl Discovery {
             self.check_all_soon(now);
         }
         self.update_results(now);
-    }
-
-    /// Spaces out the probes of an overloaded host, which are otherwise sent in bursts.
-    pub(crate) fn set_slowdown(&mut self, factor: u32) {
-        // A restarted host has to confirm its stored result before that expires.
-        let steps = if self.former.is_some() { 0 } else { factor - 1 };
-        self.round_spacing = ROUND_SPACING + SHORT_SPACING * steps;
     }
 
     /// Handles a probe or an ack. Messages from unknown senders are ignored.
@@ -307,7 +300,7 @@ impl Discovery {
 
         peer.deadline = now + peer.history.patience();
         self.rounds.insert((peer.deadline, vtep));
-        self.next_round = now + self.round_spacing;
+        self.next_round = now + ROUND_SPACING;
     }
 
     fn end_round(&mut self, now: Instant, vtep: IpAddr) {
@@ -322,8 +315,8 @@ impl Discovery {
             Outcome::NextRound => return self.start_round(now, vtep),
             Outcome::NoAnswer => self.end_search(now, vtep),
             Outcome::Found(mtu) => {
-                self.end_search(now, vtep);
                 self.set_measured(now, vtep, mtu);
+                self.end_search(now, vtep);
             }
         }
         self.report_tunnel(now, vtep);
@@ -335,6 +328,9 @@ impl Discovery {
             .values()
             .filter(|peer| !peer.history.is_answering())
             .count();
+        let is_narrow = |peer: &Peer| peer.measured.is_some_and(|mtu| mtu < self.interface_mtu);
+        let narrow_paths = self.peers.values().filter(|peer| is_narrow(peer)).count();
+
         let Some(peer) = self.peers.get_mut(&vtep) else {
             return;
         };
@@ -346,13 +342,17 @@ impl Discovery {
         peer.deadline = now;
         let is_check_due = mem::take(&mut peer.is_check_due);
         if !is_check_due && !peer.history.is_in_doubt() {
-            if peer.history.is_answering() {
+            let interval = if !peer.history.is_answering() {
+                outage_interval(silent_peers)
+            } else if is_narrow(peer) {
+                // Traffic keeps to the measured MTU, so it would never show that the path has been repaired.
+                Pace::SLOW * u32::try_from(narrow_paths).unwrap_or(u32::MAX)
+            } else {
                 return;
-            }
+            };
 
             // The jitter keeps hosts that have started together from probing together.
-            peer.deadline +=
-                outage_interval(silent_peers).mul_f32(self.rng.random_range(0.75..1.0));
+            peer.deadline += interval.mul_f32(self.rng.random_range(0.75..1.0));
         }
         self.checks.insert((peer.deadline, vtep));
     }

@@ -39,6 +39,23 @@ fn all_hosts_follow_one_direction_of_one_path_down_and_up() {
 }
 
 #[test]
+fn only_a_narrow_path_is_probed_unasked_until_it_is_repaired() {
+    let mut world = World::new(0, 3, 1500);
+    world.next_checks += Duration::from_secs(3600);
+    world.paths.insert((0, 1), 1380);
+    world.run_for(10);
+    assert_eq!(world.results, [Some(1380); 3]);
+
+    world.paths.clear();
+    world.run_for(65);
+    assert_eq!(world.results, [None; 3]);
+
+    world.sent = 0;
+    world.run_for(600);
+    assert_eq!(world.sent, 0);
+}
+
+#[test]
 fn loss_delay_and_dead_hosts_shrink_nothing() {
     for (seed, loss) in (0..).zip([0.05, 0.2, 0.4, 0.6, 0.8, 1.0]) {
         for max_delay in [1, 200, 5000] {

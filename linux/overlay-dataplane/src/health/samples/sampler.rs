@@ -1,8 +1,8 @@
 //! Decides when a tunnel is checked, and when a loss is persistent enough to report.
 //!
-//! A check consists of eight samples, and of the other probes of that tunnel. It takes place in the
-//! tunnel's [turn](super::turns), or as soon as a count goes unanswered or does not add up. If a sample is
-//! lost, full surveys repeat the same flows until the loss is confirmed or has gone away.
+//! A check consists of eight samples, and of the other probes of that tunnel. It takes place as soon as a
+//! count goes unanswered or does not add up, and in the tunnel's [turn](super::turns) while the pace is quick. If a
+//! sample is lost, full surveys repeat the same flows until the loss is confirmed or has gone away.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -200,7 +200,7 @@ impl Sampler {
             self.start(now, env, vtep);
         }
         self.survey_watched(now, env);
-        for vtep in self.turns.next_checks(is_quick.into()) {
+        if is_quick && let Some(vtep) = self.turns.next_check() {
             self.start(now, env, vtep);
         }
 
@@ -215,8 +215,10 @@ impl Sampler {
 
     /// Refreshes the oldest results, which in a small cluster are all of them.
     pub(crate) fn catch_up(&mut self, now: Instant, env: &impl Environment) {
-        for vtep in self.turns.next_checks(CHECKS_TO_CATCH_UP) {
-            self.start(now, env, vtep);
+        for _ in 0..CHECKS_TO_CATCH_UP {
+            if let Some(vtep) = self.turns.next_check() {
+                self.start(now, env, vtep);
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
     Environment, Event, Loss, PeerStatus, ReceiveErrors, Sampler, Template, message::Message,
-    outcome::Pattern, packet, turns::Turns,
+    outcome::Pattern, packet,
 };
 use crate::{Vni, pace::Pace};
 
@@ -163,7 +163,7 @@ fn a_host_sends_as_much_among_100_hosts_as_among_2_and_finds_its_own_fault_as_so
 
 #[test]
 fn light_traffic_that_arrives_causes_no_checks_but_bulk_traffic_does() {
-    for (packets, checks) in [(0, 5), (6, 5), (10_000, 300)] {
+    for (packets, checks) in [(0, 0), (2, 0), (10_000, 300)] {
         let mut world = World::slow(3);
         world.run_with_traffic(601, packets, packets);
         assert_eq!(world.checks, checks, "{packets} packets per second");
@@ -195,31 +195,28 @@ fn a_tunnel_whose_requests_stop_arriving_is_checked_within_two_rounds() {
 }
 
 #[test]
-fn a_fault_of_an_unused_tunnel_is_reported_within_five_minutes() {
+fn an_unused_tunnel_is_only_sampled_at_the_quick_pace_within_one_round_per_host() {
+    let fault = |datagram: &mut Datagram| {
+        datagram.from == 0 && datagram.to == addr(1) && datagram.is_sample()
+    };
     for count in [2, 3, 20] {
         let mut world = World::slow(count);
+        world.run_for(600, fault);
+        assert_eq!(world.checks, 0, "{count} hosts");
 
-        // The fault begins just after a check.
-        while world.checks == 0 {
-            world.run_for(1, |_| false);
-        }
-        world.run_for(260, |datagram| {
-            datagram.from == 0 && datagram.to == addr(1) && datagram.is_sample()
-        });
+        world.is_quick = true;
+        world.run_for(2 * u64::from(count), fault);
+        world.is_quick = false;
+        world.run_for(10, fault);
         assert_eq!(world.pattern(0, 1), Some(Pattern::All), "{count} hosts");
     }
 }
 
 #[test]
-fn each_of_240_peers_has_its_turn_within_four_minutes() {
-    let mut turns = Turns::default();
-    let mut rng = StdRng::seed_from_u64(0);
-    for peer in 0..240 {
-        turns.add(addr(peer), &mut rng);
-    }
-
-    let checked = BTreeSet::from_iter((0..120).flat_map(|_| turns.next_checks(0)));
-    assert_eq!(checked.len(), 240);
+fn a_blocked_tunnel_is_checked_at_the_slow_pace_although_it_is_unused() {
+    let mut world = World::slow(20);
+    world.run_for(42, |datagram| datagram.from == 0 && datagram.to == addr(1));
+    assert!(world.checks > 0);
 }
 
 #[test]

@@ -11,8 +11,6 @@ use rand::Rng;
 pub(super) struct Turns {
     /// All peers, in the order of their next checks.
     checks: VecDeque<IpAddr>,
-    /// Grows with each round at the slow pace. A check is due for every `ROUNDS_PER_LAP`.
-    credit: usize,
     /// All peers, in the order of their next counts.
     counts: VecDeque<IpAddr>,
     /// The tunnels that were used lately, each with the number of counts that it still gets.
@@ -33,18 +31,9 @@ impl Turns {
         self.counts.retain(|vtep| vteps.contains(vtep));
     }
 
-    /// The tunnels to check with probes and samples in this round, at least `minimum` of them.
-    pub(super) fn next_checks(&mut self, minimum: usize) -> Vec<IpAddr> {
-        self.credit += self
-            .checks
-            .len()
-            .clamp(MIN_CHECKS_PER_LAP, 2 * ROUNDS_PER_LAP);
-        let count = minimum.max(self.credit / ROUNDS_PER_LAP);
-        self.credit = self.credit.saturating_sub(count * ROUNDS_PER_LAP);
-
-        (0..count)
-            .filter_map(|_| rotate(&mut self.checks))
-            .collect()
+    /// The tunnel whose turn it is to be checked with probes and samples.
+    pub(super) fn next_check(&mut self) -> Option<IpAddr> {
+        rotate(&mut self.checks)
     }
 
     /// The tunnels in use whose traffic is counted in this round.
@@ -83,10 +72,6 @@ pub(super) fn rotate(queue: &mut VecDeque<IpAddr>) -> Option<IpAddr> {
     Some(first)
 }
 
-/// Every tunnel is checked within four minutes, which leaves time to confirm a fault within five.
-const ROUNDS_PER_LAP: usize = 120;
-/// One check per minute, as for everything else at the slow pace.
-const MIN_CHECKS_PER_LAP: usize = 4;
 const USED_PER_ROUND: usize = 2;
 /// A server falls silent when requests no longer reach it, so the end of traffic deserves a look too.
 const COUNTS_AFTER_USE: u8 = 3;
