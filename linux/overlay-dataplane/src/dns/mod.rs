@@ -13,7 +13,6 @@
 
 mod host;
 mod origin;
-mod pending;
 mod port_rules;
 mod resolv_conf;
 mod server;
@@ -37,10 +36,7 @@ pub(crate) use self::origin::{Origin, Upstream};
 pub(crate) use self::port_rules::{add_port_rules, redirect_queries};
 pub use self::resolv_conf::{host_servers, resolv_conf};
 pub(crate) use self::stats::QueryCounters;
-use self::{
-    pending::PendingQueries,
-    upstream::{External, Upstreams},
-};
+use self::upstream::{External, Upstreams};
 use crate::{Config, NetNs, Workload, pace::Pace};
 
 /// The default address of the DNS server inside each workload, the same as in Docker.
@@ -82,7 +78,6 @@ pub(crate) struct DnsClient {
 pub(crate) struct DnsServers {
     running: BTreeMap<ServerId, RunningServer>,
     keeper: SocketKeeper,
-    pending: PendingQueries,
     host_servers: watch::Sender<Vec<IpAddr>>,
 }
 
@@ -106,7 +101,6 @@ impl DnsServers {
         Self {
             running: BTreeMap::new(),
             keeper: keeper.clone(),
-            pending: PendingQueries::claim(keeper),
             host_servers: watch::Sender::default(),
         }
     }
@@ -128,7 +122,6 @@ impl DnsServers {
     ) {
         self.running
             .retain(|id, server| clients.contains_key(id) && !server.task.is_finished());
-        self.pending.retain(|id| clients.contains_key(id));
 
         for (id, client) in clients {
             if let Some(server) = self.running.get_mut(&id) {
@@ -139,16 +132,7 @@ impl DnsServers {
             let (upstreams, receiver) =
                 watch::channel(client.upstreams(config, &self.host_servers).into());
             let netns = Arc::clone(&client.netns);
-            let pending = self.pending.clone();
-            let task = server::start(
-                id,
-                netns,
-                &self.keeper,
-                pending,
-                counters,
-                resolver(id),
-                receiver,
-            );
+            let task = server::start(id, netns, &self.keeper, counters, resolver(id), receiver);
             let server = RunningServer {
                 client,
                 upstreams,

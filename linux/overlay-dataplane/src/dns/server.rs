@@ -28,7 +28,6 @@ use tokio::{
 
 use super::{
     ServerId,
-    pending::{PendingQueries, PendingQuery, Slot},
     sockets::{Listeners, ServerSockets},
     stats::{Outcome, QueryCounters},
     upstream::Upstreams,
@@ -53,18 +52,7 @@ struct Server {
     /// Counts queries, to rotate the addresses in responses round-robin.
     rotation: AtomicU64,
     forwarding: Semaphore,
-    id: ServerId,
-    pending: PendingQueries,
     counters: Arc<QueryCounters>,
-}
-
-/// A UDP query for the upstream servers.
-struct Forwarding {
-    query: Query,
-    packet: Vec<u8>,
-    client: SocketAddr,
-    /// Where the query is recorded so that it survives a restart.
-    slot: Option<Slot>,
 }
 
 /// What to do with a received packet.
@@ -83,7 +71,6 @@ pub(super) fn start(
     id: ServerId,
     netns: Arc<NetNs>,
     keeper: &SocketKeeper,
-    pending: PendingQueries,
     counters: &Arc<QueryCounters>,
     resolver: Arc<Resolver>,
     upstreams: watch::Receiver<Arc<Upstreams>>,
@@ -92,15 +79,12 @@ pub(super) fn start(
     // may finish and let the workload send its first query.
     let mut sockets = ServerSockets::claim(keeper, id);
     let first_attempt = sockets.try_listen(&netns);
-    let unanswered = pending.take_inherited(id);
 
     let server = Arc::new(Server {
         resolver,
         upstreams,
         rotation: AtomicU64::new(0),
         forwarding: Semaphore::new(MAX_FORWARDED_QUERIES),
-        id,
-        pending,
         counters: Arc::clone(counters),
     });
 
@@ -110,7 +94,7 @@ pub(super) fn start(
             Err(_) => sockets.listen(&netns).await,
         };
         tokio::join!(
-            serve_udp(Arc::clone(&server), Arc::new(udp), unanswered),
+            serve_udp(Arc::clone(&server), Arc::new(udp)),
             serve_tcp(server, tcp, sockets)
         );
         drop(kept);
@@ -121,21 +105,8 @@ pub(super) fn start(
     clippy::indexing_slicing,
     reason = "a read returns at most the length of its buffer"
 )]
-async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, unanswered: Vec<PendingQuery>) {
-    // First resume the queries that the previous data plane had read but not answered.
+async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
     let mut forwarded = JoinSet::new();
-    for pending in unanswered {
-        if let Ok(query) = Query::parse(&pending.packet) {
-            let forwarding = Forwarding {
-                query,
-                packet: pending.packet,
-                client: pending.client,
-                slot: Some(pending.slot),
-            };
-            forwarded.spawn(forwarding.answer(Arc::clone(&server), Arc::clone(&socket)));
-        }
-    }
-
     let mut buffer = vec![0; 4096];
     let mut replies = Vec::new();
     loop {
@@ -153,13 +124,8 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, unanswered: Vec<
                 Verdict::Reply(bytes) => replies.push((bytes, client)),
                 Verdict::Ignore => {}
                 Verdict::Forward(query) => {
-                    let forwarding = Forwarding {
-                        query,
-                        packet: packet.to_vec(),
-                        client,
-                        slot: server.pending.insert(server.id, client, packet),
-                    };
-                    forwarded.spawn(forwarding.answer(Arc::clone(&server), Arc::clone(&socket)));
+                    let (server, socket) = (Arc::clone(&server), Arc::clone(&socket));
+                    forwarded.spawn(forward_udp(server, socket, query, packet.to_vec(), client));
                 }
             }
 
@@ -185,15 +151,15 @@ fn remove_finished(tasks: &mut JoinSet<()>) {
     }
 }
 
-impl Forwarding {
-    async fn answer(self, server: Arc<Server>, socket: Arc<UdpSocket>) {
-        let bytes = server.forward(&self.query, &self.packet, true).await;
-        let _ = socket.send_to(&bytes, self.client).await; // the client asks again
-
-        if let Some(slot) = self.slot {
-            server.pending.remove(slot);
-        }
-    }
+async fn forward_udp(
+    server: Arc<Server>,
+    socket: Arc<UdpSocket>,
+    query: Query,
+    packet: Vec<u8>,
+    client: SocketAddr,
+) {
+    let bytes = server.forward(&query, &packet, true).await;
+    let _ = socket.send_to(&bytes, client).await; // the client asks again
 }
 
 /// Sends a batch of responses with `sendmmsg`, which takes half the time of one call each.
@@ -407,7 +373,6 @@ mod tests {
             id,
             Arc::clone(&netns),
             &keeper,
-            PendingQueries::claim(&keeper),
             &Arc::default(),
             Arc::new(|_| unreachable!("no query is read")),
             watch::channel(upstreams.into()).1,

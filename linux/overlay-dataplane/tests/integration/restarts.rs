@@ -64,34 +64,6 @@ fn queries_wait_until_the_next_data_plane_knows_the_names() {
     remove(&cluster);
 }
 
-#[test(namespaces)]
-fn the_next_data_plane_forwards_an_unanswered_query_again() {
-    let mut cluster = cluster_with_keeper(1);
-    let workload = cluster.add_workload(0, 11, &[], None);
-    serve(&cluster.client, "upstream");
-    expect("upstream 192.0.2.10", || {
-        ask(&workload, ip("192.0.2.99"), 80)
-    });
-    let upstream = cluster.client.run(|| UdpSocket::bind("0.0.0.0:53"));
-    let upstream = upstream.unwrap().unwrap();
-    upstream.set_read_timeout(Some(TIMEOUT)).unwrap();
-
-    let client = dns_socket(&workload);
-    client.send(&query(1, &["answered", "example"])).unwrap();
-    assert_eq!(answer_next(&upstream), receive(&client));
-    client.send(&query(2, &["pending", "example"])).unwrap();
-    receive(&upstream);
-
-    block_on(cluster.planes[0].stop());
-    take_over(&mut cluster);
-    cluster.planes[0].serve();
-
-    let answer = answer_next(&upstream);
-    assert_eq!(answer[..2], [0, 2], "only the pending query is repeated");
-    assert_eq!(receive(&client), answer);
-    remove(&cluster);
-}
-
 #[test(ordinary_user)]
 fn datagrams_of_an_encrypted_network_wait_in_both_directions() {
     let mut cluster = cluster_with_keeper(2);
@@ -216,15 +188,6 @@ fn dns_socket(netns: &NetNs) -> UdpSocket {
 fn receive(socket: &UdpSocket) -> Vec<u8> {
     let mut buffer = [0; 512];
     let len = socket.recv(&mut buffer).unwrap();
-    buffer[..len].to_vec()
-}
-
-/// Sends the next query back as its answer.
-fn answer_next(upstream: &UdpSocket) -> Vec<u8> {
-    let mut buffer = [0; 512];
-    let (len, from) = upstream.recv_from(&mut buffer).unwrap();
-    buffer[2] |= 0x80;
-    upstream.send_to(&buffer[..len], from).unwrap();
     buffer[..len].to_vec()
 }
 
