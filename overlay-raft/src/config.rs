@@ -39,8 +39,7 @@ pub struct Config {
     /// have seen in the last 3,000 ticks. Defaults to 4; a value of `election_ticks` or more
     /// disables this.
     pub suspicion_ticks: u32,
-    /// The leader's heartbeat interval, which must be less than `election_ticks`. Defaults to 1, as
-    /// in SwarmKit.
+    /// The leader's heartbeat interval, which must be less than `election_ticks`. Defaults to 2.
     pub heartbeat_ticks: u32,
     /// How long to wait before resending an unacknowledged snapshot or long command. The same amount is added
     /// for each MiB of a snapshot. Once the transport reports [progress](crate::Input::PartialMessage), a message is
@@ -77,7 +76,7 @@ impl Config {
             tick: Duration::from_millis(100),
             election_ticks: 10,
             suspicion_ticks: 4,
-            heartbeat_ticks: 1,
+            heartbeat_ticks: 2,
             snapshot_resend_ticks: 50,
             snapshot_every: 10_000,
             keep_entries: 500,

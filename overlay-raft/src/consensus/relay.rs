@@ -140,10 +140,8 @@ impl Consensus {
         self.ticks - tick <= self.path_ticks()
     }
 
+    /// A path is considered down after two missed heartbeats. The rest allows for ticks that are out of step.
     fn path_ticks(&self) -> u64 {
-        PATH_HEARTBEATS * u64::from(self.config.heartbeat_ticks)
+        2 * u64::from(self.config.heartbeat_ticks) + 2
     }
 }
-
-/// A path is considered down after this many heartbeat intervals of silence.
-const PATH_HEARTBEATS: u64 = 4;

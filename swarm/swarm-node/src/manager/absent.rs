@@ -51,6 +51,10 @@ impl Manager {
         match *self {}
     }
 
+    pub(crate) fn note_store_reader(&self) {
+        match *self {}
+    }
+
     pub(crate) fn write_time(&self) -> std::time::Duration {
         match *self {}
     }

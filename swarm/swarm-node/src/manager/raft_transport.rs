@@ -26,7 +26,7 @@ const MAX_QUEUED_MESSAGES: usize = 4096;
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
 /// A connection is considered idle after this long without a message. Heartbeats keep the leader's
 /// connections busy.
-const IDLE_TIME: Duration = Duration::from_millis(300);
+const IDLE_TIME: Duration = Duration::from_millis(500);
 /// Delays between probes of a leader that may have exited. One probe is not enough, because an exiting
 /// process can close its connections before its listening socket.
 const CHECK_PAUSES: [Duration; 4] = [

@@ -1,6 +1,9 @@
 //! A manager's reads and writes of the embedding program's store.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use overlay_raft::{ProposeError, Role, Status};
 use swarm_state::{
@@ -33,6 +36,13 @@ impl ManagerCore {
         self.read(|state| read(state.store(), is_stale))
     }
 
+    /// Has the replica checked from now on, even while it is empty.
+    pub(crate) fn note_store_reader(&self) {
+        self.store_freshness
+            .has_reader
+            .store(true, Ordering::Relaxed);
+    }
+
     /// Whether this manager has everything that was committed before it started.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.store_freshness.term().is_some()
@@ -57,7 +67,8 @@ impl ManagerCore {
         Ok(self.read(|state| state.store().revision()))
     }
 
-    /// Confirms after each election, and then regularly, that the replica keeps up. Returns when Raft stops.
+    /// Confirms after each election, and then regularly while the store is in use, that the replica keeps up.
+    /// Returns when Raft stops.
     pub(super) async fn check_store(self: Arc<Self>) {
         let mut status = self.raft.status();
 
@@ -67,7 +78,10 @@ impl ManagerCore {
                 continue;
             };
 
-            if self.sync_store().await.is_err() {
+            if self.store_freshness.term() == Some(term) && !self.is_store_in_use() {
+                // Otherwise the first reader would find the empty store stale until the next check.
+                self.store_freshness.record(Barrier::begin(term));
+            } else if self.sync_store().await.is_err() {
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }
@@ -150,6 +164,11 @@ impl ManagerCore {
     /// Changes when the replica stops being stale.
     pub(crate) fn watch_freshness(&self) -> watch::Receiver<Option<Barrier>> {
         self.store_freshness.last_barrier.subscribe()
+    }
+
+    fn is_store_in_use(&self) -> bool {
+        self.store_freshness.has_reader.load(Ordering::Relaxed)
+            || self.read(|state| state.store().list("").next().is_some())
     }
 
     fn term_with_leader(&self) -> Option<u64> {

@@ -1,6 +1,6 @@
 //! Tracks whether a manager's replica of the store is current.
 
-use std::{path::Path, time::Instant};
+use std::{path::Path, sync::atomic::AtomicBool, time::Instant};
 
 use overlay_raft::{Entry, LogStore as _, Payload, RedbLog};
 use swarm_io::files;
@@ -18,6 +18,8 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Freshness {
     pub(super) last_barrier: watch::Sender<Option<Barrier>>,
+    /// Whether the program has ever been told if the replica is stale.
+    pub(super) has_reader: AtomicBool,
 }
 
 /// When a read barrier began.

@@ -109,7 +109,7 @@ impl RawNode {
 
     fn shown_by_manager(&self) -> Option<Shown> {
         self.active()?.manager.as_ref()?;
-        let shown = self.read_store("", |view| Shown {
+        let shown = self.view_store("", |view| Shown {
             node: view.reader.node,
             revision: view.store.revision(),
             is_final: false,
@@ -118,8 +118,19 @@ impl RawNode {
         shown.ok()
     }
 
-    /// Reads the local content, for a caller that is interested in the keys with this prefix.
+    /// Reads the local content, for a program that is interested in the keys with this prefix.
     pub(crate) fn read_store<R>(
+        &self,
+        prefix: &str,
+        read: impl FnOnce(StoreView<'_>) -> R,
+    ) -> Result<R, RequestError> {
+        if let Some(manager) = &self.require_active()?.manager {
+            manager.note_store_reader();
+        }
+        self.view_store(prefix, read)
+    }
+
+    fn view_store<R>(
         &self,
         prefix: &str,
         read: impl FnOnce(StoreView<'_>) -> R,
