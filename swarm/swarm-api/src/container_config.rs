@@ -61,6 +61,8 @@ api_objects! {
         cap_add: Vec<String> = "CapAdd",
         cap_drop: Vec<String> = "CapDrop",
         security_opt: Vec<String> = "SecurityOpt",
+        /// Passed on to the OCI runtime.
+        annotations: Labels = "Annotations",
         sysctls: Labels = "Sysctls",
         ulimits: Vec<Ulimit> = "Ulimits",
         oom_score_adj: i64 = "OomScoreAdj",

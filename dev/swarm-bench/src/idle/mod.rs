@@ -33,7 +33,7 @@ Rows, each for all processes of one machine:
   worker/traffic        both directions, with headers
   worker/cpu            as a share of one core
   worker/memory         private memory
-  worker/memory/pause   the part of it for pause containers and their shims
+  worker/memory/pause   the part of it for pause containers
   worker/fsyncs         only of our daemon, over all rounds
   follower/…            the same node as one of three managers
   crash_loop/disk       that follower's writes while a task on another node fails every 6 s

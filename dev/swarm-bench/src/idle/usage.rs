@@ -22,7 +22,7 @@ pub(super) struct Usage {
     pub(super) written: f64,
     /// Only private memory, because the machines share their executables.
     pub(super) memory: f64,
-    /// The part of `memory` that belongs to pause containers and their shims.
+    /// The part of `memory` that belongs to pause containers.
     pub(super) pause_memory: f64,
 }
 
@@ -49,8 +49,7 @@ impl Usage {
             usage.memory += private_memory(&status);
 
             if read_proc(process.pid, "cmdline").contains("\0task-pause\0") {
-                let shim = read_proc(number_after(&status, "PPid:"), "status");
-                usage.pause_memory += private_memory(&status) + private_memory(&shim);
+                usage.pause_memory += private_memory(&status);
             }
         }
         Ok(usage)

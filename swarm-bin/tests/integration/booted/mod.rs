@@ -110,6 +110,11 @@ impl Week {
         );
         assert_eq!(server.sh("cat /srv/finished"), "ran");
         server.eventually("swarm-bin doctor");
+
+        // Four tasks run with one shim each. The standalone container and its pause container have their own.
+        if self.engine == "docker" {
+            server.eventually("grep -s containerd-shim /proc/[0-9]*/comm | wc -l | grep -x 6");
+        }
     }
 
     /// As an upgrade of the engine's package does.

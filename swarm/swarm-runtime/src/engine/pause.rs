@@ -17,7 +17,7 @@ use overlay_linux::netns::NetNs;
 use swarm_api::{ContainerConfig, HostConfig, Image, LogConfig};
 use swarm_io::{
     blocking,
-    engine::{Client, EngineError},
+    engine::{ApiVersion, Client, EngineError},
 };
 use swarm_state::spec::{BindOptions, Mount};
 use tokio::{
@@ -48,9 +48,11 @@ pub(super) async fn start(
     netns: &NetNs,
     api_socket: Option<&Path>,
 ) -> Result<(), RuntimeError> {
-    let body = create_request(shared, engine, launch, api_socket)
+    let mut body = create_request(shared, engine, launch, api_socket)
         .await
         .map_err(system_error("files for the pause container"))?;
+    share_shim(&mut body, engine, &launch.task);
+
     let created = create(shared, &engine.client, &launch.task, &body).await;
     let id = created.map_err(engine_error("create the pause container"))?;
 
@@ -77,6 +79,14 @@ pub(super) async fn run(
         biased;
         result = hand_over(&listener, netns) => result.map_err(system_error("pause container")),
         error = failure(client, id) => Err(error),
+    }
+}
+
+/// Lets containerd serve all containers of a task with one shim, as it does a Kubernetes pod. A shim takes 4 MB.
+pub(super) fn share_shim(body: &mut ContainerConfig, engine: &Engine, task: &str) {
+    if !engine.is_podman() && engine.supports(ANNOTATIONS_SINCE) {
+        let annotations = &mut body.host_config.annotations;
+        annotations.insert(SHIM_GROUP.to_owned(), task.to_owned());
     }
 }
 
@@ -351,6 +361,11 @@ fn own_executable() -> io::Result<PathBuf> {
 /// An empty image. Naming a registry keeps Docker and Podman from qualifying the name differently.
 const IMAGE: &str = "localhost/swarm-pause";
 const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
+
+/// The annotation by which containerd's default shim groups containers.
+const SHIM_GROUP: &str = "io.containerd.runc.v2.group";
+/// Docker 24.
+const ANNOTATIONS_SINCE: ApiVersion = ApiVersion(43);
 
 const PROGRAM: &str = "/swarm-pause";
 const API_DIR: &str = "/.api";

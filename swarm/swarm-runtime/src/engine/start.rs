@@ -231,6 +231,7 @@ impl Starter {
             api_sources: &api_sources,
         };
         let mut body = request.build().await?;
+        pause::share_shim(&mut body, engine, &launch.task);
 
         if !launch.host_network {
             let netns = Arc::clone(&self.netns);

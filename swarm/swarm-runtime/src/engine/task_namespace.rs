@@ -103,6 +103,7 @@ async fn create_holder(
     let mut body = pause::holder_request(shared, engine, &holder)
         .await
         .map_err(system_error(HOLDER))?;
+    pause::share_shim(&mut body, engine, &launch.task);
 
     // The service's DNS servers become the upstreams of the engine's.
     let container = launch.spec.container_spec.as_ref();
