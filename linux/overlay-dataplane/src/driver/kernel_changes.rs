@@ -1,6 +1,6 @@
 //! Notices when other programs change links, addresses, routes or nf_tables rules.
 
-use std::{future::pending, io, time::Duration};
+use std::{future::pending, io, mem, time::Duration};
 
 use overlay_linux::notifications::{Changes, Notifications};
 use tokio::{
@@ -17,6 +17,8 @@ pub(crate) struct KernelChanges {
     notifications: Option<AsyncFd<Notifications>>,
     /// When to run a follow-up pass, in case foreign changes were hidden among our own.
     confirmation: Option<Instant>,
+    /// Whether links, addresses or routes have changed since the kernel was last read.
+    has_link_changes: bool,
     budget: Budget,
     pace: Pace,
 }
@@ -35,6 +37,7 @@ impl KernelChanges {
         Self {
             notifications: notifications.ok(),
             confirmation: None,
+            has_link_changes: false,
             budget: Budget::REPAIRS,
             pace,
         }
@@ -82,10 +85,12 @@ impl KernelChanges {
         }
     }
 
-    /// Forgets all changes up to now, because a pass is about to read the kernel.
-    pub(crate) fn forget(&mut self) {
+    /// Forgets all changes up to now, because a pass is about to read the kernel. Returns whether it has to read
+    /// more than the host's rules.
+    pub(crate) fn forget(&mut self) -> bool {
         self.discard_notifications();
         self.confirmation = None;
+        mem::take(&mut self.has_link_changes)
     }
 
     /// Charges a pass that was triggered by a notification to the repair budget.
@@ -98,20 +103,19 @@ impl KernelChanges {
     /// ours.
     pub(crate) fn ignore_own_changes(&mut self, rules_are_unchanged: impl FnOnce() -> bool) {
         let changes = self.discard_notifications();
-
-        let has_link_changes = changes.links || changes.addresses || changes.routes;
-        if has_link_changes || (changes.nftables && !rules_are_unchanged()) {
+        if self.has_link_changes || (changes.nftables && !rules_are_unchanged()) {
             self.confirmation
                 .get_or_insert(Instant::now() + CONFIRMATION_DELAY);
         }
     }
 
     /// Returns what the discarded notifications were about.
-    fn discard_notifications(&self) -> Changes {
+    fn discard_notifications(&mut self) -> Changes {
         let Some(notifications) = &self.notifications else {
             return Changes::default();
         };
         let changes = notifications.get_ref().drain().unwrap_or_default();
+        self.has_link_changes |= changes.links || changes.addresses || changes.routes;
 
         // Tokio considers the socket readable until an operation would block.
         let _ = notifications.try_io(Interest::READABLE, |_| {

@@ -304,6 +304,8 @@ enum Cause {
     Update,
     /// Another program may have changed the kernel's state.
     Notification,
+    /// The same, but only for the host's nf_tables rules, as after each ban by fail2ban.
+    ForeignRules,
     /// It is time for the regular check.
     Timer,
 }
@@ -477,7 +479,7 @@ impl Driver<'_> {
     }
 
     /// Runs one pass, publishes its report, and plans the next check.
-    async fn pass(&mut self, cause: Cause) -> Report {
+    async fn pass(&mut self, mut cause: Cause) -> Report {
         if !self.shared.is_described.load(Ordering::SeqCst) {
             let reason = "nothing is described yet; call update first";
             return Report::aborted(DataPlaneFailure::of_host(reason));
@@ -488,7 +490,10 @@ impl Driver<'_> {
             self.updates_in_a_row = self.updates_in_a_row.saturating_add(1);
         } else {
             self.updates_in_a_row = 0;
-            self.kernel.forget();
+            let has_link_changes = self.kernel.forget();
+            if cause == Cause::Notification && !has_link_changes {
+                cause = Cause::ForeignRules;
+            }
         }
 
         self.schedule.note_foreign_changes();
@@ -502,7 +507,7 @@ impl Driver<'_> {
 
         match cause {
             Cause::Update => self.updates.spend(Instant::now().into_std(), elapsed),
-            Cause::Notification => self.kernel.spend(elapsed),
+            Cause::Notification | Cause::ForeignRules => self.kernel.spend(elapsed),
             Cause::Timer => {
                 // Back off when checks are slow, so that they do not add to the load of a
                 // struggling host. The limit keeps one stalled check from suspending all repairs.

@@ -47,6 +47,7 @@ impl Passes {
     pub(super) fn run(&mut self, shared: &Shared, cause: Cause) -> Report {
         match cause {
             Cause::Update => {}
+            Cause::ForeignRules => self.reconciler.distrust_rules(),
             Cause::Notification => self.reconciler.forget_links(),
             Cause::Timer => self.reconciler.start_check(),
         }
@@ -55,6 +56,8 @@ impl Passes {
         // topology is built.
         if cause != Cause::Update {
             self.built = None;
+        }
+        if matches!(cause, Cause::Notification | Cause::Timer) {
             self.routers.forget();
         }
 

@@ -19,6 +19,7 @@ use crate::{
         fast_path, firewalld, host_access,
         host_rules::HostRules,
         ip_forwarding,
+        link_indexes::LinkIndexes,
         links::{HostLinks, LinkSync},
         namespace_sync::Namespaces,
         netlink,
@@ -77,6 +78,11 @@ impl Reconciler {
     /// Makes the next pass read all links, and the host's rules if another program has changed any.
     pub(crate) fn forget_links(&mut self) {
         self.links.forget();
+        self.distrust_rules();
+    }
+
+    /// Makes the next pass read the host's rules if another program has changed any.
+    pub(crate) fn distrust_rules(&mut self) {
         if let Some(last) = &mut self.last {
             last.is_trusted = false;
         }
@@ -180,7 +186,9 @@ impl Reconciler {
     /// Starts user-space forwarding over the existing links without changing the kernel. Failures
     /// are ignored, because the next [`sync`](Self::sync) retries and reports them.
     pub(crate) fn forward(&mut self, desired: &DesiredState) {
-        self.user_networks.sync(desired, &mut Report::default());
+        let indexes = LinkIndexes::read(&desired.topology);
+        self.user_networks
+            .sync(desired, &indexes, &mut Report::default());
     }
 
     /// The shortcut for the common case that only endpoints changed, which avoids rebuilding the
@@ -271,7 +279,10 @@ impl Reconciler {
             Err(error) => return report.add_failure(FailedObject::Host, error),
         };
         conflicts.add_to(report);
-        if !self.rules.sync(&conflicts.apply(desired), report) {
+        if !self
+            .rules
+            .sync(&conflicts.apply(desired), self.links.indexes(), report)
+        {
             return;
         }
 
@@ -296,7 +307,8 @@ impl Reconciler {
             self.namespaces.forget_links();
         }
 
-        self.user_networks.sync(desired, report);
+        self.user_networks
+            .sync(desired, self.links.indexes(), report);
         self.stale_neighbours.delete(desired);
         Ok(sync)
     }

@@ -45,6 +45,7 @@ struct Rules {
     ports: Ports,
     /// The DNAT targets for each IP version.
     destinations: Vec<Destinations>,
+    finisher_failure: Option<DataPlaneFailure>,
 }
 
 impl HostRules {
@@ -78,33 +79,25 @@ impl HostRules {
 
     /// Applies the rules for `state` in one transaction and returns whether that succeeded. The
     /// links that they refer to must already exist.
-    pub(crate) fn sync(&mut self, state: &DesiredState, report: &mut Report) -> bool {
-        let indexes = LinkIndexes::read(&state.topology);
-        let finisher = match Finisher::prepare(&indexes) {
-            Ok(finisher) => Some(finisher),
-            Err(error) => {
-                let part = "cannot finish the checksums of workloads, so their frames are dropped";
-                report
-                    .failures
-                    .push(DataPlaneFailure::of_host(error).in_part(part));
-                None
-            }
-        };
-
-        let guards = SourceGuards::new(&state.topology, &indexes, finisher);
-        let desired = Rules {
-            tables: tables(&state.topology, &indexes, &guards),
-            guards,
-            indexes,
-            remote_addresses: RemoteAddresses::new(&state.topology, &state.tables),
-            ports: state.tables.ports.clone(),
-            destinations: routing_mesh::destinations(&state.topology),
-        };
-
+    pub(crate) fn sync(
+        &mut self,
+        state: &DesiredState,
+        indexes: &LinkIndexes,
+        report: &mut Report,
+    ) -> bool {
+        let mut desired = Rules::new(state, indexes.clone());
         let outcome = match self.update(&desired) {
             Some(changes) => Ok(changes),
-            None => self.reconcile(&desired),
+            None => {
+                // If another program has just deleted a link, its chain would fail the whole transaction.
+                let indexes = LinkIndexes::read(&state.topology);
+                if indexes != desired.indexes {
+                    desired = Rules::new(state, indexes);
+                }
+                self.reconcile(&desired)
+            }
         };
+        report.failures.extend(desired.finisher_failure.take());
 
         match outcome {
             Ok(changes) => {
@@ -236,6 +229,26 @@ impl HostRules {
 
         self.nft = Some(nft);
         Ok(changes)
+    }
+}
+
+impl Rules {
+    fn new(state: &DesiredState, indexes: LinkIndexes) -> Self {
+        let finisher = Finisher::prepare(&indexes);
+        let guards = SourceGuards::new(&state.topology, &indexes, finisher.as_ref().ok().copied());
+
+        let part = "cannot finish the checksums of workloads, so their frames are dropped";
+        Self {
+            tables: tables(&state.topology, &indexes, &guards),
+            guards,
+            indexes,
+            remote_addresses: RemoteAddresses::new(&state.topology, &state.tables),
+            ports: state.tables.ports.clone(),
+            destinations: routing_mesh::destinations(&state.topology),
+            finisher_failure: finisher
+                .err()
+                .map(|error| DataPlaneFailure::of_host(error).in_part(part)),
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! Interface indexes, which nf_tables rules need in order to forward frames to our links.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, mem};
 
-use nix::net::if_::if_nametoindex;
+use nix::net::if_::{if_nameindex, if_nametoindex};
 
 use crate::{
     LinkName,
@@ -17,12 +17,25 @@ use crate::{
 
 /// The indexes of a topology's links. Missing links are skipped; their failure has already been
 /// reported.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct LinkIndexes(BTreeMap<LinkName, u32>);
 
 impl LinkIndexes {
     /// Looks up the indexes in the calling thread's namespace.
     pub(crate) fn read(topology: &Topology) -> Self {
+        // A dump can fail, or miss a link while others change. `update` then asks for it by name.
+        let mut indexes = Self::default();
+        for link in if_nameindex().iter().flatten() {
+            if let Ok(name) = link.name().to_string_lossy().parse() {
+                indexes.0.insert(name, link.index());
+            }
+        }
+        indexes.update(topology);
+        indexes
+    }
+
+    /// Looks up only the links that are new, so none of the others may have been replaced.
+    pub(crate) fn update(&mut self, topology: &Topology) {
         let mut names = Vec::new();
         for lane in [CHECKSUM_LANE, GSO_LANE] {
             names.extend([lane.entry, lane.exit].map(name));
@@ -51,13 +64,15 @@ impl LinkIndexes {
             }
         }
 
-        let mut indexes = BTreeMap::new();
+        let known = Self(mem::take(&mut self.0));
         for link in names {
-            if let Ok(index) = if_nametoindex(link.as_str()) {
-                indexes.insert(link, index);
+            if let Some(index) = known
+                .of(&link)
+                .or_else(|| if_nametoindex(link.as_str()).ok())
+            {
+                self.0.insert(link, index);
             }
         }
-        Self(indexes)
     }
 
     pub(crate) fn of(&self, link: &LinkName) -> Option<u32> {

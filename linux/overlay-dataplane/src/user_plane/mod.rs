@@ -20,7 +20,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use nix::net::if_::if_nametoindex;
 use overlay_core::{Network, PortId, Vni, offload::VerifiedChecksum, seal::Session};
 use overlay_linux::{
     keeper::SocketKeeper,
@@ -30,9 +29,9 @@ use overlay_linux::{
 use self::gro_port::AppliedGroPort;
 use crate::{
     DataPlaneFailure, FailedObject, Keyring, MacAddr, Report,
-    kernel::multicast,
+    kernel::{link_indexes::LinkIndexes, multicast},
     model::{
-        link_names::{INGRESS_PORT, overlay_link_name},
+        link_names::{INGRESS_PORT, name, overlay_link_name},
         topology::{DataPlaneKind, DesiredState, IngressNetwork, Topology},
     },
 };
@@ -126,7 +125,12 @@ impl UserNetworks {
     }
 
     /// Applies what has changed since the last call.
-    pub(crate) fn sync(&mut self, state: &DesiredState, report: &mut Report) {
+    pub(crate) fn sync(
+        &mut self,
+        state: &DesiredState,
+        indexes: &LinkIndexes,
+        report: &mut Report,
+    ) {
         let topology = &state.topology;
         let plane = match self.plane(topology) {
             Ok(Some(plane)) => plane,
@@ -141,7 +145,9 @@ impl UserNetworks {
         self.sync_keys(&plane, topology, report);
         self.gro_port.sync(&plane, topology, report);
 
-        let outcome = self.networks.reconcile(&plane, forwarding_tables(state));
+        let outcome = self
+            .networks
+            .reconcile(&plane, forwarding_tables(state, indexes));
         report.changes += outcome.steps;
         for (vni, error) in outcome.failed {
             let object = match topology.networks().find(|(_, network)| network.vni == vni) {
@@ -260,7 +266,7 @@ fn set_keys(plane: &UserPlane, vni: Vni, keys: &Keyring) -> Result<(), UserPlane
     plane.set_keys(vni, keys.active(), keys.seal_keys()?)
 }
 
-fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
+fn forwarding_tables(state: &DesiredState, indexes: &LinkIndexes) -> BTreeMap<Vni, Network> {
     let topology = &state.topology;
 
     let mut tables = BTreeMap::new();
@@ -275,20 +281,24 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
         tables.insert(network.vni, table);
     }
 
-    add_local_workloads(&mut tables, topology);
+    add_local_workloads(&mut tables, topology, indexes);
 
     if let Some(ingress) = &topology.ingress
         && let Some(table) = tables.get_mut(&ingress.network.vni)
     {
         table.flood = false;
-        add_hosts_of_mesh(table, topology, ingress);
+        add_hosts_of_mesh(table, topology, ingress, indexes);
     }
 
     tables
 }
 
 /// Gives each interface of a local workload a port in the table of its network.
-fn add_local_workloads(tables: &mut BTreeMap<Vni, Network>, topology: &Topology) {
+fn add_local_workloads(
+    tables: &mut BTreeMap<Vni, Network>,
+    topology: &Topology,
+    indexes: &LinkIndexes,
+) {
     for workload in topology.workloads.values() {
         for link in topology.interfaces(workload) {
             // Networks that the kernel forwards have no table.
@@ -298,7 +308,7 @@ fn add_local_workloads(tables: &mut BTreeMap<Vni, Network>, topology: &Topology)
 
             // If the link is missing, the report already says why.
             let name = overlay_link_name(&workload.netns, link.interface);
-            let Ok(index) = if_nametoindex(name.as_str()) else {
+            let Some(index) = indexes.of(&name) else {
                 continue;
             };
 
@@ -319,7 +329,12 @@ fn add_local_workloads(tables: &mut BTreeMap<Vni, Network>, topology: &Topology)
 
 /// Adds the hosts to the ingress network's table, where they are endpoints too. A single port receives the frames for
 /// this host and for all its workloads.
-fn add_hosts_of_mesh(table: &mut Network, topology: &Topology, ingress: &IngressNetwork) {
+fn add_hosts_of_mesh(
+    table: &mut Network,
+    topology: &Topology,
+    ingress: &IngressNetwork,
+    indexes: &LinkIndexes,
+) {
     // Hosts have permanent neighbour entries for each other. If ARP also found workloads, one of
     // them could address a "reply" to any other, because its source address selects the next hop.
     table.neighbours.clear();
@@ -330,7 +345,7 @@ fn add_hosts_of_mesh(table: &mut Network, topology: &Topology, ingress: &Ingress
         }
     }
 
-    let Ok(port) = if_nametoindex(INGRESS_PORT).map(PortId::new) else {
+    let Some(port) = indexes.of(&name(INGRESS_PORT)).map(PortId::new) else {
         return;
     };
     table.add_local(port, MacAddr::from_ipv4(ingress.address), []);

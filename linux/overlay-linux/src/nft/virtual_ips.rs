@@ -3,7 +3,7 @@
 //! ```text
 //!   vips       virtual IP
 //!   balanced   virtual IP                                   those with several servers
-//!   counters   virtual IP          → jump next-ADDRESS      ct mark set numgen inc mod SLOTS
+//!   counters   balanced VIP        → jump next-ADDRESS      ct mark set numgen inc mod SLOTS
 //!                                                           or: ct mark set jhash saddr mod SLOTS
 //!   servers    virtual IP . slot   → server                 some slots are empty
 //!   refused    virtual IP                                   those with no server
@@ -86,7 +86,7 @@ impl Ruleset {
     /// last one, apply the complete rules.
     ///
     /// When servers come and go, only elements of sets differ. A chain changes only with the number
-    /// of slots: for round robin, when the number of servers crosses 8, 16, 32 and so on.
+    /// of slots: for round robin, when the number of servers crosses 1, 8, 16, 32 and so on.
     ///
     /// ```no_run
     /// use std::{collections::BTreeMap, net::IpAddr};
@@ -149,6 +149,25 @@ fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: VipServers) {
     } else {
         servers.len().next_power_of_two().max(MIN_SLOTS)
     };
+
+    for (index, server) in servers.iter().enumerate() {
+        // Spread the servers evenly, so that any `MIN_SLOTS` consecutive slots contain at least one.
+        let slot = u32::try_from(index * slots / servers.len()).unwrap_or(u32::MAX);
+        let key = Value::concat([Value::from(vip), slot.into()]);
+        insert(table, "servers", key, ElementData::Value((*server).into()));
+    }
+
+    insert(table, "vips", vip.into(), ElementData::Nothing);
+    if servers.len() > 1 {
+        insert(table, "balanced", vip.into(), ElementData::Nothing);
+        add_slot_selection(table, vip, slots, is_hashed);
+    }
+    if servers.is_empty() {
+        insert(table, "refused", vip.into(), ElementData::Nothing);
+    }
+}
+
+fn add_slot_selection(table: &mut Table, vip: IpAddr, slots: usize, is_hashed: bool) {
     let modulus = u32::try_from(slots).unwrap_or(u32::MAX);
     let next_slot = if is_hashed {
         hash_of_client_address(vip, modulus)
@@ -167,21 +186,6 @@ fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: VipServers) {
     let jump = ElementData::Verdict(Verdict::Jump(counter_name.clone()));
     insert(table, "counters", vip.into(), jump);
     table.chain(counter_name, counter);
-
-    for (index, server) in servers.iter().enumerate() {
-        // Spread the servers evenly, so that any `MIN_SLOTS` consecutive slots contain at least one.
-        let slot = u32::try_from(index * slots / servers.len()).unwrap_or(u32::MAX);
-        let key = Value::concat([Value::from(vip), slot.into()]);
-        insert(table, "servers", key, ElementData::Value((*server).into()));
-    }
-
-    insert(table, "vips", vip.into(), ElementData::Nothing);
-    if servers.len() > 1 {
-        insert(table, "balanced", vip.into(), ElementData::Nothing);
-    }
-    if servers.is_empty() {
-        insert(table, "refused", vip.into(), ElementData::Nothing);
-    }
 }
 
 fn hash_of_client_address(vip: IpAddr, modulus: u32) -> Expression {

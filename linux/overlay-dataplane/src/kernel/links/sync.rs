@@ -5,7 +5,10 @@ use overlay_linux::link::{self, Change, Desired, Feature, Link, LinkError, LinkK
 use super::{gateway, overlays::add_remote_endpoints};
 use crate::{
     DataPlaneFailure, FailedObject, Report,
-    kernel::netlink::{open_netlink, ownership},
+    kernel::{
+        link_indexes::LinkIndexes,
+        netlink::{open_netlink, ownership},
+    },
     model::{
         link_names::{
             FAST_PATH_ANCHOR, GATEWAY_BRIDGE, gateway_link_name, guest_link_name, name,
@@ -23,6 +26,7 @@ pub(crate) struct HostLinks {
     netlink: Option<Netlink>,
     /// `None` if the kernel has to be read.
     applied: Option<AppliedLinks>,
+    indexes: LinkIndexes,
 }
 
 #[derive(Debug)]
@@ -53,6 +57,11 @@ impl HostLinks {
     /// The socket that watches the namespaces of the workloads. `None` before the first pass.
     pub(crate) const fn netlink(&self) -> Option<&Netlink> {
         self.netlink.as_ref()
+    }
+
+    /// The indexes of the links as of the last [`sync`](Self::sync).
+    pub(crate) const fn indexes(&self) -> &LinkIndexes {
+        &self.indexes
     }
 
     /// Applies the links for `state`, adding individual failed operations to the report.
@@ -94,12 +103,16 @@ impl HostLinks {
             Some(outcome)
         });
         let mut outcome = match updated {
-            Some(outcome) => outcome,
+            Some(outcome) => {
+                self.indexes.update(&state.topology);
+                outcome
+            }
             None => {
                 let mut complete = links.clone();
                 add_remote_endpoints(&mut complete, state, None);
 
                 let outcome = netlink.reconcile(&ownership(), &complete)?;
+                self.indexes = LinkIndexes::read(&state.topology);
                 if !outcome.done.is_empty() {
                     sync = LinkSync::Repaired;
                 }

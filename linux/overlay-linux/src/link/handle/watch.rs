@@ -75,7 +75,7 @@ impl Netlink {
 
     /// Starts to watch another namespace, unless that has already happened or is not possible.
     pub(in crate::link) fn start_watching(&self, netns: &Arc<NetNs>) {
-        let Some(mut watch) = self.current_watch() else {
+        let Some(mut watch) = self.lock_watch() else {
             return;
         };
 
@@ -106,14 +106,15 @@ impl Netlink {
         }
     }
 
-    /// Returns a namespace's cached contents, calling `read` on a miss.
+    /// Returns a namespace's cached contents, calling `read` on a miss. To save a system call for each namespace, the
+    /// cache is only as recent as the [`retain_watched`](Self::retain_watched) with which an observation begins.
     pub(super) fn content_of(
         &self,
         netns: &Arc<NetNs>,
         read: impl FnOnce() -> Result<OtherNamespace, LinkError>,
     ) -> Result<Arc<OtherNamespace>, LinkError> {
         self.start_watching(netns);
-        let mut watch = self.current_watch();
+        let mut watch = self.lock_watch();
         let Some(watched) = watch
             .as_mut()
             .and_then(|watch| watch.namespaces.get_mut(&netns.inode()))
@@ -121,8 +122,8 @@ impl Netlink {
             return read().map(Arc::new);
         };
 
-        // A change that races with the read queues a notification, which invalidates the cache on
-        // the next call.
+        // A change that races with the read queues a notification, which invalidates the cache in
+        // the next observation.
         let content = match watched.content.take() {
             Some(content) => content,
             None => Arc::new(read()?),
@@ -131,13 +132,14 @@ impl Netlink {
         Ok(content)
     }
 
+    fn lock_watch(&self) -> Option<MutexGuard<'_, Watch>> {
+        let watch = self.watch.as_ref()?;
+        Some(watch.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Locks the watch and processes all pending notifications.
     fn current_watch(&self) -> Option<MutexGuard<'_, Watch>> {
-        let mut watch = self
-            .watch
-            .as_ref()?
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut watch = self.lock_watch()?;
 
         // `None` means that notifications were lost, so any namespace may have changed.
         match watch.changes.drain() {
