@@ -189,7 +189,7 @@ impl Daemon {
     }
 
     fn decode<T: DeserializeOwned>(&self, answer: Value) -> Result<T, PluginError> {
-        serde_json::from_value(answer).map_err(|error| self.no_answer(error))
+        T::deserialize(&answer).map_err(|error| self.no_answer(error))
     }
 
     fn unreachable(&self, source: io::Error) -> PluginError {

@@ -269,6 +269,12 @@ impl fmt::Debug for NetNs {
 
 /// Runs `work` on a new thread, so that no other code runs on a thread whose namespace has changed.
 fn on_new_thread<R: Send>(work: impl FnOnce() -> R + Send) -> io::Result<R> {
+    let mut result = None;
+    run_thread(Box::new(|| result = Some(work())))?;
+    Ok(result.expect("the thread has ended without a panic"))
+}
+
+fn run_thread(work: Box<dyn FnOnce() + Send + '_>) -> io::Result<()> {
     #[cfg(feature = "tracing")]
     let work = {
         let span = tracing::Span::current();
@@ -279,7 +285,7 @@ fn on_new_thread<R: Send>(work: impl FnOnce() -> R + Send) -> io::Result<R> {
         let thread = thread::Builder::new()
             .name("netns".to_owned())
             .spawn_scoped(scope, work)?;
-        Ok(thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        thread.join().map_err(|panic| resume_unwind(panic))
     })
 }
 

@@ -1,6 +1,6 @@
 //! Blocking work, off the runtime's threads.
 
-use std::{future::pending, panic::resume_unwind};
+use std::{any::Any, future::pending, panic::resume_unwind};
 
 use tokio::task::spawn_blocking;
 use tracing::Span;
@@ -18,6 +18,14 @@ pub async fn blocking_in<T: Send + 'static>(
     span: Span,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
+    // tokio compiles a whole task for each type of closure and result, so it gets to see only one.
+    let result = run(span, Box::new(|| Box::new(work()))).await;
+    *result.downcast().expect("this is what `work` has returned")
+}
+
+type AnyResult = Box<dyn Any + Send>;
+
+async fn run(span: Span, work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
     match spawn_blocking(move || span.in_scope(work))
         .await
         .map_err(|error| error.try_into_panic())

@@ -8,6 +8,7 @@
 #[cfg(feature = "manager")]
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 #[cfg(feature = "manager")]
+use serde::Deserialize;
 use serde_json::Value;
 use swarm_diagnosis::untrusted_text::{is_control, printable};
 #[cfg(feature = "manager")]
@@ -41,7 +42,7 @@ pub(crate) fn clean_description(description: &mut NodeDescription) -> Result<(),
     // Going through JSON also covers labels, and fields that are added later.
     let json = serde_json::to_value(&*description).map_err(invalid_description)?;
     let mut cleaned: NodeDescription =
-        serde_json::from_value(clean_json(json)).map_err(invalid_description)?;
+        NodeDescription::deserialize(&clean_json(json)).map_err(invalid_description)?;
 
     // Cleaning turns newlines into spaces, which would break the PEM format, so redo this field line by line.
     if let (Some(cleaned), Some(original)) = (&mut cleaned.tls_info, &description.tls_info) {

@@ -130,7 +130,7 @@ impl<S: Send + Sync, T: Specification> FromRequest<S> for Spec<T> {
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         let Body(mut value) = Body::from_request(request, state).await?;
         remove_unknown_fields(&mut value, T::TYPE);
-        let spec: T = serde_json::from_value(value)?;
+        let spec = T::deserialize(&value)?;
         spec.refuse_unsupported()?;
         Ok(Self(spec))
     }

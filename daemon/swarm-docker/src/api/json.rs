@@ -14,7 +14,7 @@ use crate::api::schema;
 pub(crate) fn from_slice<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
     let mut value = serde_json::from_slice(body)?;
     restore_case(&mut value);
-    serde_json::from_value(value)
+    T::deserialize(&value)
 }
 
 /// Changes field names to their documented case. Keys of maps such as `Labels` stay unchanged.

@@ -12,6 +12,7 @@ use axum::http::{HeaderName, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use ipnet::IpNet;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use swarm_api::{NetworkView, NetworksPruned};
 use swarm_state::spec::{LabelPlace, NetworkSpec};
@@ -166,7 +167,7 @@ async fn create(
     }
     let request = json_request(parts, &body);
     crate::api::json::restore_case(&mut body);
-    let body: NetworkSpec = serde_json::from_value(body)?;
+    let body = NetworkSpec::deserialize(&body)?;
 
     let name = body.name.as_str();
     let is_of_swarm = body.driver == "overlay" || body.scope == "swarm";

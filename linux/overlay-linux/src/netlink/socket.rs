@@ -64,10 +64,10 @@ impl Socket {
         kind: u16,
         flags: u16,
         body: &[&[u8]],
-        each: impl FnMut(Message<'_>),
+        mut each: impl FnMut(Message<'_>),
     ) -> Result<(), RequestError> {
         // Without `NLM_F_ACK`, a successful change has no reply, and nothing would mark the end of the exchange.
-        self.exchange(kind, flags | NLM_F_ACK, body, each)?;
+        self.exchange(kind, flags | NLM_F_ACK, body, &mut each)?;
         Ok(())
     }
 
@@ -76,9 +76,9 @@ impl Socket {
         &mut self,
         kind: u16,
         body: &[&[u8]],
-        each: impl FnMut(Message<'_>),
+        mut each: impl FnMut(Message<'_>),
     ) -> Result<(), RequestError> {
-        self.exchange(kind, NLM_F_DUMP, body, each)?;
+        self.exchange(kind, NLM_F_DUMP, body, &mut each)?;
         Ok(())
     }
 
@@ -87,9 +87,9 @@ impl Socket {
         &mut self,
         kind: u16,
         body: &[&[u8]],
-        each: impl FnMut(Message<'_>),
+        mut each: impl FnMut(Message<'_>),
     ) -> io::Result<()> {
-        match self.exchange(kind, NLM_F_DUMP, body, each)? {
+        match self.exchange(kind, NLM_F_DUMP, body, &mut each)? {
             Some(errno) => Err(errno.into()),
             None => Ok(()),
         }
@@ -102,7 +102,7 @@ impl Socket {
         kind: u16,
         flags: u16,
         body: &[&[u8]],
-        mut each: impl FnMut(Message<'_>),
+        each: &mut dyn FnMut(Message<'_>),
     ) -> Result<Option<Errno>, RequestError> {
         let sequence = self.next_sequence();
         let mut bytes = Vec::new();

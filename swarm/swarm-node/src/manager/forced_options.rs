@@ -1,6 +1,7 @@
 //! Handles the non-address options of `docker swarm init --force-new-cluster`. Each is either applied or
 //! rejected, never ignored. Clients send zero, `false` or nothing for an option that was not given.
 
+use serde::Deserialize;
 use serde_json::Value;
 use swarm_diagnosis::wording::{Setting, wording};
 use swarm_state::{
@@ -128,7 +129,7 @@ fn merge(present: &SwarmSpec, options: &SwarmSpec) -> serde_json::Result<SwarmSp
     let mut merged = serde_json::to_value(present)?;
     let unset = serde_json::to_value(SwarmSpec::default())?;
     overwrite(&mut merged, serde_json::to_value(options)?, &unset);
-    serde_json::from_value(merged)
+    SwarmSpec::deserialize(&merged)
 }
 
 fn overwrite(target: &mut Value, given: Value, unset: &Value) {

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use swarm_state::{RequestError, RequestErrorKind, spec::NodeRole};
 use tokio::{sync::OwnedMutexGuard, time::timeout};
 use tracing::{Instrument, Span};
@@ -87,8 +88,9 @@ impl RawNode {
         let turn = self.inner.calls.enqueue(TRANSITIONS);
         let node = self.unowned();
 
-        // These futures are large. Each `async` block around one would copy it on the caller's stack.
-        let work = Box::pin(work(self.unowned()));
+        // These futures are large. Each `async` block around one would copy it on the caller's stack, and make
+        // the compiler prove once more that all of it is `Send`.
+        let work = work(self.unowned()).boxed();
 
         self.run_to_completion("transition", async move {
             turn.wait().await;
@@ -112,7 +114,7 @@ impl RawNode {
         F: Future<Output = Result<T, RequestError>> + Send + 'static,
     {
         let entering = self.inner.calls.enqueue(ENTRIES);
-        let work = Box::pin(work(self.unowned()));
+        let work = work(self.unowned()).boxed();
 
         self.transition(|_| async move {
             let _entering = entering;
@@ -137,7 +139,7 @@ impl RawNode {
         F: Future<Output = Result<T, RequestError>> + Send + 'static,
     {
         let turn = self.inner.calls.enqueue(CHANGES);
-        let work = Box::pin(work(self.unowned()));
+        let work = work(self.unowned()).boxed();
 
         self.run_to_completion("change", async move {
             if timeout(TURN_TIMEOUT, turn.wait()).await.is_err() {
@@ -161,7 +163,7 @@ impl RawNode {
     {
         // Take a place in the queue before spawning, so that calls run in the order in which they were made.
         let turn = self.inner.attachment_calls.enqueue(owner);
-        let work = Box::pin(work(self.unowned()));
+        let work = work(self.unowned()).boxed();
 
         self.run_to_completion("attachment call", async move {
             turn.wait().await;
@@ -214,7 +216,7 @@ impl RawNode {
             let worker = self.worker()?;
 
             // Discard the result if the worker has stopped, since that may be why the operation failed.
-            if let Some(result) = worker.run(operation(&worker)).await
+            if let Some(result) = worker.run(operation(&worker).boxed()).await
                 && !worker.has_stopped()
             {
                 return Ok(result);

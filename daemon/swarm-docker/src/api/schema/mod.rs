@@ -10,6 +10,7 @@ mod unsupported;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use swarm_api::InitBody;
@@ -126,7 +127,7 @@ pub(crate) fn with_newer_fields(
     let current = serde_json::to_value(current)?;
 
     copy_newer_fields(&mut update, &current, ServiceSpec::TYPE, client);
-    Ok(serde_json::from_value(update)?)
+    Ok(Deserialize::deserialize(&update)?)
 }
 
 fn copy_newer_fields(update: &mut Value, current: &Value, type_name: &str, client: ApiVersion) {

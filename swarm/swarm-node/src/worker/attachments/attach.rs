@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use swarm_diagnosis::wording::wording;
 use swarm_io::blocking;
 use swarm_state::{Assignment, AttachRequest, NetworkId, RequestError, RequestErrorKind, TaskId};
@@ -31,7 +32,15 @@ use crate::{
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See [`Node::attach`](crate::Node::attach).
-pub(crate) async fn attach(
+pub(crate) fn attach(
+    attachments: Arc<Attachments>,
+    options: AttachOptions,
+) -> BoxFuture<'static, Result<AttachmentStatus, RequestError>> {
+    // This future contains some 260 others. Unboxed, it would be checked and compiled in each crate that awaits it.
+    Box::pin(attach_or_repeat(attachments, options))
+}
+
+async fn attach_or_repeat(
     attachments: Arc<Attachments>,
     options: AttachOptions,
 ) -> Result<AttachmentStatus, RequestError> {
