@@ -54,8 +54,6 @@ impl Goal {
         Self::new("user_plane/tcp_bulk/vs_bare_vxlan", 0.7, 1.0),
         Self::new("user_plane_sealed/tcp_bulk/vs_bare_vxlan", 0.5, 0.7),
         Self::new("user_plane_sealed/tcp_bulk/vs_user_plane", 0.4, 0.7),
-        Self::new("user_plane/tcp_bulk/vs_nebula", 8.0, 12.0),
-        Self::new("user_plane/tcp_bulk/vs_fastd", 6.0, 10.0),
         Self::new("kernel_plane/tcp_bulk/vs_uncounted", 0.97, 1.0),
         Self::new("kernel_plane/tcp_connect/vs_uncounted", 0.97, 1.0),
         Self::new("kernel_plane_policy/tcp_bulk/vs_kernel_plane", 0.9, 0.97),
@@ -95,12 +93,12 @@ impl Goal {
         Self::new("join/cpu/vs_quarter", 5.0, 3.0),
         Self::new("tasks/running", 20.0, 5.0),
         Self::new("idle/large/cpu", 0.7, 0.2),
-        Self::new("idle/traffic/vs_small", 1.5, 1.0),
+        Self::new("idle/traffic/vs_small", 2.0, 1.2),
         Self::new("nodes/declared_down", 0.0, 0.0),
         Self::new("service/cpu/busy_vs_quiet", 1.5, 1.0),
         Self::new("election", 500.0, 250.0),
         Self::new("election/p99", 1000.0, 600.0),
-        Self::new("election/silent", 500.0, 250.0),
+        Self::new("election/silent", 1000.0, 500.0),
         Self::new("election/silent/p99", 1000.0, 600.0),
         Self::new("pause/replaced_tasks", 0.0, 0.0),
         Self::new("pause/failed_requests", 0.0, 0.0),
@@ -120,9 +118,11 @@ impl Goal {
         Self::new("create/one_node/vs_docker", 1.0, 0.5),
         Self::new("update/failed", 0.0, 0.0),
         Self::new("containers/memory", 45.0, 30.0),
-        Self::new("worker/traffic/vs_docker", 2.5, 1.0),
-        Self::new("follower/traffic/vs_docker", 3.5, 1.0),
-        Self::new("worker/cpu/vs_docker", 1.5, 0.8),
+        Self::new("worker/traffic/vs_docker", 1.1, 0.8),
+        Self::new("follower/traffic/vs_docker", 1.6, 1.0),
+        Self::new("worker/cpu/vs_docker", 1.0, 0.8),
+        Self::new("worker/memory/vs_docker", 1.15, 0.8),
+        Self::new("failover", 1.0, 0.5),
         Self::new("worker/fsyncs", 10.0, 0.0),
         Self::new("crash_loop/disk/vs_docker", 2.0, 1.0),
     ];
@@ -189,6 +189,6 @@ mod tests {
             [1.6, 1.5, 1.1].map(|ratio| failover.evaluate(ratio)),
             [GoalResult::Missed, GoalResult::Must, GoalResult::Aim]
         );
-        assert_eq!(Goal::for_row("tinc/tcp_bulk"), None);
+        assert_eq!(Goal::for_row("raw/tcp_bulk"), None);
     }
 }

@@ -37,18 +37,6 @@ pub(crate) const ETHTOOL: Program = Program {
     name: "ethtool",
     package: "ethtool",
 };
-pub(crate) const NEBULA: Program = Program {
-    name: "nebula",
-    package: "nebula",
-};
-pub(crate) const NEBULA_CERT: Program = Program {
-    name: "nebula-cert",
-    package: "nebula",
-};
-pub(crate) const FASTD: Program = Program {
-    name: "fastd",
-    package: "fastd",
-};
 pub(crate) const WIREGUARD_GO: Program = Program {
     name: "wireguard-go",
     package: "wireguard-go",
@@ -56,10 +44,6 @@ pub(crate) const WIREGUARD_GO: Program = Program {
 pub(crate) const WG: Program = Program {
     name: "wg",
     package: "wireguard-tools",
-};
-pub(crate) const TINCD: Program = Program {
-    name: "tincd",
-    package: "tinc",
 };
 
 impl Program {

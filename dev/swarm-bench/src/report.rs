@@ -228,26 +228,33 @@ mod tests {
     #[test]
     fn ratios_are_computed_within_a_round() {
         let mut report = Report::new(3, 1.0);
-        // The computer is half as fast in the second round, and nebula fails before the third.
-        for (round, bare, nebula) in [(1, 20.0, Some(1.0)), (2, 10.0, Some(0.5)), (3, 20.0, None)] {
+        // The computer is half as fast in the second round, and wireguard_go fails before the third.
+        for (round, bare, wireguard_go) in
+            [(1, 20.0, Some(1.0)), (2, 10.0, Some(0.5)), (3, 20.0, None)]
+        {
             report.add_sample("bare_vxlan", Test::TcpBulk, round, bare);
-            if let Some(value) = nebula {
-                report.add_sample("nebula", Test::TcpBulk, round, value);
+            if let Some(value) = wireguard_go {
+                report.add_sample("wireguard_go", Test::TcpBulk, round, value);
             }
         }
-        report.omit(OmissionKind::Absent, "tinc", "apt install tinc".to_owned());
+        report.omit(
+            OmissionKind::Absent,
+            "docker",
+            "apt install docker".to_owned(),
+        );
         let json = report.json();
-        let ratio = row(&json, "nebula/tcp_bulk/vs_bare_vxlan");
+        let ratio = row(&json, "wireguard_go/tcp_bulk/vs_bare_vxlan");
         assert_eq!(
             (&ratio["median"], &ratio["min"], &ratio["max"]),
             (&json!(0.05), &json!(0.05), &json!(0.05))
         );
         assert_eq!(row(&json, "bare_vxlan/tcp_bulk")["unit"], "Gbit/CPU s");
-        assert_eq!(json["absent"][0]["why"], "apt install tinc");
+        assert_eq!(json["absent"][0]["why"], "apt install docker");
         assert!(!report.has_failures());
         let text = report.text();
         assert!(
-            text.contains("20.0 (10.0–20.0)") && text.contains("absent: tinc: apt install tinc"),
+            text.contains("20.0 (10.0–20.0)")
+                && text.contains("absent: docker: apt install docker"),
             "{text}"
         );
     }

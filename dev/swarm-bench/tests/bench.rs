@@ -212,6 +212,7 @@ fn idle_nodes_are_measured_beside_dockers_swarm_mode() {
         "worker/memory/pause",
         "follower/traffic/vs_docker",
         "crash_loop/disk/vs_docker",
+        "failover/vs_docker",
     ] {
         let row = row(&report, name);
         assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
@@ -260,7 +261,12 @@ fn the_list_needs_no_root_and_unknown_layouts_are_named() {
         .output()
         .unwrap();
     let list = String::from_utf8_lossy(&output.stdout);
-    for layout in ["docker", "kernel_plane", "user_plane_sealed", "nebula"] {
+    for layout in [
+        "docker",
+        "kernel_plane",
+        "user_plane_sealed",
+        "wireguard_go",
+    ] {
         assert!(list.lines().any(|line| line.starts_with(layout)), "{list}");
     }
 

@@ -20,7 +20,7 @@ use self::library::Setup;
 use self::swarm::{Daemon, Route};
 use crate::containers::machine::find_runtimes;
 use crate::error::BenchError;
-use crate::process::{BRIDGE, FASTD, IP, NEBULA, NEBULA_CERT, Program, TINCD, WG, WIREGUARD_GO};
+use crate::process::{BRIDGE, IP, Program, WG, WIREGUARD_GO};
 use crate::testbed::{Testbed, TestbedConfig};
 
 /// A data plane that connects two containers, and how it is compared with others.
@@ -181,6 +181,7 @@ impl Layout {
             |config| Daemon::RulesOnly.build(config, Route::Encrypted),
             &[
                 baseline("docker", "vs_plain_docker"),
+                baseline("wireguard_go", "vs_wireguard_go"),
                 baseline("other_encrypted", "vs_other"),
             ],
         )
@@ -306,33 +307,12 @@ impl Layout {
         )
         .optional(),
         Self::new(
-            "nebula",
-            "nebula (encrypts, TUN)",
-            third_party::nebula,
-            VS_BARE,
-        )
-        .requires(&[NEBULA, NEBULA_CERT]),
-        Self::new(
-            "fastd",
-            "fastd, null cipher, TAP",
-            third_party::fastd,
-            VS_BARE,
-        )
-        .requires(&[FASTD]),
-        Self::new(
             "wireguard_go",
             "wireguard-go (encrypts, TUN)",
             third_party::wireguard_go,
             VS_BARE,
         )
         .requires(&[WIREGUARD_GO, WG]),
-        Self::new(
-            "tinc",
-            "tinc 1.0 (encrypts, TAP)",
-            third_party::tinc,
-            VS_BARE,
-        )
-        .requires(&[TINCD]),
     ];
 
     const fn new(
@@ -424,14 +404,10 @@ const VS_USER: &[Baseline] = &[
 ];
 const VS_ALL: &[Baseline] = &[
     baseline("bare_vxlan", "vs_bare_vxlan"),
-    baseline("nebula", "vs_nebula"),
-    baseline("fastd", "vs_fastd"),
     baseline("wireguard_go", "vs_wireguard_go"),
-    baseline("tinc", "vs_tinc"),
 ];
 const VS_ENCRYPTED: &[Baseline] = &[
     baseline("bare_vxlan", "vs_bare_vxlan"),
     baseline("user_plane", "vs_user_plane"),
-    baseline("nebula", "vs_nebula"),
     baseline("wireguard_go", "vs_wireguard_go"),
 ];
