@@ -24,6 +24,9 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
+    /// Where dockerd listens in the directory of the node.
+    pub(crate) const ENGINE_SOCKET: &str = "engine.sock";
+
     /// Boots a machine with the address 192.168.99.`number`, and starts dockerd with these archives of `dev/scripts/images`.
     /// `runtimes` is the folder of `dev/scripts/runtimes`, and `engine` a layer in it. `dir` must support overlays.
     ///
@@ -65,7 +68,7 @@ impl Machine {
 
     /// Starts dockerd, without images, on a node with that [`isolation`](Self::isolation).
     pub(crate) async fn start_engine(node: SubprocessNode) -> Result<Self, BenchError> {
-        let socket = node.dir.join("engine.sock");
+        let socket = node.dir.join(Self::ENGINE_SOCKET);
         let engine = Client::new(DaemonAddress::Unix(socket.clone()));
         let machine = Self { node, engine };
 

@@ -1,7 +1,7 @@
 //! `swarm-bench idle`: what a node costs while nothing happens on it, beside Docker's own swarm mode.
 //!
 //! Both swarms run at the same time. One node of each is measured as a worker, then as a follower, and finally
-//! while a task keeps crashing on another node.
+//! while a task keeps crashing on another node. At the end both swarms lose their leaders, to show what the traffic buys.
 
 mod swarm;
 mod usage;
@@ -34,14 +34,16 @@ Rows, each for all processes of one machine:
   worker/cpu            as a share of one core
   worker/memory         private memory
   worker/memory/pause   the part of it for pause containers
+  worker/memory/daemon  the part of it for our daemon
   worker/fsyncs         only of our daemon, over all rounds
   follower/…            the same node as one of three managers
   crash_loop/disk       that follower's writes while a task on another node fails every 6 s
+  failover              from unplugging the leader to the next write
   …/docker              the same in Docker's swarm mode
   …/vs_docker           divided by its result in the same round
 
 Examples:
-  swarm-bench idle                                    takes about 15 minutes
+  swarm-bench idle                                    takes about 20 minutes
   swarm-bench idle --rounds 1 --seconds 16 --settle 1 --containers 1 --json")]
 pub(crate) struct IdleArgs {
     /// Number of rounds
@@ -120,6 +122,8 @@ impl IdleArgs {
         let mut rows = compare("worker", &rounds, &[TRAFFIC, CPU, MEMORY]);
         let pause = rounds.iter().map(|round| round.ours.pause_memory / 1e6);
         rows.extend(Row::new("worker/memory/pause", pause.collect(), "MB"));
+        let daemon = rounds.iter().map(|round| round.ours.daemon_memory / 1e6);
+        rows.extend(Row::new("worker/memory/daemon", daemon.collect(), "MB"));
         let fsyncs = vec![fsyncs.finish()? * HOUR];
         rows.extend(Row::new("worker/fsyncs", fsyncs, "per hour"));
 
@@ -137,6 +141,14 @@ impl IdleArgs {
         sleep(settle / 2).await;
         let rounds = self.run_rounds(&ours, &dockers, length / 2).await?;
         rows.extend(compare("crash_loop", &rounds, &[DISK]));
+
+        out::stderr_line("failovers");
+        let mut seconds = Vec::new();
+        for round in 0..self.rounds {
+            let our_time = ours.fail_over(&mut lab, round).await?;
+            seconds.push((our_time, dockers.fail_over(&mut lab, round).await?));
+        }
+        rows.extend(side_by_side("failover", "s", seconds));
         Ok(rows)
     }
 
@@ -165,22 +177,33 @@ async fn rates(swarm: &Swarm, length: Duration) -> Result<Usage, BenchError> {
     Ok(Usage::read(&swarm.measured.node)?.rates_since(before, start.elapsed()))
 }
 
-/// A round in which Docker has consumed nothing has no ratio.
 fn compare(phase: &str, rounds: &[Round], quantities: &[Quantity]) -> Vec<Row> {
     let mut rows = Vec::new();
     for Quantity { name, unit, of } in quantities {
-        let ours = rounds.iter().map(|round| of(&round.ours)).collect();
-        let dockers = rounds.iter().map(|round| of(&round.dockers)).collect();
-        let ratios = rounds
+        let pairs = rounds
             .iter()
-            .map(|round| of(&round.ours) / of(&round.dockers))
-            .filter(|ratio| ratio.is_finite())
-            .collect();
-
-        rows.extend(Row::new(format!("{phase}/{name}"), ours, unit));
-        rows.extend(Row::new(format!("{phase}/{name}/docker"), dockers, unit));
-        rows.extend(Row::new(format!("{phase}/{name}/vs_docker"), ratios, RATIO));
+            .map(|round| (of(&round.ours), of(&round.dockers)));
+        rows.extend(side_by_side(
+            &format!("{phase}/{name}"),
+            unit,
+            pairs.collect(),
+        ));
     }
+    rows
+}
+
+/// Takes our result and Docker's for each round. A round in which Docker has consumed nothing has no ratio.
+fn side_by_side(name: &str, unit: &'static str, pairs: Vec<(f64, f64)>) -> Vec<Row> {
+    let ratios = pairs
+        .iter()
+        .map(|(ours, dockers)| ours / dockers)
+        .filter(|ratio| ratio.is_finite())
+        .collect();
+    let (ours, dockers) = pairs.into_iter().unzip();
+
+    let mut rows = Vec::from_iter(Row::new(name, ours, unit));
+    rows.extend(Row::new(format!("{name}/docker"), dockers, unit));
+    rows.extend(Row::new(format!("{name}/vs_docker"), ratios, RATIO));
     rows
 }
 

@@ -6,12 +6,14 @@ use std::time::Duration;
 use overlay_lab::Lab;
 use serde_json::{Value, json};
 use swarm_client::api::Client;
-use swarm_demo::wait_until;
+use swarm_client::clock;
+use swarm_demo::{DemoError, wait_until};
 use tokio::time::sleep;
 
 use crate::containers::machine::Machine;
 use crate::error::BenchError;
 use crate::json::{items, number, text};
+use crate::managers::elections::{first_write, wait_for_leader};
 use crate::managers::host::{START_TIMEOUT, api_error, init_swarm, join_swarm};
 
 /// Whose swarm it is.
@@ -22,6 +24,7 @@ pub(super) enum Side {
 }
 
 pub(super) struct Swarm {
+    side: Side,
     leader: Machine,
     /// Takes whatever would disturb the measurements: strace and the crash loop.
     pub(super) other: Machine,
@@ -69,6 +72,7 @@ impl Swarm {
         let created = api.post("/networks/create", &network).await;
         created.map_err(api_error("network create"))?;
         Ok(Self {
+            side,
             leader,
             other,
             measured,
@@ -123,6 +127,30 @@ impl Swarm {
             return Err(BenchError::program(&self.leader.node.name, message));
         }
         Ok(())
+    }
+
+    /// Unplugs the leader, which to the others is a power cut. Returns the seconds until one of them accepts a write.
+    pub(super) async fn fail_over(&self, lab: &mut Lab, round: u32) -> Result<f64, BenchError> {
+        let leader = wait_for_leader(&self.api).await?;
+        let follower = if leader == self.measured.node.name {
+            &self.other.node
+        } else {
+            &self.measured.node
+        };
+        let socket = match self.side {
+            Side::Ours => follower.socket(),
+            Side::Docker => follower.dir.join(Machine::ENGINE_SOCKET),
+        };
+
+        let start = clock::now();
+        lab.disconnect(&leader).map_err(DemoError::from)?;
+        first_write(&socket, round).await?;
+        let seconds = start.elapsed().as_secs_f64();
+
+        sleep(REBOOT_TIME).await;
+        lab.reconnect(&leader).map_err(DemoError::from)?;
+        sleep(REBOOT_TIME).await;
+        Ok(seconds)
     }
 
     async fn inspect(&self, machine: &Machine) -> Result<Value, BenchError> {
@@ -183,3 +211,5 @@ impl Swarm {
 
 const NETWORK: &str = "bench";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A leader that returned sooner would be taken for a slow one, and be given more time in the next round.
+const REBOOT_TIME: Duration = Duration::from_secs(3);

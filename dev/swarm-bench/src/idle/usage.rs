@@ -24,6 +24,8 @@ pub(super) struct Usage {
     pub(super) memory: f64,
     /// The part of `memory` that belongs to pause containers.
     pub(super) pause_memory: f64,
+    /// The part that belongs to our daemon.
+    pub(super) daemon_memory: f64,
 }
 
 /// Counts the calls with which our daemon flushes a disk. This slows the daemon down.
@@ -50,6 +52,8 @@ impl Usage {
 
             if read_proc(process.pid, "cmdline").contains("\0task-pause\0") {
                 usage.pause_memory += private_memory(&status);
+            } else if process.subcommand == "daemon" {
+                usage.daemon_memory += private_memory(&status);
             }
         }
         Ok(usage)

@@ -52,7 +52,7 @@ pub(super) async fn measure(dir: &Path, count: u32) -> Result<Vec<Row>, BenchErr
             lab.disconnect(&leader.name).map_err(DemoError::from)?;
         }
         leader.kill_daemon();
-        first_write(other, number).await?;
+        first_write(&other.socket(), number).await?;
         let time = begin.elapsed().as_secs_f64() * 1e3;
         if is_silent { &mut silent } else { &mut killed }.push(time);
         lab.reconnect(&leader.name).map_err(DemoError::from)?;
@@ -81,7 +81,7 @@ fn rows(name: &str, mut times: Vec<f64>) -> [Option<Row>; 2] {
 }
 
 /// Returns the name of the leader when all managers are reachable.
-async fn wait_for_leader(client: &Client) -> Result<String, BenchError> {
+pub(crate) async fn wait_for_leader(client: &Client) -> Result<String, BenchError> {
     let (leader, _) = wait_until("all managers are reachable", REJOIN_TIMEOUT, async || {
         let nodes = client
             .get("/nodes")
@@ -107,18 +107,19 @@ async fn wait_for_leader(client: &Client) -> Result<String, BenchError> {
     Ok(leader)
 }
 
-/// Tries to write every 10 ms, until one attempt has succeeded.
-async fn first_write(manager: &ManagerHost, election: u32) -> Result<(), BenchError> {
+/// Tries to write until one attempt has succeeded, with a resolution of 10 ms or 2 %.
+pub(crate) async fn first_write(socket: &Path, election: u32) -> Result<(), BenchError> {
+    let begin = clock::now();
     let mut attempts = JoinSet::new();
     let written = timeout(REJOIN_TIMEOUT, async {
         for attempt in 0.. {
-            let body = format!(r#"{{"Name":"election{election}.{attempt}","Data":""}}"#);
-            let socket = manager.socket();
+            let body = format!(r#"{{"Name":"election{election}.{attempt}","Data":"eA=="}}"#);
+            let socket = socket.to_owned();
             let request = post("/v1.41/configs/create", &body);
             attempts
                 .spawn(async move { Connection::open(&socket).await?.exchange(&request).await });
 
-            sleep(ATTEMPT_INTERVAL).await;
+            sleep(ATTEMPT_INTERVAL.max(begin.elapsed() / 50)).await;
             while let Some(finished) = attempts.try_join_next() {
                 if matches!(finished, Ok(Ok(()))) {
                     return;
@@ -137,5 +138,5 @@ async fn first_write(manager: &ManagerHost, election: u32) -> Result<(), BenchEr
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(10);
 /// Time between the return of a manager and the next failure.
 const PAUSE: Duration = Duration::from_millis(500);
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
-const REJOIN_TIMEOUT: Duration = Duration::from_secs(60);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(120);

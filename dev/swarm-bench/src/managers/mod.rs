@@ -7,7 +7,7 @@
 //!   client ── writes ────────────▶ three managers, whose leader is killed (elections)
 //! ```
 
-mod elections;
+pub(crate) mod elections;
 pub(crate) mod host;
 pub(crate) mod load;
 mod tasks;
