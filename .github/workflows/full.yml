@@ -10,7 +10,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [booted, engines, fast_path, kernels, targets, upgrade, scenarios, seeds]
+        part: [booted, engines, fast_path, kernels, targets, upgrade, variants, scenarios, seeds]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:

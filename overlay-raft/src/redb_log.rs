@@ -528,7 +528,7 @@ mod tests {
         );
     }
 
-    #[test]
+    #[test(slow)]
     fn a_damaged_log_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("raft.redb");

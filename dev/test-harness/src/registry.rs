@@ -69,6 +69,10 @@ impl Test {
         self
     }
 
+    pub const fn variant(self) -> Self {
+        self.slow().ignore(VARIANT)
+    }
+
     pub const fn ignore(mut self, reason: &'static str) -> Self {
         self.ignore_reason = Some(reason);
         self
@@ -99,3 +103,5 @@ impl Test {
         self.privileges != Privileges::Unchanged || !self.programs.is_empty()
     }
 }
+
+pub(crate) const VARIANT: &str = "a variant of another test: .ci/full runs it";

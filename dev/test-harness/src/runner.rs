@@ -11,7 +11,7 @@ use tempfile::NamedTempFile;
 
 use crate::child::{self, CANNOT_RUN_PREFIX, Mode, PASSED};
 use crate::filters;
-use crate::registry::Test;
+use crate::registry::{Test, VARIANT};
 use crate::wait::{poll, scaled};
 
 /// Runs the tests of this binary. Takes the arguments of the standard harness.
@@ -80,9 +80,12 @@ fn trial(test: &'static Test, args: &Arguments, has_filter: bool) -> Trial {
         .with_ignored_flag(is_ignored)
 }
 
-/// The prefix of the name in lists. `.config/nextest.toml` and `dev/scripts/slow-tests` select
+/// The prefix of the name in lists. `.config/nextest.toml`, `.ci/full` and `dev/scripts/slow-tests` select
 /// tests by it. libtest-mimic adds the outer brackets.
 fn kind(test: &Test) -> &'static str {
+    if test.ignore_reason == Some(VARIANT) {
+        return "variant";
+    }
     match (test.runs_alone, test.is_slow) {
         (true, true) => "alone] [slow",
         (true, false) => "alone",
@@ -186,7 +189,7 @@ const SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
 const SLOW: &str = "second tier: run dev/scripts/slow-tests";
 
 /// Tests of networks wait most of the time.
-const THREADS_PER_CORE: usize = 2;
+const THREADS_PER_CORE: usize = 3;
 
 /// Held exclusively by a test that runs alone.
 static MACHINE: RwLock<()> = RwLock::new(());

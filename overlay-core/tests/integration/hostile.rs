@@ -18,7 +18,7 @@ use overlay_core::{Learning, Location, MacAddr, Network, Verdict, Vtep};
 const UNKNOWN_VTEP: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 9));
 const MAX_LEARNED: usize = 500;
 
-#[test]
+#[test(slow)]
 fn random_input_causes_no_panic_and_respects_the_limits() {
     let number = |name: &str, default: u64| {
         std::env::var(name).ok().map_or(default, |text| {

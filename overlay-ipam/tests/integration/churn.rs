@@ -45,7 +45,7 @@ struct Quarantine {
     release_seq: u64,
 }
 
-#[test]
+#[test(slow)]
 fn a_million_random_steps_keep_all_invariants() {
     let steps: u64 = std::env::var("IPAM_CHURN_STEPS")
         .ok()

@@ -15,7 +15,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: runs(), failure_persistence: None, max_shrink_iters: 1000, ..ProptestConfig::default() })]
 
     /// Runs of 400 commands.
-    #[test]
+    #[test(slow)]
     fn replies_and_errors_are_those_of_the_model(
         draws in vec(any::<Draw>(), 400),
         restore_at in 0_usize..400,

@@ -9,7 +9,7 @@ use overlay_ipam::{
 /// 25 logs of 400 entries, and a new leader after each entry of each log: 10,000 fail-overs. Each
 /// new leader applies the rest of the log (or a part of it) with the same replies and the same
 /// state as a replica without a fail-over.
-#[test]
+#[test(slow)]
 fn a_new_leader_continues_like_the_old_one_after_any_entry() {
     let mut failovers = 0;
     for seed in 1..=25 {

@@ -63,7 +63,7 @@ struct Known {
 }
 
 proptest! {
-    #[test]
+    #[test(slow)]
     fn the_balancer_does_what_the_model_does(commands in prop::collection::vec(command(), 1..200)) {
         let mut balancer = Balancer::new(Config::default(), 3);
         let mut model = Model::default();

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use overlay_lb::{Backend, Balancer, Config, Flow, Policy, Verdict};
 
 /// Backends are replaced as in a rolling update: they drain until their connections have ended.
-#[test]
+#[test(slow)]
 fn no_established_flow_breaks() {
     for policy in [Policy::Maglev, Policy::RoundRobin, Policy::LeastConnections] {
         let mut balancer: Balancer<u8, u32> = Balancer::new(Config::default(), 1);

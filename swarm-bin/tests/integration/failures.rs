@@ -34,7 +34,7 @@ fn a_restarted_daemon_adopts_running_tasks_as_root() {
     restarted_daemon_adopts_tasks(User::Root);
 }
 
-#[test(slow, programs("docker", "nsenter", "curl"))]
+#[test(variant, programs("docker", "nsenter", "curl"))]
 fn a_restarted_daemon_adopts_running_tasks_as_an_ordinary_user() {
     restarted_daemon_adopts_tasks(User::Ordinary);
 }

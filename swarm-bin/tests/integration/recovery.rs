@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Docker's text.
 const NO_LEADER: &str = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.";
 
-#[test(slow, programs("docker", "nsenter"))]
+#[test(variant, programs("docker", "nsenter"))]
 fn one_of_three_managers_continues_the_swarm_alone() {
     let cluster = Cluster::start(User::current(), 5);
     cluster

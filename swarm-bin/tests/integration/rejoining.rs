@@ -52,7 +52,7 @@ fn a_host_remembers_its_removal_until_it_is_a_member_again() {
     }
 }
 
-#[test(slow, programs("docker", "nsenter", "curl", "ip"))]
+#[test(variant, programs("docker", "nsenter", "curl", "ip"))]
 fn a_new_node_works_at_the_address_of_one_that_is_down() {
     let cluster = Cluster::start(User::current(), 3);
     cluster

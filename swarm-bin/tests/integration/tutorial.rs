@@ -11,7 +11,7 @@ use crate::diagnosis::get_text;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-#[test(slow, root, programs("docker", "curl", "nsenter"))]
+#[test(variant, root, programs("docker", "curl", "nsenter"))]
 fn the_tutorial_works_as_root() {
     run_tutorial(User::Root);
 }

@@ -22,7 +22,7 @@ fn nodes_agree_after_random_faults() {
     }
 }
 
-#[test]
+#[test(slow)]
 fn violations_of_rules_are_detected() {
     for rule in [
         ProtocolRule::ReviveOnlyWithNewerIncarnation,

@@ -197,7 +197,7 @@ fn tables_agree_although_datagrams_are_lost() {
     }
 }
 
-#[test]
+#[test(slow)]
 fn a_thousand_records_reach_ten_nodes_within_a_second() {
     let mut world = joined(5, 10, Profile::Lan);
     world.join_network_all("net");

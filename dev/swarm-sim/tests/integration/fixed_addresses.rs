@@ -7,7 +7,7 @@ use swarm_state::{NetworkId, Operation, ServiceId, spec::UpdateOrder};
 
 use crate::common::{secs, with_managers};
 
-#[test]
+#[test(slow)]
 fn an_address_is_not_reassigned_during_a_partition_or_an_update() -> Result<(), Failure> {
     for seed in 0..4 {
         let mut world = start(seed)?;

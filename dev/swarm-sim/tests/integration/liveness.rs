@@ -5,7 +5,7 @@ use swarm_state::spec::NodeState;
 
 use crate::common::{secs, swarm, tasks, with_managers};
 
-#[test]
+#[test(slow)]
 fn a_daemon_that_is_away_for_10_s_keeps_its_tasks_and_its_traffic() -> Result<(), Failure> {
     let faults = [World::suspend, World::crash_daemon, World::stop_daemon];
     for (managers, nodes) in [(1, 2), (1, 4), (3, 4)] {

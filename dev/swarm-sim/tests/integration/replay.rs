@@ -19,7 +19,7 @@ fn trace(seed: u64) -> Result<(String, u64, u64), Failure> {
     Ok((trace.text().to_owned(), trace.digest(), trace.deliveries()))
 }
 
-#[test]
+#[test(slow)]
 fn the_same_seed_gives_the_same_trace() -> Result<(), Failure> {
     let first = trace(3)?;
     assert!(first.2 > 1000, "{} deliveries", first.2);

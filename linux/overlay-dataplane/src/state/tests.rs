@@ -4,7 +4,7 @@ use super::*;
 use crate::{Endpoint, Interface, Phase, Protocol, Vni, model::gateway::GatewayBridge};
 
 /// The tables are changed entry by entry. They must not depend on the order of the changes.
-#[test]
+#[test(slow)]
 fn the_tables_after_random_changes_are_those_of_a_new_state() {
     for seed in 0..50 {
         let mut rng = StdRng::seed_from_u64(seed);

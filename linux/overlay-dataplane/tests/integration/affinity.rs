@@ -17,7 +17,7 @@ use crate::{
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_client_reaches_one_workload_through_every_host_and_scaling_moves_few_clients() {
     let mut cluster = Cluster::new(3);
     let addresses = client_addresses();

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// Long enough for several surveys.
 const OBSERVATION: Duration = Duration::from_secs(8);
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn samples_pass_every_kind_of_network_and_reach_no_workload() {
     let mut servers = Vec::new();
     for kind in Kind::ALL {

@@ -13,7 +13,7 @@ use test_harness::{replay_corpus, scaled};
 use crate::allocator::measure_peak;
 use crate::vectors::Vector;
 
-#[test]
+#[test(slow)]
 fn invalid_input_causes_no_panic_no_loop_and_no_memory_growth() {
     let mut messages: Vec<Vec<u8>> = Vector::all()
         .into_iter()

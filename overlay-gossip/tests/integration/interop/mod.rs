@@ -16,7 +16,7 @@ use test_harness::scaled;
 
 use self::serf_agent::SerfAgent;
 
-#[test(programs("serf"))]
+#[test(slow, programs("serf"))]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mixed_cluster_exchanges_members_tags_and_events() {
     let mut serf = SerfAgent::start(&ip(77, 1), "real", &["-tag", "role=db"]);

@@ -6,7 +6,7 @@ use overlay_raft::{Consensus, Input, Role};
 
 use super::world::{World, id};
 
-#[test]
+#[test(slow)]
 fn three_members_lose_no_confirmed_command() {
     for seed in 0..36 {
         World::new(seed, 3).run_with_faults(8_000);
@@ -20,7 +20,7 @@ fn five_members_lose_no_confirmed_command() {
     }
 }
 
-#[test]
+#[test(slow)]
 fn the_same_seed_has_the_same_outputs() {
     let trace = |seed| {
         let mut world = World::new(seed, 3);
@@ -80,7 +80,7 @@ fn an_early_election_waits_for_slow_disks() {
     }
 }
 
-#[test]
+#[test(slow)]
 fn a_leader_with_delays_is_not_replaced_again_and_again() {
     for seed in 0..10 {
         let mut world = World::with_tick(seed, 3, Duration::from_millis(100));

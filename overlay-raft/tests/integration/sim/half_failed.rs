@@ -49,7 +49,7 @@ fn a_leader_whose_state_machine_is_stuck_hands_over_and_is_not_elected_again() {
     }
 }
 
-#[test]
+#[test(slow)]
 fn slow_disks_keep_their_leader() {
     for millis in [500, 1_500, 5_000] {
         for slow in [&[0, 1, 2][..], &[0, 1], &[1, 2], &[1]] {
@@ -83,7 +83,7 @@ fn the_only_slow_member_hands_over_once() {
     assert_eq!(world.status(0).term, term + 1);
 }
 
-#[test]
+#[test(slow)]
 fn slow_disks_elect_a_leader() {
     for seed in 0..24 {
         let millis = [500, 1_500, 5_000][seed as usize % 3];

@@ -32,7 +32,7 @@ fn a_removed_member_cannot_be_added_again() {
 }
 
 /// The other member needs the vote of the removed one until it knows that the removal is committed.
-#[test]
+#[test(slow)]
 fn the_last_member_continues_after_a_crash_during_the_removal_of_the_other_one() {
     for removed in [0, 1] {
         for millis in 0..60 {
@@ -155,7 +155,7 @@ fn a_member_that_cannot_catch_up_is_reported() {
     assert!(world.status(0).stalled.is_empty());
 }
 
-#[test]
+#[test(slow)]
 fn a_member_without_its_log_takes_no_part() {
     for seed in 0..20 {
         let mut world = World::new(seed, 3);

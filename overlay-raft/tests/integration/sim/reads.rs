@@ -5,14 +5,14 @@ use rand::{Rng, SeedableRng};
 
 use super::world::World;
 
-#[test]
+#[test(slow)]
 fn reads_are_linearizable_when_leaders_pause() {
     for seed in 0..10 {
         run_with_pauses(seed, 0.0);
     }
 }
 
-#[test]
+#[test(slow)]
 fn reads_are_linearizable_when_messages_are_duplicated_too() {
     for seed in 10..20 {
         run_with_pauses(seed, 0.3);

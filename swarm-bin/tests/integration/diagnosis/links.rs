@@ -187,7 +187,7 @@ fn a_node_without_gossip_is_told_from_one_that_is_down() {
     expect_healthy(&cluster);
 }
 
-#[test(slow, programs("docker", "nsenter", "nft", "ip", "curl"))]
+#[test(variant, programs("docker", "nsenter", "nft", "ip", "curl"))]
 fn a_failed_node_is_not_taken_for_blocked_ports_with_a_long_heartbeat() {
     let cluster = healthy_swarm(User::current(), 1, 2);
     let update = "swarm update --dispatcher-heartbeat 10m";

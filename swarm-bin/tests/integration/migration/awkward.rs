@@ -5,7 +5,7 @@ use std::{env, fs};
 use super::{Hosts, IMPORT, IMPORT_BACK, TIMEOUT, type_in};
 use crate::machine::Machine;
 
-#[test(slow, root, programs("ssh", "sshd"))]
+#[test(variant, root, programs("ssh", "sshd"))]
 fn the_printed_steps_move_an_awkward_swarm_and_back() {
     let hosts = Hosts::with_docker_swarm();
     let Hosts { manager, worker } = &hosts;

@@ -14,7 +14,7 @@ fn the_keys_for_containers_work_with_dockerd() {
     keys_work("docker", &[CONTAINERS, DOCKERD]);
 }
 
-#[test(slow, root)]
+#[test(variant, root)]
 fn the_keys_for_containers_work_with_podman() {
     keys_work("podman4", &[CONTAINERS]);
 }

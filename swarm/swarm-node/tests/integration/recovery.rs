@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Two of three managers are lost. They return one at a time after the third one has continued without them.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn one_of_three_managers_continues_the_swarm_alone() {
     let mut cluster = Cluster::new(4);
     cluster.init();

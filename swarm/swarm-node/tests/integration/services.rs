@@ -217,7 +217,7 @@ fn a_name_is_given_once_by_all_managers() {
 }
 
 /// A running service joins a second network under an alias, and leaves it again.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_running_service_joins_and_leaves_a_network() {
     let cluster = Cluster::with_workers(1);
     let [green, blue] = ["green", "blue"]

@@ -149,7 +149,7 @@ fn an_update_with_tolerated_failures_ends() {
 }
 
 /// A replica that crashes again and again counts as one failure, whatever is left of its tasks.
-#[test]
+#[test(slow)]
 fn tolerated_failures_do_not_stop_an_update() {
     for (config, history) in [
         (
@@ -225,7 +225,7 @@ fn an_update_pauses_when_too_many_replicas_have_failed() {
 }
 
 /// The old tasks stay. New ones are created by the restart policy, not by the update.
-#[test]
+#[test(slow)]
 fn start_first_continues_with_the_next_replica_after_a_failure() {
     for (config, tried, end) in [
         (

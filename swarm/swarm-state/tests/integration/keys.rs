@@ -433,7 +433,7 @@ impl Removed {
 proptest! {
     /// Nodes whose keys are outdated by less than the shortest grace can communicate with all
     /// others.
-    #[test]
+    #[test(slow)]
     fn keys_can_be_outdated_by_a_grace(
         asked in prop::collection::vec((0..400_u64, 20..90_u64), 0..12),
     ) {

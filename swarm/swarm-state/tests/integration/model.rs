@@ -89,7 +89,7 @@ proptest! {
     // A case takes about 0.1 s without optimisation. `PROPTEST_CASES` sets another number.
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    #[test]
+    #[test(slow)]
     fn a_cluster_reaches_its_desired_state(steps in prop::collection::vec(step(), 1..60)) {
         let mut world = World::new(3);
         let mut stale: Vec<PlanStep> = Vec::new();

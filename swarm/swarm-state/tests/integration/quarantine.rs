@@ -135,7 +135,7 @@ fn unused_addresses_need_no_acknowledgement() {
     );
 }
 
-#[test]
+#[test(slow)]
 fn an_assignment_contains_only_the_oldest_releases() {
     let mut world = World::new(1);
     world.create_network(r#"{"Name":"large","IPAM":{"Config":[{"Subnet":"10.64.0.0/20"}]}}"#);

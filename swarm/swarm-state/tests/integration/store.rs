@@ -14,7 +14,7 @@ use swarm_state::{Operation, ReplyValue, RequestErrorKind as Kind, State};
 use crate::support::World;
 
 proptest! {
-    #[test]
+    #[test(slow)]
     fn the_store_and_a_workers_copy_match_a_model(
         steps in prop::collection::vec((0..6_usize, any::<Option<u8>>(), 0..8_u8), 1..60),
     ) {
@@ -115,7 +115,7 @@ fn malformed_and_oversized_batches_are_rejected() {
     write(&mut world, put(["k".repeat(MAX_KEY_LEN)], MAX_VALUE_LEN)).unwrap();
 }
 
-#[test]
+#[test(slow)]
 fn each_area_has_its_own_quota() {
     let mut world = World::new(1);
     let node = world.nodes[0];

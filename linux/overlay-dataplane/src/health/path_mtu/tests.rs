@@ -166,7 +166,7 @@ fn a_restart_changes_no_result_unless_the_path_has_changed() {
     assert_eq!(world.results, [None; 2]);
 }
 
-#[test]
+#[test(slow)]
 fn the_cost_does_not_grow_with_the_cluster() {
     let mut world = World::new(0, 1, 1500);
     world.hosts[0].configure(world.now, 1500, &(1..2000).map(addr).collect());

@@ -39,7 +39,7 @@ fn selective_losses_are_described_by_their_sender_and_end_with_their_cause() {
     });
 }
 
-#[test]
+#[test(slow)]
 fn a_loss_of_30_percent_is_usually_seen_within_30_seconds_and_ends_with_its_cause() {
     let mut seen_in_time = 0;
     for seed in 0..100 {

@@ -11,7 +11,7 @@ use crate::{
     programs::{add_neighbour, ask, expect, ip, serve, shell},
 };
 
-#[test(namespaces, programs("sysctl", "ip"))]
+#[test(slow, namespaces, programs("sysctl", "ip"))]
 fn a_host_routes_for_others_only_after_someone_else_has_turned_forwarding_on() {
     let mut cluster = Cluster::new(1);
     let _inner = add_inner_network(&cluster);

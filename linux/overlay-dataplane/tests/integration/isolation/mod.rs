@@ -125,7 +125,7 @@ fn check_matrix(setup: Setup) {
 }
 
 /// A chain that the matrix does not miss is either unnecessary or not tested.
-#[test(slow, namespaces, programs("ip", "nft", "sysctl"))]
+#[test(variant, namespaces, programs("ip", "nft", "sysctl"))]
 fn the_matrix_fails_without_any_one_chain() {
     let lab = Lab::new(Setup::default());
     let listeners = Listeners::start(&lab);

@@ -21,7 +21,7 @@ use crate::{
 /// The senders may only reach this port, and only with their own address.
 const PORT: u16 = 80;
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn no_position_of_a_checksum_gets_another_port_or_source_past_the_rules() {
     for kind in Kind::ALL {
         let cluster = Cluster::new(2);

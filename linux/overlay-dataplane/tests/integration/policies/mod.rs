@@ -81,7 +81,7 @@ fn a_workload_with_net_admin_gets_around_no_policy() {
     }
 }
 
-#[test(namespaces, programs("ip"))]
+#[test(slow, namespaces, programs("ip"))]
 fn a_neighbour_that_routes_is_no_way_around_allow_to() {
     for kind in [Kind::Kernel, Kind::UserSpace] {
         let swarm = Swarm::new(kind);
@@ -108,7 +108,7 @@ fn a_neighbour_that_routes_is_no_way_around_allow_to() {
     }
 }
 
-#[test(namespaces, programs("ip"))]
+#[test(slow, namespaces, programs("ip"))]
 fn a_neighbour_cannot_pose_as_an_outside_server() {
     for kind in [Kind::Kernel, Kind::UserSpace] {
         let swarm = Swarm::new(kind);

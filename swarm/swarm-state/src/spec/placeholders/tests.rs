@@ -135,7 +135,7 @@ fn an_error_does_not_quote_the_value_of_a_variable() {
     assert!(!error.contains("hunter2"), "{error}");
 }
 
-#[test]
+#[test(slow)]
 fn hostile_templates_exhaust_neither_time_nor_memory_nor_the_stack() {
     let doubling_calls: String = (0..60)
         .map(|n| {

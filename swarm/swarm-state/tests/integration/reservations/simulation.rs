@@ -11,7 +11,7 @@ use swarm_state::{Assignment, AttachRequest};
 use super::{known, send, swarm};
 use crate::support::World;
 
-#[test]
+#[test(slow)]
 fn no_address_is_ever_used_twice() {
     let mut starts_without_leader = 0;
     for seed in 0..SEEDS {
