@@ -110,7 +110,12 @@ impl Cluster {
     fn new() -> Self {
         let now = Instant::now();
         let id = |n| MemberId::new(n).unwrap();
-        let member = |n, state| Consensus::new(Config::new(id(n)), state, now, n).unwrap();
+        let member = |n, state| {
+            // The orders of messages in these tests count on a heartbeat in each tick.
+            let mut config = Config::new(id(n));
+            config.heartbeat_ticks = 1;
+            Consensus::new(config, state, now, n).unwrap()
+        };
         let first = PersistentState::bootstrap(id(1), vec![1], Bytes::new(), 1);
         let mut cluster = Self {
             now,

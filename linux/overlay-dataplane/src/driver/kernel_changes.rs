@@ -128,3 +128,37 @@ impl KernelChanges {
 
 /// The delay between a pass that changed links and its follow-up pass.
 const CONFIRMATION_DELAY: Duration = Duration::from_millis(200);
+
+#[cfg(test)]
+mod tests {
+    use overlay_linux::{
+        link::Netlink,
+        nft::{Nft, Ruleset, TableKey},
+    };
+
+    use super::*;
+    use crate::{driver::check::create_netns, model::link_names::name};
+
+    #[test(namespaces)]
+    #[tokio::main(flavor = "current_thread")]
+    async fn links_are_read_only_if_more_than_rules_has_changed() {
+        create_netns().unwrap().enter().unwrap();
+        let netlink = Netlink::open().unwrap();
+        netlink.set_down(&name("lo")).unwrap();
+        let mut kernel = KernelChanges::subscribe(Pace::new());
+
+        let mut bans = Ruleset::default();
+        bans.table(TableKey::ip("bans"));
+        let mut nft = Nft::open().unwrap();
+        nft.reconcile(&bans).unwrap();
+        kernel.changed().await;
+        assert!(!kernel.forget());
+
+        // A rule must not cancel the follow-up of a pass that has changed links.
+        netlink.set_up(&name("lo")).unwrap();
+        kernel.ignore_own_changes(|| true);
+        nft.clear().unwrap();
+        kernel.changed().await;
+        assert!(kernel.forget());
+    }
+}

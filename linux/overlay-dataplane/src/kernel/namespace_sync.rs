@@ -178,9 +178,13 @@ impl Namespaces {
                 continue;
             }
 
-            // An error will recur later in this pass and be reported against the workload then.
             let applied = self.entry(namespace, topology);
             let rules = applied.rules.get_or_insert_default();
+            if rules.are_applied() && applied.inputs.are_those_of(namespace, topology) {
+                continue;
+            }
+
+            // An error will recur later in this pass and be reported against the workload then.
             if let Err(error) = rules.protect(desired, namespace, &applied.default_sources) {
                 tracing::debug!(%error, "cannot apply the rules ahead of the links");
             }

@@ -107,6 +107,11 @@ impl WorkloadRules {
         Ok(changes)
     }
 
+    /// Whether the last [`sync`](Self::sync) has succeeded, and nothing has cast doubt on it since.
+    pub(crate) const fn are_applied(&self) -> bool {
+        self.applied.is_some()
+    }
+
     /// Applies the rules before a protected interface is created. Processes in the namespace may
     /// already be running, and would otherwise be open to everyone for a moment.
     pub(crate) fn protect(

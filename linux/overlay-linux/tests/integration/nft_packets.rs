@@ -79,7 +79,7 @@ fn servers_of_a_virtual_ip_change_as_elements_and_are_used_in_turn() {
             let ops = nft.update(&from, &to).unwrap().ops;
             assert_eq!(
                 ops.iter().all(|op| op.contains("element")),
-                count != 9 && count != 17,
+                ![2, 9, 17].contains(&count),
                 "{ops:?}"
             );
             present = next;
@@ -93,6 +93,14 @@ fn servers_of_a_virtual_ip_change_as_elements_and_are_used_in_turn() {
             }
             assert_eq!(reached, [servers.clone(), servers]);
         }
+
+        // A VIP loses its chain together with its choice.
+        let single = BTreeMap::from(vips.map(|vip| (vip, vec![IpAddr::from([127, 2, 0, 1])])));
+        let [from, to] = [&present, &single].map(|vips| Ruleset::virtual_ip_entries("vip", vips));
+        assert!(to.tables.values().all(|table| table.chains.is_empty()));
+        nft.update(&from, &to).unwrap();
+        let rest = nft.reconcile(&Ruleset::virtual_ips("vip", &single));
+        assert!(rest.unwrap().ops.is_empty());
     });
     checked.unwrap();
 }

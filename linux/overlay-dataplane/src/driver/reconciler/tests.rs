@@ -1,6 +1,12 @@
 //! Passes in the real kernel, for the example host of [`check`](crate::driver::check).
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    process::{Command, Stdio},
+    sync::Arc,
+    time::Duration,
+};
 
 use overlay_core::seal::Session;
 use overlay_linux::link::{Change, Netlink, Op, Route};
@@ -198,6 +204,61 @@ fn a_new_host_changes_as_much_in_the_kernel_among_200_hosts_as_among_20() {
 
     assert!(small > 0);
     assert_eq!(large, small);
+}
+
+#[test(root, programs("nft", "strace"))]
+fn neither_a_workload_nor_a_foreign_rule_causes_system_calls_for_each_of_the_others() {
+    let mut host = TestHost::new();
+    let add = |host: &mut TestHost, number: u8| {
+        let mut workload = Workload::new(create_netns().unwrap(), example_interfaces(number));
+        workload.access.allow_from = Some("web".parse().unwrap());
+        host.state
+            .set_workload(number.to_string(), workload)
+            .unwrap();
+    };
+
+    let [few, many] = [20..22, 22..52].map(|numbers| {
+        numbers.for_each(|number| add(&mut host, number));
+        host.sync();
+
+        add(&mut host, 60);
+        let attach = count_opened(|| drop(host.sync()));
+        host.state.remove_workload("60");
+        let detach = count_opened(|| drop(host.sync()));
+
+        let ban = Command::new("nft")
+            .arg("add table bans; delete table bans")
+            .status();
+        assert!(ban.unwrap().success());
+        host.reconciler.distrust_rules();
+        [attach, detach, count_opened(|| drop(host.sync()))]
+    });
+
+    let is_level = few
+        .iter()
+        .zip(many)
+        .all(|(few, many)| *few > 0 && many < few + 15);
+    assert!(is_level, "{few:?}, then {many:?}");
+}
+
+/// The number of sockets and files that the process opens during `work`.
+fn count_opened(work: impl FnOnce()) -> usize {
+    let mut strace = Command::new("strace")
+        .args(["-f", "--trace=socket,openat", "-p"])
+        .arg(std::process::id().to_string())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(strace.stderr.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    assert!(lines.next().unwrap().contains("attached"));
+    let counter = std::thread::spawn(|| lines.filter(|line| line.contains('(')).count());
+
+    work();
+    strace.kill().unwrap();
+    strace.wait().unwrap();
+    counter.join().unwrap()
 }
 
 /// Grows the cluster to `count` hosts, and returns how many changes the last one caused.

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     AttachOptions, AttachmentStatus,
     describe::{new_status, refresh},
-    detach::{disconnect, sweep, sync},
+    detach::{disconnect, sweep_before, sync},
     device::OpenDevice,
     readiness::wait_for_tables,
     reports,
@@ -52,7 +52,7 @@ async fn attach_or_repeat(
 
     // Runtimes often start a container's replacement without detaching the old one, so free its addresses and
     // ports first.
-    sweep(&attachments).await;
+    sweep_before(&attachments, &options).await;
 
     // Just after a restart, the namespace may still hold a stale interface that the first pass will remove.
     if !attachments.network.is_enabled() {

@@ -55,11 +55,10 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
 
         // Only connected attachments can be inspected. Note when each of them first appeared.
         let mut entries = attachments.all();
-        entries.retain(|entry| entry.status().is_some());
-        first_seen = entries
-            .iter()
-            .map(|entry| (entry.id, first_seen.get(&entry.id).copied().unwrap_or(now)))
-            .collect();
+        entries.retain(|entry| entry.is_connected());
+        for entry in &entries {
+            first_seen.entry(entry.id).or_insert(now);
+        }
 
         // Poll new containers more often, because they are about to send their first query.
         let is_starting = first_seen.values().copied().any(is_recent);

@@ -6,7 +6,10 @@ use swarm_io::blocking;
 use swarm_state::{Assignment, RequestErrorKind};
 use tokio::time::{sleep, timeout};
 
-use super::table::{Attachments, Entry};
+use super::{
+    AttachOptions,
+    table::{Attachments, Entry},
+};
 
 /// See [`Node::detach`](crate::Node::detach).
 pub(crate) async fn detach(attachments: Arc<Attachments>, owner: String, network: String) {
@@ -95,13 +98,20 @@ pub(super) async fn disconnect(attachments: &Attachments, entry: &Entry) {
     });
 }
 
-/// Removes the attachments whose devices are gone.
-pub(super) async fn sweep(attachments: &Attachments) {
+/// Removes the attachments whose devices are gone, and that have something that a new one asks for.
+pub(super) async fn sweep_before(attachments: &Attachments, new: &AttachOptions) {
+    let mut entries = attachments.all();
+    entries.retain(|entry| entry.overlaps(new));
+    sweep(attachments, entries).await;
+}
+
+/// Removes those of the entries whose devices are gone, which takes a system call for each.
+async fn sweep(attachments: &Attachments, entries: Vec<Arc<Entry>>) {
     // A host that shuts down may unmount a namespace while the workload in it is still finishing requests.
-    let mut gone = attachments.all();
+    let mut gone = entries;
     gone.retain(|entry| !entry.state.borrow().is_evacuated);
     let gone = blocking(move || {
-        gone.retain(|entry| entry.status().is_some() && entry.device.is_gone());
+        gone.retain(|entry| entry.is_connected() && entry.device.is_gone());
         gone
     })
     .await;
@@ -165,7 +175,7 @@ pub(super) async fn sweep_regularly(attachments: Arc<Attachments>) {
         .is_ok()
     {
         sleep(SWEEP_INTERVAL).await;
-        sweep(&attachments).await;
+        sweep(&attachments, attachments.all()).await;
         remove_displaced(&attachments).await;
     }
 }

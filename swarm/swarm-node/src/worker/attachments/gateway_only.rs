@@ -10,7 +10,7 @@ use swarm_state::{NetworkId, RequestError};
 use super::{
     AttachOptions, AttachmentStatus,
     attach::{add, open, repeat, update},
-    detach::{disconnect, sweep, sync},
+    detach::{disconnect, sweep_before, sync},
     reserve::Source,
     table::{Attachments, Entry},
 };
@@ -24,7 +24,7 @@ pub(crate) async fn attach_gateway(
     options.network.clear();
     options.check_access()?;
     let device = open(&options).await?;
-    sweep(&attachments).await;
+    sweep_before(&attachments, &options).await;
 
     let _lock = attachments.lock_owner(options.owner_or_name()).await;
     if let Some(present) = attachments.find(options.owner_or_name(), &options.network) {

@@ -251,6 +251,33 @@ impl Entry {
         self.state.borrow().status.clone()
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        self.state.borrow().status.is_some()
+    }
+
+    /// Whether this attachment is connected, and has a name, device, address or port that `new` asks for.
+    pub(super) fn overlaps(&self, new: &AttachOptions) -> bool {
+        let state = self.state.borrow();
+        let Some(status) = &state.status else {
+            return false;
+        };
+        let own = &status.options;
+
+        let has_name =
+            |name: &String| own.name.eq_ignore_ascii_case(name) || own.aliases.contains(name);
+        let has_port = |port: u16| own.host_ports.iter().any(|own| own.host_port == port);
+        has_name(&new.name)
+            || new.aliases.iter().any(has_name)
+            || own.owner_or_name() == new.owner_or_name()
+            || own.device == new.device
+            || new.mac.is_some_and(|mac| own.mac == Some(mac))
+            || status
+                .addresses
+                .iter()
+                .any(|own| new.addresses.contains(&own.addr()))
+            || new.host_ports.iter().any(|port| has_port(port.host_port))
+    }
+
     /// The options, including later updates.
     pub(super) fn current_options(&self) -> AttachOptions {
         self.status()

@@ -1,6 +1,13 @@
 //! What the store says when disks, links, leaders and promotions fail.
 
-use std::{fs, net::TcpListener, process::Command, sync::mpsc, time::Duration};
+use std::{
+    fs,
+    net::TcpListener,
+    process::Command,
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use futures_util::FutureExt;
 use overlay_lab::{Lab, LinkQuality};
@@ -14,6 +21,32 @@ use super::{
     Machine, TIMEOUT, cancel,
     store::{contains, outbox, until},
 };
+
+#[test(slow, namespaces)]
+fn a_follower_gets_only_heartbeats_until_its_store_is_read() {
+    let mut lab = Lab::new().unwrap();
+    let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
+    let leader = first.manager();
+    let follower = second.join(&leader, Role::Manager);
+
+    // Five a second are heartbeats. A busy machine can only send fewer.
+    let received = || {
+        follower
+            .raw()
+            .stats()
+            .unwrap()
+            .manager
+            .unwrap()
+            .raft_counters
+            .received
+    };
+    wait_until("there are no read barriers", TIMEOUT, || {
+        let (start, before) = (Instant::now(), received());
+        thread::sleep(Duration::from_secs(6));
+        u128::from(received() - before) <= start.elapsed().as_millis() / 200 + 1
+    });
+    assert!(!follower.store().cached("").unwrap().is_stale);
+}
 
 #[test(slow, namespaces)]
 fn a_new_leader_has_the_last_write_and_the_old_one_admits_what_it_does_not_know() {
