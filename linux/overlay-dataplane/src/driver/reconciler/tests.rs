@@ -211,7 +211,7 @@ fn neither_a_workload_nor_a_foreign_rule_causes_system_calls_for_each_of_the_oth
     let mut host = TestHost::new();
     let add = |host: &mut TestHost, number: u8| {
         let mut workload = Workload::new(create_netns().unwrap(), example_interfaces(number));
-        workload.access.allow_from = Some("web".parse().unwrap());
+        workload.access.get_or_insert_default().allow_from = Some("web".parse().unwrap());
         host.state
             .set_workload(number.to_string(), workload)
             .unwrap();
