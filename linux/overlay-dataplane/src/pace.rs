@@ -1,6 +1,12 @@
 //! The pace that all periodic checks of a host share.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::{
     sync::watch,
@@ -24,6 +30,7 @@ pub struct Pace {
     origin: Instant,
     /// Subscribers are only notified if the pace was slow.
     quick_until: watch::Sender<Instant>,
+    slowdown: Arc<AtomicU32>,
 }
 
 impl Pace {
@@ -42,6 +49,7 @@ impl Pace {
         Self {
             origin,
             quick_until: watch::Sender::new(origin + Self::QUICK_TIME),
+            slowdown: Arc::new(AtomicU32::new(1)),
         }
     }
 
@@ -55,7 +63,7 @@ impl Pace {
     /// so pass the number of hosts to have them all checked.
     pub fn hurry_for(&self, rounds: u16) -> bool {
         let now = Instant::now();
-        let end = now + Self::QUICK_TIME + Self::ROUND * rounds.into();
+        let end = now + Self::QUICK_TIME + Self::ROUND * self.slowdown() * rounds.into();
         self.quick_until.send_if_modified(|until| {
             let was_slow = *until <= now;
             *until = end.max(*until);
@@ -67,6 +75,20 @@ impl Pace {
     #[must_use]
     pub fn is_quick(&self) -> bool {
         Instant::now() < *self.quick_until.borrow()
+    }
+
+    /// Makes the checks for faults and unannounced drift run `factor` times less often, for as long as the host is
+    /// short of CPU time. The factor is limited to 1 to 8. Updates, echoes and the repairs of links and rules never wait.
+    ///
+    /// Overloaded hosts answer probes late, which would cause more probes.
+    pub fn set_slowdown(&self, factor: u32) {
+        self.slowdown.store(factor.clamp(1, 8), Ordering::Relaxed);
+    }
+
+    /// The factor from [`set_slowdown`](Self::set_slowdown), initially 1.
+    #[must_use]
+    pub fn slowdown(&self) -> u32 {
+        self.slowdown.load(Ordering::Relaxed)
     }
 
     /// Whether a check should run in this round. If so, `last_turn` is set to the current time.
@@ -85,6 +107,16 @@ impl Pace {
         let mut rounds = interval_at(self.origin + period, period);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
         rounds
+    }
+
+    /// Waits for the next of these [`rounds`](Self::rounds) that the slowdown does not skip. Cancel-safe.
+    pub(crate) async fn next_round(&self, rounds: &mut Interval) {
+        let due = rounds.tick().await;
+
+        let next = due + rounds.period() * self.slowdown();
+        if next > Instant::now() {
+            rounds.reset_at(next);
+        }
     }
 
     /// Changes whenever a slow pace becomes quick.
@@ -113,11 +145,26 @@ mod tests {
         };
 
         assert_eq!(turns_in(9).await, 9);
-        assert_eq!(turns_in(300).await, 10);
-        assert_eq!([pace.hurry(), pace.hurry()], [true, false]);
-        assert_eq!(turns_in(30).await, 9);
 
         assert_eq!([pace.hurry_for(100), pace.hurry()], [true, false]);
         assert_eq!(turns_in(120).await, 109);
+        assert_eq!(turns_in(300).await, 10);
+        assert_eq!([pace.hurry(), pace.hurry()], [true, false]);
+        assert_eq!(turns_in(30).await, 9);
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    async fn an_overloaded_host_skips_rounds_until_it_has_recovered() {
+        let pace = Pace::new();
+        let mut rounds = pace.rounds(Pace::ROUND);
+
+        for (factor, expected) in [(6, 6), (u32::MAX, 8), (0, 1)] {
+            pace.set_slowdown(factor);
+            pace.next_round(&mut rounds).await;
+            let start = Instant::now();
+            pace.next_round(&mut rounds).await;
+            assert_eq!(start.elapsed(), Pace::ROUND * expected);
+        }
     }
 }

@@ -62,9 +62,9 @@ impl CheckSchedule {
     }
 
     /// Schedules the next unprompted read, given how long this one took.
-    pub(crate) fn record_read(&mut self, duration: Duration) {
+    pub(crate) fn record_read(&mut self, duration: Duration, pace: &Pace) {
         let now = Instant::now();
-        self.affordable = now + (duration * PAUSE_FACTOR).min(2 * Pace::SLOW);
+        self.affordable = now + (duration * PAUSE_FACTOR).min(2 * Pace::SLOW * pace.slowdown());
         self.next_read = self.affordable.max(now + Pace::SLOW);
     }
 }
@@ -104,7 +104,7 @@ mod tests {
             (add(), false, true),
         ] {
             let mut schedule = CheckSchedule::new();
-            schedule.record_read(Duration::from_secs(1));
+            schedule.record_read(Duration::from_secs(1), &Pace::new());
 
             assert!(Netlink::open().unwrap().apply(&[Op::new(change)]).is_ok());
             if !is_during_pass {

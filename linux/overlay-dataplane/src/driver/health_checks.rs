@@ -22,7 +22,7 @@ async fn check_host(shared: &Shared) {
     let mut rounds = shared.pace.rounds(Pace::LONG_ROUND);
 
     loop {
-        rounds.tick().await;
+        shared.pace.next_round(&mut rounds).await;
 
         let topology = shared.topology.borrow().clone();
 
@@ -39,7 +39,7 @@ async fn check_host(shared: &Shared) {
 async fn check_tunnels(shared: &Shared) {
     let mut rounds = shared.pace.rounds(Pace::ROUND);
     loop {
-        rounds.tick().await;
+        shared.pace.next_round(&mut rounds).await;
 
         // Work on a copy, so that readers are not locked out while the evidence is collected.
         let mut checks = shared.tunnel_checks.borrow().clone();

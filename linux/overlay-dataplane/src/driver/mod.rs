@@ -337,7 +337,8 @@ impl Driver<'_> {
                 // The task that panicked may have been a DNS server, so have those checked too.
                 self.dns_version = 0;
             } else if cause == Cause::Timer && self.can_skip_check().await {
-                self.next_check = Instant::now() + self.shared.config.check_interval;
+                self.next_check = Instant::now()
+                    + self.shared.config.check_interval * self.shared.pace.slowdown();
                 if self.waiting.is_empty() {
                     continue;
                 }
@@ -514,7 +515,7 @@ impl Driver<'_> {
                 let interval = self.shared.config.check_interval;
                 let pause = (elapsed * 20).clamp(interval, interval.saturating_mul(12));
                 self.next_check = Instant::now() + pause;
-                self.schedule.record_read(elapsed);
+                self.schedule.record_read(elapsed, &self.shared.pace);
             }
         }
 

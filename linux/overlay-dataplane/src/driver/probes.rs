@@ -144,7 +144,7 @@ impl Driver {
                         }
                     }
                 }
-                _ = rounds.tick() => sampler.start_round(now(), &env, shared.pace.is_quick()),
+                () = shared.pace.next_round(&mut rounds) => sampler.start_round(now(), &env, shared.pace.is_quick()),
                 Ok(()) = awakenings.changed() => sampler.catch_up(now(), &env),
                 () = twins.probe(&env, &discovery) => {}
                 Some(request) = requests.recv() => {
@@ -155,6 +155,7 @@ impl Driver {
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     // We only track the earliest deadline, but a call before its own deadline has no effect on a state
                     // machine.
+                    discovery.set_slowdown(shared.pace.slowdown());
                     discovery.handle_timeout(now());
                     sampler.handle_timeout(now(), &env);
                 }

@@ -172,7 +172,8 @@ impl Prober<'_> {
         let is_peer = |id| peers(assignment).any(|peer| peer.id == id);
         let mut answered = BTreeSet::new();
 
-        let end = tick(Pace::ROUND);
+        // An overloaded swarm answers late, and more probes would make that worse.
+        let end = tick(Pace::ROUND * self.node.data_plane.pace().slowdown());
         tokio::pin!(end);
 
         loop {

@@ -141,7 +141,11 @@ async fn log_changes(node: RawNode) {
     let mut log = FindingLog::default();
     loop {
         log.update(publish(&node));
-        tick(Pace::ROUND).await;
+        let slowdown = node
+            .active()
+            .and_then(|node| node.worker.gossip())
+            .map_or(1, |gossip| gossip.stats().slowdown);
+        tick(Pace::ROUND * slowdown.max(1)).await;
     }
 }
 

@@ -30,6 +30,7 @@ pub(crate) struct Discovery {
     checks: BTreeSet<(Instant, IpAddr)>,
     /// The earliest time at which the next round may start.
     next_round: Instant,
+    round_spacing: Duration,
     former: Option<FormerResult>,
     /// The smallest MTU that this host has measured itself.
     limit: u16,
@@ -93,6 +94,7 @@ impl Discovery {
             rounds: BTreeSet::new(),
             checks: BTreeSet::new(),
             next_round: now,
+            round_spacing: ROUND_SPACING,
             former: path_mtu.map(|mtu| FormerResult { mtu, expires }),
             limit: u16::MAX,
             path_mtu,
@@ -145,6 +147,13 @@ impl Discovery {
             self.check_all_soon(now);
         }
         self.update_results(now);
+    }
+
+    /// Spaces out the probes of an overloaded host, which are otherwise sent in bursts.
+    pub(crate) fn set_slowdown(&mut self, factor: u32) {
+        // A restarted host has to confirm its stored result before that expires.
+        let steps = if self.former.is_some() { 0 } else { factor - 1 };
+        self.round_spacing = ROUND_SPACING + SHORT_SPACING * steps;
     }
 
     /// Handles a probe or an ack. Messages from unknown senders are ignored.
@@ -300,7 +309,7 @@ impl Discovery {
 
         peer.deadline = now + peer.history.patience();
         self.rounds.insert((peer.deadline, vtep));
-        self.next_round = now + ROUND_SPACING;
+        self.next_round = now + self.round_spacing;
     }
 
     fn end_round(&mut self, now: Instant, vtep: IpAddr) {

@@ -9,12 +9,13 @@ use std::{
     time::Duration,
 };
 
+use overlay_dataplane::health::Pace;
 use overlay_gossip::{
     Config, Event, NetworkId, NodeName, Profile,
     tokio::{Agent, Events},
 };
 use swarm_diagnosis::{checks::port_probes, findings::duplicates::Duplicates};
-use swarm_io::{Pacer, is_new_failure};
+use swarm_io::{Pacer, is_new_failure, tick};
 use swarm_state::{
     Assignment, NodeId, TaskId,
     worker::{EndpointPhase, batch_interval},
@@ -85,6 +86,7 @@ pub(in crate::worker) async fn run(
         () = follow_assignment(&network, &agent, assignments) => {}
         () = handle_events(&network, &first, events, report_sender, probes, &duplicates) => {}
         () = network.follow_profiles() => {}
+        () = share_slowdown(&network, &agent) => {}
         () = seeds::run(&cluster, &agent) => {}
         () = liveness::run(&cluster, &network, &agent, reports) => {}
         () = network.confirmations.send_queries(&agent) => {}
@@ -186,6 +188,17 @@ async fn follow_assignment(
 
         sleep(CHANGE_DEBOUNCE).await;
         pacer.wait(batch_interval(assignment.nodes.len())).await;
+    }
+}
+
+/// Gossip notices when a node of a large swarm is short of CPU time. The host's other checks back off with it.
+async fn share_slowdown(network: &NodeNetwork, agent: &Agent) {
+    loop {
+        tick(Pace::ROUND).await;
+        network
+            .data_plane
+            .pace()
+            .set_slowdown(agent.stats().slowdown);
     }
 }
 

@@ -259,7 +259,8 @@ impl NodeNetwork {
                 .assignment
                 .as_ref()
                 .map_or(0, |assignment| assignment.nodes.len());
-            next_batch = clock::instant() + join_batch_interval(nodes);
+            next_batch =
+                clock::instant() + join_batch_interval(nodes) * self.data_plane.pace().slowdown();
         }
     }
 
