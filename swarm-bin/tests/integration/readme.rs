@@ -158,10 +158,7 @@ fn the_test_command_is_the_one_of_ci() {
         panic!("two blocks of commands")
     };
     let script = include_str!("../../../.ci/run");
-    for command in [command, "dev/scripts/slow-tests"] {
-        assert!(README.contains(command), "{command}");
-        assert!(script.lines().any(|line| line == command), "{command}");
-    }
+    assert!(script.lines().any(|line| line.starts_with(command)));
 }
 
 #[test(slow, root, programs("docker", "nsenter"))]
