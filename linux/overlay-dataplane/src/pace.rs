@@ -15,14 +15,14 @@ use tokio::{
 
 /// Tells periodic checks whether to work quickly or slowly. Clones share their state.
 ///
-/// The pace is quick for 20 s after a change, a suspicion or an operator's question, and slow otherwise. A check that
+/// The pace is quick for 20 s after a change or a suspicion, for longer on request, and slow otherwise. A check that
 /// sends packets or takes much CPU time [asks for its turn](Self::take_turn). One that only reads a few counters keeps
 /// running, since that is how a suspicion arises.
 ///
 /// ```
 /// # fn example(plane: &overlay_dataplane::DataPlane) {
-/// // An operator is about to read `plane.findings()`.
-/// plane.pace().hurry();
+/// // An operator is about to read `plane.findings()`, in a cluster of 30 hosts.
+/// plane.pace().hurry_for(30);
 /// # }
 /// ```
 #[derive(Clone, Debug)]
@@ -145,12 +145,12 @@ mod tests {
         };
 
         assert_eq!(turns_in(9).await, 9);
-
-        assert_eq!([pace.hurry_for(100), pace.hurry()], [true, false]);
-        assert_eq!(turns_in(120).await, 109);
         assert_eq!(turns_in(300).await, 10);
         assert_eq!([pace.hurry(), pace.hurry()], [true, false]);
         assert_eq!(turns_in(30).await, 9);
+
+        assert_eq!([pace.hurry_for(100), pace.hurry()], [true, false]);
+        assert_eq!(turns_in(120).await, 109);
     }
 
     #[test]

@@ -337,8 +337,9 @@ impl Discovery {
             .values()
             .filter(|peer| !peer.history.is_answering())
             .count();
-        let is_narrow = |peer: &Peer| peer.measured.is_some_and(|mtu| mtu < self.interface_mtu);
-        let narrow_paths = self.peers.values().filter(|peer| is_narrow(peer)).count();
+        let rank = (1..)
+            .zip(self.narrow_paths())
+            .find(|&(_, peer)| peer == vtep);
 
         let Some(peer) = self.peers.get_mut(&vtep) else {
             return;
@@ -353,9 +354,10 @@ impl Discovery {
         if !is_check_due && !peer.history.is_in_doubt() {
             let interval = if !peer.history.is_answering() {
                 outage_interval(silent_peers)
-            } else if is_narrow(peer) {
+            } else if let Some((rank, _)) = rank {
                 // Traffic keeps to the measured MTU, so it would never show that the path has been repaired.
-                Pace::SLOW * u32::try_from(narrow_paths).unwrap_or(u32::MAX)
+                // The narrowest one sets the limit, so the others can wait longer.
+                Pace::SLOW * rank
             } else {
                 return;
             };
@@ -364,6 +366,18 @@ impl Discovery {
             peer.deadline += interval.mul_f32(self.rng.random_range(0.75..1.0));
         }
         self.checks.insert((peer.deadline, vtep));
+    }
+
+    /// The answering peers whose path MTU is below that of our interface, the narrowest first.
+    fn narrow_paths(&self) -> Vec<IpAddr> {
+        let paths: BTreeSet<(u16, IpAddr)> = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.history.is_answering())
+            .filter_map(|(&vtep, peer)| Some((peer.measured?, vtep)))
+            .filter(|&(mtu, _)| mtu < self.interface_mtu)
+            .collect();
+        paths.into_iter().map(|(_, vtep)| vtep).collect()
     }
 
     fn report_tunnel(&mut self, now: Instant, vtep: IpAddr) {
@@ -392,6 +406,13 @@ impl Discovery {
         if mtu != assumed {
             self.outputs.push_back(Output::Measured { peer: vtep, mtu });
             self.update_results(now);
+        }
+
+        // Narrow paths often have a common cause.
+        if mtu > assumed {
+            for other in self.narrow_paths() {
+                self.check_soon(now, other);
+            }
         }
     }
 

@@ -56,6 +56,19 @@ fn only_a_narrow_path_is_probed_unasked_until_it_is_repaired() {
 }
 
 #[test]
+fn the_repair_of_many_narrow_paths_is_noticed_as_soon_as_that_of_one() {
+    let mut world = World::new(0, 20, 1500);
+    world.next_checks += Duration::from_secs(3600);
+    world.paths.extend((1..20).map(|peer| ((0, peer), 1380)));
+    world.run_for(300);
+    assert_eq!(world.results, [Some(1380); 20]);
+
+    world.paths.clear();
+    world.run_for(70);
+    assert_eq!(world.results, [None; 20]);
+}
+
+#[test]
 fn loss_delay_and_dead_hosts_shrink_nothing() {
     for (seed, loss) in (0..).zip([0.05, 0.2, 0.4, 0.6, 0.8, 1.0]) {
         for max_delay in [1, 200, 5000] {
