@@ -9,6 +9,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 #[cfg(feature = "manager")]
 use serde::Deserialize;
+#[cfg(feature = "manager")]
 use serde_json::Value;
 use swarm_diagnosis::untrusted_text::{is_control, printable};
 #[cfg(feature = "manager")]
