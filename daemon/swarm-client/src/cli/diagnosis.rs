@@ -28,6 +28,11 @@ const MAX_PER_CAUSE: usize = 8;
 /// The number of nodes named per finding. The rest are only counted.
 const MAX_NAMES: usize = 4;
 
+/// A node checks four tunnels before it answers, and then one after the other.
+const MAX_NODES_AT_ONCE: usize = 5;
+const SECONDS_PER_TUNNEL: usize = 2;
+const SECONDS_TO_CONFIRM: usize = 10;
+
 /// The result of checking a swarm. Its `Display` output is the report that the operator reads.
 #[derive(Clone, Debug)]
 pub struct SwarmCheck {
@@ -292,6 +297,14 @@ impl fmt::Display for SwarmCheck {
         self.write_checks(f)?;
         self.write_findings(f)?;
 
+        if self.is_healthy() && self.nodes.len() > MAX_NODES_AT_ONCE {
+            let seconds = SECONDS_PER_TUNNEL * self.nodes.len() + SECONDS_TO_CONFIRM;
+            writeln!(
+                f,
+                "\nThe nodes are now checking their unused tunnels. Run doctor again in {seconds} s to include those."
+            )?;
+        }
+
         let has_lost_probes = self
             .nodes
             .iter()
@@ -380,6 +393,19 @@ mod tests {
             "{text}"
         );
         assert!(!check.is_healthy());
+    }
+
+    #[test]
+    fn a_large_swarm_says_when_its_unused_tunnels_will_have_been_checked() {
+        let text = |count| {
+            let report = json!({"findings": [], "links": []});
+            let nodes = (0..count)
+                .map(|i| json!({"id": format!("{i:025}"), "name": "n", "report": report}));
+            let diagnosis = json!({"nodes": Vec::from_iter(nodes), "swarm_findings": []});
+            SwarmCheck::of_swarm(from_value(diagnosis).unwrap()).to_string()
+        };
+        assert!(!text(5).contains("again"));
+        assert!(text(20).contains("again in 50 s"));
     }
 
     #[test]

@@ -33,7 +33,8 @@ pub struct Snapshot {
     /// The revision at which the store had this content.
     pub revision: Revision,
     /// Whether the content may be arbitrarily old, because this node has no leader or does not keep up with it, for
-    /// example on a slow link or disk. It takes a node about five seconds to notice that.
+    /// example on a slow link or disk. It takes a node about five seconds to notice that. A manager whose store is
+    /// still empty only starts to look when you first read it.
     pub is_stale: bool,
 }
 
