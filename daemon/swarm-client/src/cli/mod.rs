@@ -46,7 +46,7 @@ pub use network::NetworkCommand;
 pub use node::{Availability, NodeCommand, NodeUpdateArgs};
 pub use policies::PoliciesArgs;
 pub use service::ServiceCommand;
-pub use swarm::{Role, SwarmCommand};
+pub use swarm::{AddressArgs, Role, SwarmCommand};
 pub use system::{InfoArgs, VersionArgs, describe_engine};
 pub use trace::TraceArgs;
 pub use update::UpdateArgs;

@@ -20,26 +20,8 @@ Examples:
   swarm-bin swarm init
   swarm-bin swarm init --advertise-addr eth1")]
     Init {
-        /// Address or interface that other nodes use to reach this one; behind 1:1 NAT, give the public
-        /// address [default: the host's only address]
-        #[arg(
-            long,
-            value_name = "IP|INTERFACE[:PORT]",
-            default_value = "",
-            hide_default_value = true
-        )]
-        advertise_addr: String,
-        /// Address to listen on
-        #[arg(long, value_name = "IP[:PORT]", default_value = "0.0.0.0:2377")]
-        listen_addr: String,
-        /// IP address or interface for VXLAN traffic [default: as --advertise-addr]
-        #[arg(
-            long,
-            value_name = "IP|INTERFACE",
-            default_value = "",
-            hide_default_value = true
-        )]
-        data_path_addr: String,
+        #[command(flatten)]
+        addresses: AddressArgs,
         /// Address pool from which subnets are taken [default: 10.0.0.0/8]
         #[arg(long, value_name = "CIDR")]
         default_addr_pool: Vec<String>,
@@ -70,25 +52,8 @@ Example:
         /// Address of a manager
         #[arg(value_name = "HOST:PORT")]
         remote: String,
-        /// As in `swarm init`
-        #[arg(
-            long,
-            value_name = "IP|INTERFACE[:PORT]",
-            default_value = "",
-            hide_default_value = true
-        )]
-        advertise_addr: String,
-        /// As in `swarm init`
-        #[arg(long, value_name = "IP[:PORT]", default_value = "0.0.0.0:2377")]
-        listen_addr: String,
-        /// As in `swarm init`
-        #[arg(
-            long,
-            value_name = "IP|INTERFACE",
-            default_value = "",
-            hide_default_value = true
-        )]
-        data_path_addr: String,
+        #[command(flatten)]
+        addresses: AddressArgs,
     },
     /// Prints the command for joining a node to this swarm
     JoinToken {
@@ -143,6 +108,21 @@ Example:
     },
 }
 
+/// The addresses of a node that creates or joins a swarm.
+#[derive(Clone, Debug, clap::Args)]
+pub struct AddressArgs {
+    /// Address or interface that other nodes use to reach this one; behind 1:1 NAT, give the public
+    /// address [default: the host's only address]
+    #[arg(long, value_name = "IP|INTERFACE[:PORT]")]
+    advertise_addr: Option<String>,
+    /// Address to listen on
+    #[arg(long, value_name = "IP[:PORT]", default_value = "0.0.0.0:2377")]
+    listen_addr: String,
+    /// IP address or interface for VXLAN traffic [default: as --advertise-addr]
+    #[arg(long, value_name = "IP|INTERFACE")]
+    data_path_addr: Option<String>,
+}
+
 /// The role of a joining node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 pub enum Role {
@@ -170,9 +150,7 @@ impl SwarmCommand {
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
             Self::Init {
-                advertise_addr,
-                listen_addr,
-                data_path_addr,
+                addresses,
                 default_addr_pool,
                 default_addr_pool_mask_length,
                 force_new_cluster,
@@ -181,9 +159,9 @@ impl SwarmCommand {
                 autolock,
             } => {
                 let body = InitBody {
-                    listen_addr,
-                    advertise_addr,
-                    data_path_addr,
+                    listen_addr: addresses.listen_addr,
+                    advertise_addr: addresses.advertise_addr.unwrap_or_default(),
+                    data_path_addr: addresses.data_path_addr.unwrap_or_default(),
                     data_path_port: data_path_port.map_or(0, u32::from),
                     default_addr_pool,
                     subnet_size: default_addr_pool_mask_length.into(),
@@ -201,14 +179,12 @@ impl SwarmCommand {
             Self::Join {
                 token,
                 remote,
-                advertise_addr,
-                listen_addr,
-                data_path_addr,
+                addresses,
             } => {
                 let body = JoinBody {
-                    listen_addr,
-                    advertise_addr,
-                    data_path_addr,
+                    listen_addr: addresses.listen_addr,
+                    advertise_addr: addresses.advertise_addr.unwrap_or_default(),
+                    data_path_addr: addresses.data_path_addr.unwrap_or_default(),
                     remote_addrs: vec![remote],
                     join_token: token,
                     ..JoinBody::default()
