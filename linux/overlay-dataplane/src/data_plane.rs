@@ -343,13 +343,6 @@ impl DataPlane {
         self.shared.fast_path.status()
     }
 
-    /// The name of the interface that has [`Config::addr`], and whose MTU limits the tunnels.
-    #[must_use]
-    pub fn tunnel_interface(&self) -> Option<String> {
-        let topology = self.shared.topology.borrow();
-        topology.as_ref()?.underlay.interface.clone()
-    }
-
     /// Starts serving DNS and forwarding user-space networks while the data plane is still
     /// [paused](Config::is_paused). The kernel is not touched.
     ///

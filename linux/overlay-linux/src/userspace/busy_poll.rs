@@ -48,7 +48,7 @@ impl BusyPoll {
 
     /// Whether to poll again instead of sleeping.
     pub(super) fn should_poll(&mut self, now: Instant) -> bool {
-        if self.history().skipped > 0 || self.duration.is_zero() {
+        if self.history().skipped > 0 {
             return false;
         }
 
@@ -141,12 +141,5 @@ mod tests {
             }
         }
         assert!(polls[0] < 30 && polls[1] > 990, "{polls:?}");
-    }
-
-    #[test]
-    #[expect(clippy::disallowed_methods, reason = "a start time")]
-    fn a_duration_of_zero_switches_polling_off() {
-        let now = Instant::now();
-        assert!(!BusyPoll::new(Duration::ZERO, now).should_poll(now));
     }
 }

@@ -1,5 +1,5 @@
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use overlay_core::VXLAN_PORT;
 use overlay_core::offload::VerifiedChecksum;
@@ -10,7 +10,7 @@ use overlay_core::seal::Session;
 /// ```
 /// use overlay_linux::userspace::UserPlaneConfig;
 ///
-/// let config = UserPlaneConfig { local: "[::]:4789".parse()?, source_ports: 8, ..UserPlaneConfig::default() };
+/// let config = UserPlaneConfig { local: "[::]:4789".parse()?, ..UserPlaneConfig::default() };
 /// # Ok::<(), std::net::AddrParseError>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -34,9 +34,6 @@ pub struct UserPlaneConfig {
     /// both ports. To receive there, bind any socket with `UDP_GRO` to the port, and steer the
     /// datagrams to [`local`](Self::local) with a `tproxy` rule. Plaintext from it is dropped.
     pub gro_port: Option<u16>,
-    /// How many source ports to spread inner flows over, so that routers and network cards can
-    /// balance them. Defaults to 4, with a minimum of 1.
-    pub source_ports: usize,
     /// Which checksums to verify. Defaults to [`VerifiedChecksum::Outer`].
     ///
     /// `Outer`: the kernel verifies the checksum of the outer datagram, and a socket filter drops
@@ -46,27 +43,6 @@ pub struct UserPlaneConfig {
     /// This node's nonce session for encrypted networks, which must be newer than any it has used
     /// before. The default is derived from the current time and a random number.
     pub session: Session,
-    /// How long to busy-poll after handling a packet before going to sleep. Defaults to 100 µs;
-    /// zero disables polling.
-    ///
-    /// Polling avoids the wake-up latency when a response follows quickly, and backs off when none
-    /// does.
-    pub busy_poll: Duration,
-    /// How many frames to read from a port at a time, from 1 to 1024. Each needs a 64 KiB buffer.
-    /// Defaults to 32.
-    pub frame_batch: usize,
-    /// The batch size to use while frames are large, so that a batch still fits in the CPU cache.
-    /// Defaults to 8.
-    pub large_frame_batch: usize,
-    /// How many messages to read from the underlay at a time, from 1 to 1024. Each needs a 64 KiB
-    /// buffer. Defaults to 64.
-    ///
-    /// TCP segments are coalesced only within a batch. Without GRO, every message holds a single
-    /// segment, so a batch needs at least 44 messages to restore a full super-frame.
-    pub message_batch: usize,
-    /// The send and receive buffer size of the underlay sockets in bytes. Defaults to 8 MiB,
-    /// subject to the kernel's limits for unprivileged processes.
-    pub socket_buffer: usize,
 }
 
 impl Default for UserPlaneConfig {
@@ -76,14 +52,8 @@ impl Default for UserPlaneConfig {
             transparent: false,
             remote_port: VXLAN_PORT,
             gro_port: None,
-            source_ports: 4,
             verify: VerifiedChecksum::Outer,
             session: new_session(),
-            busy_poll: Duration::from_micros(100),
-            frame_batch: 32,
-            large_frame_batch: 8,
-            message_batch: 64,
-            socket_buffer: 8 << 20,
         }
     }
 }

@@ -101,4 +101,4 @@ impl AsFd for PacketSocket {
 }
 
 /// In bytes; without privilege `net.core.rmem_max` and `net.core.wmem_max` are the limits.
-const SOCKET_BUFFER_LEN: usize = 8 << 20;
+pub(super) const SOCKET_BUFFER_LEN: usize = 8 << 20;

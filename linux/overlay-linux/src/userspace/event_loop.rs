@@ -95,8 +95,8 @@ impl EventLoop {
             removed_ports: BTreeMap::new(),
             ports_need_check: Rc::default(),
             next_check: None,
-            frames: ReceiveBatch::new(config.frame_batch.clamp(1, MAX_BATCH), BUFFER_LEN),
-            messages: ReceiveBatch::new(config.message_batch.clamp(1, MAX_BATCH), BUFFER_LEN),
+            frames: ReceiveBatch::new(FRAME_BATCH, BUFFER_LEN),
+            messages: ReceiveBatch::new(MESSAGE_BATCH, BUFFER_LEN),
             transmit_queue: TransmitQueue::new(),
             leases: Leases::default(),
             stats: UserPlaneStats::default(),
@@ -113,7 +113,7 @@ impl EventLoop {
         }
 
         let mut events = [EpollEvent::empty(); MAX_EVENTS];
-        let mut busy_poll = BusyPoll::new(self.config.busy_poll, now());
+        let mut busy_poll = BusyPoll::new(BUSY_POLL_TIME, now());
 
         // Where a response to the last packet is likely to come from, if it looked like a request.
         let mut expected = None;
@@ -317,9 +317,8 @@ impl EventLoop {
     }
 
     fn attach(&mut self, id: PortId, device: PacketSocket) -> io::Result<()> {
-        let large_frame_batch = self.config.large_frame_batch.clamp(1, MAX_BATCH);
         let needs_check = Rc::clone(&self.ports_need_check);
-        let port = Port::new(device, self.config.verify, large_frame_batch, needs_check);
+        let port = Port::new(device, self.config.verify, needs_check);
 
         self.detach(id);
         self.epoll.add(port.fd(), Source::Port(id).event())?;
@@ -417,8 +416,12 @@ const UNDERLAY: u64 = u64::MAX - 1;
 const MAX_DIRECT_READS: usize = 4;
 /// The maximum number of events that one call returns.
 const MAX_EVENTS: usize = 64;
-/// The maximum number of frames or messages that one call receives.
-const MAX_BATCH: usize = 1024;
+/// How many frames are read from a port at a time.
+const FRAME_BATCH: usize = 32;
+/// How many messages are read from the underlay at a time. Without GRO, it takes 44 to restore a full super-frame.
+const MESSAGE_BATCH: usize = 64;
+/// Polling for this long after a packet avoids the wake-up latency when a response follows quickly.
+const BUSY_POLL_TIME: Duration = Duration::from_micros(100);
 /// The maximum length of a frame or message, with an offload header.
 const BUFFER_LEN: usize = 65_536 + 64;
 /// How often an interface that is down is checked.

@@ -205,35 +205,3 @@ impl Drop for UserPlane {
         }
     }
 }
-
-#[cfg(test)]
-#[expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "a peer, and a timeout"
-)]
-mod tests {
-    use std::net::{Ipv4Addr, UdpSocket};
-    use std::time::{Duration, Instant};
-
-    use super::*;
-
-    #[test]
-    fn a_batch_size_of_zero_is_one() {
-        let peer = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        // While the peer holds this port, no other socket gets it for all addresses.
-        let mut free = peer.local_addr().unwrap();
-        free.set_ip(Ipv4Addr::new(127, 0, 0, 2).into());
-        let config = UserPlaneConfig {
-            local: free,
-            message_batch: 0,
-            ..UserPlaneConfig::default()
-        };
-        let plane = UserPlane::start(config).unwrap();
-        let deadline = Instant::now() + Duration::from_secs(30);
-        peer.send_to(&[0; 8], free).unwrap();
-        while plane.stats().underlay.received_datagrams == 0 {
-            assert!(Instant::now() < deadline, "the datagram is not received");
-        }
-    }
-}

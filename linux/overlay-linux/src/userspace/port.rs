@@ -27,9 +27,8 @@ pub(super) struct Port {
     coalesces_udp: bool,
     /// How many more frames to send before trying BIG TCP again, or `None` if it is unsupported.
     big_tcp_pause: Option<u32>,
-    /// Whether all frames of the last batch were large, in which case the next batch is limited to `large_frame_batch`.
+    /// Whether all frames of the last batch were large, in which case the next batch is limited to `LARGE_FRAME_BATCH`.
     receives_large_frames: bool,
-    large_frame_batch: usize,
     /// Whether the last attempt to use the interface found it down.
     is_down: bool,
     /// Shared with the event loop, and set when an error suggests that the device is down or deleted.
@@ -41,7 +40,6 @@ impl Port {
     pub(super) fn new(
         device: PacketSocket,
         verify: VerifiedChecksum,
-        large_frame_batch: usize,
         needs_check: Rc<Cell<bool>>,
     ) -> Self {
         let mut port = Self {
@@ -52,7 +50,6 @@ impl Port {
             coalesces_udp: true,
             big_tcp_pause: device.big_tcp.then_some(0),
             receives_large_frames: false,
-            large_frame_batch,
             is_down: false,
             needs_check,
             stats: PortStats::default(),
@@ -79,7 +76,7 @@ impl Port {
     pub(super) fn receive(&mut self, frames: &mut ReceiveBatch) -> usize {
         let fd = self.fd.as_fd();
         let max_frames = if self.receives_large_frames {
-            self.large_frame_batch
+            LARGE_FRAME_BATCH
         } else {
             frames.capacity()
         };
@@ -278,6 +275,8 @@ fn errno_of(error: &io::Error) -> Errno {
 
 /// Longer frames are read in smaller batches.
 const LARGE_FRAME_LEN: usize = 16 << 10;
+/// So many large frames still fit in the CPU cache.
+const LARGE_FRAME_BATCH: usize = 8;
 /// Two headers and the payloads of a coalesced frame.
 const MAX_SLICES: usize = 2 + Coalescer::BIG_TCP_MAX_SEGMENTS;
 /// How many frames to send without BIG TCP after the kernel rejects such a packet.
@@ -310,7 +309,7 @@ mod tests {
                 interface_index: 1,
                 big_tcp: true,
             };
-            let mut port = Port::new(device, VerifiedChecksum::Outer, 1, Rc::default());
+            let mut port = Port::new(device, VerifiedChecksum::Outer, Rc::default());
 
             let storage: Vec<u8> = (0..100).flat_map(segment).collect();
             for number in 0..100 {

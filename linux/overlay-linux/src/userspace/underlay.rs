@@ -10,6 +10,7 @@ use overlay_core::offload::VerifiedChecksum;
 use overlay_core::wire::Ecn;
 
 use super::config::UserPlaneConfig;
+use super::device::SOCKET_BUFFER_LEN;
 use super::error::UserPlaneError;
 use super::gro_port::Target;
 use super::sys::{self, FilterInstruction, OutgoingMessage, RawSocketAddr, SendBatch};
@@ -52,7 +53,7 @@ impl Underlay {
 
         // The kernel's UDP sockets have a fixed source port, so spreading flows over ECMP paths and receive queues
         // takes several of them.
-        let senders = (0..config.source_ports.max(1))
+        let senders = (0..SOURCE_PORTS)
             .map(|_| open_sender(config))
             .collect::<io::Result<_>>()
             .map_err(|source| UserPlaneError::Send { local, source })?;
@@ -121,7 +122,7 @@ fn report_destinations(fd: BorrowedFd<'_>, local: SocketAddr) -> io::Result<()> 
 
 fn open_receiver(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
     let fd = open(config.local)?;
-    sys::set_receive_buffer(fd.as_fd(), config.socket_buffer)?;
+    sys::set_receive_buffer(fd.as_fd(), SOCKET_BUFFER_LEN)?;
     sys::set_int_option(fd.as_fd(), libc::SOL_UDP, libc::UDP_GRO, 1)?;
 
     // The ECN field of the outer header is needed for decapsulation (RFC 6040).
@@ -149,7 +150,7 @@ fn open_sender(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
 
     // Nothing reads from this socket, so datagrams to its port must not fill its buffer.
     sys::attach_filter(fd.as_fd(), &DROP_ALL)?;
-    sys::set_send_buffer(fd.as_fd(), config.socket_buffer)?;
+    sys::set_send_buffer(fd.as_fd(), SOCKET_BUFFER_LEN)?;
     if config.transparent {
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
     }
@@ -205,6 +206,8 @@ pub(super) fn bind(fd: BorrowedFd<'_>, addr: SocketAddr) -> io::Result<()> {
     }
     Ok(())
 }
+
+const SOURCE_PORTS: usize = 4;
 
 /// A classic BPF program that drops datagrams whose UDP checksum is 0. A UDP socket's filter sees the packet from the
 /// UDP header onwards, so the checksum is at offset 6. The return value is the number of bytes to keep.

@@ -16,7 +16,7 @@ use crate::object::{
 };
 use crate::spec::{
     AccessPolicy, Availability, EndpointMode, Labels, LbPolicy, NodeRole, PolicyDefault,
-    PortConfig, PublishOn, RegistryAuth, ServiceSpec, is_default,
+    PortConfig, PublishOn, RegistryAuth, is_default,
 };
 use crate::{
     DetachedNetwork, NetworkId, NodeId, QuarantinedAddress, ServiceId, State, TaskId, Timestamp,
@@ -279,13 +279,6 @@ pub struct Rollout {
     pub tolerates_closed_ports: bool,
     /// The monitor time of the service's updates.
     pub monitor: Duration,
-}
-
-impl AssignedTask {
-    /// The stack that its service belongs to.
-    pub fn stack(&self) -> Option<&String> {
-        self.service_labels.get(ServiceSpec::STACK_LABEL)
-    }
 }
 
 /// What a worker needs to know about a network.
