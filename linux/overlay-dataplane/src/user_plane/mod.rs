@@ -249,7 +249,6 @@ fn start(
         gro_port: topology.valid_gro_port(),
         verify,
         session,
-        ..UserPlaneConfig::default()
     };
     UserPlane::start_paused(config, keeper.clone())
 }
