@@ -20,6 +20,7 @@ Examples:
   swarm-bin swarm init
   swarm-bin swarm init --advertise-addr eth1")]
     Init {
+        /// Addresses of this node
         #[command(flatten)]
         addresses: AddressArgs,
         /// Address pool from which subnets are taken [default: 10.0.0.0/8]
@@ -52,6 +53,7 @@ Example:
         /// Address of a manager
         #[arg(value_name = "HOST:PORT")]
         remote: String,
+        /// Addresses of this node
         #[command(flatten)]
         addresses: AddressArgs,
     },
