@@ -28,7 +28,7 @@ const MAX_PER_CAUSE: usize = 8;
 /// The number of nodes named per finding. The rest are only counted.
 const MAX_NAMES: usize = 4;
 
-/// A node checks four tunnels before it answers, and then one after the other.
+/// A node checks four tunnels before it responds, and the rest sequentially afterwards.
 const MAX_NODES_AT_ONCE: usize = 5;
 const SECONDS_PER_TUNNEL: usize = 2;
 const SECONDS_TO_CONFIRM: usize = 10;
