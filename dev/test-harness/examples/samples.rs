@@ -55,6 +55,9 @@ fn second_tier() {}
 #[test(slow, alone)]
 fn second_tier_alone() {}
 
+#[test(variant)]
+fn once_more() {}
+
 mod module {
     #[test]
     fn lacks_a_feature() {

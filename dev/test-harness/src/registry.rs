@@ -12,6 +12,7 @@ pub struct Test {
     pub(crate) programs: &'static [&'static str],
     pub(crate) runs_alone: bool,
     pub(crate) is_slow: bool,
+    pub(crate) is_variant: bool,
     pub(crate) ignore_reason: Option<&'static str>,
 }
 
@@ -35,6 +36,7 @@ impl Test {
             programs: &[],
             runs_alone: false,
             is_slow: false,
+            is_variant: false,
             ignore_reason: None,
         }
     }
@@ -69,8 +71,9 @@ impl Test {
         self
     }
 
-    pub const fn variant(self) -> Self {
-        self.slow().ignore(VARIANT)
+    pub const fn variant(mut self) -> Self {
+        self.is_variant = true;
+        self.slow()
     }
 
     pub const fn ignore(mut self, reason: &'static str) -> Self {
@@ -103,5 +106,3 @@ impl Test {
         self.privileges != Privileges::Unchanged || !self.programs.is_empty()
     }
 }
-
-pub(crate) const VARIANT: &str = "a variant of another test: .ci/full runs it";

@@ -11,7 +11,7 @@ use tempfile::NamedTempFile;
 
 use crate::child::{self, CANNOT_RUN_PREFIX, Mode, PASSED};
 use crate::filters;
-use crate::registry::{Test, VARIANT};
+use crate::registry::Test;
 use crate::wait::{poll, scaled};
 
 /// Runs the tests of this binary. Takes the arguments of the standard harness.
@@ -60,7 +60,8 @@ fn trial(test: &'static Test, args: &Arguments, has_filter: bool) -> Trial {
     // A slow test runs when a filter selects it. It stays flagged for `--ignored`, which would
     // otherwise leave it out.
     let is_deferred = test.is_slow && (!has_filter || args.ignored);
-    let ignore_reason = test.ignore_reason.or(is_deferred.then_some(SLOW));
+    let tier = if test.is_variant { VARIANT } else { SLOW };
+    let ignore_reason = test.ignore_reason.or(is_deferred.then_some(tier));
 
     // libtest-mimic prints no reason for a test with the ignored flag.
     let wants_ignored = args.ignored || args.include_ignored;
@@ -80,10 +81,10 @@ fn trial(test: &'static Test, args: &Arguments, has_filter: bool) -> Trial {
         .with_ignored_flag(is_ignored)
 }
 
-/// The prefix of the name in lists. `.config/nextest.toml`, `.ci/full` and `dev/scripts/slow-tests` select
+/// The prefix of the name in lists. `.config/nextest.toml`, `.ci` and `dev/scripts/slow-tests` select
 /// tests by it. libtest-mimic adds the outer brackets.
 fn kind(test: &Test) -> &'static str {
-    if test.ignore_reason == Some(VARIANT) {
+    if test.is_variant {
         return "variant";
     }
     match (test.runs_alone, test.is_slow) {
@@ -187,6 +188,7 @@ fn is_set(variable: &str) -> bool {
 
 const SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
 const SLOW: &str = "second tier: run dev/scripts/slow-tests";
+const VARIANT: &str = "a variant of another test: .ci/full runs it";
 
 /// Tests of networks wait most of the time.
 const THREADS_PER_CORE: usize = 3;

@@ -33,7 +33,7 @@ fn a_test_that_cannot_run_never_passes_in_nextest() {
 #[test]
 fn only_a_test_that_returns_successfully_passes() {
     let output = run_samples(&["--skip", "lacks"], &[]).expect_err("failure");
-    assert!(output.contains("2 passed; 4 failed; 3 ignored"), "{output}");
+    assert!(output.contains("2 passed; 4 failed; 4 ignored"), "{output}");
     assert!(output.contains("run dev/scripts/slow-tests"), "{output}");
     assert!(output.contains("the message of the panic"), "{output}");
 }
@@ -44,7 +44,7 @@ fn an_ignored_test_runs_only_on_request() {
     assert!(output.contains("takes an hour"), "{output}");
 
     let output = run_samples(&["--ignored"], &[]).expect("success");
-    assert!(output.contains("3 passed; 0 failed; 0 ignored"), "{output}");
+    assert!(output.contains("4 passed; 0 failed; 0 ignored"), "{output}");
 }
 
 #[test]
@@ -60,10 +60,21 @@ fn a_slow_test_runs_when_a_filter_selects_it() {
 }
 
 #[test]
+fn a_variant_runs_when_a_filter_selects_it() {
+    for filter in ["[variant]", "once_more"] {
+        let output = run_samples(&[filter], &[]).expect("success");
+        assert!(output.contains("1 passed; 0 failed; 0 ignored"), "{output}");
+    }
+
+    let output = run_samples(&["once_more", "--skip", "[variant]"], &[]).expect("success");
+    assert!(output.contains("0 passed; 0 failed; 0 ignored"), "{output}");
+}
+
+#[test]
 fn a_test_runs_if_any_filter_matches_and_it_is_not_skipped() {
     let output = run_samples(&["passes", "--skip", "tier_alone", "second"], &[]).expect("success");
     assert!(output.contains("3 passed; 0 failed; 0 ignored"), "{output}");
-    assert!(output.contains("8 filtered out"), "{output}");
+    assert!(output.contains("9 filtered out"), "{output}");
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn everything_of_the_kernel_data_plane_is_repaired() {
     damage_host_and_workload(Kind::Kernel);
 }
 
-#[test(variant, namespaces, programs("ip", "bridge", "nft"))]
+#[test(slow, namespaces, programs("ip", "bridge", "nft"))]
 fn everything_of_the_user_space_data_plane_is_repaired() {
     damage_host_and_workload(Kind::Encrypted);
 }
