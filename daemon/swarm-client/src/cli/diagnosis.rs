@@ -301,7 +301,7 @@ impl fmt::Display for SwarmCheck {
             let seconds = SECONDS_PER_TUNNEL * self.nodes.len() + SECONDS_TO_CONFIRM;
             writeln!(
                 f,
-                "\nThe nodes are now checking their unused tunnels. Run doctor again in {seconds} s to include those."
+                "\nThe nodes keep checking their unused tunnels for about {seconds} s. A later run includes the results."
             )?;
         }
 
@@ -404,8 +404,8 @@ mod tests {
             let diagnosis = json!({"nodes": Vec::from_iter(nodes), "swarm_findings": []});
             SwarmCheck::of_swarm(from_value(diagnosis).unwrap()).to_string()
         };
-        assert!(!text(5).contains("again"));
-        assert!(text(20).contains("again in 50 s"));
+        assert!(!text(5).contains("unused tunnels"));
+        assert!(text(20).contains("for about 50 s"));
     }
 
     #[test]
