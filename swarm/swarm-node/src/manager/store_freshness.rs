@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// What a manager knows about how recent its replica is. Having a leader says little, because a full disk or a
-/// slow link can hold the replica back, so only a completed read barrier counts.
+/// slow link can hold the replica back, so once the store is in use, only a completed read barrier counts.
 #[derive(Default)]
 pub(super) struct Freshness {
     pub(super) last_barrier: watch::Sender<Option<Barrier>>,
