@@ -163,12 +163,12 @@ impl Spawner {
         self.spawn(name, async move {
             future.await;
 
-            // While a group stops, a loop may see a channel close before it is aborted itself.
-            if let Some(group) = spawner.0.upgrade()
-                && group.tasks().is_some()
-            {
+            // While the group or the runtime stops, a loop may see a channel close before it is aborted itself.
+            // Neither starts a new task by then, so the alarm is raised from one.
+            if let Some(alarm) = spawner.0.upgrade().map(|group| group.alarm.clone()) {
                 let reason = "returned unexpectedly".to_owned();
-                group.alarm.raise(TaskFailure { task: name, reason });
+                let failure = TaskFailure { task: name, reason };
+                spawner.spawn(name, async move { alarm.raise(failure) });
             }
         });
     }
@@ -246,7 +246,9 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
+    use std::{future::pending, sync::mpsc};
+
+    use tokio::runtime::Builder;
 
     use super::*;
 
@@ -275,6 +277,28 @@ mod tests {
 
         group.spawn_loop("loop", async {});
         assert_eq!(alarm.raised().await.task, "loop");
+    }
+
+    #[test]
+    fn a_loop_may_return_while_the_runtime_shuts_down() {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(2)
+            .build()
+            .unwrap();
+        let alarm = Alarm::default();
+        let group = runtime.block_on(async { TaskGroup::new(&alarm, Span::none()) });
+
+        // One thread is inside the loop while the other drops the task that feeds it.
+        let (sender, receiver) = mpsc::sync_channel(0);
+        group.spawn_loop("loop", async move { while receiver.recv().is_ok() {} });
+        sender.send(()).unwrap();
+        runtime.spawn(async move {
+            let _sender = sender;
+            pending::<()>().await
+        });
+
+        drop(runtime);
+        assert_eq!(alarm.failure(), None);
     }
 
     #[test]
