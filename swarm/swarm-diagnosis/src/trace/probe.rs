@@ -5,6 +5,7 @@ use std::{
     fmt,
     net::{IpAddr, SocketAddr},
     ops::RangeInclusive,
+    time::Duration,
 };
 
 use overlay_dataplane::AccessPolicy;
@@ -15,6 +16,8 @@ use super::{Direction, cause::LossCause, ports::ClientPorts};
 
 /// The maximum number of flows from one source.
 pub(crate) const MAX_FLOWS: usize = 256;
+/// Limits both the time for starting flows and the life of each. It leaves room for one retransmitted SYN.
+pub const FLOW_TIMEOUT: Duration = Duration::from_millis(1600);
 
 /// The rounds of a trace, in order. A namespace of `None` is the host's.
 #[derive(Clone, Debug, Deserialize, Serialize)]

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
+use swarm_diagnosis::trace::probe::{FLOW_TIMEOUT, Probe};
 use swarm_state::{NodeId, RequestError, RequestErrorKind};
 use tokio::time::timeout;
 
@@ -41,10 +42,23 @@ impl ManagerCore {
     ) -> BTreeMap<NodeId, Answer> {
         let answers = nodes.into_iter().map(|node| async move {
             let pending = self.node_requests.ask(node, question.clone())?;
-            let mut answer = timeout(ANSWER_TIMEOUT, pending).await.ok()?.ok()?;
+            let mut answer = timeout(answer_timeout(question), pending)
+                .await
+                .ok()?
+                .ok()?;
             answer.sanitize(self.read(|state| state.nodes().len()));
             Some((node, answer))
         });
         join_all(answers).await.into_iter().flatten().collect()
     }
+}
+
+/// The time that a node spends on a trace's flows must not count as silence.
+fn answer_timeout(question: &Question) -> Duration {
+    if let Question::Trace(probe) = question
+        && matches!(**probe, Probe::Connect { .. })
+    {
+        return ANSWER_TIMEOUT + 2 * FLOW_TIMEOUT;
+    }
+    ANSWER_TIMEOUT
 }

@@ -32,7 +32,7 @@ use crate::{
     clock,
     trace::{
         Direction,
-        probe::{Attempt, Flows, MAX_FLOWS, PacketKind, ProbeReply},
+        probe::{Attempt, FLOW_TIMEOUT, Flows, MAX_FLOWS, PacketKind, ProbeReply},
     },
 };
 
@@ -90,7 +90,7 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
 
         // Flows run one at a time unless replies are late, which keeps the server's SYN queue short.
         if (running.is_empty() || now >= last_start + FLOW_INTERVAL)
-            && now < start + TIMEOUT
+            && now < start + FLOW_TIMEOUT
             && let Some(((port, socket), &to)) = waiting.next()
         {
             let is_real = !contacted.contains(&to);
@@ -306,7 +306,7 @@ impl<'a> Flow<'a> {
             .replies
             .values()
             .all(|reply| *reply != ProbeReply::TimedOut);
-        is_settled || now >= self.start + TIMEOUT
+        is_settled || now >= self.start + FLOW_TIMEOUT
     }
 
     /// Records the reply to a packet, unless it already has one.
@@ -342,8 +342,5 @@ fn failure(error: &io::Error) -> ProbeReply {
     }
 }
 
-/// Limits both the time for starting flows and the life of each, so that the result reaches the
-/// manager before it gives up. It leaves room for one retransmitted SYN.
-const TIMEOUT: Duration = Duration::from_millis(1600);
 const FLOW_INTERVAL: Duration = Duration::from_millis(3);
 const JUMBO_MTU: usize = 9216;
