@@ -46,7 +46,7 @@ fn idle_tables_are_rarely_compared_but_a_lost_change_is_repaired_quickly() {
     }
 }
 
-#[test(slow)]
+#[test(variant)]
 fn an_idle_member_sends_as_much_among_200_members_as_among_20() {
     let [small, large] = [20, 200].map(idle_bytes_per_member);
 

@@ -39,7 +39,10 @@ struct Fault {
     rule: String,
 }
 
-#[test(slow, programs("docker", "nsenter", "nft", "ip", "/usr/bin/python3"))]
+#[test(
+    variant,
+    programs("docker", "nsenter", "nft", "ip", "/usr/bin/python3")
+)]
 fn trace_locates_random_faults_and_raises_no_false_alarm() {
     let faults = setting("TRACE_FAULTS", 12);
     let seed = setting("TRACE_SEED", 1);

@@ -16,7 +16,7 @@ fn the_docker_command_reaches_dockerd_through_our_socket() {
     assert_eq!(node.sh("cat out/file"), "from-buildkit");
 }
 
-#[test(slow, root)]
+#[test(variant, root)]
 fn the_docker_command_reaches_podman_through_our_socket() {
     let node = add_manager(&Site::new(), "podman5");
     streams(&node);

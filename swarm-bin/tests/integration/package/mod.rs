@@ -8,7 +8,7 @@ use crate::common::CommandOutput;
 use crate::machine::{Machine, Site};
 
 #[test(
-    slow,
+    variant,
     root,
     programs(
         "dpkg",

@@ -78,7 +78,7 @@ fn no_call_waits_for_a_frozen_daemon_and_none_has_a_late_effect() {
     assert_eq!(host.names(), ["next", "stays"]);
 }
 
-#[test(slow, programs("nsenter", "ip"))]
+#[test(variant, programs("nsenter", "ip"))]
 fn two_hundred_cycles_with_kills_and_lost_dels_leave_nothing_behind() {
     let cluster = start_swarm(2);
     let manager = Host::new(&cluster, 0);

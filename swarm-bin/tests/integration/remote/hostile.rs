@@ -41,7 +41,7 @@ fn malformed_and_oversized_requests_get_errors() {
     assert_manager_works(&daemon, "-H unix://$PWD/sock", "after");
 }
 
-#[test(slow, namespaces, programs("ip", "openssl"))]
+#[test(variant, namespaces, programs("ip", "openssl"))]
 fn thousands_of_slow_clients_take_bounded_memory_and_descriptors() {
     raise_file_limit();
     let daemon = Daemon::start(WITH_TLS);

@@ -16,7 +16,7 @@ fn the_guide_works_as_printed() {
     hosts.expect_nothing_left();
 }
 
-#[test(slow, root)]
+#[test(variant, root)]
 fn members_serve_an_encrypted_network_through_a_restart_and_a_reboot() {
     let mut hosts = Hosts::with_swarm("containerd");
     hosts

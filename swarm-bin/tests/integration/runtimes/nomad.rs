@@ -15,7 +15,7 @@ fn the_guide_works_as_printed() {
     hosts.expect_nothing_left();
 }
 
-#[test(slow, root)]
+#[test(variant, root)]
 fn a_group_has_names_and_ports_through_restarts_and_a_reboot() {
     let mut hosts = Hosts::with_swarm("nomad");
     hosts.add_network("app", "-o encrypted");

@@ -25,15 +25,15 @@ macro_rules! test_with_both_versions {
 
 test_with_both_versions!(
     the_guide_works_as_printed: slow,
-    containers_have_names_a_way_out_and_host_ports: slow,
-    members_share_the_virtual_ip_and_the_published_port: slow,
+    containers_have_names_a_way_out_and_host_ports: variant,
+    members_share_the_virtual_ip_and_the_published_port: variant,
     only_an_encrypted_network_hides_its_traffic: variant,
     networks_are_connected_and_disconnected_while_a_container_runs: variant,
     a_container_can_also_have_a_bridge_of_podman: variant,
     addresses_survive_reload_and_restart: variant,
     a_reboot_frees_the_addresses_and_containers_start_again: variant,
     containers_work_and_can_be_removed_while_the_daemon_is_down: variant,
-    a_refused_container_gets_the_reason_and_leaves_nothing: slow,
+    a_refused_container_gets_the_reason_and_leaves_nothing: variant,
 );
 
 fn the_guide_works_as_printed(podman: &str) {

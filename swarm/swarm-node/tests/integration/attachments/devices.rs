@@ -48,7 +48,7 @@ fn a_tap_device_in_another_namespace_survives_a_restart_and_goes_with_that_names
     });
 }
 
-#[test(slow, namespaces)]
+#[test(variant, namespaces)]
 fn two_hundred_attachments_fit_the_usual_file_limit_and_the_error_names_it() {
     // The test itself holds one descriptor for each container, which a real runtime would not.
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
