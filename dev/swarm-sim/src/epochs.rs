@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use swarm_state::epochs::{Lineage, Testimony};
 use swarm_state::object::Epoch;
-use swarm_state::succession::{Lineage, Testimony};
 
 /// On the disk of a node, except for `memory`.
 #[derive(Clone, Debug, Default)]

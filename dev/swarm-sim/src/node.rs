@@ -8,8 +8,8 @@ use overlay_gossip::{MemberState, Membership, NetworkId, Profile};
 use overlay_raft::MemberId;
 use rand::Rng;
 use rand::rngs::StdRng;
+use swarm_state::epochs::{Lineage, Takeover};
 use swarm_state::object::Epoch;
-use swarm_state::succession::{Lineage, Takeover};
 use swarm_state::{QuarantinedAddress, TaskId, Timestamp};
 use swarm_state::{
     leader::Move,

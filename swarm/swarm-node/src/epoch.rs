@@ -1,5 +1,5 @@
 //! This node's [`Epoch`], and what it has seen of others. A running node stays in one epoch, and enters
-//! another by starting again. [`swarm_state::succession`] has the rules.
+//! another by starting again. [`swarm_state::epochs`] has the rules.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,8 +16,8 @@ use swarm_diagnosis::{
 };
 use swarm_io::files;
 use swarm_state::{
+    epochs::{Lineage, Testimony},
     object::Epoch,
-    succession::{Lineage, Testimony},
 };
 use tokio::sync::watch;
 

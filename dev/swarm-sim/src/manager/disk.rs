@@ -10,8 +10,8 @@ use overlay_raft::{
     SoleMember, StateMachine,
 };
 use rand::Rng;
+use swarm_state::epochs::LogPosition;
 use swarm_state::object::Epoch;
-use swarm_state::succession::LogPosition;
 use swarm_state::{Command, Operation, State, Timestamp};
 
 use super::Manager;

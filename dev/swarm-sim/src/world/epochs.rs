@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use rand::Rng;
+use swarm_state::epochs::{Decision, Lineage, LogPosition};
 use swarm_state::object::Epoch;
-use swarm_state::succession::{Decision, Lineage, LogPosition};
 
 use super::World;
 use crate::check::{StateCheck, Violation};

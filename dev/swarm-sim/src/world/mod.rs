@@ -22,7 +22,7 @@ use overlay_gossip::{DialId, Membership};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use sim_network::{EventQueue, Network};
-use swarm_state::succession::Lineage;
+use swarm_state::epochs::Lineage;
 use swarm_state::{Reply, RequestError, State, Timestamp};
 
 use crate::check::{StateCheck, TableCheck, Unsettled, Violation, find_unsettled};

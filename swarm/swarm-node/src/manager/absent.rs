@@ -6,9 +6,9 @@ use std::{error::Error, future::pending, net::SocketAddr, path::Path, sync::Arc}
 use swarm_diagnosis::{ClusterReport, Trace, TraceRequest, findings::Finding};
 use swarm_state::{
     NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
+    epochs::LogPosition,
     spec::NodeRole,
     store::{Batch, Sequence, Store},
-    succession::LogPosition,
 };
 use tokio::sync::watch;
 

@@ -9,7 +9,7 @@ use swarm_state::{
 use super::{
     access::last_renewal,
     certificates::{NO_CLUSTER, refuse, refuse_because, sign},
-    fence, nat,
+    greeting, nat,
     raft_member::ManagerCore,
 };
 use crate::{
@@ -35,7 +35,7 @@ pub(super) async fn issue(
     let id = request
         .returning
         .unwrap_or_else(|| manager.read(|state| new_node_id(state, &request)));
-    if let Err(error) = fence::check_version(manager, id, request.version, None) {
+    if let Err(error) = greeting::check_version(manager, id, request.version, None) {
         return refuse(&error.to_string());
     }
 

@@ -17,9 +17,9 @@ use swarm_diagnosis::{findings::duplicates::Duplicates, wording::request_error};
 use swarm_io::{Progress, Spawner};
 use swarm_state::{
     Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State, Timestamp,
+    epochs::LogPosition,
     leader::{AddressBook, Leader},
     object::Epoch,
-    succession::LogPosition,
     worker::{AbsentMembers, ManagerState},
 };
 use tokio::{

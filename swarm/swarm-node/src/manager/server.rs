@@ -14,7 +14,7 @@ use swarm_state::{NodeId, Version};
 use tracing::Instrument;
 
 use super::{
-    access, certificates, control, fence, joins, logs, raft_member::ManagerCore, raft_transport,
+    access, certificates, control, greeting, joins, logs, raft_member::ManagerCore, raft_transport,
     relay, returns, session,
 };
 use crate::{
@@ -118,8 +118,8 @@ async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hel
         return turn_away(&manager, connection, &hello, denial).await;
     }
 
-    let refusal = fence::note_greeting(&manager, &connection, &hello).await;
-    if fence::welcome(&manager, &mut connection, &hello, refusal).await {
+    let refusal = greeting::note_greeting(&manager, &connection, &hello).await;
+    if greeting::welcome(&manager, &mut connection, &hello, refusal).await {
         dispatch(manager, connection, hello).await;
     }
 }
@@ -142,7 +142,7 @@ async fn turn_away(
     );
     let is_former_member = matches!(hello, Hello::Raft) && denial != Denial::Superseded;
     let refusal = (!wants_certificate && !is_former_member).then_some(Refusal::Denied(denial));
-    if !fence::welcome(manager, &mut connection, hello, refusal).await {
+    if !greeting::welcome(manager, &mut connection, hello, refusal).await {
         return;
     }
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use overlay_raft::{LogStore as _, MemberId, Payload, SoleMember, StateMachine as _};
 use swarm_state::{
     NodeId, Operation, RequestError,
+    epochs::{LogPosition, Takeover},
     object::{Cluster, Epoch},
-    succession::{LogPosition, Takeover},
 };
 
 use super::{MemberContext, ReplicatedState, raft_group::open_log};

@@ -12,7 +12,7 @@ use swarm_io::{Alarm, TaskGroup, addresses::NodeAddresses};
 use swarm_state::{Assignment, ClusterId, NodeId, RequestError};
 use tokio::{sync::watch, time::timeout};
 
-use super::{certificate, rivals};
+use super::{certificate, other_epochs};
 use crate::{
     config::NodeConfig,
     credentials::Credentials,
@@ -294,8 +294,8 @@ async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<M
 
     tokio::join!(
         serve,
-        rivals::watch(&worker, manager),
-        rivals::call_missing_nodes(&config, &worker, manager),
+        other_epochs::watch(&worker, manager),
+        other_epochs::call_missing_nodes(&config, &worker, manager),
         certificate::maintain(&config, &worker, manager)
     );
 }

@@ -3,14 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use swarm_io::files;
-use swarm_state::{NodeId, RequestError, RequestErrorKind, succession::Takeover};
+use swarm_state::{NodeId, RequestError, RequestErrorKind, epochs::Takeover};
 use tokio::time::timeout;
 
 use super::{
     Membership, RawNode,
     active::READY_TIMEOUT,
     advertise::{self, AddressOptions},
-    living_managers::LivingManagers,
+    recovery_check::LivingManagers,
 };
 use crate::{
     config::{InitRequest, NodeConfig},

@@ -18,6 +18,7 @@ mod certificate;
 mod data_dir;
 mod diagnosis;
 mod duplicate;
+mod enter_epoch;
 mod findings;
 mod follow;
 #[cfg(feature = "manager")]
@@ -33,21 +34,21 @@ mod join;
 mod last_known;
 mod leave;
 mod life;
-#[cfg(feature = "manager")]
-mod living_managers;
 mod membership;
+mod other_epochs;
 #[cfg(feature = "unstable")]
 mod own_tasks;
 mod peers;
 #[cfg(feature = "unstable")]
 mod queries;
+#[cfg(feature = "manager")]
+mod recovery_check;
 mod rejoin;
 mod replaced_logs;
 mod replicated_state;
 #[cfg(feature = "manager")]
 mod restore;
 mod resume;
-mod rivals;
 #[cfg(feature = "unstable")]
 mod runnable;
 #[cfg(feature = "unstable")]
@@ -56,7 +57,6 @@ mod stats;
 mod status;
 mod store;
 mod store_writes;
-mod succession;
 #[cfg(feature = "unstable")]
 mod unlock;
 

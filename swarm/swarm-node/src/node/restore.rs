@@ -1,7 +1,7 @@
 //! Enters a swarm by restoring its backup.
 
 use swarm_io::{blocking, files};
-use swarm_state::{NodeId, RequestError, State, succession::Takeover};
+use swarm_state::{NodeId, RequestError, State, epochs::Takeover};
 
 use super::{
     Membership, RawNode,
@@ -9,7 +9,7 @@ use super::{
     advertise,
     force_new_cluster::with_addresses,
     host_check::check_host,
-    living_managers::{LivingManagers, check_closed},
+    recovery_check::{LivingManagers, check_closed},
 };
 use crate::{
     clock,

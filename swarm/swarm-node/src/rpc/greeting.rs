@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use swarm_state::{Version, VersionError, succession::LogPosition};
+use swarm_state::{Version, VersionError, epochs::LogPosition};
 
 use super::messages::{Denial, Hello};
 use crate::epoch::Statement;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// backup starts a new one. The default value is the first epoch of every cluster.
 ///
 /// Epochs are random and have no order, because being later does not make one right.
-/// [`succession`](crate::succession) decides between them.
+/// [`epochs`](crate::epochs) decides between them.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Epoch(u64);
 

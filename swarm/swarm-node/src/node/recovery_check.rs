@@ -13,7 +13,7 @@ use swarm_diagnosis::wording::wording;
 use swarm_state::{RequestError, RequestErrorKind};
 use tokio::time::sleep;
 
-use super::rivals::is_listening;
+use super::other_epochs::is_listening;
 use crate::{
     config::NodeConfig, credentials::Greeted, epoch::StoredEpoch, security::NodeIdentity,
     state_file::StateFile,

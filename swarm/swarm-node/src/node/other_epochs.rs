@@ -12,7 +12,7 @@ use overlay_gossip::{Config, NameProbe, NodeName, Profile};
 use swarm_io::tick;
 use swarm_state::{
     NodeId, State,
-    succession::{Decision, Testimony},
+    epochs::{Decision, Testimony},
 };
 use tokio::{
     net::{TcpStream, UdpSocket},
