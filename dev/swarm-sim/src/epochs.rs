@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use swarm_state::epochs::{Lineage, Testimony};
+use swarm_state::epochs::{EpochChain, EpochStatus};
 use swarm_state::object::Epoch;
 
 /// On the disk of a node, except for `memory`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Epochs {
-    pub(crate) lineage: Lineage,
+    pub(crate) chain: EpochChain,
     pub(crate) left: Vec<Epoch>,
     /// The epochs that it has refused to follow.
     pub(crate) refused: Vec<Epoch>,
@@ -26,23 +26,23 @@ pub(crate) struct EpochMemory {
 
 impl Epochs {
     pub(crate) const fn own(&self) -> Epoch {
-        self.lineage.epoch
+        self.chain.epoch
     }
 
     pub(crate) fn is_past(&self, epoch: Epoch) -> bool {
-        self.left.contains(&epoch) || self.lineage.takeover_of(epoch).is_some()
+        self.left.contains(&epoch) || self.chain.takeover_of(epoch).is_some()
     }
 
-    pub(crate) fn enter(&mut self, lineage: Lineage) {
+    pub(crate) fn enter(&mut self, chain: EpochChain) {
         self.left.push(self.own());
-        self.left.retain(|left| *left != lineage.epoch);
-        self.lineage = lineage;
+        self.left.retain(|left| *left != chain.epoch);
+        self.chain = chain;
         self.refused.clear();
     }
 
-    pub(crate) fn testimony(&self, now: Instant) -> Testimony {
-        Testimony {
-            lineage: self.lineage.clone(),
+    pub(crate) fn status(&self, now: Instant) -> EpochStatus {
+        EpochStatus {
+            chain: self.chain.clone(),
             age: self
                 .memory
                 .known_since

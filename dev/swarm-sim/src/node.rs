@@ -8,7 +8,7 @@ use overlay_gossip::{MemberState, Membership, NetworkId, Profile};
 use overlay_raft::MemberId;
 use rand::Rng;
 use rand::rngs::StdRng;
-use swarm_state::epochs::{Lineage, Takeover};
+use swarm_state::epochs::{EpochChain, Takeover};
 use swarm_state::object::Epoch;
 use swarm_state::{QuarantinedAddress, TaskId, Timestamp};
 use swarm_state::{
@@ -260,12 +260,12 @@ impl Node {
             Takeover::Continued(end)
         };
         self.epochs
-            .enter(self.epochs.lineage.clone().followed_by(epoch, takeover));
+            .enter(self.epochs.chain.clone().followed_by(epoch, takeover));
     }
 
     /// Makes the stopped node a worker of other managers.
-    pub(crate) fn enter_epoch(&mut self, lineage: Lineage, managers: Vec<SocketAddr>) {
-        self.epochs.enter(lineage);
+    pub(crate) fn enter_epoch(&mut self, chain: EpochChain, managers: Vec<SocketAddr>) {
+        self.epochs.enter(chain);
         self.manager_disk = None;
         self.set_managers(managers);
     }

@@ -16,7 +16,7 @@ use swarm_diagnosis::{
 };
 use swarm_io::files;
 use swarm_state::{
-    epochs::{Lineage, Testimony},
+    epochs::{EpochChain, EpochStatus},
     object::Epoch,
 };
 use tokio::sync::watch;
@@ -26,7 +26,8 @@ use crate::clock;
 /// The part of `node.json` that concerns epochs.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct StoredEpoch {
-    pub(crate) lineage: Lineage,
+    #[serde(rename = "lineage")]
+    pub(crate) chain: EpochChain,
     /// The manager that has begun the epoch, unless it is the first one.
     pub(crate) origin: Option<SocketAddr>,
     /// The epochs that only an operator can bring this node back to.
@@ -37,7 +38,8 @@ pub(crate) struct StoredEpoch {
 /// from a manager that we have dialled ourselves.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Statement {
-    pub(crate) testimony: Testimony,
+    #[serde(rename = "testimony")]
+    pub(crate) status: EpochStatus,
     pub(crate) origin: Option<SocketAddr>,
 }
 
@@ -72,28 +74,28 @@ struct Seen {
 }
 
 impl StoredEpoch {
-    pub(crate) fn enter(&mut self, lineage: Lineage, origin: Option<SocketAddr>) {
-        self.left.push(self.lineage.epoch);
-        self.left.retain(|left| *left != lineage.epoch);
-        self.lineage = lineage;
+    pub(crate) fn enter(&mut self, chain: EpochChain, origin: Option<SocketAddr>) {
+        self.left.push(self.chain.epoch);
+        self.left.retain(|left| *left != chain.epoch);
+        self.chain = chain;
         self.origin = origin;
     }
 
     /// Whether the node or its cluster has moved on from `epoch`.
     pub(crate) fn is_past(&self, epoch: Epoch) -> bool {
-        self.left.contains(&epoch) || self.lineage.takeover_of(epoch).is_some()
+        self.left.contains(&epoch) || self.chain.takeover_of(epoch).is_some()
     }
 }
 
 impl Statement {
     pub(crate) const fn epoch(&self) -> Epoch {
-        self.testimony.lineage.epoch
+        self.status.chain.epoch
     }
 }
 
 impl Epochs {
     pub(crate) async fn load(stored: StoredEpoch, contest_file: PathBuf) -> Self {
-        let own = stored.lineage.epoch;
+        let own = stored.chain.epoch;
         let contesters = match files::load::<(Epoch, _)>(&contest_file).await {
             Ok(Some((epoch, contesters))) if epoch == own => contesters,
             Ok(_) => BTreeMap::new(),
@@ -114,19 +116,19 @@ impl Epochs {
     }
 
     pub(crate) const fn own(&self) -> Epoch {
-        self.stored.lineage.epoch
+        self.stored.chain.epoch
     }
 
     pub(crate) fn statement(&self) -> Statement {
         let seen = self.seen();
-        let testimony = Testimony {
-            lineage: self.stored.lineage.clone(),
+        let status = EpochStatus {
+            chain: self.stored.chain.clone(),
             age: self.started.elapsed(),
             leader_silence: seen.last_leader_message.map(|time| time.elapsed()),
             is_contested: !seen.contesters.is_empty(),
         };
         Statement {
-            testimony,
+            status,
             origin: self.stored.origin,
         }
     }

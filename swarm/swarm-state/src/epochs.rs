@@ -11,7 +11,7 @@ use crate::object::Epoch;
 
 /// An epoch, and those that it was recovered from.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Lineage {
+pub struct EpochChain {
     /// The epoch.
     pub epoch: Epoch,
     /// Oldest first.
@@ -39,9 +39,10 @@ pub struct LogPosition {
 
 /// What a node tells about its epoch when it meets another one.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Testimony {
+pub struct EpochStatus {
     /// The node's epoch.
-    pub lineage: Lineage,
+    #[serde(rename = "lineage")]
+    pub chain: EpochChain,
     /// How long the node has been running in this epoch, which is therefore at least as old.
     pub age: Duration,
     /// How long ago the node last heard from a leader of this epoch, if it has since it started.
@@ -61,8 +62,8 @@ pub enum Decision {
     Refuse,
 }
 
-impl Lineage {
-    /// Returns the lineage of a recovery from this epoch.
+impl EpochChain {
+    /// Returns the chain of a recovery from this epoch.
     #[must_use]
     pub fn followed_by(mut self, epoch: Epoch, takeover: Takeover) -> Self {
         // Otherwise a trial of a backup would inherit the authority of a real recovery.
@@ -95,7 +96,7 @@ impl Lineage {
     }
 }
 
-impl Testimony {
+impl EpochStatus {
     /// Decides for a manager of this epoch, which gives way only if it has no quorum and loses nothing.
     pub fn manager_decides(
         &self,
@@ -103,7 +104,7 @@ impl Testimony {
         committed: LogPosition,
         other: &Self,
     ) -> Decision {
-        if has_leader || !other.lineage.continues(self.lineage.epoch, committed) {
+        if has_leader || !other.chain.continues(self.chain.epoch, committed) {
             Decision::Refuse
         } else if self.leader_silence.unwrap_or(self.age) < ELECTION_TIME {
             Decision::Wait
@@ -132,7 +133,7 @@ impl Testimony {
 
 /// Every greeting carries the predecessors, so only the latest are kept.
 const MAX_PREDECESSORS: usize = 32;
-/// Allows for the time that a leader's last message and a testimony are on their way.
+/// Allows for the time that a leader's last message and a status are on their way.
 const MAX_DELAY: Duration = Duration::from_secs(2);
 /// Managers that return with a quorum have elected a leader by then.
 const ELECTION_TIME: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::Rng;
-use swarm_state::epochs::{Decision, Lineage, LogPosition};
+use swarm_state::epochs::{Decision, EpochChain, LogPosition};
 use swarm_state::object::Epoch;
 
 use super::World;
@@ -19,7 +19,7 @@ impl World {
         self.begin_epoch(node, false);
 
         // What only the other managers had is lost.
-        self.lineage = self.node(node).epochs.lineage.clone();
+        self.chain = self.node(node).epochs.chain.clone();
         self.states = StateCheck::default();
         self.power_on(node);
     }
@@ -37,19 +37,19 @@ impl World {
         let mut strays: Vec<NodeIndex> = self.nodes().collect();
         strays.retain(|node| self.is_up(*node) && !self.has_authority(*node));
         for node in &strays {
-            self.enter_epoch(*node, self.lineage.clone());
+            self.enter_epoch(*node, self.chain.clone());
         }
         strays.len()
     }
 
     /// Whether a node is in the epoch that should be in charge.
     pub(super) fn has_authority(&self, node: NodeIndex) -> bool {
-        self.epoch_of(node) == self.lineage.epoch
+        self.epoch_of(node) == self.chain.epoch
     }
 
     /// Whether the assignment of a node comes from that epoch.
     pub(super) fn is_up_to_date(&self, node: NodeIndex) -> bool {
-        self.node(node).epochs.obeyed == self.lineage.epoch
+        self.node(node).epochs.obeyed == self.chain.epoch
     }
 
     /// Whether the handshake of this message's connection would have succeeded.
@@ -114,7 +114,7 @@ impl World {
                 if self.has_authority(node) {
                     self.check(Err(Violation::WorkingClusterLeft { node }));
                 }
-                self.enter_epoch(node, self.node(manager).epochs.lineage.clone());
+                self.enter_epoch(node, self.node(manager).epochs.chain.clone());
             }
             Decision::Refuse => self.node_mut(node).epochs.refused.push(epoch),
             Decision::Wait => {}
@@ -126,7 +126,7 @@ impl World {
         if epochs.is_past(self.epoch_of(other)) {
             let (has_leader, committed) =
                 self.raft_status(other).expect("only managers are greeted");
-            let is_lost = !has_leader && epochs.lineage.continues(self.epoch_of(other), committed);
+            let is_lost = !has_leader && epochs.chain.continues(self.epoch_of(other), committed);
             return if is_lost {
                 Decision::Wait
             } else {
@@ -137,16 +137,16 @@ impl World {
             return Decision::Follow;
         }
 
-        let own = epochs.testimony(self.now);
-        let rival = self.node(other).epochs.testimony(self.now);
+        let own = epochs.status(self.now);
+        let theirs = self.node(other).epochs.status(self.now);
         if let Some((has_leader, committed)) = self.raft_status(node) {
-            return own.manager_decides(has_leader, committed, &rival);
+            return own.manager_decides(has_leader, committed, &theirs);
         }
 
         let has_manager = self
             .nodes()
             .any(|manager| self.epoch_of(manager) == epochs.own() && self.can_greet(node, manager));
-        own.worker_decides(has_manager, &rival)
+        own.worker_decides(has_manager, &theirs)
     }
 
     /// Whether a manager has a leader, and what it knows to be committed.
@@ -172,17 +172,17 @@ impl World {
         self.node_mut(node).begin_epoch(epoch, is_restore, at);
     }
 
-    fn enter_epoch(&mut self, node: NodeIndex, lineage: Lineage) {
-        self.note(format!("{node} enters the epoch {}", lineage.epoch));
+    fn enter_epoch(&mut self, node: NodeIndex, chain: EpochChain) {
+        self.note(format!("{node} enters the epoch {}", chain.epoch));
         let managers = self
             .managers()
             .into_iter()
-            .filter(|manager| self.epoch_of(*manager) == lineage.epoch)
+            .filter(|manager| self.epoch_of(*manager) == chain.epoch)
             .map(|manager| self.manager_address(manager))
             .collect();
 
         self.stop_daemon(node);
-        self.node_mut(node).enter_epoch(lineage, managers);
+        self.node_mut(node).enter_epoch(chain, managers);
         self.power_on(node);
     }
 

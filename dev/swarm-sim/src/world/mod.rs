@@ -22,7 +22,7 @@ use overlay_gossip::{DialId, Membership};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use sim_network::{EventQueue, Network};
-use swarm_state::epochs::Lineage;
+use swarm_state::epochs::EpochChain;
 use swarm_state::{Reply, RequestError, State, Timestamp};
 
 use crate::check::{StateCheck, TableCheck, Unsettled, Violation, find_unsettled};
@@ -68,7 +68,7 @@ pub struct World {
     /// The hosts that have got an address of another one.
     swapped: BTreeMap<IpAddr, NodeIndex>,
     /// The epoch that should be in charge.
-    lineage: Lineage,
+    chain: EpochChain,
     next_greetings: Instant,
     /// Messages on their way.
     queue: EventQueue<Delivery>,
@@ -134,7 +134,7 @@ impl World {
             nodes: nodes.map(|number| Node::new(NodeIndex(number))).collect(),
             clone: None,
             swapped: BTreeMap::new(),
-            lineage: Lineage::default(),
+            chain: EpochChain::default(),
             next_greetings: origin,
             queue: EventQueue::default(),
             last_stream: 0,

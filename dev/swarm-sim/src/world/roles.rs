@@ -40,7 +40,7 @@ impl World {
         let is_manager = node.0 < self.config.managers;
         let managers = self.manager_addresses();
         let disk = is_manager.then(|| ManagerDisk::new_manager(node.member_id(0)));
-        self.node_mut(node).epochs.lineage = self.lineage.clone();
+        self.node_mut(node).epochs.chain = self.chain.clone();
         self.node_mut(node).set_up(managers, disk);
         self.power_on(node);
         self.request_join(node, is_manager);

@@ -20,8 +20,8 @@ use crate::{
 /// Moves `state` to a new epoch.
 pub(crate) fn begin_epoch(state: &mut StateFile, takeover: Takeover) {
     let epoch = Epoch::from_random(clock::random());
-    let lineage = state.epoch.lineage.clone().followed_by(epoch, takeover);
-    state.epoch.enter(lineage, Some(state.manager_addr()));
+    let chain = state.epoch.chain.clone().followed_by(epoch, takeover);
+    state.epoch.enter(chain, Some(state.manager_addr()));
 
     // Disable clone detection: the operator has chosen this host, whatever runs at the old address.
     state.moved_from = None;
@@ -72,7 +72,7 @@ pub(crate) fn sole_member(
         node,
         raft_id,
         addr,
-        epoch: state.epoch.lineage.epoch,
+        epoch: state.epoch.chain.epoch,
         rehearsal: rehearsal.map(Box::new),
     };
     let command = operation.at(clock::now());

@@ -35,14 +35,12 @@ impl RawNode {
         identity: Arc<NodeIdentity>,
     ) -> Result<(), RequestError> {
         let config = self.config();
-        let testimony = successor.statement.testimony;
+        let status = successor.statement.status;
 
         let mut state = stopped.state.clone();
         state.raft_id = None;
         state.managers = vec![successor.manager];
-        state
-            .epoch
-            .enter(testimony.lineage, successor.statement.origin);
+        state.epoch.enter(status.chain, successor.statement.origin);
 
         let saved = state.save_with_identity(&config.data_dir, &identity).await;
         if stopped.manager.is_some() {

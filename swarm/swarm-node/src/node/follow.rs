@@ -158,7 +158,7 @@ async fn change_role(launch: &Launch, node: &ActiveNode) -> Result<ActiveNode, R
         .as_ref()
         .is_some_and(|manager| manager.has_lost_log() && manager.voters() == 1)
     {
-        let epoch = node.state.epoch.lineage.epoch;
+        let epoch = node.state.epoch.chain.epoch;
         replaced_logs::set_aside(&launch.config.data_dir, node.state.clone(), epoch).await?;
     }
 

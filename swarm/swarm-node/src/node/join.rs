@@ -340,9 +340,7 @@ impl Enrollment<'_> {
         let mut state = self.resolve(location.manager).await?;
         state.swarm_networks.clone_from(&location.used_gateways);
         let statement = location.statement.clone();
-        state
-            .epoch
-            .enter(statement.testimony.lineage, statement.origin);
+        state.epoch.enter(statement.status.chain, statement.origin);
         check_ip_versions(&state.addresses, location)?;
 
         // Connect from the selected address to learn which source address the manager sees, which reveals any NAT.

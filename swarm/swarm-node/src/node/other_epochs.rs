@@ -12,7 +12,7 @@ use overlay_gossip::{Config, NameProbe, NodeName, Profile};
 use swarm_io::tick;
 use swarm_state::{
     NodeId, State,
-    epochs::{Decision, Testimony},
+    epochs::{Decision, EpochStatus},
 };
 use tokio::{
     net::{TcpStream, UdpSocket},
@@ -90,13 +90,13 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
         if !welcome.has_leader
             && epochs
                 .stored
-                .lineage
+                .chain
                 .continues(statement.epoch(), welcome.committed)
         {
             continue;
         }
 
-        match decide(epochs, manager, has_manager, &statement.testimony) {
+        match decide(epochs, manager, has_manager, &statement.status) {
             Decision::Follow => {
                 epochs.successor.send_replace(Some(Successor {
                     statement,
@@ -104,7 +104,7 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
                 }));
                 return;
             }
-            Decision::Wait if statement.testimony.is_contested => epochs.note_rival(addr),
+            Decision::Wait if statement.status.is_contested => epochs.note_rival(addr),
             Decision::Wait => {}
             Decision::Refuse => {
                 epochs.refuse(addr, statement.epoch()).await;
@@ -118,14 +118,14 @@ fn decide(
     epochs: &Epochs,
     manager: Option<&Manager>,
     has_manager: bool,
-    other: &Testimony,
+    other: &EpochStatus,
 ) -> Decision {
-    let epoch = other.lineage.epoch;
+    let epoch = other.chain.epoch;
     if epochs.stored.is_past(epoch) || epochs.rivals().contains(&epoch) {
         return Decision::Refuse;
     }
 
-    let own = epochs.statement().testimony;
+    let own = epochs.statement().status;
     match manager {
         Some(manager) => own.manager_decides(manager.has_leader(), manager.committed(), other),
         None => own.worker_decides(has_manager, other),

@@ -75,7 +75,7 @@ impl LivingManagers {
                 continue;
             } else if welcome.has_leader {
                 format!("the cluster is working: the manager at {addr} has a leader")
-            } else if epoch != own.lineage.epoch || Some(welcome.committed.index) > commit {
+            } else if epoch != own.chain.epoch || Some(welcome.committed.index) > commit {
                 format!(
                     "the manager at {addr} is alive and may have a newer state, so force a new cluster there"
                 )

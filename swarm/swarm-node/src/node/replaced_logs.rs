@@ -25,7 +25,7 @@ pub(super) async fn set_aside(
     };
     let kept = folder(data_dir).join(format!(
         "{}-{raft_id:x}-{successor}",
-        state.epoch.lineage.epoch
+        state.epoch.chain.epoch
     ));
 
     let target = kept.clone();

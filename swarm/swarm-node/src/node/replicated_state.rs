@@ -65,7 +65,7 @@ impl RawNode {
         let has_role = node.manager.is_some() == (role == NodeRole::Manager);
         assignment.desired_role == role
             && !has_role
-            && assignment.epoch == node.state.epoch.lineage.epoch
+            && assignment.epoch == node.state.epoch.chain.epoch
     }
 
     pub(super) fn manager(&self) -> Result<Arc<Manager>, RequestError> {

@@ -159,7 +159,7 @@ impl RawNode {
             .is_some_and(|manager| !manager.has_caught_up());
         let view = |store: &Store, is_stale| {
             let is_stale = is_stale || node.has_stopped();
-            let current_in = (!is_stale).then_some(node.state.epoch.lineage.epoch);
+            let current_in = (!is_stale).then_some(node.state.epoch.chain.epoch);
             self.advance_shown(
                 reader.node,
                 store.revision(),
