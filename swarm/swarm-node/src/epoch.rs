@@ -56,7 +56,7 @@ pub(crate) struct Epochs {
     pub(crate) stored: StoredEpoch,
     /// Set once the node has decided to leave its epoch.
     pub(crate) successor: watch::Sender<Option<Successor>>,
-    /// Contains the epoch and its contesters.
+    /// Contains our epoch and the managers that we have refused to follow in it.
     contest_file: PathBuf,
     started: Instant,
     seen: Mutex<Seen>,
@@ -66,11 +66,11 @@ pub(crate) struct Epochs {
 struct Seen {
     last_leader_message: Option<Instant>,
     /// The managers that we have refused to follow, and that have not been seen in ours since.
-    contesters: BTreeMap<IpAddr, Epoch>,
+    refused: BTreeMap<IpAddr, Epoch>,
     /// Addresses at which there may be a manager of another epoch.
     to_greet: BTreeSet<SocketAddr>,
     /// When we last heard of the managers of other epochs.
-    rivals: BTreeMap<IpAddr, Instant>,
+    conflicts: BTreeMap<IpAddr, Instant>,
 }
 
 impl StoredEpoch {
@@ -96,8 +96,8 @@ impl Statement {
 impl Epochs {
     pub(crate) async fn load(stored: StoredEpoch, contest_file: PathBuf) -> Self {
         let own = stored.chain.epoch;
-        let contesters = match files::load::<(Epoch, _)>(&contest_file).await {
-            Ok(Some((epoch, contesters))) if epoch == own => contesters,
+        let refused = match files::load::<(Epoch, _)>(&contest_file).await {
+            Ok(Some((epoch, refused))) if epoch == own => refused,
             Ok(_) => BTreeMap::new(),
             // If in doubt, attract no workers.
             Err(_) => BTreeMap::from([([0; 4].into(), Epoch::default())]),
@@ -109,7 +109,7 @@ impl Epochs {
             contest_file,
             started: clock::instant(),
             seen: Mutex::new(Seen {
-                contesters,
+                refused,
                 ..Seen::default()
             }),
         }
@@ -125,7 +125,7 @@ impl Epochs {
             chain: self.stored.chain.clone(),
             age: self.started.elapsed(),
             leader_silence: seen.last_leader_message.map(|time| time.elapsed()),
-            is_contested: !seen.contesters.is_empty(),
+            is_contested: !seen.refused.is_empty(),
         };
         Statement {
             status,
@@ -149,10 +149,10 @@ impl Epochs {
     }
 
     /// Reports a conflict for as long as this is repeated.
-    pub(crate) fn note_rival(&self, addr: SocketAddr) {
+    pub(crate) fn note_conflict(&self, addr: SocketAddr) {
         let mut seen = self.seen();
-        if seen.rivals.len() < MAX_ADDRESSES || seen.rivals.contains_key(&addr.ip()) {
-            seen.rivals.insert(addr.ip(), clock::instant());
+        if seen.conflicts.len() < MAX_ADDRESSES || seen.conflicts.contains_key(&addr.ip()) {
+            seen.conflicts.insert(addr.ip(), clock::instant());
         }
     }
 
@@ -161,32 +161,37 @@ impl Epochs {
     pub(crate) async fn refuse(&self, addr: SocketAddr, epoch: Epoch) {
         let is_new = {
             let mut seen = self.seen();
-            seen.contesters.len() < MAX_ADDRESSES
-                && seen.contesters.insert(addr.ip(), epoch) != Some(epoch)
+            seen.refused.len() < MAX_ADDRESSES
+                && seen.refused.insert(addr.ip(), epoch) != Some(epoch)
         };
         if is_new {
-            self.save_contesters().await;
+            self.save_refused().await;
         }
     }
 
     /// Notes that a member of our epoch has connected from `ip`.
     #[cfg(feature = "manager")]
     pub(crate) async fn note_member(&self, ip: IpAddr) {
-        self.seen().rivals.remove(&ip);
-        if self.seen().contesters.remove(&ip).is_some() {
-            self.save_contesters().await;
+        self.seen().conflicts.remove(&ip);
+        if self.seen().refused.remove(&ip).is_some() {
+            self.save_refused().await;
         }
     }
 
     /// The other epochs that may still be alive.
-    pub(crate) fn rivals(&self) -> Vec<Epoch> {
-        let mut rivals: Vec<Epoch> = self.seen().contesters.values().copied().collect();
-        rivals.dedup();
-        rivals
+    pub(crate) fn refused_epochs(&self) -> Vec<Epoch> {
+        let mut epochs: Vec<Epoch> = self.seen().refused.values().copied().collect();
+        epochs.dedup();
+        epochs
     }
 
     pub(crate) fn conflict(&self) -> Option<Finding> {
-        let hosts: Vec<String> = self.seen().rivals.keys().map(ToString::to_string).collect();
+        let hosts: Vec<String> = self
+            .seen()
+            .conflicts
+            .keys()
+            .map(ToString::to_string)
+            .collect();
         if hosts.is_empty() {
             return None;
         }
@@ -202,8 +207,8 @@ impl Epochs {
         ))
     }
 
-    async fn save_contesters(&self) {
-        let content = (self.own(), self.seen().contesters.clone());
+    async fn save_refused(&self) {
+        let content = (self.own(), self.seen().refused.clone());
         if let Err(error) = files::save(&self.contest_file, &content).await {
             tracing::warn!(%error, "cannot record the conflict with another epoch");
         }
@@ -211,16 +216,16 @@ impl Epochs {
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.rivals
-            .retain(|_, time| time.elapsed() < RIVAL_RETENTION);
+        seen.conflicts
+            .retain(|_, time| time.elapsed() < CONFLICT_RETENTION);
         seen
     }
 }
 
 /// The addresses come from other nodes, so their number has to be bounded.
 const MAX_ADDRESSES: usize = 16;
-/// Rivals greet each other every few seconds, so one that is quiet for this long has gone away.
-const RIVAL_RETENTION: Duration = Duration::from_secs(15);
+/// The two sides of a conflict greet each other every few seconds, so one that is quiet for this long has gone.
+const CONFLICT_RETENTION: Duration = Duration::from_secs(15);
 
 #[cfg(test)]
 mod tests {
@@ -231,6 +236,6 @@ mod tests {
     async fn the_contest_of_version_0_3_is_loaded() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.3/contested");
         let epochs = Epochs::load(StoredEpoch::default(), file.into()).await;
-        assert_eq!(epochs.rivals(), ["7".parse().unwrap()]);
+        assert_eq!(epochs.refused_epochs(), ["7".parse().unwrap()]);
     }
 }

@@ -198,7 +198,7 @@ impl Cluster {
             managers,
             issued_for: Some((role, cluster)),
             epoch: epochs.own(),
-            rivals: epochs.rivals(),
+            other_epochs: epochs.refused_epochs(),
         })
     }
 

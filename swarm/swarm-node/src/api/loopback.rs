@@ -71,8 +71,9 @@ mod tests {
 
         for addr in addresses {
             let [_, high, low, _] = addr.to_string().parse::<Ipv4Addr>().unwrap().octets();
-            let rival = UdpSocket::bind((Ipv4Addr::LOCALHOST, u16::from_be_bytes([high, low])));
-            assert_eq!(rival.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+            let second_bind =
+                UdpSocket::bind((Ipv4Addr::LOCALHOST, u16::from_be_bytes([high, low])));
+            assert_eq!(second_bind.unwrap_err().kind(), io::ErrorKind::AddrInUse);
         }
     }
 }

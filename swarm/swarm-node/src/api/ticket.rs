@@ -32,7 +32,7 @@ pub struct Ticket {
     pub(super) issued_for: Option<(Role, ClusterId)>,
     pub(super) epoch: Epoch,
     /// The other epochs that the issuer knew to be alive.
-    pub(super) rivals: Vec<Epoch>,
+    pub(super) other_epochs: Vec<Epoch>,
 }
 
 impl Ticket {
@@ -40,7 +40,7 @@ impl Ticket {
         match self.issued_for {
             Some(_) => Invitation::Ticket {
                 epoch: self.epoch,
-                rivals: self.rivals.clone(),
+                other_epochs: self.other_epochs.clone(),
             },
             None => Invitation::Token,
         }
@@ -55,8 +55,8 @@ impl fmt::Display for Ticket {
         if let Some((role, cluster)) = self.issued_for {
             write!(f, "/{role}/{cluster}")?;
         }
-        if self.epoch != Epoch::default() || !self.rivals.is_empty() {
-            for epoch in std::iter::once(&self.epoch).chain(&self.rivals) {
+        if self.epoch != Epoch::default() || !self.other_epochs.is_empty() {
+            for epoch in std::iter::once(&self.epoch).chain(&self.other_epochs) {
                 write!(f, "/{epoch}")?;
             }
         }
@@ -107,7 +107,7 @@ fn parse(text: &str) -> Option<Ticket> {
         managers: managers.collect::<Option<_>>()?,
         issued_for,
         epoch: epochs.next().unwrap_or(Some(Epoch::default()))?,
-        rivals: epochs.collect::<Option<_>>()?,
+        other_epochs: epochs.collect::<Option<_>>()?,
     })
 }
 

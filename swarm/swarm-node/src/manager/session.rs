@@ -238,7 +238,7 @@ async fn refuse(connection: &mut Connection, reason: &LeaderMessage) {
     }
 }
 
-/// Admits the host and opens its session under one lock, so that a rival claim cannot slip in between.
+/// Admits the host and opens its session under one lock, so that a competing claim cannot slip in between.
 fn open(manager: &ManagerCore, claim: Claim) -> Result<SessionId, Admission> {
     let now = clock::instant();
     manager.read(|state| {

@@ -104,11 +104,11 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
                 }));
                 return;
             }
-            Decision::Wait if statement.status.is_contested => epochs.note_rival(addr),
+            Decision::Wait if statement.status.is_contested => epochs.note_conflict(addr),
             Decision::Wait => {}
             Decision::Refuse => {
                 epochs.refuse(addr, statement.epoch()).await;
-                epochs.note_rival(addr);
+                epochs.note_conflict(addr);
             }
         }
     }
@@ -121,7 +121,7 @@ fn decide(
     other: &EpochStatus,
 ) -> Decision {
     let epoch = other.chain.epoch;
-    if epochs.stored.is_past(epoch) || epochs.rivals().contains(&epoch) {
+    if epochs.stored.is_past(epoch) || epochs.refused_epochs().contains(&epoch) {
         return Decision::Refuse;
     }
 

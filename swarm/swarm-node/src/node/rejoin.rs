@@ -25,8 +25,11 @@ use crate::{
 /// Who asks. Programs repeat their first `join` at every start, which must not undo a recovery.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Invitation {
-    /// A ticket of this epoch, whose issuer knew of these rivals.
-    Ticket { epoch: Epoch, rivals: Vec<Epoch> },
+    /// A ticket of this epoch, whose issuer knew these other epochs to be alive.
+    Ticket {
+        epoch: Epoch,
+        other_epochs: Vec<Epoch>,
+    },
     /// A program with a join token, which does not tell its epoch.
     Token,
     /// `docker swarm join`.
@@ -190,7 +193,7 @@ fn stays(node: &ActiveNode, epoch: Epoch, invitation: &Invitation) -> bool {
 
     // A ticket that names our epoch was issued after that began, so it cannot be the program's old one.
     let is_deliberate = match invitation {
-        Invitation::Ticket { rivals, .. } => rivals.contains(&epochs.own()),
+        Invitation::Ticket { other_epochs, .. } => other_epochs.contains(&epochs.own()),
         Invitation::Token => false,
         Invitation::Operator => true,
     };

@@ -203,7 +203,7 @@ async fn the_initial_state_is_empty_outside_a_cluster_and_unknown_while_the_node
         node.init(ClusterOptions::default()).await.unwrap();
         let active = node.status();
         node.shutdown().await;
-        let rival = TcpListener::bind((active.addr.unwrap(), 12377))
+        let other_listener = TcpListener::bind((active.addr.unwrap(), 12377))
             .await
             .unwrap();
         let node = start(&dir, 0).await;
@@ -212,7 +212,7 @@ async fn the_initial_state_is_empty_outside_a_cluster_and_unknown_while_the_node
             assert_ne!(event.unwrap(), Event::InitialStateComplete);
         }
 
-        drop(rival);
+        drop(other_listener);
         let initial = until(&mut events, Event::InitialStateComplete).await;
         assert!(initial.contains(&Event::StatusChanged(active)));
     })

@@ -60,9 +60,9 @@ async fn a_manager_keeps_its_content_across_restarts_in_an_outage() {
         assert!(!matches!(uncommitted, Ok(Ok(_))));
         node.shutdown().await;
 
-        let rival = TcpListener::bind((addr, 12377)).await.unwrap();
+        let other_listener = TcpListener::bind((addr, 12377)).await.unwrap();
         start(&dir, 0).await.shutdown().await;
-        drop(rival);
+        drop(other_listener);
 
         let node = start(&dir, 0).await;
         assert_eq!(node.store().cached("").unwrap().revision, revision);

@@ -51,8 +51,8 @@ pub enum Admission {
 #[derive(Debug)]
 pub(super) struct Holder {
     claim: Claim,
-    /// When each rival first claimed the node, by address.
-    rivals: BTreeMap<IpAddr, Instant>,
+    /// When each of the other hosts first claimed the node, by address.
+    claimants: BTreeMap<IpAddr, Instant>,
 }
 
 impl Leader {
@@ -96,8 +96,8 @@ impl Leader {
                 self.last_arrival = now;
             }
 
-            let rivals = BTreeMap::new();
-            self.holders.insert(claim.node, Holder { claim, rivals });
+            let claimants = BTreeMap::new();
+            self.holders.insert(claim.node, Holder { claim, claimants });
         }
         admission
     }
@@ -137,20 +137,20 @@ impl Holder {
             return Admission::Admitted;
         }
 
-        self.rivals
+        self.claimants
             .retain(|_, since| now < *since + MAX_CONTEST_TIME);
-        if self.rivals.len() < MAX_RIVALS {
-            self.rivals.entry(claim.addr).or_insert(now);
+        if self.claimants.len() < MAX_CLAIMANTS {
+            self.claimants.entry(claim.addr).or_insert(now);
         }
 
-        // A message from the holder may have been in flight when the rival appeared. Only one that
+        // A message from the holder may have been in flight when the claimant appeared. Only one that
         // arrives at least `MAX_MESSAGE_DELAY` later proves that both hosts are alive.
-        let since = self.rivals.get(&claim.addr).copied().unwrap_or(now);
+        let since = self.claimants.get(&claim.addr).copied().unwrap_or(now);
         if last_message < since + MAX_MESSAGE_DELAY {
             return Admission::Undecided;
         }
 
-        self.rivals.remove(&claim.addr);
+        self.claimants.remove(&claim.addr);
         Admission::Duplicate {
             original: self.claim.addr,
         }
@@ -166,4 +166,4 @@ const MAX_MESSAGE_DELAY: Duration = Duration::from_millis(1500);
 /// A claim older than this is considered abandoned, so the next one from its address starts afresh.
 const MAX_CONTEST_TIME: Duration = Duration::from_secs(6);
 /// Bounds memory, since a node can put any address into its claims.
-const MAX_RIVALS: usize = 16;
+const MAX_CLAIMANTS: usize = 16;

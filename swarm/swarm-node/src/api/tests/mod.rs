@@ -75,7 +75,10 @@ async fn what_a_worker_says_about_another_epoch_raises_no_conflict() {
             .await;
         assert_eq!(welcome.unwrap(), "other_epoch");
         assert!(epochs.successor.borrow().is_none());
-        assert_eq!((epochs.conflict(), epochs.rivals()), (None, Vec::new()));
+        assert_eq!(
+            (epochs.conflict(), epochs.refused_epochs()),
+            (None, Vec::new())
+        );
     }
 }
 

@@ -225,7 +225,7 @@ fn one_join_bridges_a_new_authority_but_never_costs_a_workload_its_address() {
     wait_until("a node is down", TIMEOUT, || running() < 3);
     assert_eq!(running(), 2);
 
-    let rival = restored.attach("app", Some(survivor.addr()));
+    let conflicting = restored.attach("app", Some(survivor.addr()));
     let ticket = restored.ticket();
 
     lab.disconnect("host9").unwrap();
@@ -237,7 +237,10 @@ fn one_join_bridges_a_new_authority_but_never_costs_a_workload_its_address() {
     worker.wait_for(Cause::CannotReturn);
     worker.machine.run(survivor.attachment.check()).unwrap();
 
-    restored.machine.run(rival.attachment.detach()).unwrap();
+    restored
+        .machine
+        .run(conflicting.attachment.detach())
+        .unwrap();
     restored.put("restored");
     worker.wait_until_it_sees("restored");
     restored.attach("app", None).reach(&survivor);
@@ -339,7 +342,7 @@ fn a_node_returns_once_it_has_detached_the_workload_whose_address_is_taken() {
     lab.disconnect("host2").unwrap();
     let restored = Host::new(&mut lab, 9);
     restored.restore(&backup, safely()).unwrap();
-    let rival = restored.attach("app", Some(survivor.addr()));
+    let conflicting = restored.attach("app", Some(survivor.addr()));
     restored.put("restored");
     lab.reconnect("host2").unwrap();
     worker.wait_for(Cause::CannotReturn);
@@ -347,7 +350,7 @@ fn a_node_returns_once_it_has_detached_the_workload_whose_address_is_taken() {
     worker.machine.run(survivor.attachment.detach()).unwrap();
     drop(survivor.sandbox);
     worker.wait_until_it_sees("restored");
-    worker.attach("app", None).reach(&rival);
+    worker.attach("app", None).reach(&conflicting);
 }
 
 #[test(namespaces)]
