@@ -74,7 +74,7 @@ impl Daemon {
             options.insert("AliasesAreOptional".to_owned(), json!(true));
         }
 
-        let result = self.call_patiently(|| self.client.post("/attachments", &body));
+        let result = self.call_with_retries(|| self.client.post("/attachments", &body));
 
         // The daemon may have attached the container anyway. The runtime will see a failure, after
         // which netavark sends no teardown, so we have to arrange the cleanup ourselves.
@@ -151,7 +151,7 @@ impl Daemon {
     }
 
     /// Makes a call that needs the leader, retrying briefly in case the daemon is restarting.
-    fn call_patiently<T, F>(&self, request: impl Fn() -> F) -> Result<T, PluginError>
+    fn call_with_retries<T, F>(&self, request: impl Fn() -> F) -> Result<T, PluginError>
     where
         T: DeserializeOwned,
         F: Future<Output = Result<Value, ApiError>>,

@@ -20,7 +20,7 @@ struct Trial {
 }
 
 pub(super) async fn measure(dir: &Path, plan: &StoreArgs) -> Result<Vec<Row>, BenchError> {
-    // Managers that have seen delays are more patient for minutes, so each side has its own cluster.
+    // Managers that have seen delays keep longer timeouts for minutes, so each side has its own cluster.
     let mut idle = Cluster::start(dir, "idle", MANAGERS).await?;
     let mut flooded = Cluster::start(dir, "flooded", MANAGERS).await?;
 

@@ -220,7 +220,7 @@ impl World {
         };
 
         let last_session = self.contacts.sessions.get(&(leader, node));
-        let is_early = last_session.is_some_and(|at| self.now < *at + PATIENCE);
+        let is_early = last_session.is_some_and(|at| self.now < *at + MIN_GRACE_PERIOD);
         if is_early && self.is_living(leader, node) {
             self.check(Err(Violation::TasksReplacedEarly { leader, node }));
         }
@@ -307,4 +307,4 @@ fn ignore_answers(absent: &mut AbsentMembers, members: &[GossipMember]) {
 
 /// A living host keeps its tasks for 15 s after its last message. Its session ends up to 3 s after
 /// that message.
-const PATIENCE: Duration = Duration::from_millis(11_500);
+const MIN_GRACE_PERIOD: Duration = Duration::from_millis(11_500);

@@ -51,7 +51,7 @@ fn a_queue_may_grow_and_drain_on_a_lossy_link() -> Result<(), Failure> {
 }
 
 #[test]
-fn patience_applies_only_to_a_link_that_is_still_slow() -> Result<(), Failure> {
+fn longer_timeouts_apply_only_to_a_link_that_is_still_slow() -> Result<(), Failure> {
     let mut world = swarm(with_managers(1, 1, 6), 6)?;
     let [manager, recovered, slow] = [0, 1, 2].map(NodeIndex);
     expect_calm(&mut world, recovered, secs(2), secs(0))?;

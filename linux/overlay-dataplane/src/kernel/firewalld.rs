@@ -54,7 +54,7 @@ impl Zone {
             // the request continues in the background instead of holding up other changes.
             let request = Request::start(&arguments("add", &missing))?;
             self.backoff = (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
-            self.request.insert(request).wait(PATIENCE)?;
+            self.request.insert(request).wait(MAX_WAIT_PER_PASS)?;
             missing = devices_without_zone(nft)?;
         }
 
@@ -153,7 +153,7 @@ impl Drop for Request {
 }
 
 /// How long a pass waits for firewalld.
-const PATIENCE: Duration = Duration::from_secs(2);
+const MAX_WAIT_PER_PASS: Duration = Duration::from_secs(2);
 /// A little longer than the timeout of D-Bus.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_BACKOFF: Duration = Duration::from_millis(250);

@@ -96,7 +96,7 @@ pub(crate) fn expect(expected: &str, mut ask: impl FnMut() -> Option<String>) {
     let start = Instant::now();
     let mut attempts = 0;
     let mut last = None;
-    while attempts < MIN_ATTEMPTS || start.elapsed() < MIN_PATIENCE {
+    while attempts < MIN_ATTEMPTS || start.elapsed() < MIN_RETRY_TIME {
         attempts += 1;
         last = ask();
         if last.as_deref() == Some(expected) {
@@ -175,4 +175,4 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 const MIN_ATTEMPTS: u32 = 20;
 /// Covers two periodic checks of a data plane. It is not scaled, because after 15 s the kernel may
 /// replace a stale neighbour entry by itself, which would hide a fault.
-const MIN_PATIENCE: Duration = Duration::from_secs(12);
+const MIN_RETRY_TIME: Duration = Duration::from_secs(12);

@@ -38,7 +38,7 @@ pub fn load<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, LoadError> {
 /// # Errors
 /// The file cannot be read.
 pub fn read(path: &Path) -> Result<Option<Vec<u8>>, LoadError> {
-    read_patiently(path, || fs::read(path))
+    read_with_retries(path, || fs::read(path))
 }
 
 /// See [`files::list`](super::list).
@@ -46,7 +46,7 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, LoadError> {
 /// # Errors
 /// The directory cannot be read.
 pub fn list(dir: &Path) -> Result<Vec<PathBuf>, LoadError> {
-    let entries = read_patiently(dir, || {
+    let entries = read_with_retries(dir, || {
         fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
     })?;
 
@@ -146,7 +146,7 @@ pub fn discard(path: &Path) {
 }
 
 /// Tries `read` a few times, because errors such as `EMFILE` and `ENOMEM` are often transient.
-fn read_patiently<T>(
+fn read_with_retries<T>(
     path: &Path,
     read: impl Fn() -> io::Result<T>,
 ) -> Result<Option<T>, LoadError> {

@@ -153,13 +153,13 @@ impl Demo {
     }
 
     fn check_answers(&self) -> Result<()> {
-        let patience = Duration::from_secs(2);
+        let timeout = Duration::from_secs(2);
         for (name, machine) in &self.running {
             let mut answers = BTreeSet::new();
             for _ in 0..30 {
                 let stream =
-                    TcpStream::connect_timeout(&(machine.host.addr(), 8080).into(), patience)?;
-                stream.set_read_timeout(Some(patience))?;
+                    TcpStream::connect_timeout(&(machine.host.addr(), 8080).into(), timeout)?;
+                stream.set_read_timeout(Some(timeout))?;
                 answers.insert(io::read_to_string(stream)?);
             }
             if answers != self.jobs {

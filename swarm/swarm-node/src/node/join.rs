@@ -114,7 +114,7 @@ impl RawNode {
         // Generate the key once for all attempts. The manager derives the node id from the CSR, so a retry after a lost
         // reply does not add a second node.
         let key = NewKey::generate()?;
-        match join_patiently(&self.launch(), &request, &key).await {
+        match join_with_retries(&self.launch(), &request, &key).await {
             Ok(node) => self.activate(node),
             Err(error @ (JoinError::Unreachable { .. } | JoinError::Busy)) => {
                 let retry = self.unowned().join_later(request, key);
@@ -152,7 +152,7 @@ impl RawNode {
 const REJOIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the caller waits for a busy manager, as in Docker.
-const PATIENCE: Duration = Duration::from_secs(20);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The joining node's key. Every attempt sends the same CSR, which lets the manager recognize a retry.
 struct NewKey {
@@ -168,8 +168,8 @@ impl NewKey {
     }
 }
 
-/// Repeats the attempt while the manager is busy, for at most [`PATIENCE`].
-async fn join_patiently(
+/// Repeats the attempt while the manager is busy, for at most [`BUSY_TIMEOUT`].
+async fn join_with_retries(
     launch: &Launch,
     request: &JoinRequest,
     key: &NewKey,
@@ -177,7 +177,7 @@ async fn join_patiently(
     let start = clock::instant();
     loop {
         match join(launch, request, key).await {
-            Err(JoinError::Busy) if start.elapsed() < PATIENCE => {}
+            Err(JoinError::Busy) if start.elapsed() < BUSY_TIMEOUT => {}
             result => return result,
         }
 
@@ -532,7 +532,7 @@ async fn start_node(launch: &Launch, enrolled: Enrolled) -> Result<ActiveNode, R
 /// Asks a manager to remove this node again, and returns whether it has.
 async fn withdraw(credentials: &Credentials, manager: SocketAddr) -> bool {
     match credentials.dial(manager, &Hello::Withdraw).await {
-        Ok(mut connection) => connection.recv(PATIENCE).await.unwrap_or(false),
+        Ok(mut connection) => connection.recv(BUSY_TIMEOUT).await.unwrap_or(false),
         Err(error) => matches!(
             error,
             DialError::Denied {

@@ -13,7 +13,7 @@ use super::{
     Standby,
     cluster::ClusterWatch,
     network::{
-        endpoint_io::{EndpointIo, Patience, complete, until},
+        endpoint_io::{EndpointIo, PeerWait, complete, until},
         gossip,
     },
 };
@@ -34,7 +34,7 @@ impl Standby {
         let drain = async {
             cluster.wait_for_gossip().await;
             let drains = workloads.into_iter().map(|(id, networks)| {
-                let io = EndpointIo::new(&cluster, &self.network, id, Patience::Limited);
+                let io = EndpointIo::new(&cluster, &self.network, id, PeerWait::Limited);
                 drain_workload(io, networks)
             });
             join_all(drains).await;

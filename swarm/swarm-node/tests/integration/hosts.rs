@@ -359,9 +359,9 @@ fn ports_can_be_published_at_some_addresses_only() {
         let id = cluster.create_service(spec.clone());
         let to = (cluster.nodes[0].addr, port).into();
         wait_for_answer(&cluster.nodes[0].netns, to);
-        let patience = Duration::from_secs(if is_open { 30 } else { 1 });
+        let timeout = Duration::from_secs(if is_open { 30 } else { 1 });
         assert_eq!(
-            get_within(&cluster.client, to, patience).is_ok(),
+            get_within(&cluster.client, to, timeout).is_ok(),
             is_open,
             "{interface}"
         );

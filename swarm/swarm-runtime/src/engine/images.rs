@@ -200,8 +200,8 @@ impl Images {
         }
 
         let pull = self.pulls.join(request.client, image, request.auth);
-        let patience = is_optional.then_some(PATIENCE);
-        let result = pull.finish(patience, request.progress).await;
+        let response_timeout = is_optional.then_some(RESPONSE_TIMEOUT);
+        let result = pull.finish(response_timeout, request.progress).await;
 
         lock(&self.failed).remove(image);
         if let Err(PullError::Failed(reason)) = &result {
@@ -292,7 +292,7 @@ async fn inspect(client: &Client, image: &str) -> Result<Option<Image>, EngineEr
 const INSPECT: &str = "inspect the image";
 
 /// How long an optional pull waits for the registry's first response.
-const PATIENCE: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a local image waits for the registry to say whether it has that image.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCAL_COPY_PAUSE: Duration = Duration::from_secs(60);

@@ -89,32 +89,32 @@ impl Pulls {
 }
 
 impl Pull {
-    /// Waits for the pull to finish, giving up if the registry has not responded within `patience`.
+    /// Waits for the pull to finish, giving up if the registry has not responded within `response_timeout`.
     pub(super) async fn finish(
         &self,
-        patience: Option<Duration>,
+        response_timeout: Option<Duration>,
         progress: &(dyn Fn(String) + Sync),
     ) -> Result<(), PullError> {
         // No task is spawned for a pull: every waiter polls the shared future, so the pull stops
         // when the last one gives up. The result arrives through `state`.
         let work = self.work.clone().then(|()| std::future::pending());
         tokio::select! {
-            result = self.follow(patience, progress) => result,
+            result = self.follow(response_timeout, progress) => result,
             never = work => never,
         }
     }
 
     async fn follow(
         &self,
-        patience: Option<Duration>,
+        response_timeout: Option<Duration>,
         progress: &(dyn Fn(String) + Sync),
     ) -> Result<(), PullError> {
         let mut states = self.state.clone();
-        if let Some(patience) = patience {
+        if let Some(response_timeout) = response_timeout {
             let answer =
                 states.wait_for(|state| state.progress.is_some() || state.result.is_some());
-            if timeout(patience, answer).await.is_err() {
-                let seconds = patience.as_secs();
+            if timeout(response_timeout, answer).await.is_err() {
+                let seconds = response_timeout.as_secs();
                 return Err(PullError::Failed(format!(
                     "the registry has not answered within {seconds} s"
                 )));

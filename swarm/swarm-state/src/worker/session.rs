@@ -231,7 +231,7 @@ impl WorkerSession {
     pub fn dial_timeout(&self, now: Instant) -> Option<Duration> {
         let timeout = QUICK_DIAL_TIMEOUT
             + queueing_time(self.nodes.len())
-            + self.round_trip() * PATIENT_ROUND_TRIPS;
+            + self.round_trip() * TIMEOUT_ROUND_TRIPS;
         (now < self.last_contact + QUICK_DIAL_TIME).then_some(timeout)
     }
 
@@ -620,13 +620,13 @@ fn node_addresses(assignment: &Assignment) -> Vec<IpAddr> {
 /// and 8 s for 110 and more, plus several [round trips](super::AbsentMembers::round_trip) on a slow link.
 #[must_use]
 pub fn session_timeout(nodes: usize, round_trip: Duration) -> Duration {
-    MIN_SESSION_TIMEOUT + queueing_time(nodes) + round_trip * PATIENT_ROUND_TRIPS
+    MIN_SESSION_TIMEOUT + queueing_time(nodes) + round_trip * TIMEOUT_ROUND_TRIPS
 }
 
 /// Interval of heartbeats in both directions. 1 s, a fifth of Docker's.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Enough for the three round trips of a dial, or for TCP to retransmit a segment twice.
-const PATIENT_ROUND_TRIPS: u32 = 5;
+const TIMEOUT_ROUND_TRIPS: u32 = 5;
 /// Time without a leader after which other nodes are tried, too. Longer than an election.
 const SEARCH_DELAY: Duration = Duration::from_secs(5);
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(3);

@@ -307,7 +307,7 @@ impl Discovery {
                 .push_back(Output::Transmit { to: vtep, message });
         }
 
-        peer.deadline = now + peer.history.patience();
+        peer.deadline = now + peer.history.ack_timeout();
         self.rounds.insert((peer.deadline, vtep));
         self.next_round = now + self.round_spacing;
     }

@@ -157,8 +157,8 @@ impl History {
     }
 
     /// How long to wait for an ack. Giving up too early would repeat the probes, and add to the queue that delays them.
-    pub(super) fn patience(&self) -> Duration {
-        (2 * self.round_trip.unwrap_or_default()).clamp(MIN_PATIENCE, MAX_PATIENCE)
+    pub(super) fn ack_timeout(&self) -> Duration {
+        (2 * self.round_trip.unwrap_or_default()).clamp(MIN_ACK_TIMEOUT, MAX_ACK_TIMEOUT)
     }
 
     pub(super) const fn round_trip(&self) -> Option<Duration> {
@@ -173,5 +173,5 @@ impl History {
 /// A tunnel is broken after this many checks in a row without an ack. Each has two probes.
 const LOST_CHECKS: u8 = 3;
 const REMEMBERED_CHECKS: usize = 8;
-const MIN_PATIENCE: Duration = Duration::from_secs(1);
-const MAX_PATIENCE: Duration = Duration::from_secs(8);
+const MIN_ACK_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_ACK_TIMEOUT: Duration = Duration::from_secs(8);

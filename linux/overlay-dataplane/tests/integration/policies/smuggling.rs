@@ -163,14 +163,14 @@ fn check(
     let _warm =
         [false, true].map(|is_ipv6| connect(sender(&swarm), lan_addr(99, is_ipv6), 80).unwrap());
 
-    for (policy, patience) in [
+    for (policy, timeout) in [
         (AccessPolicy::closed(), Duration::from_millis(500)),
         (AccessPolicy::closed().audit(), answer_timeout()),
     ] {
         swarm.set_policy(0, &AccessPolicy::default());
         attack(&swarm, &|| swarm.set_policy(0, &policy));
 
-        outside.set_read_timeout(Some(patience)).unwrap();
+        outside.set_read_timeout(Some(timeout)).unwrap();
         let mut buffer = [0; 2000];
         let mut has_arrived = false;
         while !has_arrived && let Ok(len) = outside.read(&mut buffer) {

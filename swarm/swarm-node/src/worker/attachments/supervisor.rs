@@ -16,7 +16,7 @@ use crate::{
     clock,
     worker::{
         cluster::ClusterWatch,
-        network::endpoint_io::{EndpointIo, Patience, Pending, complete, until},
+        network::endpoint_io::{EndpointIo, PeerWait, Pending, complete, until},
     },
 };
 
@@ -33,7 +33,7 @@ pub(super) fn spawn(attachments: &Attachments, entry: Arc<Entry>, is_adopted: bo
         &cluster,
         &attachments.network,
         entry.id,
-        Patience::Unlimited,
+        PeerWait::Unlimited,
     );
 
     let sockets = SocketFollower::new(attachments, &entry, is_adopted);

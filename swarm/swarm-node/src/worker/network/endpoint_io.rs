@@ -31,7 +31,7 @@ use crate::{gossip::members, worker::cluster::ClusterWatch};
 pub(in crate::worker) struct EndpointIo {
     cluster: ClusterWatch,
     network: Arc<NodeNetwork>,
-    patience: Patience,
+    peer_wait: PeerWait,
     id: TaskId,
     /// Marked as seen before each publish, so that it fires on the next table change after that.
     tables: TableChanges,
@@ -39,7 +39,7 @@ pub(in crate::worker) struct EndpointIo {
 
 /// How long a workload waits for other nodes to confirm its phase.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::worker) enum Patience {
+pub(in crate::worker) enum PeerWait {
     /// Wait at most [`CONFIRMATION_TIMEOUT`], and only for running daemons. A task has to make way for its
     /// replacement even while another node is away.
     #[cfg_attr(not(feature = "unstable"), expect(dead_code, reason = "for tasks"))]
@@ -56,12 +56,12 @@ impl EndpointIo {
         cluster: &ClusterWatch,
         network: &Arc<NodeNetwork>,
         id: TaskId,
-        patience: Patience,
+        peer_wait: PeerWait,
     ) -> Self {
         Self {
             cluster: cluster.clone(),
             network: Arc::clone(network),
-            patience,
+            peer_wait,
             id,
             tables: network.changes(),
         }
@@ -166,7 +166,7 @@ impl EndpointIo {
         let change = (self.id, phase);
 
         let mut peers = running_daemons_in(&agent, networks);
-        if matches!(self.patience, Patience::Unlimited) {
+        if matches!(self.peer_wait, PeerWait::Unlimited) {
             // The kernel of a host keeps forwarding while its daemon is away or still starting.
             for network in networks {
                 peers.extend(hosts_in(&assignment, *network));
@@ -174,15 +174,15 @@ impl EndpointIo {
         }
         peers.remove(&assignment.node);
 
-        if matches!(self.patience, Patience::Unlimited) && phase == PhaseChange::Draining {
+        if matches!(self.peer_wait, PeerWait::Unlimited) && phase == PhaseChange::Draining {
             return self.wait_until_drained(&agent, peers).await;
         }
 
         let mut confirmed =
             pin!(confirmations.wait(change, peers.clone(), || self.excused(&agent, &peers)));
-        match self.patience {
-            Patience::Unlimited => confirmed.await,
-            Patience::Limited => {
+        match self.peer_wait {
+            PeerWait::Unlimited => confirmed.await,
+            PeerWait::Limited => {
                 if timeout(CONFIRMATION_TIMEOUT, &mut confirmed).await.is_err() {
                     let peers = confirmations.missing(change);
                     tracing::warn!(task = %self.id, ?phase, ?peers, "some nodes have not confirmed the phase of a task");
@@ -227,7 +227,7 @@ impl EndpointIo {
             excused.remove(&member.node);
         }
 
-        if matches!(self.patience, Patience::Unlimited)
+        if matches!(self.peer_wait, PeerWait::Unlimited)
             && let Some(assignment) = self.cluster.assignment()
         {
             // A host without a daemon still forwards packets, so wait for it until it falls silent or is

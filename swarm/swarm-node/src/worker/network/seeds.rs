@@ -53,14 +53,14 @@ pub(super) async fn run(cluster: &ClusterWatch, agent: &Agent) {
         } else {
             let up = members.iter().filter(|member| member.is_up).count();
             // A node that is in touch with most of a large swarm first gives the news time to arrive.
-            let mut patience = Duration::ZERO;
+            let mut grace_period = Duration::ZERO;
             if up > missing.len() {
-                patience = join_batch_interval(up) * agent.stats().slowdown;
+                grace_period = join_batch_interval(up) * agent.stats().slowdown;
             }
 
             let now = clock::instant();
             waited_for.retain(|addr, _| missing.contains(addr));
-            missing.retain(|addr| *waited_for.entry(*addr).or_insert(now) + patience <= now);
+            missing.retain(|addr| *waited_for.entry(*addr).or_insert(now) + grace_period <= now);
             agent.join(select(missing, up, &mut rng));
         }
 

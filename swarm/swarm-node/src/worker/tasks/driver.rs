@@ -21,7 +21,7 @@ use super::{
 use crate::{
     clock,
     runtime::{AdoptedTask, LaunchSpec, RunningTask},
-    worker::network::endpoint_io::{EndpointIo, Patience, Pending, complete, until},
+    worker::network::endpoint_io::{EndpointIo, PeerWait, Pending, complete, until},
 };
 
 /// Drives the supervisor of one task until the task has ended. If the daemon stops earlier, the
@@ -187,7 +187,7 @@ impl Driver {
         {
             history = TaskHistory::AdoptedUnchecked(container);
         }
-        let endpoint = EndpointIo::new(&tasks.cluster, &tasks.network, id, Patience::Limited);
+        let endpoint = EndpointIo::new(&tasks.cluster, &tasks.network, id, PeerWait::Limited);
         let node = endpoint.node_network();
 
         let mut driver = Self {

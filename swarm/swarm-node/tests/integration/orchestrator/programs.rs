@@ -34,9 +34,9 @@ pub fn serve(netns: &NetNs, name: &'static str) {
 
 pub fn connect(from: &NetNs, to: impl Into<SocketAddr>) -> Option<TcpStream> {
     let to = to.into();
-    let stream = from.run(|| TcpStream::connect_timeout(&to, PATIENCE));
+    let stream = from.run(|| TcpStream::connect_timeout(&to, TIMEOUT));
     let stream = stream.ok()?.ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     Some(stream)
 }
 
@@ -53,7 +53,7 @@ pub fn resolve(from: &NetNs, server: IpAddr, name: &str) -> Option<Vec<IpAddr>> 
     let socket = from.run(|| UdpSocket::bind("0.0.0.0:0")).ok()?.ok()?;
 
     // An unknown name is forwarded, and upstream servers have 4 s for their answer.
-    socket.set_read_timeout(Some(5 * PATIENCE)).ok()?;
+    socket.set_read_timeout(Some(5 * TIMEOUT)).ok()?;
     socket.send_to(&request.to_vec().ok()?, (server, 53)).ok()?;
     let mut buffer = [0; 512];
     let len = socket.recv(&mut buffer).ok()?;
@@ -66,4 +66,4 @@ pub fn resolve(from: &NetNs, server: IpAddr, name: &str) -> Option<Vec<IpAddr>> 
     Some(addresses.collect())
 }
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
