@@ -35,7 +35,7 @@ use leadership::Leadership;
 pub(crate) use requests::{Request, RequestFailure};
 use sessions::Connection;
 
-/// Time for a new manager to get its vote, as in `swarm-node`. Then it is stranded.
+/// Time for a new manager to get its vote, as in `swarm-node`. Then its join has stalled.
 const JOIN_RAFT_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
@@ -209,7 +209,7 @@ impl Manager {
         } else if self.leads() {
             ManagerState::Leader
         } else if self.is_late && !self.has_vote() {
-            ManagerState::Stranded
+            ManagerState::JoinStalled
         } else {
             ManagerState::Follower
         }

@@ -420,7 +420,7 @@ async fn join_raft(
     // Poll rather than sleep once, because the timeout grows with the measured disk latency.
     let time_is_up = async {
         manager.catching_up.note();
-        while !manager.is_stranded() {
+        while !manager.is_join_stalled() {
             sleep(REQUEST_INTERVAL).await;
         }
     };

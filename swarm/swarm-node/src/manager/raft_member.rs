@@ -277,8 +277,8 @@ impl ManagerCore {
             ManagerState::Excluded
         } else if self.is_leader() {
             ManagerState::Leader
-        } else if self.is_stranded() {
-            ManagerState::Stranded
+        } else if self.is_join_stalled() {
+            ManagerState::JoinStalled
         } else {
             ManagerState::Follower
         }
@@ -292,7 +292,7 @@ impl ManagerCore {
     }
 
     /// Whether this manager has no vote, and has stopped getting closer to one.
-    pub(super) fn is_stranded(&self) -> bool {
+    pub(super) fn is_join_stalled(&self) -> bool {
         let health = self.raft.health();
         let mut limit = JOIN_TIMEOUT + health.write_time * JOIN_WRITES;
         if !health.is_disk_full {

@@ -143,7 +143,7 @@ async fn confirm(
         (None, role) => role == CertRole::Manager,
         // A worker certificate is only issued once the node has left the Raft group.
         (Some(_), CertRole::Worker) | (Some(ManagerState::Excluded), _) => true,
-        (Some(ManagerState::Stranded), _) => raft_group::leave_raft(renewed, peer).await,
+        (Some(ManagerState::JoinStalled), _) => raft_group::leave_raft(renewed, peer).await,
         (Some(ManagerState::Follower | ManagerState::Leader), _) => false,
     };
     if !is_confirmed {

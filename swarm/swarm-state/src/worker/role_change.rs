@@ -26,7 +26,7 @@ pub enum ManagerState {
     Leader,
     /// The manager did not become a voter before its join timed out. It may have been removed without
     /// being told.
-    Stranded,
+    JoinStalled,
     /// The manager can never participate again, because it was removed from the group or has lost its
     /// log. The node can rejoin as a new member.
     Excluded,
@@ -40,7 +40,7 @@ impl RoleChange {
             (None, NodeRole::Manager, _) => Some(Self::Promote),
             (Some(ManagerState::Leader), NodeRole::Worker, _) => Some(Self::TransferLeadership),
             // Such a member has to go before the node can join as a new one.
-            (Some(ManagerState::Excluded | ManagerState::Stranded), NodeRole::Manager, _) => {
+            (Some(ManagerState::Excluded | ManagerState::JoinStalled), NodeRole::Manager, _) => {
                 Some(Self::Demote)
             }
             // The observed role changes when the leader has removed the member from the group.
