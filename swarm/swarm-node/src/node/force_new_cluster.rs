@@ -10,7 +10,7 @@ use super::{
     Membership, RawNode,
     active::READY_TIMEOUT,
     advertise::{self, AddressOptions},
-    recovery_check::LivingManagers,
+    recovery_check::{LiveManagers, RecoverySource},
 };
 use crate::{
     config::{InitRequest, NodeConfig},
@@ -150,12 +150,12 @@ impl RawNode {
                     .filter_map(|node| node.addr),
             );
         }
-        let living = LivingManagers::find(config, state, identity, managers, nodes).await?;
+        let live = LiveManagers::find(config, state, identity, managers, nodes).await?;
 
-        let commit = self
+        let commit_index = self
             .manager()
             .map_or(0, |manager| manager.committed().index);
-        living.check_dispensable(&state.epoch, Some(commit))
+        live.check_nothing_is_lost(&state.epoch, RecoverySource::OwnLog { commit_index })
     }
 
     /// Waits until this node is the leader and has registered itself.

@@ -9,7 +9,7 @@ use super::{
     advertise,
     force_new_cluster::with_addresses,
     host_check::check_host,
-    recovery_check::{LivingManagers, check_closed},
+    recovery_check::{LiveManagers, RecoverySource, check_closed},
 };
 use crate::{
     clock,
@@ -188,13 +188,13 @@ impl RawNode {
             .filter_map(|node| Some(node.manager.as_ref()?.addr))
             .collect();
         let hosts = nodes().filter_map(|node| node.status.addr).collect();
-        let (living, are_closed) = tokio::join!(
-            LivingManagers::find(self.config(), state, identity, managers.clone(), hosts),
+
+        let (live, are_closed) = tokio::join!(
+            LiveManagers::find(self.config(), state, identity, managers.clone(), hosts),
             check_closed(&managers)
         );
-        living?
-            .check_dispensable(&state.epoch, None)
-            .and(are_closed)
+        live?.check_nothing_is_lost(&state.epoch, RecoverySource::Backup)?;
+        are_closed
     }
 }
 
