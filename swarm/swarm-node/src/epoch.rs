@@ -34,8 +34,8 @@ pub(crate) struct StoredEpoch {
     pub(crate) left: Vec<Epoch>,
 }
 
-/// What a node says about its epoch at the start of every connection. Nothing proves it, so it counts only
-/// from a manager that we have dialled ourselves.
+/// What a node says about its epoch at the start of every connection. Any node could make this up, so we act on
+/// it only if it comes from a manager that we have dialled ourselves.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Statement {
     #[serde(rename = "testimony")]
@@ -65,11 +65,11 @@ pub(crate) struct Epochs {
 #[derive(Debug, Default)]
 struct Seen {
     last_leader_message: Option<Instant>,
-    /// The managers that we have refused to follow, and that have not been seen in ours since.
+    /// The managers that we have refused to follow, and that have not joined our epoch since.
     refused: BTreeMap<IpAddr, Epoch>,
     /// Addresses at which there may be a manager of another epoch.
     to_greet: BTreeSet<SocketAddr>,
-    /// When we last heard of the managers of other epochs.
+    /// When we last heard from each manager on the other side of a conflict.
     conflicts: BTreeMap<IpAddr, Instant>,
 }
 
@@ -99,7 +99,8 @@ impl Epochs {
         let refused = match files::load::<(Epoch, _)>(&contest_file).await {
             Ok(Some((epoch, refused))) if epoch == own => refused,
             Ok(_) => BTreeMap::new(),
-            // If in doubt, attract no workers.
+            // The unreadable file may have recorded a conflict. A placeholder keeps our epoch contested, so
+            // that the workers of other epochs do not follow it.
             Err(_) => BTreeMap::from([([0; 4].into(), Epoch::default())]),
         };
 
@@ -148,7 +149,7 @@ impl Epochs {
         std::mem::take(&mut self.seen().to_greet)
     }
 
-    /// Reports a conflict for as long as this is repeated.
+    /// Makes [`conflict`](Self::conflict) name the manager at `addr` for the next [`CONFLICT_RETENTION`].
     pub(crate) fn note_conflict(&self, addr: SocketAddr) {
         let mut seen = self.seen();
         if seen.conflicts.len() < MAX_ADDRESSES || seen.conflicts.contains_key(&addr.ip()) {
@@ -156,8 +157,11 @@ impl Epochs {
         }
     }
 
-    /// Leaves the choice between `epoch` and ours to an operator, even across restarts. Until the manager at
-    /// `addr` comes over, we neither follow it nor attract its workers: a silent side may only be restarting.
+    /// Records on disk that we do not follow `epoch`, which leaves the choice to an operator.
+    ///
+    /// If two epochs are alive and one of them falls silent, it may only be restarting, and the other must not
+    /// take its nodes. So until the manager at `addr` joins our epoch, we do not follow it, and we report our
+    /// own epoch as contested, which keeps its workers from following us.
     pub(crate) async fn refuse(&self, addr: SocketAddr, epoch: Epoch) {
         let is_new = {
             let mut seen = self.seen();

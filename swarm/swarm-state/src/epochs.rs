@@ -1,7 +1,8 @@
 //! Decides, without I/O or wall clocks, what happens when nodes of two [`Epoch`]s meet.
 //!
-//! A recovery cannot know whether the managers that it does not reach are lost. So it commands
-//! nobody: each node decides for itself, and one that has a leader stays where it is.
+//! A recovery starts a new epoch on the assumption that the managers it cannot reach are lost, but they may
+//! only be cut off and still have a quorum. If nodes simply obeyed the newer epoch, a mistaken recovery would
+//! roll back a working cluster. So each node decides for itself, and one that has a leader stays where it is.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ pub struct EpochChain {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Takeover {
-    /// It began with a backup, which says nothing about what became of that epoch.
+    /// The recovery began with a backup, so it may lack what that epoch has committed since.
     Restored,
     /// One of that epoch's managers has continued alone, with its log up to here.
     Continued(LogPosition),
@@ -37,17 +38,17 @@ pub struct LogPosition {
     pub index: u64,
 }
 
-/// What a node tells about its epoch when it meets another one.
+/// What a node reports about its epoch, so that a node of another one can decide whether to follow it.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct EpochStatus {
-    /// The node's epoch.
+    /// The node's epoch and its predecessors.
     #[serde(rename = "lineage")]
     pub chain: EpochChain,
     /// How long the node has been running in this epoch, which is therefore at least as old.
     pub age: Duration,
     /// How long ago the node last heard from a leader of this epoch, if it has since it started.
     pub leader_silence: Option<Duration>,
-    /// Whether this manager has met another epoch that is still alive.
+    /// Whether this manager has refused to follow another epoch, which may therefore still be alive.
     pub is_contested: bool,
 }
 
@@ -66,7 +67,9 @@ impl EpochChain {
     /// Returns the chain of a recovery from this epoch.
     #[must_use]
     pub fn followed_by(mut self, epoch: Epoch, takeover: Takeover) -> Self {
-        // Otherwise a trial of a backup would inherit the authority of a real recovery.
+        // Managers follow an epoch that has continued their log. A backup contains the chain of its cluster, so
+        // a restore would inherit that claim even if it is only a test. To prevent that, it counts as a restore
+        // of all predecessors.
         if takeover == Takeover::Restored {
             for (_, inherited) in &mut self.predecessors {
                 *inherited = takeover;
@@ -97,7 +100,8 @@ impl EpochChain {
 }
 
 impl EpochStatus {
-    /// Decides for a manager of this epoch, which gives way only if it has no quorum and loses nothing.
+    /// Decides for a manager of this epoch. A manager that follows gives up its log, so it does that only if it
+    /// has no leader and the other epoch contains everything that it knows to be committed.
     pub fn manager_decides(
         &self,
         has_leader: bool,
@@ -116,7 +120,8 @@ impl EpochStatus {
     /// Decides for a worker of this epoch. `has_manager` says whether one of its own managers still answers,
     /// even without a leader.
     pub fn worker_decides(&self, has_manager: bool, other: &Self) -> Decision {
-        // A leader that was heard after the recovery had begun shows that there was no emergency.
+        // Workers must not abandon a working cluster for a mistaken recovery. If we have heard from our leader
+        // since the other epoch began, our managers were not lost at that time.
         let had_leader = self
             .leader_silence
             .is_some_and(|silence| silence.saturating_add(MAX_DELAY) < other.age);
@@ -133,7 +138,7 @@ impl EpochStatus {
 
 /// Every greeting carries the predecessors, so only the latest are kept.
 const MAX_PREDECESSORS: usize = 32;
-/// Allows for the time that a leader's last message and a status are on their way.
+/// Allows for the time that a leader's last message and the other node's status spend in transit.
 const MAX_DELAY: Duration = Duration::from_secs(2);
 /// Managers that return with a quorum have elected a leader by then.
 const ELECTION_TIME: Duration = Duration::from_secs(10);

@@ -43,7 +43,8 @@ impl History {
     }
 
     pub(crate) fn contains(&self, seen: HistoryPosition) -> bool {
-        // A node that has been off for very many elections must still be able to come back.
+        // Only the latest spans are kept, so an older position cannot be checked. Accept it, or a node that has
+        // been off for very many elections could never come back.
         let is_forgotten =
             self.0.len() >= MAX_SPANS && self.0.iter().all(|last| seen.index < last.index);
 

@@ -1,8 +1,9 @@
 //! Decides whether a node can take an assignment from managers whose state may be older than its own.
 //!
-//! An assignment ends every workload that it does not list, so such a node first says what it runs. That gains
-//! it nothing: its attachments are ordinary requests, and its tasks can only put the node itself on
-//! [hold](crate::object::Hold).
+//! An assignment ends every workload that it does not list, so after a restore it would end those that are
+//! newer than the backup. A returning node therefore first reports what it runs. The managers do not have to
+//! trust that report: its attachments are checked like any other request, and its tasks can only put the node
+//! itself on [hold](crate::object::Hold).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,13 +102,16 @@ impl RunningWorkloads {
             return Ok(None);
         }
 
-        // A workload on a reserved address would be accepted without its service, and so lose its policy.
+        // A request for an address that the node has reserved is accepted even if its service does not exist.
+        // The workload would then lose that service's policy, so check the service here.
         let network = state.network_to_attach(node, request)?.id;
         if let Some(service) = &request.service {
             state.attachable_service(service)?;
         }
 
-        // The state may still list the workload's predecessor. Without a session, the node cannot release it.
+        // The restored state may list an earlier workload of this node with the same IP or MAC address, which
+        // would block the request. The node cannot release it before it has a session, so detach it in the same
+        // operation.
         let in_use: BTreeSet<TaskId> = self.attachments.iter().map(|running| running.id).collect();
         let predecessors = state
             .grants(&Key::Node(node))

@@ -18,13 +18,15 @@ pub(super) async fn note_greeting(
     connection: &Connection,
     hello: &Hello,
 ) -> Option<Refusal> {
-    // Anyone is admitted for the other purposes, even a removed node.
+    // Connections that require no role are open to anyone, even a removed node, so we learn nothing from their
+    // greetings.
     let required_role = hello.required_role()?;
     let peer = connection.peer()?;
     let greeting = connection.greeting.as_ref()?;
     let epochs = manager.credentials().epochs;
 
-    // What a peer says about another epoch is only a reason to dial that epoch's manager.
+    // Any peer could make up an epoch, so its statement is only a hint. We dial that epoch's manager later, and
+    // decide by its answer.
     if greeting.statement.epoch() != epochs.own() {
         if peer.role == CertRole::Manager {
             epochs.greet_later(greeting.addr);
@@ -100,7 +102,8 @@ pub(super) fn check_version(
         return Ok(());
     }
 
-    // Workers also talk to each other, so one that is ahead of us must not meet one that is behind.
+    // Workers also talk to each other. One that is newer than us and one that is older can both be compatible
+    // with us, but not with each other, so check against every node.
     manager.read(|state| {
         state
             .nodes()

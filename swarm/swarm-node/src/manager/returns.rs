@@ -80,6 +80,8 @@ async fn find_hold(
     node: &Node,
     request: &ReturnRequest,
 ) -> Result<Option<Hold>, RequestError> {
+    // The node has seen a position in this epoch, and the caller has not found it in our history, so the
+    // managers were rolled back. An assignment would roll the node back too, unless an operator has drained it.
     if request.seen.is_some() && !node.status.is_drained_to_return {
         return Ok(Some(Hold::MissingHistory));
     }
@@ -102,12 +104,13 @@ async fn find_hold(
     }
     reasons.extend(reattach(manager, node.id, &request.running).await?);
 
-    // The names are the node's own words.
+    // The names come from the node, which we do not trust, and are shown to operators.
     let text = printable(&reasons.join("; "), MAX_REASON_LEN);
     Ok((!reasons.is_empty()).then_some(Hold::Workloads(text)))
 }
 
-/// Asks for all attachments, so that none of their addresses is given away. Returns the first refusal.
+/// Requests the node's attachments again, and returns the first refusal. It carries on after one, because the
+/// held node keeps using the other addresses, which must not be given away.
 async fn reattach(
     manager: &ManagerCore,
     node: NodeId,

@@ -55,7 +55,8 @@ impl RawNode {
             .credentials(config, Arc::unwrap_or_clone(identity))
             .await?;
 
-        // The recovery may not know the managers that this node has had.
+        // Managers that were promoted after the backup are unknown to the new epoch, and would never hear of
+        // it. This node knows them, so it greets them.
         for manager in stopped.manager_addresses() {
             credentials.epochs.greet_later(manager);
         }

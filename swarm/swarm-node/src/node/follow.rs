@@ -49,7 +49,8 @@ impl RawNode {
     async fn follow(self, node: Arc<ActiveNode>) {
         let config = &self.inner.config;
 
-        // Only now is an earlier removal over: a failed attempt to enter a swarm must not undo it.
+        // A removed node keeps a record of its removal, which a failed attempt to enter a swarm must not
+        // delete. So we delete it only now that the node is active.
         if let Err(error) = forget_removal(&config.data_dir).await {
             tracing::warn!(%error, "cannot forget the node's earlier removal");
         }
@@ -93,7 +94,8 @@ impl RawNode {
         let data_dir = &self.inner.config.data_dir;
 
         match occasion {
-            // The managers have given up a join that a crash interrupted, so the host is free to join again.
+            // If a crash interrupts a join, the managers eventually remove the node. No operator has decided
+            // that, so we record no removal and the host is free to join again.
             Occasion::Removed if node.worker.is_new_node && node.assignment().is_none() => {
                 node.remove().await;
                 delete_membership(data_dir).await;
@@ -152,7 +154,8 @@ const ROLE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Stops the node and starts it in the other role. Its tasks keep running.
 async fn change_role(launch: &Launch, node: &ActiveNode) -> Result<ActiveNode, RequestError> {
-    // A manager that has led alone after a rollback may have acknowledged writes that only its log has.
+    // The role change deletes this manager's log. If its machine was rolled back to a time when it was the only
+    // voter, it may since have acknowledged writes that no other log has, so keep a copy.
     if node
         .manager
         .as_ref()

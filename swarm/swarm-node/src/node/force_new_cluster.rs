@@ -37,7 +37,8 @@ impl RawNode {
         request: InitRequest,
     ) -> Result<NodeId, RequestError> {
         self.transition(async move |node| {
-            // A manager that cannot start may need exactly this.
+            // A new cluster may be the only way to repair a manager that fails to start, so such a node need
+            // not be active.
             if !matches!(node.membership(), Membership::Failed(_)) {
                 node.require_active()?;
             }
@@ -93,7 +94,8 @@ impl RawNode {
             begin_epoch(&mut state, Takeover::Continued(end));
             let sole_member = sole_member(id, &state, None)?;
 
-            // The epoch comes first. Otherwise a crash could leave a second leader in the old one.
+            // The rewritten log makes this node a leader on its own. Save the new epoch first, because
+            // otherwise a crash between the two steps would leave a second leader in the old epoch.
             state.save(&config.data_dir).await?;
             let written = files::with(&config.data_dir, |dir| {
                 rewrite_log(dir, sole_member, data_key)

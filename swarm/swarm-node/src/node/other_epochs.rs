@@ -28,7 +28,10 @@ use crate::{
     worker::{self, Worker},
 };
 
-/// Runs until the node stops.
+/// Greets every address at which there may be a manager of another epoch, until the node stops.
+///
+/// Nobody tells a node reliably about a recovery, so it follows up on hints: earlier connections, gossip with a
+/// foreign label (see [`call_missing_nodes`]), and the managers that our own recovery has replaced.
 pub(super) async fn watch(worker: &Worker, manager: Option<&Manager>) {
     let mut calls = 0;
 
@@ -85,7 +88,8 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
         }
         epochs.greet_later(addr);
 
-        // This is a lost manager, which is about to come over.
+        // A manager that our recovery has replaced is no conflict if it has no leader and we have all of its
+        // entries, because it is going to follow us.
         let statement = welcome.statement;
         if !welcome.has_leader
             && epochs
@@ -132,10 +136,11 @@ fn decide(
     }
 }
 
-/// Shows the nodes that have not returned after a recovery where this manager is.
+/// Tells the nodes that have not returned after a recovery where this manager is.
 ///
-/// Workers listen only for gossip, whose keys may have changed since a backup. But their agents note the
-/// source of a datagram with a foreign label. That is merely a hint: the greeting that follows uses TLS.
+/// They may not know our address, and we cannot connect to them, because workers listen only for gossip, whose
+/// keys may have changed since the backup. But a gossip agent notes the source of a datagram with a foreign
+/// label, so we send them one. It is unauthenticated and only a hint: the node then greets us over TLS.
 pub(super) async fn call_missing_nodes(
     config: &NodeConfig,
     worker: &Worker,
@@ -157,7 +162,8 @@ pub(super) async fn call_missing_nodes(
             tracing::debug!(%error, "cannot call the nodes that have not returned");
         }
 
-        // A node that needs an operator is not down, and must not find its tasks replaced by then.
+        // The leader replaces the tasks of a node that stays away. If the node's gossip port is open, it is
+        // running and may only be waiting for an operator, so its tasks have to be kept.
         let checks =
             stream::iter(missing).for_each_concurrent(MAX_CHECKS, |(node, ip)| async move {
                 if is_listening(SocketAddr::new(ip, config.gossip_port)).await {
@@ -175,7 +181,7 @@ pub(super) async fn is_listening(addr: SocketAddr) -> bool {
     )
 }
 
-/// Leaves out the nodes whose address now belongs to another one.
+/// Returns the nodes that have not returned, except those whose address now belongs to another node.
 fn missing_nodes(state: &State) -> Vec<(NodeId, IpAddr)> {
     if !state.nodes().values().any(|node| node.status.is_returning) {
         return Vec::new();
@@ -213,6 +219,6 @@ async fn call(source: SocketAddr, nodes: &[(NodeId, IpAddr)], port: u16) -> io::
     Ok(())
 }
 
-/// Each takes a socket.
+/// Limits the concurrent port checks, each of which takes a socket.
 const MAX_CHECKS: usize = 128;
 const LABEL: &str = "recovery";

@@ -22,7 +22,10 @@ use crate::{
     security::JoinToken,
 };
 
-/// Who asks. Programs repeat their first `join` at every start, which must not undo a recovery.
+/// Where a member's request to join comes from.
+///
+/// A program repeats its original `join` at every start, possibly with a ticket from before a recovery. Unlike
+/// an operator's command, that must not take the node back to the old epoch.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Invitation {
     /// A ticket of this epoch, whose issuer knew these other epochs to be alive.
@@ -52,7 +55,8 @@ impl RawNode {
             .await
     }
 
-    /// If this takes more than trying the request's addresses, it returns once the node has a leader.
+    /// Points a member at the request's managers. If the node enters another epoch or an operator has asked,
+    /// this waits until the node has a session with a leader.
     pub(crate) async fn rejoin(
         &self,
         request: JoinRequest,
@@ -78,7 +82,8 @@ impl RawNode {
             return Err(already_in_swarm());
         };
 
-        // This is the usual case, and has to work without any manager.
+        // Usually a program is just repeating its `join` after a restart. That must succeed even if no manager
+        // can be reached, so decide by the ticket's epoch before dialling anyone.
         if let Invitation::Ticket { epoch, .. } = invitation
             && stays(&node, *epoch, invitation)
         {
@@ -112,7 +117,8 @@ impl RawNode {
                 self.check_same_options(&node, request, location.manager)
                     .await?
             }
-            // The token may be that of a CA which was replaced because its key was stolen.
+            // A program's token may belong to a CA that has since been replaced because its key was stolen. The
+            // thief could then pose as a recovered manager, so follow only one that has our current CA.
             Invitation::Token if !stays && ca_pem != credentials.identity.ca_pem() => {
                 return Err(outdated());
             }
@@ -191,7 +197,8 @@ fn stays(node: &ActiveNode, epoch: Epoch, invitation: &Invitation) -> bool {
         return node.manager.is_some() || node.worker.has_returned();
     }
 
-    // A ticket that names our epoch was issued after that began, so it cannot be the program's old one.
+    // Going back to a past epoch must be deliberate, and not caused by a program's old ticket. A ticket that
+    // lists our current epoch was issued after that began, so it cannot be the old one.
     let is_deliberate = match invitation {
         Invitation::Ticket { other_epochs, .. } => other_epochs.contains(&epochs.own()),
         Invitation::Token => false,
@@ -222,7 +229,8 @@ async fn locate(
                 return Err(already_in_swarm());
             }
 
-            // A ticket also lists the managers that have split off from its issuer, perhaps this very node.
+            // A ticket's addresses may include managers that have since moved to another epoch, perhaps this
+            // very node. Only a manager of the ticket's own epoch counts.
             if let Invitation::Ticket { epoch, .. } = invitation
                 && *epoch != location.statement.epoch()
             {

@@ -119,7 +119,8 @@ impl RawNode {
             )));
         }
 
-        // A node that runs on this host has the port, and a second one would take over its networks.
+        // If another node already runs on this host, the restored one would take over its networks. We can tell
+        // by the gossip port, which that node has bound.
         advertise::check_gossip_port(&state.addresses, config.gossip_port).await?;
 
         delete_incomplete(&config.data_dir).await?;
@@ -198,7 +199,8 @@ impl RawNode {
     }
 }
 
-/// The manager whose address this host has. Any other node may still be alive, and keeps its id.
+/// Returns the manager in the backup whose address this host has, and whose id it can therefore take over. Any
+/// other manager may still be running, and two hosts must not share an id.
 fn predecessor(backup: &State, state: &StateFile) -> Option<NodeId> {
     backup
         .nodes()

@@ -64,7 +64,8 @@ pub(super) async fn recover(
         return Err(error.into());
     }
 
-    // Without an assignment, keep queries waiting rather than answer that their names don't exist.
+    // Once the endpoints are restored, the DNS server answers queries. Without an assignment it would say that
+    // their names don't exist, so keep them waiting instead.
     if saved.is_some() {
         saved_endpoints::restore(data_dir, &network).await;
     }

@@ -55,8 +55,9 @@ impl SeenHistory {
         }
     }
 
-    /// Overwrites the file in place, so that this works on a full disk. There is no fsync, because the
-    /// position changes often, and an older one only makes the check more lenient.
+    /// Overwrites the file in place, so that this works on a full disk. The text is padded to a fixed length,
+    /// so that nothing remains of a longer one. There is no fsync, because the position changes often, and an
+    /// older one only makes the check more lenient.
     pub(super) async fn save(&self) {
         let json = serde_json::to_string(&(self.owner, *self.position.borrow()))
             .expect("a position is plain data");

@@ -94,7 +94,8 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
-    /// Keeps new workloads away from the addresses that nodes are most likely to bring along.
+    /// The recovered state lacks the latest allocations, whose addresses returning nodes still use. They are
+    /// most likely the ones that would be allocated next, so new workloads get theirs from further ahead.
     pub(super) fn skip_ahead(&mut self, network: NetworkId) {
         let network = network_key(network);
         self.apply_to_ipam(&IpamCommand::SkipAhead { network });
