@@ -47,12 +47,15 @@ pub(crate) enum Request {
     Stop,
     /// `docker attach`, which `docker run` sends first. Podman puts the container into its namespace for that.
     Console,
-    /// Enter an overlay network.
-    Connect(Box<Endpoint>),
-    Disconnect(String),
-    /// Enter one of the engine's networks, through the pause container if there is one.
-    Join(String, Box<EndpointSettings>),
-    Leave(String),
+    #[serde(rename = "connect")]
+    ConnectOverlay(Box<Endpoint>),
+    #[serde(rename = "disconnect")]
+    DisconnectOverlay(String),
+    /// Connect to one of the engine's own networks, through the pause container if there is one.
+    #[serde(rename = "join")]
+    ConnectEngineNetwork(String, Box<EndpointSettings>),
+    #[serde(rename = "leave")]
+    DisconnectEngineNetwork(String),
 }
 
 /// A container's request for one network.
@@ -94,13 +97,13 @@ impl Record {
         let mut record = self.clone();
 
         // Without a pause container, the engine keeps this list.
-        if let Some(Request::Join(network, settings)) = self.request.clone()
+        if let Some(Request::ConnectEngineNetwork(network, settings)) = self.request.clone()
             && self.has_pause()
         {
             record.engine_endpoints.insert(network, *settings);
         }
 
-        if let Some(Request::Connect(new)) = self.request.clone() {
+        if let Some(Request::ConnectOverlay(new)) = self.request.clone() {
             let position = self.endpoint(&new.network.name);
             match position.and_then(|position| record.endpoints.get_mut(position)) {
                 Some(present) => *present = *new,
@@ -241,6 +244,22 @@ mod tests {
                 json!({})
             };
             assert_eq!(engine_endpoint(&settings), from_value(expected).unwrap());
+        }
+    }
+
+    #[test]
+    fn pending_requests_keep_their_names_on_disk() {
+        let name = || "app".to_owned();
+        for (request, key) in [
+            (Request::ConnectOverlay(overlay("app").into()), "connect"),
+            (Request::DisconnectOverlay(name()), "disconnect"),
+            (
+                Request::ConnectEngineNetwork(name(), Box::default()),
+                "join",
+            ),
+            (Request::DisconnectEngineNetwork(name()), "leave"),
+        ] {
+            assert!(json!(request).get(key).is_some(), "{request:?}");
         }
     }
 

@@ -213,7 +213,7 @@ async fn attach_all(
             }
         };
 
-        if matches!(&record.request, Some(Request::Connect(new)) if new.network.id == endpoint.network.id)
+        if matches!(&record.request, Some(Request::ConnectOverlay(new)) if new.network.id == endpoint.network.id)
         {
             let chosen = aliases::chosen(endpoint, &seen.details.config);
             result = result.and(aliases::check_granted(app, &chosen, &status));
@@ -246,7 +246,7 @@ async fn detach_except(app: &AppState, record: &Record, kept: &[Endpoint]) -> Re
         BTreeSet::from_iter(of(app, record).into_iter().map(|status| status.network));
 
     // A locked node lists no attachments, but it can forget one.
-    if let Some(Request::Disconnect(network)) = &record.request {
+    if let Some(Request::DisconnectOverlay(network)) = &record.request {
         networks.insert(network.clone());
     }
 

@@ -87,11 +87,11 @@ pub(crate) async fn change_engine_network(
             engine_networks::check_possible(engine, &network).await?;
             settings = engine_endpoint(&settings);
         }
-        Change::Join(network, settings.into())
+        Change::ConnectEngineNetwork(network, settings.into())
     } else if record.has_pause() {
-        Change::Leave(engine_networks::name(engine, term).await?)
+        Change::DisconnectEngineNetwork(engine_networks::name(engine, term).await?)
     } else {
-        Change::Leave(term.to_owned())
+        Change::DisconnectEngineNetwork(term.to_owned())
     };
 
     let call = Some(engine.forward_later(request));
@@ -158,11 +158,11 @@ async fn connect(
     // A container that was stopped when Docker left its own swarm still refers to that swarm's
     // network, and Docker would refuse to start it.
     if !is_running(details) && details.network_settings.networks.contains_key(&network) {
-        engine_networks::leave(engine, id, &network).await?;
+        engine_networks::disconnect(engine, id, &network).await?;
     }
 
     app.containers.check_loaded(&record.key)?;
-    let (job, answer) = Job::new(Some(Change::Connect(endpoint.into())), None);
+    let (job, answer) = Job::new(Some(Change::ConnectOverlay(endpoint.into())), None);
     worker::start(app, record, job);
     answer.await.map(drop)
 }
@@ -194,7 +194,7 @@ async fn disconnect(
     let record = record_of(app, details).await;
     let record = record.ok_or_else(|| not_connected(&details.id, term))?;
 
-    let change = Change::Disconnect(term.to_owned());
+    let change = Change::DisconnectOverlay(term.to_owned());
     app.containers
         .request(&record.key, change, None)
         .await

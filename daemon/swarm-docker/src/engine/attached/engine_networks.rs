@@ -54,17 +54,17 @@ pub(super) async fn check_possible(engine: &Engine, network: &str) -> Result<(),
 }
 
 /// The networks that the namespace is in, and whether it has the container's current name there.
-pub(super) fn joined(record: &Record, seen: &Snapshot) -> BTreeMap<String, bool> {
+pub(super) fn observe(record: &Record, seen: &Snapshot) -> BTreeMap<String, bool> {
     let name = seen.details.name().to_owned();
-    let mut joined = BTreeMap::new();
+    let mut networks = BTreeMap::new();
     for (network, endpoint) in &seen.networks {
         let needs_alias = record.has_pause() && has_dns(network);
-        joined.insert(
+        networks.insert(
             network.clone(),
             !needs_alias || endpoint.aliases.contains(&name),
         );
     }
-    joined
+    networks
 }
 
 /// Whether the pause container is still in a network that it should have left.
@@ -80,7 +80,7 @@ pub(super) fn is_leaving(record: &Record, seen: &Snapshot) -> bool {
 ///
 /// The engine names the interface without looking at the namespace, and fails if one of our
 /// overlay interfaces has that name. So we choose the name where the engine lets us.
-pub(super) async fn join(
+pub(super) async fn connect(
     record: &Record,
     seen: &Snapshot,
     network: &str,
@@ -88,8 +88,8 @@ pub(super) async fn join(
 ) -> Result<(), ApiError> {
     let mut settings = match (record.engine_endpoints.get(network), &record.request) {
         (Some(recorded), _) => recorded.clone(),
-        (None, Some(Request::Join(_, requested))) => (**requested).clone(),
-        (None, _) => unreachable!("only requested networks are joined"),
+        (None, Some(Request::ConnectEngineNetwork(_, requested))) => (**requested).clone(),
+        (None, _) => unreachable!("only requested networks are connected"),
     };
     if record.has_pause() && has_dns(network) {
         let name = seen.details.name();
@@ -166,7 +166,11 @@ api_objects! {
     }
 }
 
-pub(super) async fn leave(engine: &Engine, container: &str, network: &str) -> Result<(), ApiError> {
+pub(super) async fn disconnect(
+    engine: &Engine,
+    container: &str,
+    network: &str,
+) -> Result<(), ApiError> {
     let request = ConnectRequest::force_disconnect(container);
     engine.change_network(network, "disconnect", &request).await
 }

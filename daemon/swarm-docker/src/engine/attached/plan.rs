@@ -15,7 +15,7 @@ pub(super) struct Observed {
     pub(super) container: Option<Container>,
     pub(super) pause: Pause,
     /// The engine's networks that the namespace is in, and whether it has the container's name there.
-    pub(super) joined: BTreeMap<String, bool>,
+    pub(super) engine_networks: BTreeMap<String, bool>,
     pub(super) attached: Attached,
     pub(super) is_podman: bool,
 }
@@ -93,8 +93,8 @@ pub(super) enum Action {
     StopPause,
     RemovePause,
     /// Connect the owner of the namespace to one of the engine's networks.
-    Join(String),
-    Leave(String),
+    ConnectEngineNetwork(String),
+    DisconnectEngineNetwork(String),
     Attach(Namespace),
     Detach,
     /// Have Podman create the container's namespace.
@@ -209,11 +209,15 @@ impl Plan<'_> {
         let has_started = container.run != self.record.requested_after;
         let needed = match request {
             // Old versions of Docker list a half-made connection until another attempt completes it.
-            Request::Join(network, _) if self.is_unsure_of(network) => return Step::Wait,
+            Request::ConnectEngineNetwork(network, _) if self.is_unsure_of(network) => {
+                return Step::Wait;
+            }
 
             // The engine keeps such a connection whether or not we can adapt to it, which is left to the upkeep.
-            Request::Join(network, _) if !self.record.has_pause() => self.join_directly(network),
-            Request::Leave(_) if !self.record.has_pause() => {
+            Request::ConnectEngineNetwork(network, _) if !self.record.has_pause() => {
+                self.connect_directly(network)
+            }
+            Request::DisconnectEngineNetwork(_) if !self.record.has_pause() => {
                 let is_unsent = self.pass.has_client && sent != Outcome::Done;
                 is_unsent
                     .then_some(Action::Forward)
@@ -221,11 +225,15 @@ impl Plan<'_> {
             }
 
             // The engine checks the settings of its networks only when they are connected.
-            Request::Create | Request::Join(..) | Request::Leave(_) => self
+            Request::Create
+            | Request::ConnectEngineNetwork(..)
+            | Request::DisconnectEngineNetwork(_) => self
                 .missing_pause()
                 .or_else(|| self.memberships().next())
                 .or_else(|| self.attach_running(container)),
-            Request::Connect(_) | Request::Disconnect(_) => self.attach_running(container),
+            Request::ConnectOverlay(_) | Request::DisconnectOverlay(_) => {
+                self.attach_running(container)
+            }
 
             // The engine ignores the stop of a container that is waiting for us.
             Request::Stop if is_up => return self.expect(LATE_REQUEST),
@@ -373,12 +381,12 @@ impl Plan<'_> {
     /// Starts a container on the engine's behalf. It stays blocked if that fails, so a later pass tries again.
     fn resume(&self, container: &Container) -> Option<Step> {
         // If the pause container is running, an earlier start may still arrive and join it.
-        let patience = if self.observed.pause == Pause::Running {
+        let delay = if self.observed.pause == Pause::Running {
             LATE_REQUEST
         } else {
             RESTART_GRACE
         };
-        if self.pass.results.is_empty() && self.pass.unchanged_for < patience {
+        if self.pass.results.is_empty() && self.pass.unchanged_for < delay {
             return None;
         }
 
@@ -416,44 +424,48 @@ impl Plan<'_> {
         let wanted = &self.record.engine_endpoints;
         let mut actions = Vec::new();
 
-        for (network, has_name) in &self.observed.joined {
-            // Settings and aliases cannot be changed, so the container has to leave and join again.
+        for (network, has_name) in &self.observed.engine_networks {
+            // Settings and aliases cannot be changed, so the container has to be disconnected and connected again.
             let has_new_settings = self.pass.has_tried(&Action::CreatePause)
-                || matches!(&self.record.request, Some(Request::Join(name, _)) if name == network);
-            let has_joined = self.pass.has_tried(&Action::Join(network.clone()));
-            let is_outdated = !has_name || (has_new_settings && !has_joined);
+                || matches!(&self.record.request, Some(Request::ConnectEngineNetwork(name, _)) if name == network);
+            let has_connected = self
+                .pass
+                .has_tried(&Action::ConnectEngineNetwork(network.clone()));
+            let is_outdated = !has_name || (has_new_settings && !has_connected);
 
             // Docker does not combine `none` with other networks, but it is harmless on its own.
             let is_harmless = network == "none" && wanted.is_empty();
             if !is_harmless && (is_outdated || !wanted.contains_key(network)) {
-                actions.push(Action::Leave(network.clone()));
+                actions.push(Action::DisconnectEngineNetwork(network.clone()));
             }
         }
 
         for network in wanted.keys() {
-            if !self.observed.joined.contains_key(network) {
-                actions.push(Action::Join(network.clone()));
+            if !self.observed.engine_networks.contains_key(network) {
+                actions.push(Action::ConnectEngineNetwork(network.clone()));
             }
         }
         actions.into_iter()
     }
 
     fn is_unsure_of(&self, network: &str) -> bool {
-        self.pass.outcome(&Action::Join(network.to_owned())) == Outcome::Unknown
-            && !self.observed.joined.contains_key(network)
+        self.pass
+            .outcome(&Action::ConnectEngineNetwork(network.to_owned()))
+            == Outcome::Unknown
+            && !self.observed.engine_networks.contains_key(network)
     }
 
     /// A client's request goes to the engine in any case, because it may have new settings.
-    fn join_directly(&self, network: &str) -> Option<Action> {
-        let join = Action::Join(network.to_owned());
-        let is_needed = match self.pass.outcome(&join) {
+    fn connect_directly(&self, network: &str) -> Option<Action> {
+        let connect = Action::ConnectEngineNetwork(network.to_owned());
+        let is_needed = match self.pass.outcome(&connect) {
             Outcome::NotTried => {
-                self.pass.has_client || !self.observed.joined.contains_key(network)
+                self.pass.has_client || !self.observed.engine_networks.contains_key(network)
             }
             Outcome::Refused => true,
             Outcome::Done | Outcome::Unknown => false,
         };
-        is_needed.then_some(join)
+        is_needed.then_some(connect)
     }
 
     fn missing_pause(&self) -> Option<Action> {

@@ -194,22 +194,26 @@ fn with_request(
     // As in Docker, connecting a stopped container again replaces its settings.
     let is_running = matches!(container.phase, Phase::Running(_) | Phase::Restarting);
     match &mut request {
-        Request::Connect(new) if is_running && record.endpoint(&new.network.name).is_some() => {
+        Request::ConnectOverlay(new)
+            if is_running && record.endpoint(&new.network.name).is_some() =>
+        {
             return Err(already_connected(&container.name, &new.network.name));
         }
-        Request::Join(..)
+        Request::ConnectEngineNetwork(..)
             if record.has_pause() && container.phase == Phase::Running(Namespace::Own) =>
         {
             let text = "the pause container of this container has been stopped, so the engine cannot \
                 connect it to its networks; run `docker restart` first";
             return Err(ApiError::new(StatusCode::CONFLICT, text));
         }
-        Request::Join(network, _) if is_running && is_in(&record, observed, network) => {
+        Request::ConnectEngineNetwork(network, _)
+            if is_running && is_in(&record, observed, network) =>
+        {
             return Err(already_connected(&container.name, network));
         }
 
         // Leaving a network cannot be refused, so it stays in force even if the first attempt fails.
-        Request::Disconnect(term) => {
+        Request::DisconnectOverlay(term) => {
             let by_id = record
                 .endpoints
                 .iter()
@@ -218,7 +222,7 @@ fn with_request(
             let position = position.ok_or_else(|| not_connected(&container.id, term))?;
             *term = record.endpoints.remove(position).network.name;
         }
-        Request::Leave(network) if record.has_pause() => {
+        Request::DisconnectEngineNetwork(network) if record.has_pause() => {
             let removed = record.engine_endpoints.remove(network);
             removed.ok_or_else(|| not_connected(&container.id, network))?;
         }
@@ -235,9 +239,9 @@ fn with_request(
         | Request::Stop
         | Request::Restart
         | Request::Console
-        | Request::Connect(_)
-        | Request::Join(..)
-        | Request::Leave(_) => {}
+        | Request::ConnectOverlay(_)
+        | Request::ConnectEngineNetwork(..)
+        | Request::DisconnectEngineNetwork(_) => {}
     }
 
     record.request = Some(request);
@@ -249,7 +253,7 @@ fn is_in(record: &Record, observed: &Observed, engine_network: &str) -> bool {
     if record.has_pause() {
         return record.engine_endpoints.contains_key(engine_network);
     }
-    observed.joined.contains_key(engine_network)
+    observed.engine_networks.contains_key(engine_network)
 }
 
 fn already_connected(name: &str, network: &str) -> ApiError {

@@ -131,7 +131,7 @@ impl Worker {
         let app = &self.app;
         if record.request == Some(Request::Create) {
             files::create_missing(&app.containers.dir_of(record), record).await?;
-        } else if matches!(record.request, Some(Request::Leave(_))) {
+        } else if matches!(record.request, Some(Request::DisconnectEngineNetwork(_))) {
             make_way(app, record, seen).await?;
         } else if !record.has_pause() {
             status::catch_up(app).await;
@@ -175,7 +175,7 @@ impl Host for Worker {
         let observed = Observed {
             container: seen.container.clone(),
             pause: seen.pause,
-            joined: engine_networks::joined(record, &seen),
+            engine_networks: engine_networks::observe(record, &seen),
             attached: attachments::observe(&self.app, record, &seen, &present).await,
             is_podman: seen.engine.is_podman(),
         };
@@ -204,17 +204,17 @@ impl Host for Worker {
             }
             Action::StopPause => pause::stop(app, engine, record).await,
             Action::RemovePause => engine.remove_container(&seen.pause_details.id).await,
-            Action::Join(network) => {
+            Action::ConnectEngineNetwork(network) => {
                 make_way(app, record, seen).await?;
                 if !record.has_pause() {
                     attachments::hand_back(app, record, &seen.details).await?;
                 }
-                engine_networks::join(record, seen, network, attachments::of(app, record).len())
+                engine_networks::connect(record, seen, network, attachments::of(app, record).len())
                     .await
             }
-            Action::Leave(network) => {
+            Action::DisconnectEngineNetwork(network) => {
                 make_way(app, record, seen).await?;
-                engine_networks::leave(engine, seen.pause_details.name(), network).await
+                engine_networks::disconnect(engine, seen.pause_details.name(), network).await
             }
             Action::Attach(namespace) => {
                 attachments::attach(app, record, seen, *namespace, &self.ports).await

@@ -173,16 +173,16 @@ fn operate(world: &mut World, operation: &str) -> Option<Result<(), ApiError>> {
         }
         "connect" => {
             world.record.get_or_insert_default().container = "id".to_owned();
-            Request::Connect(overlay(object).into())
+            Request::ConnectOverlay(overlay(object).into())
         }
         "start" if world.record.is_none() => return Some(world.model.start(false)),
         "start" => Request::Start,
         "restart" => Request::Restart,
         "console" if world.model.is_podman => Request::Console,
         "console" => return None,
-        "disconnect" => Request::Disconnect(object.to_owned()),
-        "join" => Request::Join(object.to_owned(), Box::default()),
-        "leave" => Request::Leave(object.to_owned()),
+        "disconnect" => Request::DisconnectOverlay(object.to_owned()),
+        "join" => Request::ConnectEngineNetwork(object.to_owned(), Box::default()),
+        "leave" => Request::DisconnectEngineNetwork(object.to_owned()),
         "stop" => {
             if object == "while-blocked" {
                 world.change(Change::RestartEngine);

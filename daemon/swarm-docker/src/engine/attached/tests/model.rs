@@ -121,7 +121,7 @@ impl Model {
                 Some(pause) if pause.namespace.is_some() => Pause::Running,
                 Some(_) => Pause::Stopped,
             },
-            joined: joined
+            engine_networks: joined
                 .map(|(network, alias)| (network.clone(), *alias == self.name()))
                 .collect(),
             attached,
@@ -147,9 +147,12 @@ impl Model {
     pub(super) fn begin(&mut self, record: &Record, action: &Action) {
         let is_disruptive = matches!(
             action,
-            Action::Attach(_) | Action::Detach | Action::Join(_) | Action::Leave(_)
+            Action::Attach(_)
+                | Action::Detach
+                | Action::ConnectEngineNetwork(_)
+                | Action::DisconnectEngineNetwork(_)
         ) || (*action == Action::Forward
-            && matches!(record.request, Some(Request::Leave(_))));
+            && matches!(record.request, Some(Request::DisconnectEngineNetwork(_))));
         if is_disruptive && let Some(network) = &mut self.network {
             network.set_up_for = None;
         }
@@ -161,7 +164,7 @@ impl Model {
         let name = self.name();
         let is_full = matches!(
             record.request,
-            Some(Request::Create | Request::Connect(_) | Request::Join(..))
+            Some(Request::Create | Request::ConnectOverlay(_) | Request::ConnectEngineNetwork(..))
         );
 
         match action {
@@ -179,14 +182,16 @@ impl Model {
                 self.pause = None;
                 self.joined.retain(|_, _| !had_pause);
             }
-            Action::Join(network) => {
+            Action::ConnectEngineNetwork(network) => {
                 require(self.pause.is_some() || !record.has_pause())?;
                 let joined = &mut self.joined;
                 require(!is_full || network != FULL)?;
                 require(!joined.contains_key(network) && !joined.contains_key("none"))?;
                 joined.insert(network.clone(), name);
             }
-            Action::Leave(network) => require(self.joined.remove(network).is_some())?,
+            Action::DisconnectEngineNetwork(network) => {
+                require(self.joined.remove(network).is_some())?
+            }
             Action::Attach(kind) => {
                 let mut network = self.complete(record, self.number_of(*kind).ok_or_else(refused)?);
                 let is_refused = is_full && network.overlays.remove(FULL);
@@ -215,11 +220,13 @@ impl Model {
                 let namespace = self.number_of(Namespace::OfPause).ok_or_else(refused)?;
                 self.program()?.namespace.get_or_insert(namespace);
             }
-            Request::Leave(network) => require(self.joined.remove(network).is_some())?,
+            Request::DisconnectEngineNetwork(network) => {
+                require(self.joined.remove(network).is_some())?
+            }
             request @ (Request::Stop
-            | Request::Connect(_)
-            | Request::Disconnect(_)
-            | Request::Join(..)) => panic!("{request:?} has nothing to forward"),
+            | Request::ConnectOverlay(_)
+            | Request::DisconnectOverlay(_)
+            | Request::ConnectEngineNetwork(..)) => panic!("{request:?} has nothing to forward"),
         }
         Ok(())
     }

@@ -150,7 +150,7 @@ impl World {
                 seen.attached = Attached::To(namespace);
             }
             (Flaw::TrustsRecordedBridges, _) if is_idle => {
-                seen.joined = record
+                seen.engine_networks = record
                     .engine_endpoints
                     .keys()
                     .map(|name| (name.clone(), true))
