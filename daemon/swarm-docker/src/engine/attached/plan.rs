@@ -32,6 +32,12 @@ pub(super) struct Container {
     pub(super) stays_stopped: bool,
 }
 
+impl Container {
+    pub(super) const fn is_up(&self) -> bool {
+        matches!(self.phase, Phase::Running(_) | Phase::Restarting)
+    }
+}
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Phase {
     Stopped,
@@ -138,6 +144,11 @@ impl Pass {
         }
     }
 
+    /// Whether we have the client's request, and have not sent it to the engine yet.
+    fn can_forward(&self) -> bool {
+        self.has_client && !self.has_tried(&Action::Forward)
+    }
+
     fn has_tried(&self, action: &Action) -> bool {
         self.results.contains_key(action)
     }
@@ -185,85 +196,135 @@ struct Plan<'a> {
 
 impl Plan<'_> {
     fn for_request(&self, request: &Request) -> Step {
-        let sent = self.pass.outcome(&Action::Forward);
-        let can_send = self.pass.has_client && sent == Outcome::NotTried;
-
         let Some(container) = &self.observed.container else {
-            return match sent {
-                // A short program with `--rm`.
-                Outcome::Done if *request != Request::Create => Step::Commit,
-                _ if !self.record.container.is_empty() => Step::Abandon,
-
-                // Podman needs the pause container first. Docker copies its hostname, which defaults to the
-                // container's ID, so there it comes second.
-                _ if can_send && self.observed.is_podman => {
-                    Step::Perform(self.missing_pause().unwrap_or(Action::Forward))
-                }
-                _ if can_send => Step::Perform(Action::Forward),
-                Outcome::Refused => Step::Abandon,
-                Outcome::NotTried | Outcome::Done | Outcome::Unknown => self.expect(LATE_CREATE),
-            };
+            return self.without_container(request);
         };
 
-        let is_up = matches!(container.phase, Phase::Running(_) | Phase::Restarting);
-        let has_started = container.run != self.record.requested_after;
-        let needed = match request {
-            // Old versions of Docker list a half-made connection until another attempt completes it.
-            Request::ConnectEngineNetwork(network, _) if self.is_unsure_of(network) => {
-                return Step::Wait;
-            }
-
-            // The engine keeps such a connection whether or not we can adapt to it, which is left to the upkeep.
-            Request::ConnectEngineNetwork(network, _) if !self.record.has_pause() => {
-                self.connect_directly(network)
-            }
-            Request::DisconnectEngineNetwork(_) if !self.record.has_pause() => {
-                let is_unsent = self.pass.has_client && sent != Outcome::Done;
-                is_unsent
-                    .then_some(Action::Forward)
-                    .or_else(|| self.attach_running(container))
-            }
-
-            // The engine checks the settings of its networks only when they are connected.
-            Request::Create
-            | Request::ConnectEngineNetwork(..)
-            | Request::DisconnectEngineNetwork(_) => self
-                .missing_pause()
-                .or_else(|| self.memberships().next())
-                .or_else(|| self.attach_running(container)),
-            Request::ConnectOverlay(_) | Request::DisconnectOverlay(_) => {
-                self.attach_running(container)
-            }
-
-            // The engine ignores the stop of a container that is waiting for us.
-            Request::Stop if is_up => return self.expect(LATE_REQUEST),
-            Request::Stop if self.should_resume(container) => {
-                return Step::KeepStopped(container.run.clone());
-            }
-            Request::Stop => None,
-
-            Request::Start | Request::Console if can_send && is_up => Some(Action::Forward),
-            Request::Start | Request::Restart | Request::Console if can_send => {
-                self.prepare_start(container).or(Some(Action::Forward))
-            }
-
-            // The program has been started, and its caller would run it again after an error. So the request
-            // fails only if the container is still running, and lacks a network.
-            _ if sent == Outcome::Done
-                || has_started
-                || (is_up && *request == Request::Start && sent != Outcome::Refused) =>
-            {
-                self.attach_running(container)
-            }
-
-            _ if sent == Outcome::Refused => return Step::Abandon,
-
-            // A start is never sent again, because the user may have stopped the container since.
+        match request {
+            Request::Create => commit_after(self.update_networks(container)),
             Request::Start | Request::Restart | Request::Console => {
-                return self.expect(LATE_REQUEST);
+                self.for_start(request, container)
             }
+            Request::Stop => self.for_stop(container),
+            Request::ConnectOverlay(_) | Request::DisconnectOverlay(_) => {
+                commit_after(self.attach_running(container))
+            }
+            Request::ConnectEngineNetwork(network, _) => {
+                self.for_engine_connect(network, container)
+            }
+            Request::DisconnectEngineNetwork(_) => self.for_engine_disconnect(container),
+        }
+    }
+
+    /// The engine has no such container: either it is gone, or it has yet to be created.
+    fn without_container(&self, request: &Request) -> Step {
+        let forwarded = self.pass.outcome(&Action::Forward);
+
+        // With `--rm`, a short program may have run and been removed before we look again.
+        if forwarded == Outcome::Done && *request != Request::Create {
+            return Step::Commit;
+        }
+
+        let has_existed = !self.record.container.is_empty();
+        if has_existed || forwarded == Outcome::Refused {
+            return Step::Abandon;
+        }
+        if !self.pass.can_forward() {
+            return self.expect(LATE_CREATE);
+        }
+
+        // Podman needs the pause container first. Docker copies its hostname, which defaults to the
+        // container's ID, so there it comes second.
+        if self.observed.is_podman && self.observed.pause == Pause::Missing {
+            return Step::Perform(Action::CreatePause);
+        }
+        Step::Perform(Action::Forward)
+    }
+
+    /// Handles the requests for which the engine needs the container's namespace.
+    fn for_start(&self, request: &Request, container: &Container) -> Step {
+        if self.pass.can_forward() {
+            if container.is_up() && *request != Request::Restart {
+                return Step::Perform(Action::Forward);
+            }
+            return Step::Perform(self.prepare_start(container).unwrap_or(Action::Forward));
+        }
+
+        // Once the program has been started, its caller would run it again after an error. So the request
+        // then fails only if the container is still running, and lacks a network.
+        let forwarded = self.pass.outcome(&Action::Forward);
+        let has_new_run = container.run != self.record.requested_after;
+        let is_already_up =
+            *request == Request::Start && container.is_up() && forwarded != Outcome::Refused;
+        if forwarded == Outcome::Done || has_new_run || is_already_up {
+            return commit_after(self.attach_running(container));
+        }
+
+        if forwarded == Outcome::Refused {
+            return Step::Abandon;
+        }
+
+        // A start is never sent again, because the user may have stopped the container since.
+        self.expect(LATE_REQUEST)
+    }
+
+    fn for_stop(&self, container: &Container) -> Step {
+        if container.is_up() {
+            return self.expect(LATE_REQUEST);
+        }
+
+        // The engine ignores the stop of a container that is waiting for us, so we have to remember it.
+        if self.should_resume(container) {
+            return Step::KeepStopped(container.run.clone());
+        }
+        Step::Commit
+    }
+
+    fn for_engine_connect(&self, network: &str, container: &Container) -> Step {
+        let connect = Action::ConnectEngineNetwork(network.to_owned());
+        let outcome = self.pass.outcome(&connect);
+        let is_connected = self.observed.engine_networks.contains_key(network);
+
+        // An attempt that got no answer is left to a later pass. Old versions of Docker list a half-made
+        // connection until another attempt completes it.
+        if outcome == Outcome::Unknown && !is_connected {
+            return Step::Wait;
+        }
+        if self.record.has_pause() {
+            return commit_after(self.update_networks(container));
+        }
+
+        // The engine keeps a container's own connection whether or not we can adapt to it, so that is left
+        // to the upkeep.
+        let is_needed = match outcome {
+            // A client's request goes to the engine in any case, because it may have new settings.
+            Outcome::NotTried => self.pass.has_client || !is_connected,
+            Outcome::Refused => true,
+            Outcome::Done | Outcome::Unknown => false,
         };
-        needed.map_or(Step::Commit, Step::Perform)
+        commit_after(is_needed.then_some(connect))
+    }
+
+    fn for_engine_disconnect(&self, container: &Container) -> Step {
+        if self.record.has_pause() {
+            return commit_after(self.update_networks(container));
+        }
+
+        if self.pass.has_client && self.pass.outcome(&Action::Forward) != Outcome::Done {
+            return Step::Perform(Action::Forward);
+        }
+        commit_after(self.attach_running(container))
+    }
+
+    /// Returns what has to happen next until the pause container is in the recorded networks. The engine checks
+    /// their settings only when they are connected, so this cannot wait until the container starts.
+    fn update_networks(&self, container: &Container) -> Option<Action> {
+        if self.observed.pause == Pause::Missing {
+            return Some(Action::CreatePause);
+        }
+        self.memberships()
+            .next()
+            .or_else(|| self.attach_running(container))
     }
 
     /// Keeps everything in place for a request that the engine may still be working on.
@@ -448,30 +509,6 @@ impl Plan<'_> {
         actions.into_iter()
     }
 
-    fn is_unsure_of(&self, network: &str) -> bool {
-        self.pass
-            .outcome(&Action::ConnectEngineNetwork(network.to_owned()))
-            == Outcome::Unknown
-            && !self.observed.engine_networks.contains_key(network)
-    }
-
-    /// A client's request goes to the engine in any case, because it may have new settings.
-    fn connect_directly(&self, network: &str) -> Option<Action> {
-        let connect = Action::ConnectEngineNetwork(network.to_owned());
-        let is_needed = match self.pass.outcome(&connect) {
-            Outcome::NotTried => {
-                self.pass.has_client || !self.observed.engine_networks.contains_key(network)
-            }
-            Outcome::Refused => true,
-            Outcome::Done | Outcome::Unknown => false,
-        };
-        is_needed.then_some(connect)
-    }
-
-    fn missing_pause(&self) -> Option<Action> {
-        (self.observed.pause == Pause::Missing).then_some(Action::CreatePause)
-    }
-
     fn attach_running(&self, container: &Container) -> Option<Action> {
         match container.phase {
             _ if !self.needs_us() => self.detach(),
@@ -498,6 +535,11 @@ impl Plan<'_> {
     fn needs_us(&self) -> bool {
         self.record.has_pause() || !self.record.endpoints.is_empty()
     }
+}
+
+/// Performs the action that the request still needs, or commits the request if there is none.
+fn commit_after(needed: Option<Action>) -> Step {
+    needed.map_or(Step::Commit, Step::Perform)
 }
 
 /// How long a stopped container keeps its namespace, in case the engine starts it again.

@@ -192,7 +192,7 @@ fn with_request(
     let replaced = record.request.take();
 
     // As in Docker, connecting a stopped container again replaces its settings.
-    let is_running = matches!(container.phase, Phase::Running(_) | Phase::Restarting);
+    let is_running = container.is_up();
     match &mut request {
         Request::ConnectOverlay(new)
             if is_running && record.endpoint(&new.network.name).is_some() =>
