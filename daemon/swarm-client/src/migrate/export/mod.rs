@@ -1,6 +1,7 @@
 //! `migrate export`: reads a swarm, rehearses its import, and writes the file if nothing would be lost.
 
 mod containers;
+mod data_location;
 mod data_paths;
 mod helper;
 mod helper_image;

@@ -3,129 +3,83 @@
 use std::collections::BTreeSet;
 
 use swarm_api::{ContainerConfig, ContainerDetails, Image, Volume};
-use swarm_state::spec::{Mount, MountKind, Placeholders, Storage};
+use swarm_state::spec::Storage;
 
+use super::data_location::{self, Host, Location, named_volumes};
 use crate::api::{ApiError, Client, encode};
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Node, Replica, Service, Snapshot};
 use crate::migrate::swarm::{Swarm, found};
 
-/// Finds the data of the replicas that have no task history, as when a service is scaled down.
+/// Pins the replicas that have no task history to the hosts with their data, or reports why it cannot.
 pub(super) async fn locate(
     swarm: &Swarm,
     snapshot: &Snapshot,
     service: &mut Service,
     report: &mut Report,
 ) -> Result<(), ApiError> {
-    if service.is_global() || !service.mounts().iter().any(has_local_data) {
-        return Ok(());
-    }
-
-    let mut nodes = snapshot.current_nodes();
-    nodes.retain(|node| node.may_run(service));
-    let has_volume_per_slot = service.mounts().iter().any(|mount| {
-        mount.kind() == Some(MountKind::Volume) && mount.source.contains(".Task.Slot")
-    });
-    let is_located = service.pinned().next().is_some();
-    if is_located && (!has_volume_per_slot || service.runs_once()) {
-        return Ok(());
-    }
-
-    let first = u64::from(!service.is_job());
-    let last = if has_volume_per_slot { MAX_SLOT } else { first };
-
-    for slot in first..=last {
-        if service.pinned().any(|replica| replica.slot == slot) {
-            continue;
-        }
-
-        // The first replica has presumably run somewhere. For the others, only a volume of their own shows that.
-        let mut hosts = Vec::new();
-        for node in &nodes {
-            let is_candidate = if slot == first && !is_located {
-                may_have_data(swarm, service, slot, node).await?
-            } else {
-                has_own_volume(swarm, service, slot, node).await?
-            };
-            if is_candidate {
-                hosts.push(node.host.as_str());
-            }
-        }
-
-        match hosts.as_slice() {
-            [] => {}
-            // The new swarm starts the lowest pinned slots, so one from a gap would displace a replica that runs.
-            _ if service.pinned().any(|replica| replica.slot > slot) => {
-                let detail = format!(
-                    "replica {slot} has left a volume on {}, but may start elsewhere when you scale up",
-                    hosts.join(" and ")
-                );
-                report.add(Status::Differs, &service.object(), detail);
-            }
-            [host] => {
-                service.replicas.retain(|replica| replica.slot != slot);
-                service.replicas.push(Replica {
-                    slot,
-                    host: (*host).to_owned(),
-                    ..Replica::default()
-                });
-            }
-            _ => {
-                let detail = format!(
-                    "replica {slot} is not running, and its data may be on {}; \
-                     give it a constraint for the right host, or reach them all with --node",
-                    hosts.join(" or ")
-                );
-                report.add(Status::Lost, &format!("data/{}", service.name()), detail);
-                break;
-            }
+    let mut hosts = Vec::new();
+    for node in snapshot.current_nodes() {
+        if node.may_run(service) {
+            let volumes = existing_volumes(swarm, service, node).await?;
+            hosts.push(Host { node, volumes });
         }
     }
-    service.replicas.sort_by_key(|replica| replica.slot);
+
+    for (slot, location) in data_location::decide(service, &hosts) {
+        match location {
+            Location::Known(host) => pin(service, slot, host),
+            Location::InGap(hosts) => report_gap(service, slot, &hosts, report),
+            Location::Ambiguous(hosts) => report_ambiguity(service, slot, &hosts, report),
+        }
+    }
     Ok(())
 }
 
-/// A host is only ruled out if it lacks all the named volumes. The API does not show its directories.
-async fn may_have_data(
+/// Asks a node's engine which of the volumes in question it has. Returns `None` if it is out of reach.
+async fn existing_volumes(
     swarm: &Swarm,
     service: &Service,
-    slot: u64,
     node: &Node,
-) -> Result<bool, ApiError> {
-    let mut volumes = named_volumes(service, slot, node);
-    volumes.retain(has_local_data);
+) -> Result<Option<BTreeSet<String>>, ApiError> {
     let Some(engine) = swarm.engines.get(&node.host) else {
-        return Ok(true);
+        return Ok(None);
     };
 
-    for mount in &volumes {
-        if inspect(engine, mount).await?.is_some() {
-            return Ok(true);
+    let mut existing = BTreeSet::new();
+    for name in data_location::volumes_to_look_for(service, node) {
+        if inspect(engine, &name).await?.is_some() {
+            existing.insert(name);
         }
     }
-    Ok(volumes.is_empty())
+    Ok(Some(existing))
 }
 
-async fn has_own_volume(
-    swarm: &Swarm,
-    service: &Service,
-    slot: u64,
-    node: &Node,
-) -> Result<bool, ApiError> {
-    let Some(engine) = swarm.engines.get(&node.host) else {
-        return Ok(false);
-    };
+fn pin(service: &mut Service, slot: u64, host: &str) {
+    service.replicas.retain(|replica| replica.slot != slot);
+    service.replicas.push(Replica {
+        slot,
+        host: host.to_owned(),
+        ..Replica::default()
+    });
+    service.replicas.sort_by_key(|replica| replica.slot);
+}
 
-    let of_next_slot = named_volumes(service, slot + 1, node);
-    for mount in named_volumes(service, slot, node) {
-        if has_local_data(&mount)
-            && !of_next_slot.contains(&mount)
-            && inspect(engine, &mount).await?.is_some()
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+fn report_gap(service: &Service, slot: u64, hosts: &[&str], report: &mut Report) {
+    let detail = format!(
+        "replica {slot} has left a volume on {}, but may start elsewhere when you scale up",
+        hosts.join(" and ")
+    );
+    report.add(Status::Differs, &service.object(), detail);
+}
+
+fn report_ambiguity(service: &Service, slot: u64, hosts: &[&str], report: &mut Report) {
+    let detail = format!(
+        "replica {slot} is not running, and its data may be on {}; \
+         give it a constraint for the right host, or reach them all with --node",
+        hosts.join(" or ")
+    );
+    report.add(Status::Lost, &format!("data/{}", service.name()), detail);
 }
 
 /// Reports the volumes that the new tasks would lose or refuse.
@@ -160,7 +114,7 @@ pub(super) async fn check(
             .flat_map(|slot| named_volumes(service, slot, node))
         {
             if let Some(options) = &mount.volume_options
-                && let Some(volume) = inspect(engine, &mount).await?
+                && let Some(volume) = inspect(engine, &mount.source).await?
                 && !volume.suits(&options.driver_config)
             {
                 let detail = format!(
@@ -175,43 +129,8 @@ pub(super) async fn check(
     Ok(())
 }
 
-fn has_local_data(mount: &Mount) -> bool {
-    let storage = Storage::of(mount);
-    storage.holds_data() && storage.is_tied_to_host()
-}
-
-/// The volumes that a replica would mount on this node, with their templates expanded.
-fn named_volumes(service: &Service, slot: u64, node: &Node) -> Vec<Mount> {
-    let mut container = service
-        .spec
-        .task_template
-        .container_spec
-        .clone()
-        .unwrap_or_default();
-    let values = Placeholders {
-        service_name: service.name(),
-        service_labels: Some(&service.spec.labels),
-        node_id: &node.id,
-        node_hostname: &node.host,
-        task_slot: &slot.to_string(),
-        ..Placeholders::default()
-    };
-    if values.expand(&mut container).is_err() {
-        return Vec::new();
-    }
-
-    container
-        .mounts
-        .retain(|mount| mount.kind() == Some(MountKind::Volume) && !mount.source.is_empty());
-    container.mounts
-}
-
-async fn inspect(engine: &Client, mount: &Mount) -> Result<Option<Volume>, ApiError> {
-    found(
-        engine
-            .get_as(&format!("/volumes/{}", encode(&mount.source)))
-            .await,
-    )
+async fn inspect(engine: &Client, name: &str) -> Result<Option<Volume>, ApiError> {
+    found(engine.get_as(&format!("/volumes/{}", encode(name))).await)
 }
 
 /// Reports volumes without a name, which belong to a single task and so cannot be carried over.
@@ -280,6 +199,3 @@ async fn inspect_container_or_image(
     let image = swarm.client.get_as::<Image>(&path).await;
     Ok(image.ok().map(|image| image.config))
 }
-
-/// How far to look for volumes that are named after slots, whose numbers can have gaps.
-const MAX_SLOT: u64 = 64;
