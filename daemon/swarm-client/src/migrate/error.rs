@@ -45,6 +45,8 @@ pub enum MigrateError {
         "nothing was changed, because the swarm has different objects of the same names; remove them, or keep them by adding {options}"
     )]
     Conflict { options: String },
+    #[error("cannot record the import's progress in {}: {source}; copy the export to a writable directory, and import the copy", path.display())]
+    ProgressFile { path: PathBuf, source: io::Error },
     #[error("the swarm does not match the file yet; see above, and then run the import again")]
     Incomplete,
     #[error("the command has not finished; run it again")]

@@ -4,7 +4,7 @@ use swarm_api::NodeView;
 use swarm_state::spec::{Availability, NodeSpec, SwarmSpec};
 
 use super::pass::{Comparison, Mode, Pass};
-use super::progress::without_record;
+use super::progress::without_progress;
 use crate::migrate::error::MigrateError;
 use crate::migrate::report::Status;
 use crate::migrate::snapshot::{Node, init_options};
@@ -14,14 +14,14 @@ pub(super) async fn import_settings(pass: &mut Pass<'_>) -> Result<(), MigrateEr
         swarm, snapshot, ..
     } = *pass;
     let default = SwarmSpec::default().with_defaults();
-    let wanted = without_record(snapshot.swarm.spec.clone()).with_defaults();
+    let wanted = without_progress(snapshot.swarm.spec.clone()).with_defaults();
     for (name, copy) in SETTINGS {
         if agree(copy, &wanted, &default) {
             continue;
         }
 
         let compare = async || {
-            let current = without_record(swarm.settings().await?.spec).with_defaults();
+            let current = without_progress(swarm.settings().await?.spec).with_defaults();
             Ok(if agree(copy, &current, &wanted) {
                 Comparison::Same
             } else if agree(copy, &current, &default) {
@@ -31,7 +31,7 @@ pub(super) async fn import_settings(pass: &mut Pass<'_>) -> Result<(), MigrateEr
             })
         };
         let change = |spec: &mut SwarmSpec| {
-            // The labels hold the record of the import, so none may be dropped.
+            // The labels hold the progress of the import, so none may be dropped.
             let labels = spec.labels.clone();
             copy(spec, wanted.clone());
             spec.labels.extend(labels);
@@ -105,7 +105,7 @@ fn report_unmatched(pass: &mut Pass<'_>, old: &Node, namesakes: usize) {
     let object = format!("node/{}", old.host);
     let (status, detail) = if namesakes > 1 {
         (Status::Conflict, "several nodes have this host name")
-    } else if pass.imported.contains(&object) {
+    } else if pass.progress.was_imported(&object) {
         (Status::Changed, "has left, or is down")
     } else if old.is_ready {
         (Status::Waiting, "has not joined, or is down")

@@ -54,7 +54,7 @@ pub(super) async fn import(pass: &mut Pass<'_>) -> Result<(), MigrateError> {
                 .filter(|task| task.container_id() == container.id);
             let is_connected =
                 container.replacement.is_none() && attached.count() >= container.networks.len();
-            if is_connected || pass.imported.contains(&object) {
+            if is_connected || pass.progress.was_imported(&object) {
                 pass.report.add(Status::Present, &object, "");
             } else {
                 let detail = format!(

@@ -14,7 +14,6 @@ mod replacement;
 mod tasks;
 mod translate;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -121,14 +120,15 @@ impl ImportArgs {
         snapshot: &Snapshot,
         mode: Mode,
     ) -> Result<Report, MigrateError> {
-        let progress = Progress::new(swarm, snapshot, &self.file);
-        let mut imported = progress.read(swarm).await?;
-        imported.retain(|object| !self.restore.contains(object));
+        let mut progress = Progress::load(swarm, snapshot, &self.file).await?;
+        for object in &self.restore {
+            progress.forget(object);
+        }
+
         import_all(Pass {
             swarm,
             snapshot,
             mode,
-            imported,
             progress,
             may_recreate: self.recreate,
             report: Report::default(),
@@ -155,8 +155,7 @@ pub(super) async fn rehearse(scratch: &Swarm, snapshot: &Snapshot) -> Result<Rep
         swarm: scratch,
         snapshot,
         mode: Mode::Rehearse,
-        imported: BTreeSet::new(),
-        progress: Progress::in_label(snapshot),
+        progress: Progress::new(snapshot),
         may_recreate: false,
         report: Report::default(),
     })

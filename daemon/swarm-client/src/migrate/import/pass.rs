@@ -1,7 +1,5 @@
 //! One pass over the objects of a file.
 
-use std::collections::BTreeSet;
-
 use serde::Serialize;
 
 use super::progress::Progress;
@@ -17,8 +15,6 @@ pub(super) struct Pass<'a> {
     pub(super) swarm: &'a Swarm,
     pub(super) snapshot: &'a Snapshot,
     pub(super) mode: Mode,
-    /// The objects that an earlier import has completed, and that are the user's from then on.
-    pub(super) imported: BTreeSet<String>,
     pub(super) progress: Progress,
     pub(super) may_recreate: bool,
     pub(super) report: Report,
@@ -60,7 +56,7 @@ impl Pass<'_> {
         }
 
         let mut comparison = compare().await?;
-        if self.imported.contains(object) {
+        if self.progress.was_imported(object) {
             let (status, detail) = match comparison {
                 Comparison::Same => (Status::Present, String::new()),
                 Comparison::Different(field) => (Status::Changed, format!("differs in {field}")),
