@@ -109,16 +109,19 @@ impl ReadQueue {
     }
 
     /// Removes and returns the reads that have timed out. Once there has been no leader for a whole
-    /// timeout, new reads fail without waiting.
+    /// timeout, new reads fail without waiting. Without a timeout, none fails.
     pub(crate) fn tick(
         &mut self,
         now: u64,
         has_leader: bool,
-        timeout_ticks: u64,
+        timeout_ticks: Option<u64>,
     ) -> Vec<ProposalId> {
         if has_leader {
             self.leader_known = now;
         }
+        let Some(timeout_ticks) = timeout_ticks else {
+            return Vec::new();
+        };
         let is_leader_lost = now - self.leader_known >= timeout_ticks;
 
         let mut expired = Vec::new();

@@ -53,8 +53,8 @@ pub(crate) enum Content {
     /// A long message from the receiver is arriving at the sender. A relay also says this in the sender's name,
     /// while a long message holds up the path between the two.
     Receiving {
-        /// The term in which the sender leads, or 0 if it does not.
-        leader_term: u64,
+        /// The term in which the sender leads, if it does. `None` is encoded as 0, which no leader has.
+        leader_term: Option<u64>,
     },
 }
 
@@ -156,9 +156,9 @@ pub(crate) fn traffic_of(message: &eraftpb::Message) -> Traffic {
     }
 }
 
-pub(crate) fn encode_receiving(header: Header, leader_term: u64) -> Bytes {
+pub(crate) fn encode_receiving(header: Header, leader_term: Option<u64>) -> Bytes {
     let mut out = header.encode(KIND_RECEIVING);
-    out.put_u64(leader_term);
+    out.put_u64(leader_term.unwrap_or(0));
     out.into()
 }
 
@@ -288,8 +288,8 @@ pub(crate) fn encode(
 
 /// What the beginning of a message tells about it.
 pub(crate) struct MessageStart {
-    /// For a relayed message, the kind of the one inside.
-    pub(crate) kind: u8,
+    /// For a relayed message, this describes the one inside.
+    pub(crate) is_snapshot: bool,
     pub(crate) header: Header,
     /// The header of the message inside.
     pub(crate) relayed: Option<Header>,
@@ -304,7 +304,7 @@ impl MessageStart {
         let (kind, header) = Header::decode(&mut input)?;
         if kind != KIND_RELAYED {
             return Ok(Self {
-                kind,
+                is_snapshot: kind == KIND_SNAPSHOT,
                 header,
                 relayed: None,
             });
@@ -313,7 +313,7 @@ impl MessageStart {
         input.take_u32()?;
         let (kind, inner) = Header::decode(&mut input)?;
         Ok(Self {
-            kind,
+            is_snapshot: kind == KIND_SNAPSHOT,
             header,
             relayed: Some(inner),
         })
@@ -327,7 +327,7 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
     let content = match kind {
         KIND_REMOVED => Content::Removed,
         KIND_RECEIVING => Content::Receiving {
-            leader_term: input.take_index()?,
+            leader_term: Some(input.take_index()?).filter(|term| *term != 0),
         },
         KIND_FORWARD | KIND_FORWARDED_JOIN => Content::Forward(take_forward(kind, &mut input)?),
         KIND_REFUSAL => Content::Refusal {
@@ -503,7 +503,7 @@ fn from_kind(kind: u8) -> Option<MessageType> {
 
 const VERSION: u8 = 3;
 const KIND_APPEND: u8 = 1;
-pub(crate) const KIND_SNAPSHOT: u8 = 5;
+const KIND_SNAPSHOT: u8 = 5;
 const KIND_READ: u8 = 13;
 const KIND_READ_RESPONSE: u8 = 14;
 const KIND_RECEIVING: u8 = 249;

@@ -25,7 +25,7 @@ pub(crate) struct LeaderContact {
     /// The last message from the most recent leader.
     last: Option<Heard>,
     /// The last message from the previous leader. If we hear from it again, it was merely slow and
-    /// we should be more patient in future.
+    /// we should wait longer in future.
     replaced: Option<Heard>,
     /// The longest recent gap between two messages from a leader.
     longest_gap: u64,
@@ -105,7 +105,7 @@ impl Consensus {
             return;
         };
 
-        // Be more patient if a leader has recently been slow, so that a congested link does not cause elections.
+        // Wait longer if a leader has recently been slow, so that a congested link does not cause elections.
         let gap = contact
             .recent_gap(self.ticks)
             .max(self.config.heartbeat_ticks.into());

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Consensus;
+use super::{Consensus, engine_overrides};
 
 /// An undecided election started by this member.
 #[derive(Debug)]
@@ -51,17 +51,8 @@ impl Consensus {
 
         // This is safe because we have not followed any leader since requesting the votes, so our
         // log is still the one that the voters approved.
-        let engine = &mut self.engine.raft;
-
-        if engine.state == StateRole::PreCandidate {
-            engine.state = StateRole::Candidate;
-            engine.election_elapsed = 0;
-
-            // Replace the pre-vote tally with the real votes that we have received so far.
-            engine.mut_prs().reset_votes();
-            for voter in &candidacy.votes {
-                engine.mut_prs().record_vote(*voter, true);
-            }
+        if self.engine.raft.state == StateRole::PreCandidate {
+            engine_overrides::resume_candidacy(&mut self.engine.raft, &candidacy.votes);
         }
 
         if self.membership.voters().any(|id| id.get() == message.from) {

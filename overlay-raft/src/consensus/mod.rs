@@ -2,6 +2,7 @@
 //! proposal forwarding, fast failover, relaying and tolerance for slow disks.
 
 mod early_election;
+mod engine_overrides;
 mod forward;
 mod hand_over;
 mod health;
@@ -344,7 +345,7 @@ impl Consensus {
         } else if self.pending_writes.is_empty() {
             // We skipped the tick but must still let the leader's lease run out, or we would keep
             // refusing to vote for anyone else.
-            self.engine.raft.election_elapsed += 1;
+            engine_overrides::advance_election_timer(&mut self.engine.raft);
         }
 
         self.hand_over_if_due();
@@ -354,7 +355,7 @@ impl Consensus {
 
         let has_leader = self.engine.raft.leader_id != raft::INVALID_ID;
         let read_timeout = u64::from(self.config.election_ticks) * 5 + self.slow_disk_ticks();
-        let read_timeout = self.patience(read_timeout);
+        let read_timeout = self.request_timeout(read_timeout);
         for id in self.reads.tick(self.ticks, has_leader, read_timeout) {
             self.fail_proposal(id, ProposeError::Timeout);
         }

@@ -3,6 +3,9 @@
 //!
 //! The leader drives this: when direct responses stop, it sends its heartbeats both directly and
 //! through a relay. The follower replies through the relay for as long as messages arrive that way.
+//!
+//! A relay passes on only complete messages. While a [long one](super::slow_links) holds up either half of the
+//! path, its ends would hear nothing from each other, so the relay sends them the `Receiving` notices itself.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +13,9 @@ use bytes::Bytes;
 
 use super::Consensus;
 use crate::output::{Output, Transmit};
-use crate::wire::{Content, Frame, Traffic, decode, encode_relayed};
+use crate::wire::{
+    Content, Frame, Header, MessageStart, Traffic, decode, encode_receiving, encode_relayed,
+};
 use crate::{InputError, MemberId};
 
 /// When we last heard from a member over each path, in ticks.
@@ -76,7 +81,60 @@ impl Consensus {
         Ok(())
     }
 
-    pub(crate) fn record_relay_client(&mut self, client: MemberId, to: MemberId, lifetime: u64) {
+    /// Notifies the members that are waiting for us to pass on a message that is still arriving, or one behind it.
+    pub(super) fn notify_clients_of_incoming(&mut self, start: &MessageStart) {
+        let sender = start.header.from;
+
+        // A snapshot has its own connection, so nothing waits behind it.
+        let mut clients = BTreeSet::new();
+        if !start.is_snapshot && self.is_from_peer(start.header) {
+            clients = self.relay_clients(sender);
+        }
+
+        // The message itself may be one that we will pass on.
+        if let Some(inner) = start.relayed
+            && inner.from == sender
+            && inner.to != self.config.id
+            && self.is_from_peer(inner)
+            && self.membership.members.contains_key(&inner.to)
+        {
+            clients.insert(inner.to);
+        }
+
+        for client in clients {
+            self.notify_both_ends(sender, client, start.is_snapshot);
+        }
+    }
+
+    /// Notifies the members whose messages to `receiver` are waiting behind a long one from us.
+    pub(super) fn notify_clients_of_outgoing(&mut self, receiver: MemberId) {
+        for client in self.relay_clients(receiver) {
+            self.notify_both_ends(receiver, client, false);
+        }
+    }
+
+    /// Tells both ends of a relayed path, each in the name of the other, that a long message between `peer` and
+    /// us is moving.
+    fn notify_both_ends(&mut self, peer: MemberId, client: MemberId, is_snapshot: bool) {
+        // The client gets nothing that it could answer, so its silence does not mean that it has stopped waiting.
+        self.record_relay_client(client, peer, self.stall_ticks());
+
+        for (from, to) in [(peer, client), (client, peer)] {
+            // A snapshot may long outlast its sender's leadership, so it must not renew the lease.
+            let leader_term = if is_snapshot {
+                None
+            } else {
+                self.term_led_by(from)
+            };
+            let header = Header {
+                from,
+                ..self.header(to)
+            };
+            self.send_wrapped(to, &encode_receiving(header, leader_term), Traffic::Other);
+        }
+    }
+
+    fn record_relay_client(&mut self, client: MemberId, to: MemberId, lifetime: u64) {
         if self.membership.members.contains_key(&client) {
             self.peers.entry(client).or_default().paths.passed_on =
                 Some((to, self.ticks + lifetime));
@@ -84,7 +142,7 @@ impl Consensus {
     }
 
     /// The members that currently reach `id` through this one.
-    pub(crate) fn relay_clients(&self, id: MemberId) -> BTreeSet<MemberId> {
+    fn relay_clients(&self, id: MemberId) -> BTreeSet<MemberId> {
         self.peers
             .iter()
             .filter(|(_, peer)| {
@@ -97,7 +155,7 @@ impl Consensus {
     }
 
     /// Sends a message on its way to a relay, or from one.
-    pub(crate) fn send_wrapped(&mut self, to: MemberId, message: &[u8], traffic: Traffic) {
+    fn send_wrapped(&mut self, to: MemberId, message: &[u8], traffic: Traffic) {
         let relayed = encode_relayed(self.header(to), message);
         self.send_directly(to, relayed, traffic);
     }

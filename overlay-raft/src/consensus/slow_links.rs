@@ -1,18 +1,17 @@
 //! Keeps a message that takes long to arrive from looking like silence.
 //!
-//! Heartbeats and responses wait behind such a message. The transport therefore reports its parts to
-//! the receiver, which tells the sender. Both then count the other as alive, postpone their timeouts,
-//! and send no copy of what is still on its way.
-
-use std::collections::BTreeSet;
+//! On a slow link, heartbeats and responses wait behind a long message, so each end would take the other
+//! for dead. The transport therefore reports the message's parts to the receiver, which tells the sender
+//! with a `Receiving` notice. Both then count the other as alive, postpone their timeouts, and send no
+//! copy of what is still on its way. What a member does as the relay of others is in [`super::relay`].
 
 use bytes::Bytes;
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Consensus;
+use super::{Consensus, engine_overrides};
 use crate::MemberId;
-use crate::wire::{Header, KIND_SNAPSHOT, MessageStart, Traffic, encode_receiving};
+use crate::wire::{Header, MessageStart, Traffic, encode_receiving};
 
 /// The long messages to and from one member. All times are in ticks.
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,96 +34,60 @@ pub(crate) struct LongAppend {
 impl Consensus {
     /// Handles the beginning of a message whose rest is still arriving.
     pub(crate) fn handle_partial_message(&mut self, start: Bytes) {
-        let Ok(MessageStart {
-            kind,
-            header,
-            relayed,
-        }) = MessageStart::decode(start)
-        else {
+        let Ok(start) = MessageStart::decode(start) else {
             return;
         };
-        if header.to != self.config.id {
+        let outer = start.header;
+        if outer.to != self.config.id {
             return;
         }
-        // A new member knows only the leader, and not the relay.
-        if self.is_from_peer(header) {
-            self.acknowledge_part(kind, header.from, None);
+
+        if self.is_from_peer(outer) {
+            self.acknowledge_part(outer.from, None, start.is_snapshot);
         }
 
-        // A relay passes on only complete messages, so it has to explain the delay to those who wait for them.
-        let mut waiting = BTreeSet::new();
-        if kind != KIND_SNAPSHOT && self.is_from_peer(header) {
-            waiting = self.relay_clients(header.from);
+        // The sender of a relayed message is checked separately, because a new member knows only the
+        // leader, and not the relay.
+        if let Some(inner) = start.relayed
+            && inner.to == self.config.id
+            && self.is_from_peer(inner)
+        {
+            self.acknowledge_part(inner.from, Some(outer.from), start.is_snapshot);
         }
-        match relayed.filter(|inner| self.is_from_peer(*inner)) {
-            Some(inner) if inner.to == self.config.id => {
-                self.acknowledge_part(kind, inner.from, Some(header.from));
-            }
-            Some(inner)
-                if inner.from == header.from && self.membership.members.contains_key(&inner.to) =>
-            {
-                waiting.insert(inner.to);
-            }
-            Some(_) | None => {}
-        }
-        for member in waiting {
-            self.explain_delay(header.from, member, kind == KIND_SNAPSHOT);
-        }
+
+        self.notify_clients_of_incoming(&start);
     }
 
-    /// Handles the news that a long message to `from` is moving.
+    /// Handles the notice that a long message to `from` is moving.
     pub(crate) fn handle_receiving(
         &mut self,
         from: MemberId,
-        leader_term: u64,
+        leader_term: Option<u64>,
         relay: Option<MemberId>,
     ) {
         self.record_progress(from, relay);
-        if leader_term == self.engine.raft.term {
+        if leader_term == Some(self.engine.raft.term) {
             self.renew_lease(from);
         }
 
-        // Whatever we pass on to that member waits behind our own message.
         if relay.is_none() {
-            for member in self.relay_clients(from) {
-                self.explain_delay(from, member, false);
-            }
+            self.notify_clients_of_outgoing(from);
         }
     }
 
-    /// Tells both ends of a relayed path, each in the name of the other, that a message between `sender` and us is moving.
-    fn explain_delay(&mut self, sender: MemberId, receiver: MemberId, is_snapshot: bool) {
-        // The receiver gets nothing that it could answer, so its silence does not mean that it has stopped waiting.
-        self.record_relay_client(receiver, sender, self.stall_ticks());
-
-        for (from, to) in [(sender, receiver), (receiver, sender)] {
-            let term = if is_snapshot {
-                0
-            } else {
-                self.term_led_by(from)
-            };
-            let notice = encode_receiving(
-                Header {
-                    from,
-                    ..self.header(to)
-                },
-                term,
-            );
-            self.send_wrapped(to, &notice, Traffic::Other);
-        }
-    }
-
-    fn is_from_peer(&self, header: Header) -> bool {
+    /// Whether the sender is another member of our cluster, as far as we know.
+    pub(super) fn is_from_peer(&self, header: Header) -> bool {
         let is_known = self.peers.contains_key(&header.from)
             || self.membership.members.contains_key(&header.from);
         is_known && header.from != self.config.id && !self.is_other_cluster(header.cluster)
     }
 
-    fn acknowledge_part(&mut self, kind: u8, from: MemberId, relay: Option<MemberId>) {
+    /// Counts a part of a message as a sign of life, and tells its sender that it has arrived.
+    fn acknowledge_part(&mut self, from: MemberId, relay: Option<MemberId>, is_snapshot: bool) {
         self.record_progress(from, relay);
 
         // Heartbeats do not wait behind a snapshot, which may long outlast its sender's leadership.
-        if kind != KIND_SNAPSHOT {
+        if !is_snapshot {
             self.renew_lease(from);
         }
 
@@ -132,14 +95,10 @@ impl Consensus {
         self.send(from, notice, Traffic::Other);
     }
 
-    /// The current term if `id` is its leader, and otherwise 0.
-    fn term_led_by(&self, id: MemberId) -> u64 {
+    /// The current term, if `id` is its leader.
+    pub(super) fn term_led_by(&self, id: MemberId) -> Option<u64> {
         let engine = &self.engine.raft;
-        if engine.leader_id == id.get() {
-            engine.term
-        } else {
-            0
-        }
+        (engine.leader_id == id.get()).then_some(engine.term)
     }
 
     /// Records that a long message to or from `id` is moving. `relay` has passed that news on.
@@ -152,38 +111,36 @@ impl Consensus {
         peer.long_messages.is_direct = relay.is_none();
         peer.progressed = self.ticks;
 
-        // A relay cannot know whether the member is still alive, so its word must not justify the removal of another.
+        // A relay sends notices in the member's name without knowing whether it is still alive. They must not
+        // make it count as reachable, because that could justify the removal of another member.
         match relay {
             Some(relay) => peer.paths.relayed = Some((relay, self.ticks)),
             None => peer.heard = self.ticks,
         }
 
-        if let Some(progress) = self.engine.raft.mut_prs().get_mut(id.get()) {
-            progress.recent_active = true;
-        }
+        engine_overrides::mark_active(&mut self.engine.raft, id);
     }
 
     /// Postpones the next election as a heartbeat would, if `id` is the leader.
-    pub(crate) fn renew_lease(&mut self, id: MemberId) {
-        let engine = &mut self.engine.raft;
-        if engine.leader_id == id.get() {
-            engine.election_elapsed = 0;
-            let term = engine.term;
+    fn renew_lease(&mut self, id: MemberId) {
+        if let Some(term) = self.term_led_by(id) {
+            engine_overrides::restart_election_timer(&mut self.engine.raft);
             self.record_leader_contact(term);
         }
     }
 
-    /// Returns the age at which a request expires. It may be waiting behind a long message between the
-    /// leader and a voter, so none expires until those have stood still for `timeout`.
-    pub(crate) fn patience(&self, timeout: u64) -> u64 {
-        let has_moved = |id| self.has_moved(id, timeout);
+    /// Returns the age at which a request expires, or `None` if none may expire now. A request may be waiting
+    /// behind a long message between the leader and a voter, so those must have stood still for the `usual`
+    /// timeout first.
+    pub(crate) fn request_timeout(&self, usual: u64) -> Option<u64> {
+        let has_moved = |id| self.has_moved(id, usual);
         let is_delayed = if self.is_leader() {
             self.membership.voters().any(has_moved)
         } else {
             MemberId::from_engine(self.engine.raft.leader_id).is_some_and(has_moved)
         };
 
-        if is_delayed { u64::MAX } else { timeout }
+        if is_delayed { None } else { Some(usual) }
     }
 
     /// How long a transfer may stand still before it counts as lost. On a congested link, TCP can take

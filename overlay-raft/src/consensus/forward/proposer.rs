@@ -33,11 +33,15 @@ struct Pending {
 }
 
 impl Pending {
-    /// Whether to send it again. A long command waits for `long_delay` more than others.
-    fn is_due(&self, now: u64, long_delay: u64) -> bool {
+    /// Whether to send it again. A long command waits for `long_delay` more than others, and is not due
+    /// at all if that is `None`.
+    fn is_due(&self, now: u64, long_delay: Option<u64>) -> bool {
         let is_long = matches!(&self.proposal, Proposal::Command(command) if command.len() >= LONG_MESSAGE_LEN);
-        let delay = if is_long { long_delay } else { 0 };
-        self.repeat_at.saturating_add(delay) <= now
+        if is_long {
+            long_delay.is_some_and(|delay| self.repeat_at.saturating_add(delay) <= now)
+        } else {
+            self.repeat_at <= now
+        }
     }
 }
 
@@ -115,16 +119,18 @@ impl Consensus {
 
     /// Expires old proposals and retransmits those that may have been lost. Called on every tick.
     pub(crate) fn repeat_forwards(&mut self) {
-        let timeout = self.patience(self.config.proposal_ticks() + self.slow_disk_ticks());
         let now = self.ticks;
 
-        // The errors differ because an unsent proposal has definitely not been applied, whereas a
-        // sent one may still be.
-        while let Some(pending) = pop_expired(&mut self.outbox.unsent, now, timeout) {
-            self.fail_forward(&pending, ProposeError::NotLeader { leader: None });
-        }
-        while let Some(pending) = pop_expired(&mut self.outbox.sent, now, timeout) {
-            self.fail_forward(&pending, ProposeError::Timeout);
+        let usual_timeout = self.config.proposal_ticks() + self.slow_disk_ticks();
+        if let Some(timeout) = self.request_timeout(usual_timeout) {
+            // The errors differ because an unsent proposal has definitely not been applied, whereas a
+            // sent one may still be.
+            while let Some(pending) = pop_expired(&mut self.outbox.unsent, now, timeout) {
+                self.fail_forward(&pending, ProposeError::NotLeader { leader: None });
+            }
+            while let Some(pending) = pop_expired(&mut self.outbox.sent, now, timeout) {
+                self.fail_forward(&pending, ProposeError::Timeout);
+            }
         }
 
         let Some(leader) = self.leader_for_forwards() else {
@@ -133,9 +139,9 @@ impl Consensus {
 
         // A long command that moves is probably ours, on its way to the leader or back in the log.
         let long_delay = if self.has_moved(leader, self.stall_ticks()) {
-            u64::MAX
+            None
         } else {
-            self.config.snapshot_resend_ticks.into()
+            Some(self.config.snapshot_resend_ticks.into())
         };
         let due = self
             .outbox
