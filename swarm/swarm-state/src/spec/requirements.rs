@@ -1,7 +1,7 @@
 //! What a task needs from its node: which images and options work only with a container engine.
 
 use super::lenient::is_default;
-use super::{Storage, TaskSpec};
+use super::{ContainerSpec, Storage, TaskSpec};
 
 /// An image that every node can run, even without a container engine.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -70,23 +70,53 @@ impl TaskSpec {
             return Vec::new();
         };
 
+        // There is no `..`, so that a new field cannot be added without deciding whether it needs an engine.
+        let ContainerSpec {
+            tty,
+            init,
+            mounts,
+            privileges,
+            read_only,
+            capability_add,
+            capability_drop,
+            ulimits,
+            sysctls,
+            groups,
+            oom_score_adj,
+            image: _,
+            labels: _,
+            command: _,
+            args: _,
+            hostname: _,
+            env: _,
+            dir: _,
+            user: _,
+            stop_signal: _,
+            stop_grace_period: _,
+            hosts: _,
+            dns_config: _,
+            secrets: _,
+            configs: _,
+            health_check: _,
+            open_stdin: _,
+            isolation: _,
+            extra: _,
+        } = container;
+
         let options = [
-            ("TTY", container.tty),
-            ("Init", container.init == Some(true)),
+            ("TTY", *tty),
+            ("Init", *init == Some(true)),
             ("Resources.Limits", self.has_limits()),
             ("LogDriver", self.has_other_log_driver()),
-            ("Mounts", !container.mounts.is_empty()),
-            (
-                "Privileges",
-                !container.privileges.as_ref().is_none_or(is_default),
-            ),
-            ("ReadOnly", container.read_only),
-            ("CapabilityAdd", !container.capability_add.is_empty()),
-            ("CapabilityDrop", !container.capability_drop.is_empty()),
-            ("Ulimits", !container.ulimits.is_empty()),
-            ("Sysctls", !container.sysctls.is_empty()),
-            ("Groups", !container.groups.is_empty()),
-            ("OomScoreAdj", container.oom_score_adj != 0),
+            ("Mounts", !mounts.is_empty()),
+            ("Privileges", !privileges.as_ref().is_none_or(is_default)),
+            ("ReadOnly", *read_only),
+            ("CapabilityAdd", !capability_add.is_empty()),
+            ("CapabilityDrop", !capability_drop.is_empty()),
+            ("Ulimits", !ulimits.is_empty()),
+            ("Sysctls", !sysctls.is_empty()),
+            ("Groups", !groups.is_empty()),
+            ("OomScoreAdj", *oom_score_adj != 0),
         ];
         options
             .into_iter()
