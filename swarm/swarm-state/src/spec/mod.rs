@@ -58,7 +58,7 @@ pub use node::{
 };
 pub use object::Rest;
 pub use overlay_lb::swarm::{AccessPolicy, AccessRule, AllowList, Permission, PolicyClient};
-pub use own_labels::{IgnoredLabelError, LabelPlace};
+pub use own_labels::{IgnoredLabelError, LabelPlace, is_own_label};
 pub(crate) use placeholders::{MAX_HOSTNAME_LEN, has_actions};
 pub use placeholders::{PlaceholderError, Placeholders, TemplateData};
 pub use platform::Platform;

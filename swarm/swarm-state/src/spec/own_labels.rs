@@ -101,6 +101,11 @@ impl LabelPlace {
     }
 }
 
+/// Whether this is exactly the key of one of our labels, which Docker does not know.
+pub fn is_own_label(key: &str) -> bool {
+    POLICY_LABELS.contains(&key) || OTHER_LABELS.contains(&key)
+}
+
 /// Reduces a key to lower-case letters, without any namespace that could stand for the swarm. Other
 /// namespaces stay, so that `traefik.allow-from` resembles nothing of ours.
 fn letters_of(key: &str) -> String {

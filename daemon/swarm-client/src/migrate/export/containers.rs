@@ -6,7 +6,7 @@ use swarm_api::{ContainerDetails, ContainerSummary, EndpointSettings, Image, tas
 use swarm_state::object::TaskState;
 use swarm_state::spec::{PublishMode, Storage};
 
-use super::rehearsal::{is_own_label, is_socket_directory};
+use super::rehearsal::{is_socket_directory, selects_own_feature};
 use crate::api::{ApiError, Client};
 use crate::migrate::portable;
 use crate::migrate::report::{Report, Status};
@@ -270,7 +270,12 @@ fn review(container: &Container, details: &ContainerDetails, report: &mut Report
         report.add(Status::Differs, "swarm", detail);
     }
 
-    for key in details.config.labels.keys().filter(|key| is_own_label(key)) {
+    for key in details
+        .config
+        .labels
+        .keys()
+        .filter(|key| selects_own_feature(key))
+    {
         report.add(
             Status::Differs,
             object,

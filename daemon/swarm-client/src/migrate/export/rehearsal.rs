@@ -3,7 +3,9 @@
 use serde::Serialize;
 use serde_json::json;
 use swarm_api::InitBody;
-use swarm_state::spec::{BuiltInImage, ConfigSpec, NetworkSpec, PublishMode, SecretSpec, migrated};
+use swarm_state::spec::{
+    BuiltInImage, ConfigSpec, NetworkSpec, PublishMode, SecretSpec, is_own_label, migrated,
+};
 
 use crate::api::Client;
 use crate::daemon_address::DaemonAddress;
@@ -258,7 +260,7 @@ fn review_for_docker(service: &Service, report: &mut Report) {
 
 fn report_own_labels(snapshot: &Snapshot, before: &str, after: &str, report: &mut Report) {
     for spec in specs(snapshot) {
-        for key in spec.labels().keys().filter(|key| is_own_label(key)) {
+        for key in spec.labels().keys().filter(|key| selects_own_feature(key)) {
             report.add(
                 Status::Differs,
                 &spec.object(),
@@ -287,24 +289,11 @@ fn uses_routing_mesh(service: &Service) -> bool {
 }
 
 /// Whether a label selects a feature that only our swarm has.
-pub(super) fn is_own_label(key: &str) -> bool {
-    OWN_LABELS.contains(&key.trim_start_matches("audit-"))
+pub(super) fn selects_own_feature(key: &str) -> bool {
+    // This one only silences a finding, so the service runs the same with and without it.
+    is_own_label(key) && key != "loopback-only"
 }
 
 fn mentions_slot(spec: &impl Serialize) -> bool {
     json!(spec).to_string().contains(".Task.Slot")
 }
-
-const OWN_LABELS: [&str; 11] = [
-    "allow-from",
-    "allow-to",
-    "attachable",
-    "lb-policy",
-    "policy-default",
-    "policy-mode",
-    "publish-from",
-    "publish-on",
-    "shutdown-delay",
-    "task-addresses",
-    "virtual-ip",
-];
