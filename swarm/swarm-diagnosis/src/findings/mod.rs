@@ -149,6 +149,7 @@ pub(crate) fn from_data_plane(finding: overlay_dataplane::Finding) -> Finding {
         DataPlaneCause::FullNeighbourTable => Cause::FullNeighbourTable,
         DataPlaneCause::TooManyOpenFiles => Cause::TooManyOpenFiles,
         DataPlaneCause::DuplicateAddress => Cause::DuplicateAddress,
+        // The enum is non-exhaustive. Clippy rejects this arm as soon as it matches a known cause.
         _ => Cause::DataPlaneFailure,
     })
 }
