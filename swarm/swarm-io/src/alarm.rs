@@ -1,11 +1,13 @@
 //! How the owner of background tasks learns that one of them has failed.
 
-use tokio::sync::watch;
+use std::sync::Arc;
+
+use crate::Publisher;
 
 /// Remembers the first failure of a background task. Clones share it, so several
 /// [`TaskGroup`](crate::TaskGroup)s can report to the same owner.
 #[derive(Clone, Debug, Default)]
-pub struct Alarm(watch::Sender<Option<TaskFailure>>);
+pub struct Alarm(Arc<Publisher<Option<TaskFailure>>>);
 
 /// A background task has panicked, or a loop has returned. Either is a bug.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -23,7 +25,7 @@ impl Alarm {
         tracing::error!("{failure}");
 
         // Later failures are usually consequences of the first one.
-        self.0.send_if_modified(|first| {
+        self.0.update_if(|first| {
             let is_first = first.is_none();
             first.get_or_insert(failure);
             is_first
@@ -33,18 +35,12 @@ impl Alarm {
     /// Returns the first failure, if there has been one.
     #[must_use]
     pub fn failure(&self) -> Option<TaskFailure> {
-        self.0.borrow().clone()
+        self.0.get()
     }
 
     /// Waits for the first failure.
     pub async fn raised(&self) -> TaskFailure {
-        let mut changes = self.0.subscribe();
-        loop {
-            if let Some(failure) = self.failure() {
-                return failure;
-            }
-            // This cannot fail, because `self` is a sender.
-            let _ = changes.changed().await;
-        }
+        let failure = self.0.wait_until(Option::is_some).await;
+        failure.expect("that was the condition")
     }
 }

@@ -3,6 +3,8 @@
 //! | instead of | use | because |
 //! |---|---|---|
 //! | `tokio::spawn` | [`TaskGroup`] | a detached task outlives its owner, and nobody notices its panic |
+//! | a `watch` channel | [`Publisher`] | it runs closures under its lock, and they deadlock if they take another |
+//! | `std::sync::Mutex` | [`Lock`] | a wrong lock order should fail every test, not one run in a thousand |
 //! | `block_in_place` | [`blocking`] | it panics in a `LocalSet` and in a current-thread runtime |
 //! | `std::fs` | [`files`] | a slow disk must not stall heartbeats, and a read error is not a missing file |
 //! | `sleep` in an endless loop | [`tick`], [`Pacer`] | an idle node should wake up rarely, and a busy one should batch its changes |
@@ -25,9 +27,11 @@ mod blocking;
 #[cfg(feature = "engine")]
 pub mod engine;
 pub mod files;
+mod lock;
 mod own_thread;
 mod pace;
 mod progress;
+mod publisher;
 mod repeats;
 #[cfg(feature = "engine")]
 pub mod socket_paths;
@@ -35,9 +39,11 @@ mod task_group;
 
 pub use alarm::{Alarm, TaskFailure};
 pub use blocking::{blocking, blocking_in};
+pub use lock::{HeldRank, Lock, LockGuard, Rank};
 pub use own_thread::OwnThread;
 pub use pace::{Pacer, tick};
 pub use progress::Progress;
+pub use publisher::{Closed, Publisher, Subscriber};
 pub use repeats::is_new_failure;
 pub use task_group::{Spawner, Task, TaskGroup};
 
