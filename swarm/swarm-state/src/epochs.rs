@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::Epoch;
+use crate::{election::LEADER_TIMEOUT, object::Epoch};
 
 /// An epoch, and those that it was recovered from.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -110,7 +110,8 @@ impl EpochStatus {
     ) -> Decision {
         if has_leader || !other.chain.continues(self.chain.epoch, committed) {
             Decision::Refuse
-        } else if self.leader_silence.unwrap_or(self.age) < ELECTION_TIME {
+        } else if self.leader_silence.unwrap_or(self.age) < LEADER_TIMEOUT {
+            // Managers that have just returned with a quorum may still elect a leader.
             Decision::Wait
         } else {
             Decision::Follow
@@ -140,5 +141,3 @@ impl EpochStatus {
 const MAX_PREDECESSORS: usize = 32;
 /// Allows for the time that a leader's last message and the other node's status spend in transit.
 const MAX_DELAY: Duration = Duration::from_secs(2);
-/// Managers that return with a quorum have elected a leader by then.
-const ELECTION_TIME: Duration = Duration::from_secs(10);

@@ -18,7 +18,7 @@ use crate::object::{AttachmentGrant, Reservation};
 use crate::{Assignment, AttachRequest, NetworkId, TaskId};
 
 /// A node's decisions about its grants.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Grants {
     void: VoidGrants,
     /// Who has used a spare since the leader was lost, so that a restart keeps its address.

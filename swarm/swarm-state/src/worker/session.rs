@@ -21,8 +21,11 @@ use std::time::{Duration, Instant};
 
 use super::GossipMember;
 use super::batching::queueing_time;
-use crate::object::{HostNetworks, TaskStatus};
 use crate::{Assignment, NodeId, TaskId, TaskStatusUpdate};
+use crate::{
+    election::election_and,
+    object::{HostNetworks, TaskStatus},
+};
 
 /// The worker's side of its session with the leader.
 #[derive(Debug)]
@@ -627,8 +630,8 @@ pub fn session_timeout(nodes: usize, round_trip: Duration) -> Duration {
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Enough for the three round trips of a dial, or for TCP to retransmit a segment twice.
 const TIMEOUT_ROUND_TRIPS: u32 = 5;
-/// Time without a leader after which other nodes are tried, too. Longer than an election.
-const SEARCH_DELAY: Duration = Duration::from_secs(5);
+/// Time without a leader after which other nodes are tried, too.
+const SEARCH_DELAY: Duration = election_and(Duration::from_secs(3));
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after an attempt that found no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
