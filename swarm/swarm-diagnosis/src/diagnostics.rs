@@ -9,11 +9,9 @@ use std::{
 };
 
 use overlay_dataplane::health::Pace;
+use swarm_io::Publisher;
 use swarm_state::TaskId;
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{
     LinkReport, LocalNode, NodeReport,
@@ -32,18 +30,18 @@ pub struct Diagnostics {
     /// The node that is checked.
     pub node: LocalNode,
     /// The result of the last check of the node's certificate.
-    pub certificate: watch::Sender<Option<Finding>>,
+    pub certificate: Publisher<Option<Finding>>,
     /// The result of the last comparison with the leader's clock.
-    pub clock: watch::Sender<Option<Finding>>,
+    pub clock: Publisher<Option<Finding>>,
     /// The result of the last round of probes to other nodes.
-    pub links: watch::Sender<BlockedPorts>,
+    pub links: Publisher<BlockedPorts>,
     /// The local tasks whose programs do not listen where clients arrive.
-    pub unreachable_tasks: watch::Sender<BTreeMap<TaskId, Unreachable>>,
+    pub unreachable_tasks: Publisher<BTreeMap<TaskId, Unreachable>>,
     /// Copies of this node.
     pub duplicates: Arc<Duplicates>,
     /// The findings of the whole node, including those of its disk and its manager. They are at most
     /// a round old.
-    pub findings: watch::Sender<Vec<Finding>>,
+    pub findings: Publisher<Vec<Finding>>,
     was_asked: AtomicBool,
 }
 
@@ -52,12 +50,12 @@ impl Diagnostics {
     pub fn new(node: LocalNode) -> Self {
         Self {
             node,
-            certificate: watch::Sender::default(),
-            clock: watch::Sender::default(),
-            links: watch::Sender::default(),
-            unreachable_tasks: watch::Sender::default(),
+            certificate: Publisher::default(),
+            clock: Publisher::default(),
+            links: Publisher::default(),
+            unreachable_tasks: Publisher::default(),
             duplicates: Arc::default(),
-            findings: watch::Sender::default(),
+            findings: Publisher::default(),
             was_asked: AtomicBool::new(false),
         }
     }
@@ -84,7 +82,7 @@ impl Diagnostics {
 
     /// What this node answers when a manager asks for its findings and links.
     pub fn report(&self) -> NodeReport {
-        let findings = self.findings.borrow().clone();
+        let findings = self.findings.get();
         NodeReport {
             findings,
             links: self.links(),
@@ -99,11 +97,11 @@ impl Diagnostics {
 
     /// The findings about this node's certificate and clock, and the sockets of its tasks.
     pub fn host_findings(&self) -> Vec<Finding> {
-        let mut findings = Vec::from_iter(self.certificate.borrow().clone());
-        findings.extend(self.clock.borrow().clone());
+        let mut findings = Vec::from_iter(self.certificate.get());
+        findings.extend(self.clock.get());
 
         if let Some(assignment) = self.node.assignment() {
-            let unreachable = self.unreachable_tasks.borrow();
+            let unreachable = self.unreachable_tasks.get();
             findings.extend(socket_checks::findings(&assignment, &unreachable));
         }
         findings
@@ -117,7 +115,7 @@ impl Diagnostics {
             .is_none_or(|assignment| assignment.nodes.len() > 1);
         let mut findings = addresses::examine(&self.node.addresses, may_have_peers);
 
-        let blocked = self.links.borrow();
+        let blocked = self.links.get();
         let view = SwarmView {
             assignment: assignment.as_deref(),
             gossip_port: self.node.gossip_port,

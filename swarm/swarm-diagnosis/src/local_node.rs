@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use overlay_dataplane::{DataPlane, NetNs, Workload, WorkloadKind};
+use swarm_io::Subscriber;
 use swarm_io::addresses::NodeAddresses;
 use swarm_state::{Assignment, TaskId};
-use tokio::sync::watch;
 
 /// The parts of a running node that the diagnosis reads.
 #[derive(Clone, Debug)]
@@ -13,7 +13,7 @@ pub struct LocalNode {
     /// Its data plane.
     pub data_plane: Arc<DataPlane>,
     /// Its latest assignment from the leader.
-    pub assignments: watch::Receiver<Option<Arc<Assignment>>>,
+    pub assignments: Subscriber<Option<Arc<Assignment>>>,
     /// Its addresses.
     pub addresses: NodeAddresses,
     /// The port on which all nodes gossip.
@@ -22,7 +22,7 @@ pub struct LocalNode {
 
 impl LocalNode {
     pub(super) fn assignment(&self) -> Option<Arc<Assignment>> {
-        self.assignments.borrow().clone()
+        self.assignments.get()
     }
 
     /// The namespace of a workload; `None` if it is not attached, or is a virtual machine.

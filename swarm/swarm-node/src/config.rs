@@ -27,9 +27,6 @@ pub struct NodeConfig {
     pub manager_port: u16,
     /// The UDP and TCP port for gossip. Defaults to 7946, as in Docker.
     pub gossip_port: u16,
-    /// The length of a Raft tick; the election timeout is 10 to 20 ticks. Defaults to 100 ms.
-    #[cfg(feature = "manager")]
-    pub raft_tick: Duration,
     /// How often the kernel's network state is checked against the desired state, even if nothing has
     /// changed. Defaults to 5 s.
     pub resync_interval: Duration,
@@ -62,8 +59,6 @@ impl NodeConfig {
             runtime: None,
             manager_port: 2377,
             gossip_port: 7946,
-            #[cfg(feature = "manager")]
-            raft_tick: Duration::from_millis(100),
             resync_interval: Duration::from_secs(5),
             #[cfg(feature = "unstable")]
             image_cleanup_interval: Duration::from_secs(3600),

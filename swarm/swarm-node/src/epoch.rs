@@ -5,7 +5,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -14,12 +13,11 @@ use swarm_diagnosis::{
     findings::{Cause, Finding},
     wording::wording,
 };
-use swarm_io::files;
+use swarm_io::{Lock, LockGuard, Publisher, files};
 use swarm_state::{
     epochs::{EpochChain, EpochStatus},
     object::Epoch,
 };
-use tokio::sync::watch;
 
 use crate::clock;
 
@@ -55,11 +53,11 @@ pub(crate) struct Successor {
 pub(crate) struct Epochs {
     pub(crate) stored: StoredEpoch,
     /// Set once the node has decided to leave its epoch.
-    pub(crate) successor: watch::Sender<Option<Successor>>,
+    pub(crate) successor: Publisher<Option<Successor>>,
     /// Contains our epoch and the managers that we have refused to follow in it.
     contest_file: PathBuf,
     started: Instant,
-    seen: Mutex<Seen>,
+    seen: Lock<Seen>,
 }
 
 #[derive(Debug, Default)]
@@ -106,10 +104,10 @@ impl Epochs {
 
         Self {
             stored,
-            successor: watch::Sender::new(None),
+            successor: Publisher::new(None),
             contest_file,
             started: clock::instant(),
-            seen: Mutex::new(Seen {
+            seen: Lock::new(Seen {
                 refused,
                 ..Seen::default()
             }),
@@ -218,8 +216,8 @@ impl Epochs {
         }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+    fn seen(&self) -> LockGuard<'_, Seen> {
+        let mut seen = self.seen.lock();
         seen.conflicts
             .retain(|_, time| time.elapsed() < CONFLICT_RETENTION);
         seen

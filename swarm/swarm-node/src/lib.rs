@@ -51,6 +51,7 @@ pub mod fuzz;
 mod gossip;
 mod kind;
 mod launch;
+mod lock_order;
 #[cfg_attr(not(feature = "manager"), path = "manager/absent.rs")]
 mod manager;
 mod model;

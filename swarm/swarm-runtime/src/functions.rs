@@ -11,10 +11,8 @@ use std::{
 
 use futures_util::future::{BoxFuture, FutureExt, LocalBoxFuture, ready};
 use overlay_linux::netns::NetNs;
-use tokio::{
-    sync::{oneshot, watch},
-    time::timeout,
-};
+use swarm_io::{Publisher, Subscriber};
+use tokio::{sync::oneshot, time::timeout};
 
 use crate::{
     launch::LaunchSpec,
@@ -54,7 +52,7 @@ type Function = Arc<dyn Fn(LaunchSpec) -> LocalBoxFuture<'static, io::Result<()>
 struct FunctionTask {
     /// Sending on this cancels the function, and the value becomes its exit status.
     stop: Option<oneshot::Sender<TaskExit>>,
-    exit: watch::Receiver<Option<TaskExit>>,
+    exit: Subscriber<Option<TaskExit>>,
     /// Kept so that a new worker in this process can adopt the task.
     adopted: AdoptedTask,
 }
@@ -124,7 +122,7 @@ impl FunctionRuntime {
             return PANICKED;
         };
 
-        match exit.wait_for(Option::is_some).await {
+        match exit.try_wait_until(Option::is_some).await {
             Ok(exit) => exit.unwrap_or(PANICKED),
             Err(_) => PANICKED,
         }
@@ -135,7 +133,8 @@ impl FunctionTask {
     /// Runs the function on a new thread in the task's network namespace.
     fn spawn(function: Function, adopted: AdoptedTask, netns: Arc<NetNs>) -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel();
-        let (ended, exit) = watch::channel(None);
+        let ended = Publisher::new(None);
+        let exit = ended.subscribe();
         let launch = adopted.launch.clone();
 
         let thread = thread::Builder::new().name(launch.name.clone());
@@ -153,7 +152,7 @@ impl FunctionTask {
                 }
                 Err(_) => PANICKED,
             };
-            let _ = ended.send(Some(exit));
+            ended.set(Some(exit));
         })?;
 
         Ok(Self {
@@ -214,7 +213,7 @@ impl TaskRuntime for FunctionRuntime {
     }
 
     fn past_exit<'a>(&'a self, task: &'a str) -> BoxFuture<'a, Option<TaskExit>> {
-        ready(self.tasks().get(task).and_then(|task| *task.exit.borrow())).boxed()
+        ready(self.tasks().get(task).and_then(|task| task.exit.get())).boxed()
     }
 
     fn remove<'a>(&'a self, task: &'a str) -> BoxFuture<'a, ()> {
@@ -226,7 +225,7 @@ impl TaskRuntime for FunctionRuntime {
         let running = self
             .tasks()
             .values()
-            .filter(|task| task.exit.borrow().is_none())
+            .filter(|task| task.exit.get().is_none())
             .map(|task| task.adopted.clone())
             .collect();
         ready(Ok(running)).boxed()
@@ -236,7 +235,7 @@ impl TaskRuntime for FunctionRuntime {
         let ended = self
             .tasks()
             .iter()
-            .filter(|(_, task)| task.exit.borrow().is_some())
+            .filter(|(_, task)| task.exit.get().is_some())
             .map(|(id, _)| id.clone())
             .collect();
         ready(ended).boxed()

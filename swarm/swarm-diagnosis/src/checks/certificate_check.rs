@@ -3,8 +3,7 @@
 use std::{ops::Range, sync::Arc, time::SystemTime};
 
 use overlay_dataplane::health::Pace;
-use swarm_io::tick;
-use tokio::sync::watch;
+use swarm_io::{Publisher, tick};
 
 use crate::{
     clock,
@@ -15,7 +14,7 @@ use crate::{
 pub async fn run(
     contact: Arc<LeaderContact>,
     validity: impl Fn() -> Range<SystemTime>,
-    finding: watch::Sender<Option<Finding>>,
+    finding: &Publisher<Option<Finding>>,
 ) {
     let mut had_problem = false;
 
@@ -32,6 +31,6 @@ pub async fn run(
 
         // Report it only in its second round, because a renewal may be under way.
         let is_confirmed = std::mem::replace(&mut had_problem, problem.is_some());
-        finding.send_replace(if is_confirmed { problem } else { None });
+        finding.set(if is_confirmed { problem } else { None });
     }
 }

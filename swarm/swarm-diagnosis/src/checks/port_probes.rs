@@ -11,12 +11,9 @@ use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use overlay_dataplane::{HostId, Tunnel, TunnelState, health::Pace};
 use overlay_gossip::{MemberState, tokio::Agent};
 use serde::{Deserialize, Serialize};
-use swarm_io::tick;
+use swarm_io::{Publisher, tick};
 use swarm_state::{AssignedNode, Assignment, NodeId};
-use tokio::{
-    sync::{mpsc, watch},
-    time::timeout,
-};
+use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
     LocalNode, clock,
@@ -43,7 +40,7 @@ pub enum Message {
 }
 
 /// The result of a round.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct BlockedPorts {
     /// The findings about the ports of the gossip and the managers.
     pub(crate) findings: Vec<Finding>,
@@ -77,7 +74,7 @@ pub async fn run(
     agent: &Agent,
     contact: &LeaderContact,
     mut messages: mpsc::Receiver<Message>,
-    findings: &watch::Sender<BlockedPorts>,
+    findings: &Publisher<BlockedPorts>,
 ) {
     let mut prober = Prober {
         node,
@@ -105,7 +102,7 @@ pub async fn run(
         // A peer may have been marked as down meanwhile.
         let assignment = node.assignment().unwrap_or(assignment);
         let found = prober.blocked_ports(&assignment);
-        findings.send_replace(found.unwrap_or_default());
+        findings.set(found.unwrap_or_default());
     }
 }
 

@@ -8,13 +8,12 @@ use std::{
 };
 
 use overlay_dataplane::{NetNs, health::Pace};
-use swarm_io::tick;
+use swarm_io::{Publisher, tick};
 use swarm_state::{
     AssignedTask, Assignment, TaskId,
     object::{TaskPort, TaskState, TaskStatus},
     spec::{PortConfig, Protocol},
 };
-use tokio::sync::watch;
 
 use super::{listening::program_sockets, namespaces::visit_each, turns::Turns};
 use crate::{
@@ -38,13 +37,13 @@ struct Candidate {
 pub async fn run(
     node: LocalNode,
     healthy_status: impl Fn(TaskId) -> Option<TaskStatus>,
-    results: watch::Sender<BTreeMap<TaskId, Unreachable>>,
+    results: &Publisher<BTreeMap<TaskId, Unreachable>>,
 ) {
     let mut first_seen: BTreeMap<TaskId, Instant> = BTreeMap::new();
     let mut turns = Turns::default();
     loop {
         // The kernel does not announce sockets, and a closed port refuses real clients, so this never slows down.
-        let is_in_doubt = first_seen.len() > results.borrow().len();
+        let is_in_doubt = first_seen.len() > results.get().len();
         tick(if is_in_doubt {
             Pace::ROUND
         } else {
@@ -84,11 +83,7 @@ pub async fn run(
             }
         }
 
-        results.send_if_modified(|known| {
-            let is_modified = *known != unreachable;
-            *known = unreachable;
-            is_modified
-        });
+        results.set_if_different(unreachable);
     }
 }
 

@@ -7,6 +7,7 @@ use overlay_dataplane::{
     health::ClusterView,
 };
 use overlay_linux::userns;
+use swarm_io::Subscriber;
 use swarm_state::{Assignment, NodeId};
 
 use super::{Cause, Finding, from_data_plane};
@@ -22,7 +23,7 @@ pub(crate) struct SwarmView<'a> {
 
 /// Everything that the data plane has found or failed to do.
 pub(crate) fn examine(data_plane: &DataPlane, view: &SwarmView<'_>) -> Vec<Finding> {
-    let report = data_plane.reports().borrow().clone();
+    let report = Subscriber::from(data_plane.reports()).get();
 
     // The description is only inconsistent briefly, when updates arrive out of order, so ignore that.
     let failures = report

@@ -4,17 +4,17 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     ops::Range,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
 
-use swarm_state::object::Hold;
+use swarm_io::Publisher;
+use swarm_state::{election::election_and, object::Hold};
 
 use super::{Cause, Finding};
 use crate::{clock, wording::wording};
 
 /// Elections and manager restarts finish within this time, and are not worth reporting.
-const MIN_DURATION: Duration = Duration::from_secs(4);
+const MIN_DURATION: Duration = election_and(Duration::from_secs(2));
 /// The addresses include redirects from managers, so their number has to be bounded.
 const MAX_MANAGERS: usize = 16;
 
@@ -22,7 +22,7 @@ const MAX_MANAGERS: usize = 16;
 #[derive(Debug, Default)]
 pub struct LeaderContact {
     /// `None` while there is a session.
-    outage: Mutex<Option<Outage>>,
+    outage: Publisher<Option<Outage>>,
 }
 
 /// Why an attempt to open a session failed.
@@ -44,7 +44,7 @@ pub enum SessionFailure {
     Rejected(String),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Outage {
     since: Instant,
     /// The last failure at each manager.
@@ -56,54 +56,58 @@ struct Outage {
 impl LeaderContact {
     /// Ends the outage, if there is one.
     pub fn session_started(&self) {
-        *self.outage() = None;
+        self.outage.set(None);
     }
 
     /// Whether no attempt has failed since the last session started.
     pub fn has_session(&self) -> bool {
-        self.outage().is_none()
+        self.outage.get().is_none()
     }
 
     /// Why recovered managers have turned the node away, if they have.
     pub fn return_failure(&self) -> Option<Finding> {
-        explain_return(&self.outage().as_ref()?.failures)
+        explain_return(&self.outage.get()?.failures)
     }
 
     /// Records a failed attempt at this manager.
     pub fn session_failed(&self, manager: SocketAddr, failure: SessionFailure) {
-        let mut guard = self.outage();
-        let outage = guard.get_or_insert_with(|| Outage {
-            since: clock::instant(),
-            failures: BTreeMap::new(),
-            renewal_failure: None,
-        });
+        self.outage.update(|outage| {
+            let outage = outage.get_or_insert_with(|| Outage {
+                since: clock::instant(),
+                failures: BTreeMap::new(),
+                renewal_failure: None,
+            });
 
-        if outage.failures.len() < MAX_MANAGERS || outage.failures.contains_key(&manager) {
-            outage.failures.insert(manager, failure);
-        }
+            if outage.failures.len() < MAX_MANAGERS || outage.failures.contains_key(&manager) {
+                outage.failures.insert(manager, failure);
+            }
+        });
     }
 
     /// Records why the last renewal of the certificate failed, or `None` if it succeeded.
     pub fn set_renewal_failure(&self, reason: Option<String>) {
-        if let Some(outage) = self.outage().as_mut() {
-            outage.renewal_failure = reason;
-        }
+        self.outage.update(|outage| {
+            if let Some(outage) = outage {
+                outage.renewal_failure = reason;
+            }
+        });
+    }
+
+    /// Waits until an attempt has succeeded or failed after this call.
+    pub fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut outages = self.outage.subscribe();
+        async move { outages.changed().await }
     }
 
     /// The finding of a node whose certificate has this validity, if it has had no session for a while.
     pub fn finding(&self, validity: &Range<SystemTime>) -> Option<Finding> {
-        let guard = self.outage();
-        let outage = guard.as_ref()?;
+        let outage = self.outage.get()?;
         if clock::instant().duration_since(outage.since) < MIN_DURATION {
             return None;
         }
 
         let is_valid = validity.contains(&clock::system_now());
-        explain_return(&outage.failures).or_else(|| Some(explain(outage, is_valid)))
-    }
-
-    fn outage(&self) -> MutexGuard<'_, Option<Outage>> {
-        self.outage.lock().unwrap_or_else(PoisonError::into_inner)
+        explain_return(&outage.failures).or_else(|| Some(explain(&outage, is_valid)))
     }
 }
 

@@ -18,8 +18,8 @@ use futures_util::{
 };
 use overlay_dataplane::Phase;
 use swarm_diagnosis::findings::{Cause, Finding};
+use swarm_io::Subscriber;
 use swarm_state::Assignment;
-use tokio::sync::watch;
 
 use super::{State, Status};
 use crate::{
@@ -120,7 +120,7 @@ struct Subscription {
     catalog: Option<Arc<Vec<CatalogItem>>>,
     /// The source of `catalog`, and the worker to which it belongs.
     feed: Option<(Weak<Worker>, CatalogSubscription)>,
-    findings: watch::Receiver<Vec<Finding>>,
+    findings: Subscriber<Vec<Finding>>,
     has_initial_state: bool,
 }
 
@@ -230,8 +230,8 @@ impl Subscription {
 
             if self.pending.is_empty() {
                 tokio::select! {
-                    _ = membership.changed() => {}
-                    _ = self.findings.changed() => {}
+                    () = membership.changed() => {}
+                    () = self.findings.changed() => {}
                     Some(()) = OptionFuture::from(changed) => {}
                 }
             }
@@ -318,7 +318,7 @@ impl Subscription {
 
     fn report(&mut self, mut new: Snapshot) {
         new.findings.clear();
-        for finding in self.findings.borrow_and_update().clone() {
+        for finding in self.findings.latest() {
             let key = (finding.cause, finding.object.clone());
             new.findings.insert(key, finding);
         }
@@ -462,9 +462,9 @@ fn changed(worker: &Worker, feed: &CatalogSubscription) -> impl Future<Output = 
 
     async move {
         tokio::select! {
-            Ok(()) = assignments.changed() => {}
-            Ok(()) = endpoints.changed() => {}
-            Ok(()) = is_enabled.changed() => {}
+            () = assignments.changed() => {}
+            () = endpoints.changed() => {}
+            () = is_enabled.changed() => {}
             () = attachments => {}
             () = session => {}
             () = catalog => {}

@@ -9,9 +9,9 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, UdpSocket},
     path::Path,
-    sync::{Mutex, PoisonError},
 };
 
+use swarm_io::Lock;
 use swarm_state::RequestError;
 
 use crate::{
@@ -24,7 +24,7 @@ struct Subnet {
     used: u8,
 }
 
-static SUBNETS: Mutex<Vec<Subnet>> = Mutex::new(Vec::new());
+static SUBNETS: Lock<Vec<Subnet>> = Lock::new(Vec::new());
 
 /// Returns the `chosen` address, that of the cluster member in this directory, or else an unused one.
 pub(super) async fn address_for(
@@ -46,7 +46,7 @@ pub(super) async fn address_for(
 }
 
 fn allocate() -> io::Result<IpAddr> {
-    let mut subnets = SUBNETS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut subnets = SUBNETS.lock();
     if subnets.last().is_none_or(|subnet| subnet.used == 254) {
         let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         subnets.push(Subnet { lock, used: 0 });

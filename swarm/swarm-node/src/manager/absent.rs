@@ -1,16 +1,22 @@
 //! Replaces this folder when the `manager` feature is off. Such a node is always a worker: `Manager` is
 //! uninhabited, so an `Option<Manager>` can only be `None`.
 
-use std::{error::Error, future::pending, net::SocketAddr, path::Path, sync::Arc};
+use std::{
+    error::Error,
+    future::{Pending, pending},
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+};
 
 use swarm_diagnosis::{ClusterReport, Trace, TraceRequest, findings::Finding};
+use swarm_io::Subscriber;
 use swarm_state::{
     NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
     epochs::LogPosition,
     spec::NodeRole,
     store::{Batch, Sequence, Store},
 };
-use tokio::sync::watch;
 
 use crate::{
     config::NodeConfig,
@@ -83,7 +89,7 @@ impl Manager {
         match *self {}
     }
 
-    pub(crate) fn watch_raft(&self) -> watch::Receiver<()> {
+    pub(crate) fn watch_raft(&self) -> Subscriber<()> {
         match *self {}
     }
 
@@ -99,7 +105,7 @@ impl Manager {
         match *self {}
     }
 
-    pub(crate) fn watch_freshness(&self) -> watch::Receiver<()> {
+    pub(crate) fn store_changed(&self) -> Pending<()> {
         match *self {}
     }
 
@@ -132,7 +138,8 @@ impl Manager {
     }
 }
 
-pub(crate) async fn wait_for_role_change(_: impl Fn() -> bool) {}
+/// The role never changes, so there is nothing to wait for.
+pub(crate) const ROLE_CHANGE_TIMEOUT: std::time::Duration = std::time::Duration::ZERO;
 
 pub(crate) async fn open_data_key(_: &Path) -> Result<Option<DataKey>, ResumeError> {
     Err(not_built().into())
@@ -159,17 +166,16 @@ pub(crate) async fn join(
 /// Never returns. If the managers promote this node, it keeps working as a worker.
 pub(crate) async fn wait_for_new_role(worker: &Worker, _: Option<&Manager>) {
     let mut assignments = worker.watch_assignment();
-    let promoted = assignments.wait_for(|assignment| {
+    let promoted = assignments.wait_until(|assignment| {
         assignment
             .as_ref()
             .is_some_and(|assignment| assignment.desired_role == NodeRole::Manager)
     });
-    if promoted.await.is_ok() {
-        tracing::warn!(
-            "this node was promoted, but stays a worker: {}",
-            not_built()
-        );
-    }
+    promoted.await;
+    tracing::warn!(
+        "this node was promoted, but stays a worker: {}",
+        not_built()
+    );
     pending().await
 }
 

@@ -47,7 +47,7 @@ pub(crate) async fn maintain(config: &NodeConfig, worker: &Worker, manager: &Man
     let is_locked = files::with(&raft_dir(&config.data_dir), DataKey::is_locked).await;
     let mut present = if is_locked { None } else { Some(None) };
 
-    let mut status = manager.raft.status();
+    let mut status = manager.watch_raft();
     loop {
         let wanted = unlock_key(manager);
         if present != Some(wanted) {
@@ -63,10 +63,10 @@ pub(crate) async fn maintain(config: &NodeConfig, worker: &Worker, manager: &Man
                 "changed the lock of this manager"
             );
             present = Some(wanted);
-            manager.saved_unlock_key.send_replace(wanted);
+            manager.saved_unlock_key.set(wanted);
         }
 
-        if status.changed().await.is_err() {
+        if status.try_changed().await.is_err() {
             return;
         }
         sleep(MIN_INTERVAL).await;
@@ -80,8 +80,9 @@ pub(crate) async fn wait_until_saved(manager: &Manager, former: Option<UnlockKey
         return;
     }
 
-    let mut saved = manager.saved_unlock_key.subscribe();
-    let is_saved = saved.wait_for(|saved| *saved == unlock_key(manager));
+    let is_saved = manager
+        .saved_unlock_key
+        .wait_until(|saved| *saved == unlock_key(manager));
 
     // Ignore a timeout: the command has taken effect either way, and `maintain` logs its own failures.
     let _ = tokio::time::timeout(SAVE_TIMEOUT, is_saved).await;

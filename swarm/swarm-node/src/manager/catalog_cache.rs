@@ -3,9 +3,10 @@
 use std::{
     collections::BTreeMap,
     mem,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
+use swarm_io::Lock;
 use swarm_state::{ListItem, State};
 
 use crate::model::{AttachableObjects, CatalogItem};
@@ -13,7 +14,7 @@ use crate::model::{AttachableObjects, CatalogItem};
 /// The latest catalog. Only sessions keep it alive, so it does not last until this manager is a follower that
 /// loads a snapshot, after which versions could repeat.
 #[derive(Default)]
-pub(super) struct CatalogCache(Mutex<Weak<Catalog>>);
+pub(super) struct CatalogCache(Lock<Weak<Catalog>>);
 
 pub(super) struct Catalog {
     pub(super) version: u64,
@@ -24,7 +25,7 @@ pub(super) struct Catalog {
 impl CatalogCache {
     pub(super) fn of(&self, state: &State) -> Arc<Catalog> {
         let version = state.catalog_version();
-        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.0.lock();
         if let Some(catalog) = cached.upgrade()
             && catalog.version == version
         {

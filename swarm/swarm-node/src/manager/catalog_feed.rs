@@ -2,9 +2,9 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use swarm_io::tick;
+use swarm_io::{Subscriber, tick};
 use swarm_state::{ListChanges, NodeId, worker::batch_interval};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::{catalog_cache::Catalog, raft_member::ManagerCore};
 use crate::rpc::session::{CatalogUpdate, LeaderMessage};
@@ -13,7 +13,7 @@ use crate::rpc::session::{CatalogUpdate, LeaderMessage};
 pub(super) async fn serve(
     manager: &ManagerCore,
     node: NodeId,
-    mut requests: watch::Receiver<Option<u64>>,
+    mut requests: Subscriber<Option<u64>>,
     messages: mpsc::Sender<LeaderMessage>,
 ) -> Option<Infallible> {
     let mut log = manager.watch_raft();
@@ -22,15 +22,15 @@ pub(super) async fn serve(
 
     loop {
         tokio::select! {
-            changed = requests.changed() => changed.ok()?,
-            changed = log.changed(), if sent.is_some() => changed.ok()?,
+            () = requests.changed() => {},
+            changed = log.try_changed(), if sent.is_some() => changed.ok()?,
         }
 
         // All sessions wake up at the same tick, so that they can share one catalog.
         let nodes = manager.read(|state| state.nodes().len());
         tick(batch_interval(nodes).max(MIN_INTERVAL)).await;
 
-        let Some(subscription) = *requests.borrow_and_update() else {
+        let Some(subscription) = requests.latest() else {
             sent = None;
             continue;
         };

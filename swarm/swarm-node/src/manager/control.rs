@@ -122,7 +122,7 @@ async fn is_port_open(manager: &ManagerCore, addr: SocketAddr) -> bool {
 
 /// Looks up the node's id in the Raft configuration, which may be ahead of the applied state.
 fn raft_id_of(manager: &ManagerCore, node: NodeId) -> Option<MemberId> {
-    for (id, context) in &manager.raft.status().borrow().members {
+    for (id, context) in &manager.status().members {
         if MemberContext::from_bytes(context).is_some_and(|context| context.node == node) {
             return Some(*id);
         }
@@ -134,7 +134,7 @@ fn raft_id_of(manager: &ManagerCore, node: NodeId) -> Option<MemberId> {
 /// remove itself, so that is left to its successor.
 pub(super) async fn remove_member(manager: &ManagerCore, node: NodeId) -> Result<(), ControlReply> {
     if let Some(raft_id) = raft_id_of(manager, node) {
-        let had_vote = manager.raft.status().borrow().voters.contains(&raft_id);
+        let had_vote = manager.status().voters.contains(&raft_id);
         manager
             .raft
             .remove_member(raft_id)

@@ -61,7 +61,7 @@ pub(super) async fn welcome(
     };
 
     let epochs = manager.credentials().epochs;
-    if epochs.successor.borrow().is_some() {
+    if epochs.successor.get().is_some() {
         refusal = Some(Refusal::Replaced);
     } else if let Err(error) = check_version(
         manager,

@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use overlay_raft::Role;
+use overlay_raft::{Role, Status};
 use swarm_diagnosis::wording::wording;
-use swarm_io::is_new_failure;
+use swarm_io::{Subscriber, is_new_failure};
 use swarm_state::{
     NodeId, Operation, Reply, RequestError, RequestErrorKind, TaskId,
     leader::{Input, Output},
@@ -49,17 +49,17 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the leader loop whenever this manager is the leader, until the manager stops.
 pub(super) async fn run(manager: Arc<ManagerCore>) {
-    let mut status = manager.raft.status();
+    let mut status = manager.watch_raft();
     let mut logged_term = None;
     loop {
         let is_leader = status
-            .wait_for(|status| status.role == Role::Leader)
+            .try_wait_until(|status| status.role == Role::Leader)
             .await
             .is_ok();
 
         // Apply everything that previous leaders committed first, or we would plan from stale state.
         if is_leader && manager.raft.read_barrier().await.is_ok() {
-            let term = status.borrow().term;
+            let term = status.get().term;
             if logged_term.replace(term) != Some(term) {
                 tracing::info!(node = %manager.node, "this manager is now the leader");
             }
@@ -90,13 +90,10 @@ pub(super) async fn run(manager: Arc<ManagerCore>) {
 
 /// Logs every leader change until the manager stops.
 pub(super) async fn log_changes(manager: Arc<ManagerCore>) {
-    let mut status = manager.raft.status();
+    let mut status = manager.watch_raft();
     let mut last = None;
     loop {
-        let (leader, term) = {
-            let status = status.borrow_and_update();
-            (status.leader, status.term)
-        };
+        let Status { leader, term, .. } = status.latest();
         if leader != last {
             match manager.leader() {
                 Some(context) => {
@@ -108,7 +105,7 @@ pub(super) async fn log_changes(manager: Arc<ManagerCore>) {
             last = leader;
         }
 
-        if status.changed().await.is_err() {
+        if status.try_changed().await.is_err() {
             return;
         }
     }
@@ -116,11 +113,11 @@ pub(super) async fn log_changes(manager: Arc<ManagerCore>) {
 
 /// Executes the state machine's outputs. Returns `Ok` once this manager is no longer the leader.
 async fn lead(manager: &Arc<ManagerCore>) -> Result<(), FailedCommand> {
-    let mut status = manager.raft.status();
-    let term = status.borrow().term;
+    let mut status = manager.watch_raft();
+    let term = status.get().term;
     manager.decide(|leader| leader.lead(clock::instant(), term));
 
-    while status.borrow_and_update().role == Role::Leader {
+    while status.latest().role == Role::Leader {
         let now = clock::instant();
         let date = clock::now();
         let output = manager.read(|state| {
@@ -136,7 +133,7 @@ async fn lead(manager: &Arc<ManagerCore>) -> Result<(), FailedCommand> {
             .decide(|leader| leader.poll_timeout())
             .unwrap_or(now + RETRY_INTERVAL);
         tokio::select! {
-            changed = status.changed() => if changed.is_err() {
+            changed = status.try_changed() => if changed.is_err() {
                 return Ok(());
             },
             () = sleep_until(deadline.into()) => {}
@@ -158,7 +155,7 @@ async fn execute(manager: &Arc<ManagerCore>, output: Output) -> Result<(), Faile
             let input = Input::RaftMembers(members.collect());
             manager.decide(|leader| leader.handle_input(clock::instant(), input));
 
-            let absent = manager.absent.get().map(|absent| absent.borrow().clone());
+            let absent = manager.absent.get().map(Subscriber::get);
             Input::AbsentMembers(absent.unwrap_or_default())
         }
         Output::RemoveManager(node) => {
@@ -181,7 +178,7 @@ async fn execute(manager: &Arc<ManagerCore>, output: Output) -> Result<(), Faile
 }
 
 fn report_raft_contacts(manager: &ManagerCore) {
-    let status = manager.raft.status().borrow().clone();
+    let status = manager.status();
     for (id, context) in &status.members {
         if status.reachable.get(id) == Some(&true)
             && let Some(member) = MemberContext::from_bytes(context)

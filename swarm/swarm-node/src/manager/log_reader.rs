@@ -1,10 +1,6 @@
 //! Reads the output of tasks for this manager's own program.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 use swarm_io::Progress;
@@ -40,10 +36,7 @@ impl ManagerCore {
 
     /// Returns the connection to the leader, which is shared by all requests and closes after the last one.
     fn leader_logs(self: &Arc<Self>) -> LogClient {
-        let mut shared = self
-            .leader_logs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.leader_logs.lock();
         if let Some(client) = shared.as_ref().and_then(|client| client.upgrade()) {
             return client;
         }

@@ -5,10 +5,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
+use swarm_io::Lock;
 use swarm_state::NodeId;
 use tokio::time::sleep_until;
 
@@ -19,7 +19,7 @@ use crate::clock;
 #[derive(Default)]
 pub(super) struct LogThrottle {
     /// When each node will have paid off its earlier entries.
-    paid_at: Mutex<BTreeMap<NodeId, Instant>>,
+    paid_at: Lock<BTreeMap<NodeId, Instant>>,
 }
 
 impl LogThrottle {
@@ -32,7 +32,7 @@ impl LogThrottle {
 
     /// Accounts for an entry, or returns when to ask again.
     fn spend(&self, now: Instant, node: NodeId, len: usize) -> Result<(), Instant> {
-        let mut nodes = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.paid_at.lock();
         nodes.retain(|_, paid_at| *paid_at > now);
 
         let paid_at = nodes.entry(node).or_insert(now);

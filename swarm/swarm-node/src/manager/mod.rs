@@ -74,7 +74,7 @@ pub(crate) use raft_group::{join, resume};
 pub(crate) use raft_member::{LeaderReply, ManagerConfig, ManagerCore};
 pub(crate) use role::{prepare_new_role, wait_for_new_role};
 pub(crate) use state_machine::{MemberContext, ReplicatedState};
-pub(crate) use temporary_states::wait_for_role_change;
+pub(crate) use temporary_states::ROLE_CHANGE_TIMEOUT;
 
 /// Owns a running manager's background tasks. Dropping it aborts them, which closes the port and the Raft log
 /// shortly afterwards. Use [`stop`](Self::stop) to wait for that.

@@ -2,13 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
-use swarm_io::Progress;
+use swarm_io::{Lock, LockGuard, Progress};
 use swarm_state::{NodeId, leader::SessionId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -21,7 +18,7 @@ use crate::rpc::{
 /// Pending requests, by node.
 #[derive(Debug, Default)]
 pub(super) struct NodeRequests {
-    by_node: Mutex<BTreeMap<NodeId, SessionRequests>>,
+    by_node: Lock<BTreeMap<NodeId, SessionRequests>>,
     next_id: AtomicU64,
 }
 
@@ -107,7 +104,7 @@ impl NodeRequests {
         }
     }
 
-    fn by_node(&self) -> MutexGuard<'_, BTreeMap<NodeId, SessionRequests>> {
-        self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
+    fn by_node(&self) -> LockGuard<'_, BTreeMap<NodeId, SessionRequests>> {
+        self.by_node.lock()
     }
 }

@@ -1,13 +1,9 @@
 //! Locates other managers by node id, even after their addresses have changed.
 
-use std::{
-    collections::BTreeSet,
-    net::SocketAddr,
-    sync::{MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use futures_util::future::join_all;
+use swarm_io::LockGuard;
 use swarm_state::{
     NodeId,
     leader::{AddressBook, AddressHints},
@@ -107,9 +103,7 @@ impl ManagerCore {
         seen.into_values().collect()
     }
 
-    fn address_book(&self) -> MutexGuard<'_, AddressBook> {
-        self.address_book
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn address_book(&self) -> LockGuard<'_, AddressBook> {
+        self.address_book.lock()
     }
 }

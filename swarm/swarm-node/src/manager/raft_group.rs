@@ -155,7 +155,6 @@ pub(crate) async fn start(
         addr: member.addr,
         log,
         data_key,
-        tick: config.raft_tick,
         start,
         credentials: credentials.clone(),
         listener,
@@ -405,7 +404,7 @@ async fn withdraw(manager: &Manager, credentials: &Credentials, peer: SocketAddr
     // Once a member has acknowledged the log, the group may count its vote without telling it.
     leave_raft(credentials, peer).await
         || manager.state() == ManagerState::Excluded
-        || manager.raft.status().borrow().commit == 0
+        || manager.status().commit == 0
 }
 
 /// Adds this node to the Raft group and waits until it has caught up and become a voter.
@@ -435,14 +434,14 @@ async fn join_raft(
 
 async fn become_voter(manager: &Manager, member: RaftMember) -> Result<(), RequestError> {
     // A proposal could expire while the snapshot is installed. If Raft stops instead, the proposal says why.
-    let mut status = manager.raft.status();
+    let mut status = manager.watch_raft();
     let _ = status
-        .wait_for(|status| status.applied > 0 || status.role == Role::Removed)
+        .try_wait_until(|status| status.applied > 0 || status.role == Role::Removed)
         .await;
     manager.propose(member.set_manager(manager.node)).await?;
 
     status
-        .wait_for(|status| status.voters.contains(&status.id) || status.role == Role::Removed)
+        .try_wait_until(|status| status.voters.contains(&status.id) || status.role == Role::Removed)
         .await
         .map_err(|_| match manager.raft.fatal_error() {
             Some(FatalError::Store(error)) => host_error(error),

@@ -3,27 +3,29 @@
 use std::{
     fmt,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
+use overlay_dataplane::health::Pace;
 use overlay_gossip::tokio::Agent;
 use overlay_raft::{
-    Config, MemberId, ProposeError, RedbLog, Role, Transmit,
+    Config, MemberId, ProposeError, RedbLog, Role, Status, Transmit,
     tokio::{Applied, FatalError, Raft, Start, StartError},
 };
 use rustls::{ServerConfig, pki_types::CertificateDer};
 use swarm_diagnosis::{findings::duplicates::Duplicates, wording::request_error};
-use swarm_io::{Progress, Spawner};
+use swarm_io::{Lock, Progress, Publisher, Spawner, Subscriber};
 use swarm_state::{
     Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State, Timestamp,
+    election::{ELECTION_TIME, LEADER_TIMEOUT},
     epochs::LogPosition,
     leader::{AddressBook, Leader},
     object::Epoch,
     worker::{AbsentMembers, ManagerState},
 };
 use tokio::{
-    sync::{broadcast, mpsc::UnboundedReceiver, watch},
+    sync::{broadcast, mpsc::UnboundedReceiver},
     time::sleep,
 };
 
@@ -42,6 +44,7 @@ use crate::{
     credentials::Credentials,
     errors::{changing_role, outcome_unknown},
     kind::kind_of,
+    lock_order,
     rpc::{
         Listener, ListenerHandle,
         control::{ControlReply, ControlRequest},
@@ -59,8 +62,6 @@ pub(crate) struct ManagerConfig {
     pub(crate) log: RedbLog,
     /// The key that encrypts the log.
     pub(crate) data_key: DataKey,
-    /// The length of a Raft tick.
-    pub(crate) tick: Duration,
     pub(crate) start: Start,
     pub(crate) credentials: Credentials,
     pub(crate) listener: Listener,
@@ -73,12 +74,12 @@ pub(crate) struct ManagerCore {
     pub(crate) node: NodeId,
     pub(crate) data_key: DataKey,
     /// The unlock key with which the data key was last saved by this process.
-    pub(crate) saved_unlock_key: watch::Sender<Option<UnlockKey>>,
+    pub(crate) saved_unlock_key: Publisher<Option<UnlockKey>>,
     /// The epoch of the Raft group.
     pub(super) epoch: Epoch,
     pub(crate) duplicates: Duplicates,
     pub(super) catalog: CatalogCache,
-    pub(super) address_book: Mutex<AddressBook>,
+    pub(super) address_book: Lock<AddressBook>,
     pub(super) node_requests: NodeRequests,
     pub(super) log_throttle: LogThrottle,
     pub(super) store_throttle: StoreThrottle,
@@ -87,14 +88,14 @@ pub(crate) struct ManagerCore {
     pub(super) saved_commit: u64,
     /// A follower's connection to the leader for task logs, if one is open.
     #[cfg(feature = "unstable")]
-    pub(super) leader_logs: Mutex<Option<WeakLogClient>>,
-    /// The leader state machine. Lock order: the cluster state first, then this (see [`decide`](Self::decide)).
-    decisions: Mutex<Leader>,
+    pub(super) leader_logs: Lock<Option<WeakLogClient>>,
+    /// The leader state machine.
+    decisions: Lock<Leader>,
     /// The gossip agent used for failure detection, set once the worker has started it.
     pub(super) gossip: OnceLock<Agent>,
     /// The peers that this node's worker considers absent.
-    pub(super) absent: OnceLock<watch::Receiver<AbsentMembers>>,
-    credentials: watch::Sender<Credentials>,
+    pub(super) absent: OnceLock<Subscriber<AbsentMembers>>,
+    credentials: Publisher<Credentials>,
     listener: ListenerHandle,
     /// Moves while a manager without a vote receives or applies the log.
     pub(super) catching_up: Progress,
@@ -112,11 +113,12 @@ pub(crate) enum LeaderReply {
 }
 
 /// Timeout for a proposal, including an election. Slow disks get more time.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
+const PROPOSE_TIMEOUT: Duration = LEADER_TIMEOUT.saturating_mul(2);
 /// How long to keep waiting for the old leader's reply after a new one has been elected.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new manager may make no progress on its way to becoming a voter.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+const STALL_CHECK_INTERVAL: Duration = Pace::LONG_ROUND;
 /// The number of disk writes to allow for on top of `JOIN_TIMEOUT`, so that managers with slow disks can join.
 const JOIN_WRITES: u32 = 8;
 /// How long a new manager may take to save or load a snapshot, before we assume that it hangs.
@@ -142,7 +144,7 @@ impl ManagerCore {
             addr: config.addr,
         };
         let mut raft_config = Config::new(config.raft_id);
-        raft_config.tick = config.tick;
+        raft_config.tick = ELECTION_TIME / (2 * raft_config.election_ticks);
         raft_config.context = Some(context.to_bytes());
         raft_config.proposal_timeout = PROPOSE_TIMEOUT;
         raft_config.admit = admit;
@@ -150,27 +152,27 @@ impl ManagerCore {
         let (raft, outgoing) =
             overlay_raft::tokio::start_with_store(raft_config, config.log, config.start, state)?;
 
-        let saved_commit = raft.status().borrow().commit;
+        let saved_commit = Subscriber::from(raft.status()).get().commit;
         let manager = Self {
             raft,
             saved_commit,
             node: config.node,
             data_key: config.data_key,
-            saved_unlock_key: watch::Sender::new(None),
+            saved_unlock_key: Publisher::new(None),
             epoch: config.credentials.epochs.own(),
             duplicates: Duplicates::default(),
             catalog: CatalogCache::default(),
-            address_book: Mutex::default(),
+            address_book: Lock::default(),
             node_requests: NodeRequests::default(),
             log_throttle: LogThrottle::default(),
             store_throttle: StoreThrottle::new(),
             store_freshness: Freshness::default(),
             #[cfg(feature = "unstable")]
-            leader_logs: Mutex::default(),
-            decisions: Mutex::new(Leader::new(config.node, clock::instant())),
+            leader_logs: Lock::default(),
+            decisions: Lock::new(Leader::new(config.node, clock::instant())),
             gossip: OnceLock::new(),
             absent: OnceLock::new(),
-            credentials: watch::Sender::new(config.credentials),
+            credentials: Publisher::new(config.credentials),
             listener: config.listener.handle(),
             catching_up: Progress::default(),
             tasks,
@@ -179,13 +181,27 @@ impl ManagerCore {
     }
 
     /// Connects gossip to the leader's failure detection. Only the first call has an effect.
-    pub(crate) fn set_gossip(&self, gossip: Agent, absent: watch::Receiver<AbsentMembers>) {
+    pub(crate) fn set_gossip(&self, gossip: Agent, absent: Subscriber<AbsentMembers>) {
         let _ = self.absent.set(absent);
         let _ = self.gossip.set(gossip);
     }
 
     pub(crate) fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R {
+        let _held = lock_order::REPLICATED_STATE.hold();
         self.raft.with(|replicated| read(replicated.state()))
+    }
+
+    /// Returns a snapshot of this manager's view of the Raft group.
+    pub(crate) fn status(&self) -> Status {
+        self.watch_raft().get()
+    }
+
+    /// Changes with every applied entry and every election, and is closed when Raft stops. The present status
+    /// counts as a change.
+    pub(crate) fn watch_raft(&self) -> Subscriber<Status> {
+        let mut status = Subscriber::from(self.raft.status());
+        status.mark_changed();
+        status
     }
 
     /// Returns the swarm's time, which unlike this manager's clock never goes backwards.
@@ -193,10 +209,10 @@ impl ManagerCore {
         self.read(|state| state.time_at(clock::now()))
     }
 
-    /// Locks the leader state machine. The closure must not call [`read`](Self::read), because that would
-    /// invert the lock order.
+    /// Locks the leader state machine. The closure must not call [`read`](Self::read), see
+    /// [`lock_order`].
     pub(super) fn decide<R>(&self, decide: impl FnOnce(&mut Leader) -> R) -> R {
-        decide(&mut lock(&self.decisions))
+        decide(&mut self.decisions.lock())
     }
 
     /// Waits until [`read`](Self::read) returns everything that any manager has confirmed before
@@ -247,17 +263,16 @@ impl ManagerCore {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.raft.status().borrow().role == Role::Leader && self.raft.fatal_error().is_none()
+        self.status().role == Role::Leader && self.raft.fatal_error().is_none()
     }
 
     pub(crate) fn has_leader(&self) -> bool {
-        self.raft.fatal_error().is_none() && self.raft.status().borrow().leader.is_some()
+        self.raft.fatal_error().is_none() && self.status().leader.is_some()
     }
 
     /// What this manager knows to be committed.
     pub(crate) fn committed(&self) -> LogPosition {
-        let receiver = self.raft.status();
-        let status = receiver.borrow();
+        let status = self.status();
         LogPosition {
             term: status.term,
             index: status.commit,
@@ -273,7 +288,7 @@ impl ManagerCore {
 
     /// Returns this manager's standing in the Raft group.
     pub(crate) fn state(&self) -> ManagerState {
-        if self.has_lost_log() || self.raft.status().borrow().role == Role::Removed {
+        if self.has_lost_log() || self.status().role == Role::Removed {
             ManagerState::Excluded
         } else if self.is_leader() {
             ManagerState::Leader
@@ -284,10 +299,25 @@ impl ManagerCore {
         }
     }
 
+    /// Waits until [`state`](Self::state) or the replicated state may have changed after this call.
+    pub(super) fn state_changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut status = self.watch_raft().subscribe();
+        let is_running = !status.is_closed();
+
+        // A join stalls when nothing happens, so only a timer can notice that.
+        let may_stall = !self.has_vote();
+        async move {
+            tokio::select! {
+                _ = status.try_changed(), if is_running => {}
+                () = sleep(STALL_CHECK_INTERVAL), if may_stall => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
     /// Whether its own log lists this manager as a voter. The group may count its vote earlier.
     pub(crate) fn has_vote(&self) -> bool {
-        let receiver = self.raft.status();
-        let status = receiver.borrow();
+        let status = self.status();
         status.voters.contains(&status.id)
     }
 
@@ -306,9 +336,7 @@ impl ManagerCore {
 
     /// Node ids and addresses of all managers, according to the Raft log.
     pub(crate) fn members(&self) -> Vec<MemberContext> {
-        self.raft
-            .status()
-            .borrow()
+        self.status()
             .members
             .values()
             .filter_map(|context| MemberContext::from_bytes(context))
@@ -317,11 +345,8 @@ impl ManagerCore {
 
     /// Returns the leader's node id and current address, if known.
     pub(crate) fn leader(&self) -> Option<MemberContext> {
-        let leader = {
-            let receiver = self.raft.status();
-            let status = receiver.borrow();
-            MemberContext::from_bytes(status.members.get(&status.leader?)?)?
-        };
+        let status = self.status();
+        let leader = MemberContext::from_bytes(status.members.get(&status.leader?)?)?;
 
         let addr = self.locate(&leader)?;
         Some(MemberContext { addr, ..leader })
@@ -410,24 +435,20 @@ impl ManagerCore {
 
     /// Waits until a node other than `former` is the leader.
     pub(super) async fn leader_replaced(&self, former: NodeId) {
-        let mut status = self.raft.status();
-        while self.leader().is_none_or(|leader| leader.node == former) {
-            if status.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-        }
+        self.wait_while(|| self.leader().is_none_or(|leader| leader.node == former))
+            .await;
     }
 
     /// Returns only if Raft has stopped without a known reason, which means that its task has
     /// panicked.
     pub(super) async fn monitor_raft(self: Arc<Self>) {
-        let mut status = self.raft.status();
-        let id = status.borrow().id.get();
+        let mut status = self.watch_raft();
+        let id = status.get().id.get();
         let mut applied = 0;
         let mut is_registered = false;
-        while status.changed().await.is_ok() {
+        while status.try_changed().await.is_ok() {
             // Entries after its own registration bring a learner no closer to its vote.
-            let latest = status.borrow().applied;
+            let latest = status.get().applied;
             if std::mem::replace(&mut applied, latest) != latest && !is_registered {
                 self.catching_up.note();
                 let listed =
@@ -462,15 +483,10 @@ impl ManagerCore {
         })
     }
 
-    /// Waits for as long as a condition on the cluster state or the Raft group holds.
+    /// Waits for as long as a condition on the cluster state or the Raft group holds. Nothing changes once Raft has
+    /// stopped.
     pub(super) async fn wait_while(&self, holds: impl Fn() -> bool) {
-        let mut status = self.raft.status();
-        while holds() {
-            // Nothing changes once Raft has stopped.
-            if status.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-        }
+        self.watch_raft().wait_until(|_| !holds()).await;
     }
 
     #[cfg(feature = "unstable")]
@@ -479,7 +495,7 @@ impl ManagerCore {
     }
 
     pub(crate) fn credentials(&self) -> Credentials {
-        self.credentials.borrow().clone()
+        self.credentials.get()
     }
 
     /// Waits until a root rotation leaves an already accepted peer's certificate chain untrusted.
@@ -488,25 +504,20 @@ impl ManagerCore {
         peer: &[CertificateDer<'_>],
         accepted_with: Option<&Arc<ServerConfig>>,
     ) {
-        let mut credentials = self.credentials.subscribe();
-        let distrusted = credentials.wait_for(|credentials| {
+        let distrusted = self.credentials.wait_until(|credentials| {
             // The handshake has already verified the chain against this configuration.
             let is_unchanged =
                 accepted_with.is_some_and(|config| Arc::ptr_eq(config, &credentials.server));
             !is_unchanged && !tls::is_issued_below(credentials.identity.ca_pem(), peer)
         });
-        let _ = distrusted.await; // cannot fail: `self` has the sender
+        distrusted.await;
     }
 
     /// Replaces the certificate for later connections.
     pub(crate) fn set_credentials(&self, credentials: Credentials) {
         self.listener.set_config(Arc::clone(&credentials.server));
-        self.credentials.send_replace(credentials);
+        self.credentials.set(credentials);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn encode(command: &Command) -> Result<Vec<u8>, RequestError> {

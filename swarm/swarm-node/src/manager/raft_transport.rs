@@ -108,7 +108,7 @@ pub(super) async fn check_process(manager: &ManagerCore, node: NodeId) {
     let Some(leader) = manager.leader().filter(|leader| leader.node == node) else {
         return;
     };
-    let Some(id) = manager.raft.status().borrow().leader else {
+    let Some(id) = manager.status().leader else {
         return;
     };
 

@@ -26,10 +26,12 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut worker: Connection, nod
         return session::serve(manager, worker, node).await;
     }
 
-    let mut status = manager.raft.status();
-    let leader_id = status.borrow().leader;
+    let mut status = manager.watch_raft();
+    let leader_id = status.get().leader;
     let leader_changed = async move {
-        let _ = status.wait_for(|status| status.leader != leader_id).await;
+        let _ = status
+            .try_wait_until(|status| status.leader != leader_id)
+            .await;
     };
     tokio::pin!(leader_changed);
 

@@ -2,13 +2,14 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use overlay_dataplane::health::Pace;
+use futures_util::future::OptionFuture;
 use swarm_io::files;
 use swarm_state::{
     Assignment, RequestError,
+    election::ELECTION_TIME,
     worker::{ManagerState, RoleChange},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{Manager, raft_group};
 use crate::{
@@ -21,12 +22,14 @@ use crate::{
 };
 
 /// Time for a leadership transfer to take effect before it is retried.
-const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
+const TRANSFER_INTERVAL: Duration = ELECTION_TIME;
 
 /// Returns when the node can be promoted or demoted. A leader first hands over its leadership.
 pub(crate) async fn wait_for_new_role(worker: &Worker, manager: Option<&Manager>) {
-    let mut assignments = worker.watch_assignment();
     loop {
+        let mut assignments = worker.watch_assignment();
+        let state_changed = OptionFuture::from(manager.map(|manager| manager.state_changed()));
+
         match pending_change(worker, manager) {
             Some(change @ (RoleChange::Promote | RoleChange::Demote)) => {
                 let node = worker.credentials().identity.subject().node_id;
@@ -37,9 +40,11 @@ pub(crate) async fn wait_for_new_role(worker: &Worker, manager: Option<&Manager>
                 transfer_leadership(manager).await;
                 sleep(TRANSFER_INTERVAL).await;
             }
-            None if manager.is_none() => drop(assignments.changed().await),
-            // Some causes, such as a lost Raft log, produce no assignment.
-            None => drop(timeout(Pace::LONG_ROUND, assignments.changed()).await),
+            None => tokio::select! {
+                () = assignments.changed() => {}
+                // Some causes, such as a lost Raft log, produce no assignment.
+                Some(()) = state_changed => {}
+            },
         }
     }
 }
@@ -58,7 +63,7 @@ fn pending_change(worker: &Worker, manager: Option<&Manager>) -> Option<RoleChan
 }
 
 fn manager_state(manager: &Manager, assignment: &Assignment) -> ManagerState {
-    let raft_id = manager.raft.status().borrow().id.get();
+    let raft_id = manager.status().id.get();
     if manager.read(|state| assignment.excludes_member(state, raft_id)) {
         return ManagerState::Excluded;
     }

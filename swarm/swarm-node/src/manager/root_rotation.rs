@@ -35,7 +35,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Advances a pending rotation whenever this manager is the leader, until the manager stops.
 pub(super) async fn run(manager: Arc<ManagerCore>) {
-    let mut status = manager.raft.status();
+    let mut status = manager.watch_raft();
     loop {
         // Use a read barrier so that we don't repeat a step that a previous leader has committed.
         let has_work = manager.is_leader() && manager.read(is_pending);
@@ -47,7 +47,7 @@ pub(super) async fn run(manager: Arc<ManagerCore>) {
             sleep(RETRY_INTERVAL).await;
         }
 
-        if status.changed().await.is_err() {
+        if status.try_changed().await.is_err() {
             return;
         }
         sleep(MIN_INTERVAL).await;

@@ -27,9 +27,7 @@ impl Manager {
 
     /// Waits until this manager's copy of the state lists its own node as ready.
     pub(crate) async fn wait_until_registered(&self) {
-        while !self.is_registered() {
-            sleep(REGISTRATION_POLL_INTERVAL).await;
-        }
+        self.wait_while(|| !self.is_registered()).await;
     }
 
     fn is_registered(&self) -> bool {
@@ -65,9 +63,9 @@ impl Manager {
 
         if self.is_leader() {
             self.raft.transfer_leadership(successor).await;
-            let mut status = self.raft.status();
+            let mut status = self.watch_raft();
             let _ = status
-                .wait_for(|status| status.leader.is_some_and(|leader| leader != status.id))
+                .try_wait_until(|status| status.leader.is_some_and(|leader| leader != status.id))
                 .await;
         }
 
@@ -82,7 +80,7 @@ impl Manager {
 
     /// Returns the number of managers that count towards the quorum.
     pub(crate) fn voters(&self) -> usize {
-        self.raft.status().borrow().voters.len()
+        self.status().voters.len()
     }
 
     pub(crate) fn data_key(&self) -> DataKey {
@@ -121,13 +119,13 @@ impl Manager {
 
     /// Another voter that is known to be reachable.
     pub(super) fn reachable_successor(&self) -> Option<MemberId> {
-        let status = self.raft.status().borrow().clone();
+        let status = self.status();
         other_voters(&status).find(|voter| status.reachable.get(voter) == Some(&true))
     }
 
     /// Another voter; if possible, one that is not known to be unreachable.
     fn any_successor(&self) -> Option<MemberId> {
-        let status = self.raft.status().borrow().clone();
+        let status = self.status();
         other_voters(&status)
             .find(|voter| status.reachable.get(voter) != Some(&false))
             .or_else(|| other_voters(&status).next())
@@ -148,6 +146,5 @@ fn other_voters(status: &Status) -> impl Iterator<Item = MemberId> {
         .filter(|voter| *voter != status.id)
 }
 
-const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const LEAVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);

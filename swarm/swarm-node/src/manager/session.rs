@@ -11,7 +11,7 @@ use overlay_raft::Role;
 use swarm_diagnosis::{
     findings::status_message::MAX_MESSAGE_LEN, untrusted_text::printable, wording::wording,
 };
-use swarm_io::{Pacer, is_new_failure};
+use swarm_io::{Pacer, Publisher, Subscriber, is_new_failure};
 use swarm_state::{
     HistoryPosition, NodeId, NodeStatusUpdate, Operation, RequestError, RequestErrorKind,
     leader::{
@@ -22,7 +22,7 @@ use swarm_state::{
     worker::{HEARTBEAT_INTERVAL, MAX_ROUND_TRIP, batch_interval, session_timeout},
 };
 use tokio::{
-    sync::{mpsc, watch},
+    sync::mpsc,
     time::{sleep, sleep_until, timeout},
 };
 
@@ -198,7 +198,8 @@ async fn run(
     let (requests, inbox) = mpsc::channel(1);
     let (responses, outbox) = mpsc::channel(1);
     let feed = StoreFeed::default();
-    let (catalog, subscriptions) = watch::channel(None);
+    let catalog = Publisher::new(None);
+    let subscriptions = catalog.subscribe();
     let end = tokio::select! {
         Err(end) = read_loop(manager, reader, session, requests, log_batches, &feed, &catalog) => end,
         Err(end) = write_loop(manager, writer, session, messages, outbox, log_requests, &feed) => end,
@@ -272,7 +273,7 @@ async fn read_loop(
     requests: mpsc::Sender<Request>,
     logs: LogInbox,
     feed: &StoreFeed,
-    catalog: &watch::Sender<Option<u64>>,
+    catalog: &Publisher<Option<u64>>,
 ) -> Result<Infallible, SessionEnd> {
     let node = session.node();
     let progress = manager.node_requests.progress(node);
@@ -330,7 +331,7 @@ async fn read_loop(
             WorkerMessage::FollowStore { known } => feed.request(known),
             WorkerMessage::Logs(batch) => logs.deliver(batch),
             WorkerMessage::FollowCatalog { subscription } => {
-                catalog.send_replace(subscription);
+                catalog.set(subscription);
             }
         }
     }
@@ -345,12 +346,12 @@ async fn answer_loop(
     mut requests: mpsc::Receiver<Request>,
     responses: mpsc::Sender<LeaderMessage>,
 ) {
-    let mut status = manager.raft.status();
+    let mut status = manager.watch_raft();
     let mut awaits_change = false;
     loop {
         let request = tokio::select! {
             request = requests.recv() => request,
-            Ok(()) = status.changed(), if awaits_change => {
+            Ok(()) = status.try_changed(), if awaits_change => {
                 awaits_change = false;
                 let _ = responses.send(LeaderMessage::StateChanged).await;
                 continue;
@@ -436,10 +437,10 @@ async fn write_loop(
     let time = manager.time();
     writer.send(&LeaderMessage::Registered { time }).await?;
 
-    let mut status = manager.raft.status();
+    let mut status = manager.watch_raft();
     let mut pacer = Pacer::default();
     loop {
-        if status.borrow_and_update().role != Role::Leader {
+        if status.latest().role != Role::Leader {
             writer.send(&redirect(manager)).await?;
             return Err(SessionEnd::NotLeader);
         }
@@ -506,20 +507,20 @@ async fn send_assignment(
 
     // An assignment includes secrets and configs, so sending it can take a while. Abort if we lose the
     // leadership, so that the worker reaches the new leader before it is declared down.
-    let mut status = manager.raft.status();
+    let mut status = manager.watch_raft();
     tokio::select! {
         sent = writer.send_large(message) => Ok(sent?),
-        _ = status.wait_for(|status| status.role != Role::Leader) => Err(SessionEnd::NotLeader),
+        _ = status.try_wait_until(|status| status.role != Role::Leader) => Err(SessionEnd::NotLeader),
     }
 }
 
 /// Waits for the log to change. Returns false when the manager stops.
 async fn changed(
-    status: &mut watch::Receiver<overlay_raft::Status>,
+    status: &mut Subscriber<overlay_raft::Status>,
     pacer: &mut Pacer,
     interval: Duration,
 ) -> bool {
-    let is_running = status.changed().await.is_ok();
+    let is_running = status.try_changed().await.is_ok();
 
     // Debounce, so that a burst of changes goes out as one assignment.
     sleep(CHANGE_DEBOUNCE).await;

@@ -5,15 +5,12 @@ use std::{
     time::Duration,
 };
 
-use overlay_raft::{ProposeError, Role, Status};
+use overlay_raft::{ProposeError, Role};
 use swarm_state::{
     NodeId, Operation, Reply, ReplyValue, RequestError,
     store::{Batch, Sequence, Store},
 };
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{
     raft_member::{ManagerCore, propose_error},
@@ -50,18 +47,18 @@ impl ManagerCore {
 
     /// Waits until a restarted manager has applied what it can without the others.
     pub(crate) async fn replay_log(&self) {
-        let mut status = self.raft.status();
-        let replayed = status.wait_for(|status| status.applied >= self.saved_commit);
+        let mut status = self.watch_raft();
+        let replayed = status.try_wait_until(|status| status.applied >= self.saved_commit);
         let _ = timeout(START_TIMEOUT, replayed).await;
 
-        if status.borrow().voters.len() == 1 {
+        if status.get().voters.len() == 1 {
             let _ = timeout(OWN_ELECTION_TIMEOUT, self.sync_store()).await;
         }
     }
 
     /// Catches up with all acknowledged writes, and returns the revision.
     pub(crate) async fn sync_store(&self) -> Result<u64, RequestError> {
-        let barrier = Barrier::begin(self.raft.status().borrow().term);
+        let barrier = Barrier::begin(self.status().term);
         self.read_barrier().await?;
         self.store_freshness.record(barrier);
         Ok(self.read(|state| state.store().revision()))
@@ -70,11 +67,11 @@ impl ManagerCore {
     /// Confirms after each election, and then regularly while the store is in use, that the replica keeps up.
     /// Returns when Raft stops.
     pub(super) async fn check_store(self: Arc<Self>) {
-        let mut status = self.raft.status();
+        let mut status = self.watch_raft();
 
-        while status.has_changed().is_ok() {
+        while !status.is_closed() {
             let Some(term) = self.term_with_leader() else {
-                let _ = status.changed().await;
+                let _ = status.try_changed().await;
                 continue;
             };
 
@@ -88,7 +85,7 @@ impl ManagerCore {
 
             let _ = timeout(
                 CHECK_INTERVAL,
-                status.wait_for(|status| status.term != term),
+                status.try_wait_until(|status| status.term != term),
             )
             .await;
         }
@@ -147,8 +144,7 @@ impl ManagerCore {
         }
 
         // Look at the role again, so that it belongs to the same term.
-        let receiver = self.raft.status();
-        let status = receiver.borrow();
+        let status = self.status();
         (status.role == Role::Leader && status.term == number).then_some(Term {
             leader: self.node,
             epoch: self.epoch,
@@ -156,14 +152,16 @@ impl ManagerCore {
         })
     }
 
-    /// Changes with every applied entry and every election.
-    pub(crate) fn watch_raft(&self) -> watch::Receiver<Status> {
-        self.raft.status()
-    }
-
-    /// Changes when the replica stops being stale.
-    pub(crate) fn watch_freshness(&self) -> watch::Receiver<Option<Barrier>> {
-        self.store_freshness.last_barrier.subscribe()
+    /// Waits until the replica, its staleness or the leadership may have changed after this call.
+    pub(crate) fn store_changed(&self) -> impl Future<Output = ()> + use<> {
+        let applied = self.state_changed();
+        let confirmed_or_stale = self.store_freshness.changed();
+        async move {
+            tokio::select! {
+                () = applied => {}
+                () = confirmed_or_stale => {}
+            }
+        }
     }
 
     fn is_store_in_use(&self) -> bool {
@@ -172,8 +170,7 @@ impl ManagerCore {
     }
 
     fn term_with_leader(&self) -> Option<u64> {
-        let receiver = self.raft.status();
-        let status = receiver.borrow();
+        let status = self.status();
         status.leader.map(|_| status.term)
     }
 

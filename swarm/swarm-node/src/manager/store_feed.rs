@@ -9,12 +9,13 @@ use std::{
     time::Duration,
 };
 
+use swarm_io::Publisher;
 use swarm_state::{
     NodeId,
     store::{Area, Changes},
 };
 use tokio::{
-    sync::{Notify, mpsc, watch},
+    sync::{Notify, mpsc},
     time::sleep,
 };
 
@@ -25,7 +26,7 @@ use crate::rpc::session::{LeaderMessage, StorePage};
 #[derive(Default)]
 pub(super) struct StoreFeed {
     /// The revision in the worker's last request.
-    requests: watch::Sender<Option<u64>>,
+    requests: Publisher<Option<u64>>,
     flush: Notify,
     /// Set from the start of an update until the worker has saved it and there is no further one.
     is_behind: AtomicBool,
@@ -34,7 +35,7 @@ pub(super) struct StoreFeed {
 impl StoreFeed {
     /// Handles the worker's request for the changes since the revision `known`.
     pub(super) fn request(&self, known: Option<u64>) {
-        self.requests.send_replace(known);
+        self.requests.set(known);
     }
 
     /// Tells the worker the current revision, even if none of its keys has changed.
@@ -61,8 +62,8 @@ impl StoreFeed {
         let mut requests = self.requests.subscribe();
         async move {
             // The first answer tells the worker that it is up to date, so it is sent even if it is empty.
-            requests.changed().await.ok()?;
-            let known = *requests.borrow_and_update();
+            requests.changed().await;
+            let known = requests.latest();
             let mut changes = changes_for(manager, node, known)?;
 
             // From here on we know the worker's revision, so it cannot make us send everything again.
@@ -70,7 +71,7 @@ impl StoreFeed {
                 let sent = changes.revision;
                 self.is_behind.store(true, Ordering::Relaxed);
                 send(&messages, changes).await?;
-                requests.changed().await.ok()?;
+                requests.changed().await;
                 changes = self.next_changes(manager, node, sent).await?;
             }
         }
@@ -94,7 +95,7 @@ impl StoreFeed {
             let is_flushed = tokio::select! {
                 biased;
                 () = self.flush.notified() => true,
-                changed = status.changed() => changed.map(|()| false).ok()?,
+                changed = status.try_changed() => changed.map(|()| false).ok()?,
             };
 
             let changes = changes_for(manager, node, Some(examined))?;

@@ -3,10 +3,9 @@
 use std::{path::Path, sync::atomic::AtomicBool, time::Instant};
 
 use overlay_raft::{Entry, LogStore as _, Payload, RedbLog};
-use swarm_io::files;
+use swarm_io::{Publisher, files};
 use swarm_state::store::STALE_AFTER;
 use swarm_state::{Command, Operation};
-use tokio::sync::watch;
 
 use crate::{
     clock,
@@ -17,35 +16,39 @@ use crate::{
 /// slow link can hold the replica back, so once the store is in use, only a completed read barrier counts.
 #[derive(Default)]
 pub(super) struct Freshness {
-    pub(super) last_barrier: watch::Sender<Option<Barrier>>,
+    last_barrier: Publisher<Option<Barrier>>,
     /// Whether the program has ever been told if the replica is stale.
     pub(super) has_reader: AtomicBool,
 }
 
 /// When a read barrier began.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct Barrier {
+pub(super) struct Barrier {
     term: u64,
     time: Instant,
 }
 
 impl Freshness {
     pub(super) fn term(&self) -> Option<u64> {
-        self.last_barrier.borrow().map(|barrier| barrier.term)
+        self.last_barrier.get().map(|barrier| barrier.term)
     }
 
     pub(super) fn is_current_in(&self, term: u64) -> bool {
         self.last_barrier
-            .borrow()
+            .get()
             .is_some_and(|barrier| barrier.term == term && barrier.time.elapsed() < STALE_AFTER)
     }
 
     pub(super) fn record(&self, barrier: Barrier) {
-        let was_stale = !self.is_current_in(barrier.term);
-        self.last_barrier.send_if_modified(|last| {
-            *last = Some(barrier).max(*last);
-            was_stale
-        });
+        self.last_barrier
+            .update(|last| *last = Some(barrier).max(*last));
+    }
+
+    /// Waits for the next barrier, or until the last one is too old.
+    pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let barriers = self.last_barrier.subscribe();
+        let expiry = barriers.get().map(|barrier| barrier.time + STALE_AFTER);
+        barriers.changed_or_expired(expiry)
     }
 }
 

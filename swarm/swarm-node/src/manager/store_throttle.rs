@@ -1,10 +1,8 @@
 //! Keeps the workers' writes to the store from crowding out heartbeats and the cluster's own commands.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use swarm_io::Lock;
 use swarm_state::{
     NodeId, RequestError,
     store::{Batch, MAX_BATCH_SIZE, WriteBudget},
@@ -19,14 +17,14 @@ use crate::{clock, errors::unavailable};
 pub(super) struct StoreThrottle {
     /// One permit for each byte that this manager may have proposed but not yet applied.
     in_flight: Semaphore,
-    workers: Mutex<WriteBudget>,
+    workers: Lock<WriteBudget>,
 }
 
 impl StoreThrottle {
     pub(super) fn new() -> Self {
         Self {
             in_flight: Semaphore::new(MAX_BATCH_SIZE),
-            workers: Mutex::default(),
+            workers: Lock::default(),
         }
     }
 
@@ -50,7 +48,7 @@ impl StoreThrottle {
     }
 
     fn spend(&self, worker: NodeId, batch: &Batch) -> Result<(), Instant> {
-        let mut budget = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budget = self.workers.lock();
         budget.spend(clock::instant(), worker, batch.size())
     }
 }

@@ -9,9 +9,10 @@ use std::{
 };
 
 use swarm_state::{
-    NodeId, Operation, Reply, RequestError, RequestErrorKind, State, spec::NodeRole,
+    NodeId, Operation, Reply, RequestError, RequestErrorKind, State, election::election_and,
+    spec::NodeRole,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{Manager, MemberContext, autolock};
 use crate::worker::Worker;
@@ -30,14 +31,13 @@ pub struct ManagerHealth {
 }
 
 /// How long to wait for a node to join or leave the Raft group before letting the request fail.
-const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A manager seems unreachable for a moment after its promotion and after an election.
-const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
+const REACHABILITY_TIMEOUT: Duration = election_and(Duration::from_secs(1));
 /// The time that a task needs beyond its grace period, to be drained and to have its exit reported.
 const STOP_MARGIN: Duration = Duration::from_secs(15);
 /// How long this node's routes may take to reach the cluster state. After that, the previous ones count.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Manager {
     /// Commits an operation of this node's own caller, once the swarm is ready for it.
@@ -73,7 +73,7 @@ impl Manager {
             .filter(|member| member.state.is_up())
             .map(|member| member.name.as_str())
             .collect();
-        let status = self.raft.status().borrow().clone();
+        let status = self.status();
         let is_leader = status.leader == Some(status.id);
 
         let mut managers = BTreeMap::new();
@@ -103,8 +103,8 @@ impl Manager {
         worker: &Worker,
         operation: &Operation,
     ) -> Result<(), RequestError> {
-        wait_until(ROLE_CHANGE_TIMEOUT, || {
-            !self.read(|state| state.awaits_role_change(operation))
+        self.wait_for_state(ROLE_CHANGE_TIMEOUT, |state| {
+            !state.awaits_role_change(operation)
         })
         .await;
 
@@ -114,9 +114,8 @@ impl Manager {
             Operation::CreateNetwork { .. } | Operation::GrowNetwork { .. }
         ) && let Some(routes) = worker.report_routes().await
         {
-            wait_until(REPORT_TIMEOUT, || {
-                let known = self.read(|state| state.host_networks(self.node).cloned());
-                known.unwrap_or_default() == routes
+            self.wait_for_state(REPORT_TIMEOUT, |state| {
+                state.host_networks(self.node).cloned().unwrap_or_default() == routes
             })
             .await;
         }
@@ -125,17 +124,19 @@ impl Manager {
         if let Operation::RemoveNetwork { id } = operation
             && let Some(grace) = self.read(|state| state.grace_period_in(*id))
         {
-            wait_until(grace.saturating_add(STOP_MARGIN), || {
-                self.read(|state| state.grace_period_in(*id)).is_none()
+            self.wait_for_state(grace.saturating_add(STOP_MARGIN), |state| {
+                state.grace_period_in(*id).is_none()
             })
             .await;
         }
 
         if let Some(node) = self.read(|state| demoted_node(state, operation))
-            && !wait_until(REACHABILITY_TIMEOUT, || {
-                has_quorum_without(&self.voting_managers(worker), node)
-            })
+            && timeout(
+                REACHABILITY_TIMEOUT,
+                self.wait_for_quorum_without(worker, node),
+            )
             .await
+            .is_err()
         {
             let text = "can't remove member from the raft: this would result in a loss of quorum";
             return Err(RequestError::rpc(
@@ -146,9 +147,29 @@ impl Manager {
         Ok(())
     }
 
+    /// Gives up silently after `limit`, because the operation itself then fails with the best message.
+    async fn wait_for_state(&self, limit: Duration, condition: impl Fn(&State) -> bool) {
+        let _ = timeout(limit, self.wait_while(|| !self.read(&condition))).await;
+    }
+
+    async fn wait_for_quorum_without(&self, worker: &Worker, node: NodeId) {
+        let mut status = self.watch_raft();
+        loop {
+            let members_changed = worker.members_changed();
+            if has_quorum_without(&self.voting_managers(worker), node) {
+                return;
+            }
+
+            tokio::select! {
+                () = status.changed() => {}
+                () = members_changed => {}
+            }
+        }
+    }
+
     /// Returns the managers that count towards the quorum, which excludes any that are still joining.
     fn voting_managers(&self, worker: &Worker) -> BTreeMap<NodeId, ManagerHealth> {
-        let status = self.raft.status().borrow().clone();
+        let status = self.status();
         let voters: Vec<NodeId> = status
             .voters
             .iter()
@@ -183,21 +204,6 @@ fn demoted_node(state: &State, operation: &Operation) -> Option<NodeId> {
     };
     let is_manager = state.node(*id)?.spec.role == NodeRole::Manager;
     (is_manager && spec.role == NodeRole::Worker).then_some(*id)
-}
-
-/// Whether the condition was met in time.
-async fn wait_until(limit: Duration, is_met: impl Fn() -> bool) -> bool {
-    let met = async {
-        while !is_met() {
-            sleep(CHECK_INTERVAL).await;
-        }
-    };
-    timeout(limit, met).await.is_ok()
-}
-
-/// Waits until `is_done`, but no longer than a change of role should take.
-pub(crate) async fn wait_for_role_change(is_done: impl Fn() -> bool) {
-    wait_until(ROLE_CHANGE_TIMEOUT, is_done).await;
 }
 
 /// Makes the error non-retryable if our manager has stopped. Peers can try another manager, but local callers

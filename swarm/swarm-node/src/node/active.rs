@@ -1,16 +1,11 @@
 //! A node that is in a swarm.
 
-use std::{
-    future::pending,
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_dataplane::DataPlaneFailure;
-use swarm_io::{Alarm, TaskGroup, addresses::NodeAddresses};
+use swarm_io::{Alarm, Publisher, Subscriber, TaskGroup, addresses::NodeAddresses};
 use swarm_state::{Assignment, ClusterId, NodeId, RequestError};
-use tokio::{sync::watch, time::timeout};
+use tokio::time::timeout;
 
 use super::{certificate, other_epochs};
 use crate::{
@@ -38,9 +33,9 @@ pub(crate) struct ActiveNode {
     /// Raised if a task of the worker or the manager panics.
     pub(super) alarm: Alarm,
     /// Why the last attempt to change its role has failed.
-    pub(super) role_failure: Mutex<Option<String>>,
+    pub(super) role_failure: Publisher<Option<String>>,
     upkeep: TaskGroup,
-    has_stopped: watch::Sender<bool>,
+    has_stopped: Publisher<bool>,
 }
 
 impl ActiveNode {
@@ -149,9 +144,9 @@ impl ActiveNode {
             worker,
             state: state.clone(),
             alarm: launch.alarm.clone(),
-            role_failure: Mutex::default(),
+            role_failure: Publisher::default(),
             upkeep,
-            has_stopped: watch::Sender::new(false),
+            has_stopped: Publisher::new(false),
         })
     }
 
@@ -159,7 +154,7 @@ impl ActiveNode {
     /// local manager, if any, lists this node as ready.
     async fn ready(&self) -> Result<(), RequestError> {
         let mut assignments = self.assignments();
-        let assigned = async { drop(assignments.wait_for(Option::is_some).await) };
+        let assigned = assignments.wait_until(Option::is_some);
         let started = async {
             self.worker.wait_for_gossip().await;
             self.worker.data_plane().sync().await;
@@ -194,41 +189,51 @@ impl ActiveNode {
         self.worker.assignment()
     }
 
-    pub(super) fn assignments(&self) -> watch::Receiver<Option<Arc<Assignment>>> {
+    pub(super) fn assignments(&self) -> Subscriber<Option<Arc<Assignment>>> {
         self.worker.watch_assignment()
     }
 
     /// Returns when the managers have removed this node from the swarm.
     pub(super) async fn removed(&self) {
-        let mut removed = self.worker.watch_removed();
-        if removed.wait_for(|removed| *removed).await.is_err() {
-            pending().await
-        }
+        self.worker
+            .watch_removed()
+            .wait_until(|removed| *removed)
+            .await;
     }
 
     /// Returns when the node has decided to enter another epoch.
     pub(super) async fn superseded(&self) -> Successor {
         let mut successors = self.credentials().epochs.successor.subscribe();
         loop {
-            if let Some(successor) = successors.borrow_and_update().clone() {
+            if let Some(successor) = successors.latest() {
                 return successor;
             }
-            let _ = successors.changed().await; // the worker has the sender
+            successors.changed().await;
         }
     }
 
     /// Whether `stop` or `remove` has begun.
     pub(crate) fn has_stopped(&self) -> bool {
-        *self.has_stopped.borrow()
+        self.has_stopped.get()
     }
 
     /// Returns when `stop` or `remove` begins.
     pub(super) async fn stopped(&self) {
-        let _ = self
-            .has_stopped
-            .subscribe()
-            .wait_for(|has_stopped| *has_stopped)
+        self.has_stopped
+            .wait_until(|has_stopped| *has_stopped)
             .await;
+    }
+
+    /// Waits until the node has got an assignment or has begun to stop after this call.
+    pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut assignments = self.assignments();
+        let mut has_stopped = self.has_stopped.subscribe();
+        async move {
+            tokio::select! {
+                () = assignments.changed() => {}
+                () = has_stopped.changed() => {}
+            }
+        }
     }
 
     pub(super) async fn hand_over_leadership(&self) {
@@ -239,7 +244,7 @@ impl ActiveNode {
 
     /// Stops the worker and the manager, leaving tasks and kernel state in place for the next start.
     pub(super) async fn stop(&self) {
-        self.has_stopped.send_replace(true);
+        self.has_stopped.set(true);
         self.upkeep.stop().await;
 
         self.worker.stop().await;
@@ -253,7 +258,7 @@ impl ActiveNode {
 
     /// Leaves the Raft group, and removes tasks and networking state. Returns what could not be removed.
     pub(super) async fn remove(&self) -> Vec<DataPlaneFailure> {
-        self.has_stopped.send_replace(true);
+        self.has_stopped.set(true);
         self.upkeep.stop().await;
 
         // Detaching and leaving the Raft group both need the leader, so they happen while the worker and the

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use swarm_state::{RequestError, RequestErrorKind, spec::NodeRole};
+use swarm_state::{RequestError, RequestErrorKind, election::LEADER_TIMEOUT, spec::NodeRole};
 use tokio::{sync::OwnedMutexGuard, time::timeout};
 use tracing::{Instrument, Span};
 
@@ -56,7 +56,7 @@ impl RawNode {
     /// then block everyone behind it in the queue, including the shutdown.
     pub(super) async fn begin_transition(&self) -> Result<OwnedMutexGuard<()>, RequestError> {
         let transition = Arc::clone(&self.inner.transition).lock_owned().await;
-        if *self.inner.stage.borrow() != Stage::Running {
+        if self.inner.stage.get() != Stage::Running {
             return Err(self.why_closed());
         }
         Ok(transition)
@@ -259,5 +259,5 @@ impl RawNode {
 const TRANSITIONS: &str = "transitions";
 const ENTRIES: &str = "entries";
 const CHANGES: &str = "changes";
-/// How long a change waits for earlier ones. Without a leader, each of those takes 10 s to fail.
-const TURN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a change waits for earlier ones. Without a leader, each of those takes as long to fail.
+const TURN_TIMEOUT: Duration = LEADER_TIMEOUT;

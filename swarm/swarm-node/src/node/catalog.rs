@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use swarm_state::{
-    NetworkId, Operation, RequestError, RequestErrorKind, ServiceId, spec::NodeRole,
+    NetworkId, Operation, RequestError, RequestErrorKind, ServiceId, election::LEADER_TIMEOUT,
+    spec::NodeRole,
 };
 use tokio::time::timeout;
 
@@ -14,7 +15,6 @@ use crate::{
     errors::{internal, outcome_unknown, unavailable},
     model::{AttachableObjects, Id, Network, NetworkOptions, Service, ServiceOptions},
     rpc::session::{Request, Response},
-    worker::attachments::LEADER_TIMEOUT,
 };
 
 impl RawNode {

@@ -16,9 +16,9 @@ use std::{
 };
 
 use overlay_dataplane::health::Pace;
-use swarm_io::{is_new_failure, tick};
+use swarm_io::{Subscriber, is_new_failure, tick};
 use swarm_state::{Assignment, object::Epoch};
-use tokio::{sync::watch, time::sleep};
+use tokio::time::sleep;
 
 use crate::{
     clock,
@@ -58,10 +58,7 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
         let identity = worker.credentials().identity;
         let step = tokio::select! {
             () = sleep_until_renewal(identity.subject(), pause, to_supersede.is_some()) => Step::Renew,
-            step = wait_for_step(&mut assignments, epoch, &identity) => match step {
-                Some(step) => step,
-                None => return,
-            },
+            step = wait_for_step(&mut assignments, epoch, &identity) => step,
         };
 
         let was_valid = is_valid(&identity);
@@ -112,22 +109,21 @@ fn left_to_supersede(pending: Option<u64>, replaced: u64, was_valid: bool) -> Op
     }
 }
 
-/// Waits for an assignment of `epoch` with another issuer or root. Returns `None` if the worker has stopped.
+/// Waits for an assignment of `epoch` with another issuer or root.
 async fn wait_for_step(
-    assignments: &mut watch::Receiver<Option<Arc<Assignment>>>,
+    assignments: &mut Subscriber<Option<Arc<Assignment>>>,
     epoch: Epoch,
     identity: &NodeIdentity,
-) -> Option<Step> {
-    let assignment = assignments
-        .wait_for(|assignment| {
-            let current = assignment
-                .as_deref()
-                .filter(|assignment| assignment.epoch == epoch);
-            next_step(identity, current).is_some()
-        })
-        .await
-        .ok()?;
-    next_step(identity, assignment.as_deref())
+) -> Step {
+    loop {
+        let current = assignments
+            .latest()
+            .filter(|assignment| assignment.epoch == epoch);
+        if let Some(step) = next_step(identity, current.as_deref()) {
+            return step;
+        }
+        assignments.changed().await;
+    }
 }
 
 /// Returns the minimum delay before the next age-based renewal. An invalid certificate is replaced without

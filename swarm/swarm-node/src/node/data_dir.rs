@@ -6,14 +6,11 @@ use std::{
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
-    sync::Mutex,
     time::Duration,
 };
 
-use swarm_io::blocking;
-use tokio::{sync::watch, time::timeout};
-
-use super::lock;
+use swarm_io::{Lock, Publisher, Subscriber, blocking};
+use tokio::time::timeout;
 
 /// Why a node could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -64,21 +61,18 @@ struct DirId(u64, u64);
 
 /// The lock holders in this process. A dropped node stops in the background with no handle left to await, so
 /// the next node looks it up here and waits for it.
-static HOLDERS: Mutex<BTreeMap<DirId, watch::Receiver<Stage>>> = Mutex::new(BTreeMap::new());
+static HOLDERS: Lock<BTreeMap<DirId, Subscriber<Stage>>> = Lock::new(BTreeMap::new());
 
 impl Stage {
     /// Advances a node to this stage. A node never goes back to an earlier one.
-    pub(super) fn announce(self, stage: &watch::Sender<Self>) {
-        stage.send_modify(|current| *current = self.max(*current));
+    pub(super) fn announce(self, stage: &Publisher<Self>) {
+        stage.update(|current| *current = self.max(*current));
     }
 }
 
 impl DataDirLock {
     /// Creates and locks the directory. `stage` lets a later node see when this one is stopping.
-    pub(super) async fn acquire(
-        dir: &Path,
-        stage: watch::Receiver<Stage>,
-    ) -> Result<Self, StartError> {
+    pub(super) async fn acquire(dir: &Path, stage: Subscriber<Stage>) -> Result<Self, StartError> {
         let path = dir.to_owned();
         let opened = blocking(move || open_private_dir(&path)).await;
 
@@ -90,13 +84,13 @@ impl DataDirLock {
 
         // If a node in this process is still shutting down, give it time to release the lock. We don't wait for one
         // that is running, so `try_lock` fails immediately in that case.
-        let holder = lock(&HOLDERS).get(&id).cloned();
+        let holder = HOLDERS.lock().get(&id).cloned();
         if let Some(mut holder) = holder {
-            let has_stopped = holder.wait_for(|stage| *stage != Stage::Stopping);
+            let has_stopped = holder.try_wait_until(|stage| *stage != Stage::Stopping);
             let _ = timeout(STOP_TIMEOUT, has_stopped).await;
         }
 
-        let mut holders = lock(&HOLDERS);
+        let mut holders = HOLDERS.lock();
         match file.try_lock() {
             Ok(()) => {
                 holders.insert(id, stage);
@@ -110,7 +104,7 @@ impl DataDirLock {
 
 impl Drop for DataDirLock {
     fn drop(&mut self) {
-        let mut holders = lock(&HOLDERS);
+        let mut holders = HOLDERS.lock();
         holders.remove(&self.id);
 
         // Unlock explicitly. A child process between fork and exec holds a copy of the descriptor, which would keep the

@@ -31,7 +31,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{RawNode, active::ActiveNode, lock};
+use super::{RawNode, active::ActiveNode};
 use crate::{
     clock,
     config::NodeConfig,
@@ -90,7 +90,7 @@ impl RawNode {
         }
 
         let finding = original.map(|original| describe(&config.data_dir, original));
-        let previous = std::mem::replace(&mut *lock(&self.inner.clone_finding), finding.clone());
+        let previous = self.inner.clone_finding.set(finding.clone());
         let (Some(original), Some(finding)) = (original, finding) else {
             return Ok(());
         };
@@ -105,7 +105,7 @@ impl RawNode {
 
     /// `None` if this host is not known to be a clone.
     pub(super) fn clone_finding(&self) -> Option<Finding> {
-        lock(&self.inner.clone_finding).clone()
+        self.inner.clone_finding.get()
     }
 
     /// Tells the managers and the original about this clone, for as long as it is one.
@@ -129,7 +129,7 @@ impl RawNode {
 /// Returns the original's address when an active node turns out to be a clone.
 pub(super) async fn wait_for_original(config: &NodeConfig, node: &ActiveNode) -> IpAddr {
     let mut verdict = node.worker.watch_original();
-    let told_by_leader = async { *verdict.wait_for(Option::is_some).await.ok()? };
+    let told_by_leader = verdict.wait_until(Option::is_some);
 
     tokio::select! {
         Some(original) = told_by_leader => original,

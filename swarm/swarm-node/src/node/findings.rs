@@ -4,11 +4,10 @@ use std::{pin::pin, time::Duration};
 
 use overlay_dataplane::health::Pace;
 use swarm_diagnosis::findings::{Cause, Finding, disk, host, log::FindingLog};
-use swarm_io::{files, tick};
+use swarm_io::{Subscriber, files, tick};
 use swarm_state::spec::NodeRole;
-use tokio::sync::watch;
 
-use super::{ActiveNode, RawNode, lock, replaced_logs};
+use super::{ActiveNode, RawNode, replaced_logs};
 
 /// A disk is reported as hung after this long. An fsync can take a few seconds on one that is merely busy.
 const HANG_TIME: Duration = Duration::from_secs(5);
@@ -19,7 +18,7 @@ impl RawNode {
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        findings.extend(lock(&self.inner.disk_findings).clone());
+        findings.extend(self.inner.disk_findings.get());
         let engine = self.inner.config.container_engine();
         findings.extend(engine.as_ref().and_then(host::examine_engine));
         #[cfg(feature = "unstable")]
@@ -49,19 +48,19 @@ impl RawNode {
         findings
     }
 
-    pub(crate) fn subscribe_to_findings(&self) -> watch::Receiver<Vec<Finding>> {
+    pub(crate) fn subscribe_to_findings(&self) -> Subscriber<Vec<Finding>> {
         self.inner.findings.subscribe()
     }
 
     fn stuck_promotion(&self, node: &ActiveNode) -> Option<Finding> {
         if !self.is_changing_to(NodeRole::Manager) {
             // The next promotion must not be blamed for this one's failure.
-            *lock(&node.role_failure) = None;
+            node.role_failure.set(None);
             return None;
         }
 
         let reason = if cfg!(feature = "manager") {
-            lock(&node.role_failure).clone()?
+            node.role_failure.get()?
         } else {
             "it was built without the feature `manager`".to_owned()
         };
@@ -95,7 +94,7 @@ fn unkept_sockets(reason: &str) -> Finding {
 
 async fn watch_disk(node: RawNode) {
     let data_dir = &node.inner.config.data_dir;
-    let set_findings = |findings| *lock(&node.inner.disk_findings) = findings;
+    let set_findings = |findings| drop(node.inner.disk_findings.set(findings));
     let mut write_times = disk::WriteTimes::default();
 
     // Queue the checks under their own path, so that they hold up no other file but shutdown still waits for
@@ -164,14 +163,9 @@ async fn log_swarm_changes(node: RawNode) {
 /// Passes the current findings to subscribers and to the worker, which reports them to the managers.
 fn publish(node: &RawNode) -> Vec<Finding> {
     let findings = node.findings();
-    if *node.inner.findings.borrow() != findings {
-        node.inner.findings.send_replace(findings.clone());
-    }
+    node.inner.findings.set_if_different(findings.clone());
     if let Some(node) = node.active() {
-        node.worker
-            .diagnostics()
-            .findings
-            .send_replace(findings.clone());
+        node.worker.diagnostics().findings.set(findings.clone());
     }
     findings
 }

@@ -9,8 +9,7 @@ use swarm_state::RequestError;
 use tokio::time::sleep;
 
 use super::{
-    Membership, RawNode, active::ActiveNode, address, data_dir::Stage, duplicate, lock,
-    replaced_logs,
+    Membership, RawNode, active::ActiveNode, address, data_dir::Stage, duplicate, replaced_logs,
 };
 use crate::{
     epoch::Successor,
@@ -33,7 +32,9 @@ impl RawNode {
     /// Makes `node` the current membership and watches it until it stops.
     pub(super) fn activate(&self, node: ActiveNode) {
         let node = Arc::new(node);
-        *lock(&self.inner.data_key) = node.manager.as_ref().map(|manager| manager.data_key());
+        self.inner
+            .data_key
+            .set(node.manager.as_ref().map(|manager| manager.data_key()));
         tracing::info!(
             node = %node.node_id,
             cluster = %node.cluster_id,
@@ -113,7 +114,7 @@ impl RawNode {
                     if is_new_failure(node.node_id, &error) {
                         tracing::warn!(node = %node.node_id, error, "cannot change the node's role");
                     }
-                    *lock(&node.role_failure) = Some(error);
+                    node.role_failure.set(Some(error));
 
                     // If the node has stopped, the new role was persisted but failed to start.
                     if node.has_stopped() {

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use swarm_io::files;
-use swarm_state::{NodeId, RequestError, RequestErrorKind, epochs::Takeover};
+use swarm_state::{
+    NodeId, RequestError, RequestErrorKind, election::LEADER_TIMEOUT, epochs::Takeover,
+};
 use tokio::time::timeout;
 
 use super::{
@@ -27,8 +29,8 @@ use crate::{
     worker,
 };
 
-/// Timeout for the only manager to become the leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for the only manager to replay its log and become the leader.
+const START_TIMEOUT: Duration = LEADER_TIMEOUT.saturating_add(Duration::from_secs(5));
 
 impl RawNode {
     /// Forces a new cluster. Unlike Docker's `init`, it never creates an empty swarm on a node that has none.
@@ -165,9 +167,9 @@ impl RawNode {
         match self.membership() {
             Membership::Active(node) => {
                 if let Some(manager) = &node.manager {
-                    let leads = timeout(LEADER_TIMEOUT, manager.raft.read_barrier()).await;
+                    let leads = timeout(START_TIMEOUT, manager.raft.read_barrier()).await;
                     leads.map_err(host_error)?.map_err(host_error)?;
-                    let _ = timeout(LEADER_TIMEOUT, manager.wait_until_registered()).await;
+                    let _ = timeout(START_TIMEOUT, manager.wait_until_registered()).await;
                 }
                 tracing::warn!(
                     node = %node.node_id,

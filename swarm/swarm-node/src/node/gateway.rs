@@ -8,7 +8,7 @@ use swarm_diagnosis::wording::wording;
 use swarm_io::{blocking, files};
 use swarm_state::{RequestError, RequestErrorKind, TaskId};
 
-use super::{Membership, RawNode, lock};
+use super::{Membership, RawNode};
 use crate::errors::{host_error, invalid_argument};
 
 /// The interface of a local task on `docker_gwbridge`.
@@ -33,7 +33,7 @@ impl RawNode {
         let Some(assignment) = node.worker.assignment() else {
             return Vec::new();
         };
-        let report = node.worker.data_plane().reports().borrow().clone();
+        let report = node.worker.network().report();
 
         let mut endpoints = Vec::new();
         for (workload, addresses) in &report.gateway_addresses {
@@ -65,7 +65,7 @@ impl RawNode {
         if let Some(node) = self.active() {
             return Some(node.worker.data_plane().gateway_network());
         }
-        *lock(&self.inner.gateway)
+        self.inner.gateway.get()
     }
 
     /// Sets the address and prefix of `docker_gwbridge`, such as `10.11.0.1/16`, for every swarm this data
@@ -99,7 +99,7 @@ impl RawNode {
         };
         saved.map_err(host_error)?;
 
-        *lock(&self.inner.gateway) = address;
+        self.inner.gateway.set(address);
         Ok(())
     }
 }

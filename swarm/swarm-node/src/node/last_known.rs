@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use swarm_io::files;
-use swarm_state::{RequestError, RequestErrorKind};
+use swarm_state::{RequestError, RequestErrorKind, election::ELECTION_TIME};
 use tokio::time::timeout;
 
 use super::RawNode;
@@ -104,7 +104,7 @@ impl RawNode {
 }
 
 /// Enough for a node that has just started to find a running leader, or for one election.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
+const SESSION_TIMEOUT: Duration = ELECTION_TIME;
 
 #[cfg(test)]
 mod tests {

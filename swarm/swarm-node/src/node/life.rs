@@ -4,15 +4,12 @@
 //! handle and a panic all just signal the supervisor to stop the node. If the tokio runtime shuts down first,
 //! it drops the supervisor, which releases everything as well.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use overlay_dataplane::host;
 use overlay_linux::link::LinkName;
-use swarm_io::{Alarm, TaskGroup, blocking, files};
-use tokio::sync::{broadcast, watch};
+use swarm_io::{Alarm, Lock, Publisher, TaskGroup, blocking, files};
+use tokio::sync::broadcast;
 use tracing::Instrument;
 
 use super::{
@@ -26,7 +23,7 @@ use crate::{config::NodeConfig, state_file::check_version, worker::attachments::
 
 /// Shared by the handles that a program holds. Dropping it stops the node.
 #[derive(Debug)]
-pub(super) struct Owner(watch::Sender<Stage>);
+pub(super) struct Owner(Arc<Publisher<Stage>>);
 
 struct Supervisor {
     node: RawNode,
@@ -55,7 +52,7 @@ impl RawNode {
             return Err(StartError::Version { path, source });
         }
 
-        let stage = watch::Sender::new(Stage::Running);
+        let stage = Arc::new(Publisher::new(Stage::Running));
         let data_dir = DataDirLock::acquire(&config.data_dir, stage.subscribe()).await?;
 
         let reading = config.clone();
@@ -70,21 +67,21 @@ impl RawNode {
                 tasks: tasks.spawner(),
                 alarm,
                 stage,
-                membership: watch::Sender::new(Membership::Inactive),
+                membership: Publisher::new(Membership::Inactive),
                 transition: Arc::default(),
-                interruption: Mutex::default(),
+                interruption: Lock::default(),
                 calls: CallOrder::default(),
                 attachment_calls: CallOrder::default(),
                 store_writes: WriteQueue::default(),
-                store_shown: Mutex::default(),
+                store_shown: Lock::default(),
                 changes: broadcast::channel(1024).0,
                 health_changes: crate::worker::HealthChanges::default(),
-                standby: Mutex::default(),
-                data_key: Mutex::default(),
-                gateway: Mutex::new(gateway),
-                findings: watch::Sender::default(),
-                disk_findings: Mutex::default(),
-                clone_finding: Mutex::default(),
+                standby: Lock::default(),
+                data_key: Publisher::default(),
+                gateway: Publisher::new(gateway),
+                findings: Publisher::default(),
+                disk_findings: Publisher::default(),
+                clone_finding: Publisher::default(),
             }),
         };
 
@@ -122,8 +119,10 @@ impl RawNode {
     pub async fn shutdown(&self) {
         Stage::Stopping.announce(&self.inner.stage);
 
-        let mut stage = self.inner.stage.subscribe();
-        let _ = stage.wait_for(|stage| *stage == Stage::Stopped).await;
+        self.inner
+            .stage
+            .wait_until(|stage| *stage == Stage::Stopped)
+            .await;
     }
 
     /// Returns when one of the node's tasks has failed. The node then shuts down.
@@ -138,7 +137,7 @@ impl RawNode {
 
         // As a transition, because a change of role would replace the worker halfway through.
         let evacuated = self.transition(async move |node| {
-            let standby = super::lock(&node.inner.standby).clone();
+            let standby = node.inner.standby.lock().clone();
             if let Some(active) = node.active() {
                 active.worker.evacuate(shutdown).await;
             } else if let Some(standby) = standby {
@@ -180,14 +179,13 @@ impl RawNode {
 impl Supervisor {
     async fn run(self) {
         let inner = &self.node.inner;
-        let mut stage = inner.stage.subscribe();
         tokio::select! {
-            _ = stage.wait_for(|stage| *stage != Stage::Running) => {}
+            _ = inner.stage.wait_until(|stage| *stage != Stage::Running) => {}
             _ = inner.alarm.raised() => Stage::Stopping.announce(&inner.stage),
         }
 
         // Wait for the running transition to finish, and keep the lock so that no other one starts.
-        super::lock(&inner.interruption).cancel();
+        inner.interruption.lock().cancel();
         let _transition = inner.transition.lock().await;
 
         // Stop the node in a task of the group, so that a panic while stopping is reported like any other.
@@ -285,11 +283,10 @@ mod tests {
         let node = RawNode::start(NodeConfig::new(dir.path())).await.unwrap();
         node.inner.tasks.spawn("faulty", async { panic!("a bug") });
 
-        let mut stage = node.inner.stage.subscribe();
-        stage
-            .wait_for(|stage| *stage == Stage::Stopped)
-            .await
-            .unwrap();
+        node.inner
+            .stage
+            .wait_until(|stage| *stage == Stage::Stopped)
+            .await;
         let error = node.leave(true).await.unwrap_err();
         assert_eq!(error.kind, RequestErrorKind::Closed);
         assert!(error.message.contains("\"faulty\" panicked: a bug"));

@@ -60,13 +60,14 @@ mod store_writes;
 #[cfg(feature = "unstable")]
 mod unlock;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use futures_util::future::OptionFuture;
 use ipnet::Ipv4Net;
 use swarm_diagnosis::findings::Finding;
-use swarm_io::{Alarm, Spawner};
+use swarm_io::{Alarm, Lock, Publisher, Spawner, Subscriber};
 use swarm_state::{Change, RequestError, RequestErrorKind};
-use tokio::sync::{self, broadcast, watch};
+use tokio::sync::{self, broadcast};
 use tokio_util::sync::CancellationToken;
 
 pub use self::data_dir::StartError;
@@ -111,38 +112,39 @@ struct Inner {
     config: NodeConfig,
     tasks: Spawner,
     alarm: Alarm,
-    stage: watch::Sender<Stage>,
-    membership: watch::Sender<Membership>,
+    stage: Arc<Publisher<Stage>>,
+    membership: Publisher<Membership>,
     /// Held during a transition.
     transition: Arc<sync::Mutex<()>>,
     /// See [`Launch::interruption`].
-    interruption: Mutex<CancellationToken>,
+    interruption: Lock<CancellationToken>,
     /// Serializes the caller's transitions, and separately its changes to networks, services and peers.
     calls: CallOrder,
-    /// Serializes attachment calls per owner.
+    /// Serializes attachment calls per owner. It is here because a call outlives the worker that is replaced when
+    /// the node's role or address changes.
     attachment_calls: CallOrder,
     store_writes: store_writes::WriteQueue,
     /// `None` while it is unknown what the program has seen of the store.
-    store_shown: Mutex<Option<Shown>>,
+    store_shown: Lock<Option<Shown>>,
     /// Changes to the replicated state. Kept here so that subscriptions survive a restart of the manager.
     changes: broadcast::Sender<Change>,
     health_changes: crate::worker::HealthChanges,
     /// Runs while the membership is `Locked` or `Failed`.
-    standby: Mutex<Option<Standby>>,
+    standby: Lock<Option<Standby>>,
     /// The data key, cached so that an autolocked manager can restart in-process without being unlocked again.
-    data_key: Mutex<Option<DataKey>>,
+    data_key: Publisher<Option<DataKey>>,
     /// The operator's choice for the gateway bridge, as it is saved in the data directory.
     #[cfg_attr(
         not(feature = "unstable"),
         expect(dead_code, reason = "only the daemon asks")
     )]
-    gateway: Mutex<Option<Ipv4Net>>,
+    gateway: Publisher<Option<Ipv4Net>>,
     /// All findings, as of the last check.
-    findings: watch::Sender<Vec<Finding>>,
+    findings: Publisher<Vec<Finding>>,
     /// The result of the last check of the data directory and its file system.
-    disk_findings: Mutex<Vec<Finding>>,
+    disk_findings: Publisher<Vec<Finding>>,
     /// Set while this host is known to be a clone of another node.
-    clone_finding: Mutex<Option<Finding>>,
+    clone_finding: Publisher<Option<Finding>>,
 }
 
 impl RawNode {
@@ -167,21 +169,35 @@ impl RawNode {
             health_changes: self.inner.health_changes.clone(),
             alarm: Alarm::default(),
             tasks: self.inner.tasks.clone(),
-            interruption: lock(&self.inner.interruption).clone(),
+            interruption: self.inner.interruption.lock().clone(),
         }
     }
 
     /// Cuts short a slow join or promotion that is under way.
     fn interrupt_launch(&self) {
-        std::mem::take(&mut *lock(&self.inner.interruption)).cancel();
+        std::mem::take(&mut *self.inner.interruption.lock()).cancel();
     }
 
     pub(crate) fn membership(&self) -> Membership {
-        self.inner.membership.borrow().clone()
+        self.inner.membership.get()
     }
 
-    pub(crate) fn watch_membership(&self) -> watch::Receiver<Membership> {
+    pub(crate) fn watch_membership(&self) -> Subscriber<Membership> {
         self.inner.membership.subscribe()
+    }
+
+    /// Waits until the membership, the role or the reason for having none may have changed after this call.
+    fn standing_changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut membership = self.watch_membership();
+        let mut calls = self.inner.calls.subscribe();
+        let active = OptionFuture::from(self.active().map(|node| node.changed()));
+        async move {
+            tokio::select! {
+                () = membership.changed() => {}
+                () = calls.changed() => {}
+                Some(()) = active => {}
+            }
+        }
     }
 
     pub(crate) fn active(&self) -> Option<Arc<ActiveNode>> {
@@ -219,18 +235,13 @@ impl RawNode {
             membership,
             Membership::Inactive | Membership::Removed | Membership::Closed(_)
         ) {
-            *lock(&self.inner.data_key) = None;
-            *lock(&self.inner.clone_finding) = None;
+            self.inner.data_key.set(None);
+            self.inner.clone_finding.set(None);
         }
 
-        // This may drop a worker, whose tasks look at the membership, so release the lock first.
-        let previous = self.inner.membership.send_replace(membership);
+        let previous = self.inner.membership.set(membership);
         if let Membership::Pending(joining) = previous {
             joining.abort();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -49,7 +49,7 @@ pub(super) async fn watch(worker: &Worker, manager: Option<&Manager>) {
             addrs.extend(&assignment.replaced_managers);
         }
 
-        // Hosts that are lost take long to time out, and then there has been pause enough.
+        // Greeting a lost host takes until its timeout, so the pause runs meanwhile instead of being added to that.
         tokio::join!(meet(worker, manager, addrs), tick(Pace::ROUND));
     }
 }
@@ -102,7 +102,7 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
 
         match decide(epochs, manager, has_manager, &statement.status) {
             Decision::Follow => {
-                epochs.successor.send_replace(Some(Successor {
+                epochs.successor.set(Some(Successor {
                     statement,
                     manager: addr,
                 }));

@@ -20,6 +20,7 @@ use crate::{
 /// Every node receives the labels of all others, so their size per node is limited.
 const MAX_LABEL_BYTES: usize = 4096;
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl RawNode {
     /// The token with which other nodes join in this role.
@@ -173,12 +174,12 @@ impl RawNode {
             if error.kind != RequestErrorKind::Unavailable {
                 return Err(error);
             }
-            self.store_changed().await;
+            let _ = timeout(RETRY_INTERVAL, self.store_changed()).await;
         }
 
         let mut log = self.manager()?.watch_raft();
         while self.read(|state| state.cluster().is_some_and(Cluster::is_rotating_root))? {
-            log.changed().await.map_err(|_| not_a_manager())?;
+            log.try_changed().await.map_err(|_| not_a_manager())?;
         }
         Ok(())
     }
@@ -248,7 +249,7 @@ impl RawNode {
             return;
         };
         let changed =
-            assignments.wait_for(|assignment| assignment.as_deref().is_none_or(&has_change));
+            assignments.try_wait_until(|assignment| assignment.as_deref().is_none_or(&has_change));
         let _ = timeout(ASSIGNMENT_TIMEOUT, changed).await;
     }
 

@@ -1,13 +1,13 @@
 //! [`RawNode`] queries for local status, networks, logs and change notifications.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use overlay_dataplane::DataPlaneFailure;
 use swarm_state::{
     AssignedNetwork, Assignment, Change, NetworkId, NodeId, RequestError, State, TaskId,
     spec::NodeDescription,
 };
-use tokio::{sync::broadcast, time::timeout};
+use tokio::sync::broadcast;
 
 use super::{
     Membership, RawNode,
@@ -174,13 +174,13 @@ impl RawNode {
         &self,
         mut condition: impl FnMut(&State) -> bool,
     ) -> Result<(), RequestError> {
-        let mut changes = self.changes();
-        while !self.read(&mut condition)? {
-            // The channel outlives the manager, and stays silent when a snapshot replaces the state, so we
-            // also check regularly. Lagging is harmless, because we always read the current state.
-            let _ = timeout(RECHECK_INTERVAL, changes.recv()).await;
+        loop {
+            let changed = self.store_changed();
+            if self.read(&mut condition)? {
+                return Ok(());
+            }
+            changed.await;
         }
-        Ok(())
     }
 
     /// Subscribes to changes of the replicated state, on a manager. The channel stays open, but silent,
@@ -236,5 +236,3 @@ fn peers_of(node: &ActiveNode, network: NetworkId) -> Option<Vec<NetworkPeer>> {
     }
     Some(peers)
 }
-
-const RECHECK_INTERVAL: Duration = Duration::from_secs(1);

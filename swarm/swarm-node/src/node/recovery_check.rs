@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::future::join_all;
 use swarm_diagnosis::wording::wording;
-use swarm_state::{RequestError, RequestErrorKind};
+use swarm_state::{RequestError, RequestErrorKind, election::election_and};
 use tokio::time::sleep;
 
 use super::other_epochs::is_listening;
@@ -68,7 +68,7 @@ impl LiveManagers {
         // A manager that has just lost its quorum still reports a leader until its election timeout expires.
         // Ask again after that, so that we don't take such a cluster for a working one.
         if answers.values().any(|welcome| welcome.has_leader) {
-            sleep(ELECTION_TIME).await;
+            sleep(STEP_DOWN_TIME).await;
 
             let addrs = answers.keys().copied().collect();
             for greeted in credentials.greet(&addrs).await {
@@ -154,7 +154,7 @@ fn refusal(problem: &str) -> RequestError {
 
 /// All addresses are greeted at once, and each takes a socket.
 const MAX_ADDRESSES: usize = 256;
-const ELECTION_TIME: Duration = Duration::from_millis(2500);
+const STEP_DOWN_TIME: Duration = election_and(Duration::from_millis(500));
 
 #[cfg(test)]
 mod tests {

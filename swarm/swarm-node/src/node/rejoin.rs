@@ -169,10 +169,11 @@ impl RawNode {
 
     async fn wait_for_return(&self) -> Result<(), RequestError> {
         let start = clock::instant();
-        let mut silence = Duration::ZERO;
-        while silence < RETURN_TIMEOUT {
+        loop {
+            let standing_changed = self.standing_changed();
             let worker = &self.require_active()?.worker;
-            silence = worker.leader().progress.silence().min(start.elapsed());
+            let contact_changed = worker.contact_changed();
+
             if worker.has_returned() && worker.leader().has_session() {
                 return Ok(());
             }
@@ -182,11 +183,19 @@ impl RawNode {
                     format!("the node has joined and need not leave, but {finding}"),
                 ));
             }
-            sleep(POLL_INTERVAL).await;
+
+            let silence = worker.leader().progress.silence().min(start.elapsed());
+            let Some(time_left) = RETURN_TIMEOUT.checked_sub(silence) else {
+                return Err(unavailable(
+                    "this node follows that manager, but has no session with a leader yet",
+                ));
+            };
+            tokio::select! {
+                () = standing_changed => {}
+                () = contact_changed => {}
+                () = sleep(time_left) => {}
+            }
         }
-        Err(unavailable(
-            "this node follows that manager, but has no session with a leader yet",
-        ))
     }
 }
 
@@ -256,4 +265,3 @@ fn outdated() -> RequestError {
 }
 
 const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);

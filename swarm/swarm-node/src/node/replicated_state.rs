@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use swarm_state::{Operation, Reply, RequestError, State, spec::NodeRole};
+use tokio::time::timeout;
 
 use super::{Membership, RawNode};
 use crate::{
     errors::{no_swarm, not_a_manager},
-    manager::{Manager, wait_for_role_change},
+    manager::{Manager, ROLE_CHANGE_TIMEOUT},
     worker::Worker,
 };
 
@@ -47,7 +48,16 @@ impl RawNode {
     /// immediately. [`propose`](Self::propose), [`read_barrier`](Self::read_barrier)
     /// and [`leave`](Self::leave) already do this.
     pub async fn wait_for_role(&self, role: NodeRole) {
-        wait_for_role_change(|| !self.is_changing_to(role)).await;
+        let finished = async {
+            loop {
+                let changed = self.standing_changed();
+                if !self.is_changing_to(role) {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        let _ = timeout(ROLE_CHANGE_TIMEOUT, finished).await;
     }
 
     pub(super) fn is_being_promoted(&self) -> bool {

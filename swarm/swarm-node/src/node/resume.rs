@@ -6,7 +6,7 @@ use swarm_diagnosis::wording::wording;
 use swarm_state::{InstalledVersion, RequestError, RequestErrorKind, Version};
 use tokio::time::{sleep, timeout};
 
-use super::{Membership, RawNode, active::ActiveNode, advertise, lock};
+use super::{Membership, RawNode, active::ActiveNode, advertise};
 use crate::{
     clock,
     launch::ResumeError,
@@ -142,7 +142,7 @@ impl RawNode {
     /// Returns the key that encrypts the manager's files, or `None` if the key or the log is corrupt.
     pub(super) async fn data_key(&self) -> Result<Option<DataKey>, ResumeError> {
         // The cached key lets a manager that was unlocked once restart in-process without asking again.
-        if let Some(key) = lock(&self.inner.data_key).clone() {
+        if let Some(key) = self.inner.data_key.get() {
             return Ok(Some(key));
         }
 
@@ -159,12 +159,12 @@ impl RawNode {
         let config = &self.inner.config;
 
         if is_needed
-            && lock(&self.inner.standby).is_none()
+            && self.inner.standby.lock().is_none()
             && self.clone_finding().is_none()
             && let Ok(Some(state)) = StateFile::load(&config.data_dir).await
         {
             let standby = Standby::start(&state.worker_config(config)).await;
-            *lock(&self.inner.standby) = standby;
+            *self.inner.standby.lock() = standby;
         }
     }
 
@@ -175,7 +175,7 @@ impl RawNode {
     }
 
     pub(super) fn take_standby(&self) -> Option<Standby> {
-        lock(&self.inner.standby).take()
+        self.inner.standby.lock().take()
     }
 }
 

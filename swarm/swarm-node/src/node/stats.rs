@@ -62,7 +62,7 @@ impl RawNode {
             raft_health: manager.raft.health(),
             raft_counters: manager.raft.stats(),
             connections: manager.listener_stats(),
-            raft: manager.raft.status().borrow().clone(),
+            raft: manager.status(),
         });
         let assignment = node.worker.assignment();
         let services =

@@ -1,20 +1,17 @@
 //! Directs reads of the store to the node's manager or, on a worker, to its copy and its session.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::future::Either;
+use futures_util::future::{Either, OptionFuture};
 use swarm_io::{Task, files};
 use swarm_state::{
     NodeId, RequestError, RequestErrorKind,
     object::Epoch,
     store::{Area, Store},
 };
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
-use super::{ActiveNode, Membership, RawNode, lock};
+use super::{ActiveNode, Membership, RawNode};
 use crate::{
     errors::{changing_role, unavailable},
     model::Term,
@@ -48,7 +45,7 @@ impl RawNode {
         .await;
 
         // Only a manager that has started has checked a note against its log.
-        *lock(&self.inner.store_shown) =
+        *self.inner.store_shown.lock() =
             shown.filter(|shown: &Shown| shown.is_final || self.active().is_some());
 
         if let Some(manager) = self.active().and_then(|node| node.manager.clone()) {
@@ -65,7 +62,7 @@ impl RawNode {
             self.membership(),
             Membership::Failed(_) | Membership::Locked
         ) {
-            *lock(&self.inner.store_shown)
+            *self.inner.store_shown.lock()
         } else {
             self.shown_by_manager()
         };
@@ -189,7 +186,7 @@ impl RawNode {
         current_in: Option<Epoch>,
         may_have_forgotten: bool,
     ) -> bool {
-        let mut shown = lock(&self.inner.store_shown);
+        let mut shown = self.inner.store_shown.lock();
         let is_behind = match *shown {
             // A node that gives up a mistaken recovery returns to the lower revisions of the other side.
             Some(shown) if current_in.is_some() && current_in != shown.current_in => false,
@@ -263,25 +260,19 @@ impl RawNode {
         Ok(if node.has_stopped() { None } else { term })
     }
 
-    /// Waits until the store or the leadership may have changed after this call.
+    /// Waits until the replicated state, the store or the leadership may have changed after this call.
     pub(crate) fn store_changed(&self) -> impl Future<Output = ()> + use<> {
-        let changed = self.active().map(|node| match &node.manager {
-            Some(manager) => {
-                let applied = next_change(manager.watch_raft());
-                let confirmed = next_change(manager.watch_freshness());
-                Either::Left(async {
-                    tokio::select! {
-                        () = applied => {}
-                        () = confirmed => {}
-                    }
-                })
-            }
-            None => Either::Right(next_change(node.worker.store().subscribe())),
+        let standing = self.standing_changed();
+        let content = self.active().map(|node| match &node.manager {
+            Some(manager) => Either::Left(manager.store_changed()),
+            None => Either::Right(node.worker.store().changed()),
         });
 
-        let changed = changed.map_or(Either::Right(pending()), Either::Left);
         async move {
-            let _ = timeout(POLL_INTERVAL, changed).await;
+            tokio::select! {
+                () = standing => {}
+                Some(()) = OptionFuture::from(content) => {}
+            }
         }
     }
 
@@ -309,29 +300,18 @@ impl RawNode {
     }
 
     async fn running_node(&self) -> Result<Arc<ActiveNode>, RequestError> {
+        let mut membership = self.watch_membership();
         loop {
             let node = self.require_active()?;
             if !node.has_stopped() {
                 return Ok(node);
             }
-            sleep(RESTART_POLL_INTERVAL).await;
+            drop(node);
+            membership.changed().await;
         }
     }
 }
 
-/// Never returns once the sender is gone, so that a stopped manager or worker causes no busy loop.
-fn next_change<T>(mut receiver: watch::Receiver<T>) -> impl Future<Output = ()> {
-    receiver.mark_unchanged();
-    async move {
-        if receiver.changed().await.is_err() {
-            pending().await
-        }
-    }
-}
-
-/// Nothing announces a change of the membership, or that a copy has gone unconfirmed for too long.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Raft saves its commit index within this time.
 const QUIET_TIME: Duration = Duration::from_secs(1);

@@ -5,32 +5,30 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+    sync::atomic::{AtomicU64, Ordering},
 };
 
+use swarm_io::Lock;
 use swarm_state::{
     RequestError, RequestErrorKind,
+    election::LEADER_TIMEOUT,
+    spec::NodeRole,
     store::{Batch, MAX_BATCH_SIZE, Sequence},
 };
 use tokio::sync::{Notify, oneshot};
 use tracing::{Instrument, Span};
 
-use super::{ActiveNode, RawNode, data_dir::Stage, lock};
+use super::{ActiveNode, RawNode, data_dir::Stage};
 use crate::{
     clock,
     errors::{closed, outcome_unknown, unavailable},
-    manager::wait_for_role_change,
     model::Term,
 };
 
 /// The writes that have not been sent. Each has a caller that waits for it, which bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
-    writes: Mutex<BTreeMap<u64, Write>>,
+    writes: Lock<BTreeMap<u64, Write>>,
     next_ticket: AtomicU64,
     added: Notify,
 }
@@ -74,11 +72,10 @@ impl RawNode {
         }
 
         let place = self.inner.store_writes.push(write);
-        let mut stage = self.inner.stage.subscribe();
         tokio::select! {
             biased;
             Ok(result) = result => return result,
-            _ = stage.wait_for(|stage| *stage == Stage::Stopped) => {}
+            _ = self.inner.stage.wait_until(|stage| *stage == Stage::Stopped) => {}
         }
 
         match place.withdraw() {
@@ -96,14 +93,14 @@ impl RawNode {
         };
 
         loop {
-            while lock(&queue.writes).is_empty() {
+            while queue.writes.lock().is_empty() {
                 queue.added.notified().await;
             }
 
             // Without a leader all writes fail together, or each would wait for the timeouts of those before it.
             sequence.number += 1;
             if let Err(error) = self.send_next_writes(sequence).await {
-                let writes = std::mem::take(&mut *lock(&queue.writes));
+                let writes = std::mem::take(&mut *queue.writes.lock());
                 fail(writes.into_values(), &error);
             }
         }
@@ -112,7 +109,16 @@ impl RawNode {
     /// Sends the writes at the front of the queue. An error is meant for those that are still queued.
     async fn send_next_writes(&self, sequence: Sequence) -> Result<(), RequestError> {
         // Writes that need a manager wait for a promotion, but only while they hold up no other write.
-        wait_for_role_change(|| !self.is_being_promoted() || self.has_permitted_write()).await;
+        let permitted_write = async {
+            while !self.has_permitted_write() {
+                self.inner.store_writes.added.notified().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.wait_for_role(NodeRole::Manager) => {}
+            () = permitted_write => {}
+        }
 
         let connected = self.in_current_role(|node| async move {
             if node.manager.is_none() {
@@ -154,7 +160,7 @@ impl RawNode {
 
     fn has_permitted_write(&self) -> bool {
         self.active().is_some_and(|node| {
-            let writes = lock(&self.inner.store_writes.writes);
+            let writes = self.inner.store_writes.writes.lock();
             writes
                 .values()
                 .any(|write| self.check_write(&node, write).is_ok())
@@ -169,7 +175,7 @@ impl RawNode {
         } else {
             1
         };
-        let mut queue = lock(&self.inner.store_writes.writes);
+        let mut queue = self.inner.store_writes.writes.lock();
         let mut taken = Vec::new();
         let mut room = MAX_BATCH_SIZE;
 
@@ -210,7 +216,7 @@ impl RawNode {
 impl WriteQueue {
     fn push(&self, write: Write) -> Place<'_> {
         let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
-        lock(&self.writes).insert(ticket, write);
+        self.writes.lock().insert(ticket, write);
         self.added.notify_one();
         Place {
             queue: self,
@@ -221,7 +227,7 @@ impl WriteQueue {
 
 impl Place<'_> {
     fn withdraw(&self) -> Option<Write> {
-        lock(&self.queue.writes).remove(&self.ticket)
+        self.queue.writes.lock().remove(&self.ticket)
     }
 }
 
@@ -264,4 +270,3 @@ fn fail(writes: impl IntoIterator<Item = Write>, error: &RequestError) {
 
 /// Keeps the time to apply one entry short.
 const MAX_WRITES_PER_ENTRY: usize = 256;
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use swarm_io::files;
 use swarm_state::{RequestError, RequestErrorKind};
 
-use super::{Membership, RawNode, active::READY_TIMEOUT, lock};
+use super::{Membership, RawNode, active::READY_TIMEOUT};
 use crate::{
     errors::{cannot_start, invalid_argument, not_in_swarm},
     manager::unlock::unlock,
@@ -43,7 +43,7 @@ impl RawNode {
             unlock(data_dir, &key)
         });
         let data_key = data_key.await?;
-        *lock(&self.inner.data_key) = Some(data_key);
+        self.inner.data_key.set(Some(data_key));
 
         self.resume_or_retry().await;
         if let Membership::Failed(reason) = self.membership() {

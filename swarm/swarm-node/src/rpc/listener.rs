@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustls::ServerConfig;
-use swarm_io::is_new_failure;
+use swarm_io::{Publisher, Subscriber, is_new_failure};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -45,7 +45,7 @@ pub struct Listener {
     pending: VecDeque<PendingHandshake>,
     unauthenticated: Arc<Semaphore>,
     handle: ListenerHandle,
-    config: watch::Receiver<Arc<ServerConfig>>,
+    config: Subscriber<Arc<ServerConfig>>,
     last_warning: Option<Instant>,
     unreported: u64,
 }
@@ -70,7 +70,8 @@ impl Listener {
     /// The address is not local, or is already in use.
     pub async fn bind(addr: SocketAddr, config: Arc<ServerConfig>) -> io::Result<Self> {
         let tcp = TcpListener::bind(addr).await?;
-        let (sender, config) = watch::channel(config);
+        let sender = Publisher::new(config);
+        let config = sender.subscribe();
         Ok(Self {
             tcp,
             handshakes: JoinSet::new(),
@@ -128,7 +129,7 @@ impl Listener {
     fn start_handshake(&mut self, stream: TcpStream, remote: SocketAddr) {
         self.make_room(remote.ip());
 
-        let acceptor = TlsAcceptor::from(self.config.borrow().clone());
+        let acceptor = TlsAcceptor::from(self.config.get());
         let unauthenticated = Arc::clone(&self.unauthenticated);
         let accept = async move {
             let handshake = handshake(acceptor, stream, remote, unauthenticated);
@@ -226,7 +227,7 @@ impl Listener {
 /// Changes and observes a [`Listener`] while another task accepts.
 #[derive(Clone, Debug)]
 pub struct ListenerHandle {
-    config: Arc<watch::Sender<Arc<ServerConfig>>>,
+    config: Arc<Publisher<Arc<ServerConfig>>>,
     counters: Arc<Counters>,
 }
 
@@ -234,7 +235,7 @@ impl ListenerHandle {
     /// Replaces the configuration for later handshakes, after the certificate or the root has
     /// changed. Open connections are not affected.
     pub fn set_config(&self, config: Arc<ServerConfig>) {
-        self.config.send_replace(config);
+        self.config.set(config);
     }
 
     /// The counters since the start.

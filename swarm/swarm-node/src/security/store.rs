@@ -12,9 +12,8 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
-use swarm_io::files;
+use swarm_io::{Lock, files};
 
 use super::data_key::DataKey;
 use super::identity::{IdentityError, NodeIdentity};
@@ -59,8 +58,8 @@ pub(crate) fn change_data_key<E: From<StoreError>>(
 
 fn write(dir: &Path, identity: &NodeIdentity, key: &str) -> Result<(), StoreError> {
     // Serialize writers, because a role change, an unlock key rotation and a renewal can all coincide.
-    static WRITER: Mutex<()> = Mutex::new(());
-    let _writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
+    static WRITER: Lock<()> = Lock::new(());
+    let _writer = WRITER.lock();
 
     write_files(dir, identity, key).map_err(|source| write_error(dir, source))
 }

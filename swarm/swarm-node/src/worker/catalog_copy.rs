@@ -5,29 +5,29 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, watch};
+use swarm_io::{Publisher, Subscriber};
+use tokio::sync::mpsc;
 
 use crate::{
     model::CatalogItem,
     rpc::session::{CatalogUpdate, WorkerMessage},
 };
 
-/// Clones share the copy.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(crate) struct CatalogCopy {
-    /// Each subscription has a receiver.
-    content: watch::Sender<Content>,
+    /// Each subscription has a subscriber.
+    content: Publisher<Content>,
     /// The number of the latest subscription.
-    subscriptions: watch::Sender<u64>,
+    subscriptions: Publisher<u64>,
 }
 
 /// Keeps the updates coming until it is dropped.
 pub(crate) struct CatalogSubscription {
-    content: watch::Receiver<Content>,
+    content: Subscriber<Content>,
     number: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Content {
     items: Arc<Vec<CatalogItem>>,
     /// The latest subscription that the leader has answered.
@@ -37,19 +37,21 @@ struct Content {
 impl CatalogCopy {
     pub(crate) fn subscribe(&self) -> CatalogSubscription {
         let content = self.content.subscribe();
-        self.subscriptions.send_modify(|number| *number += 1);
-        let number = *self.subscriptions.borrow();
+        let number = self.subscriptions.update(|number| {
+            *number += 1;
+            *number
+        });
         CatalogSubscription { content, number }
     }
 
     /// Tells the leader of one session when there is a new subscriber, and when the last one has gone.
-    pub(super) async fn follow(self, messages: mpsc::Sender<WorkerMessage>) {
+    pub(super) async fn follow(self: Arc<Self>, messages: mpsc::Sender<WorkerMessage>) {
         let mut subscriptions = self.subscriptions.subscribe();
         let mut sent = None;
 
         loop {
-            let latest = *subscriptions.borrow_and_update();
-            let subscription = (!self.content.is_closed()).then_some(latest);
+            let latest = subscriptions.latest();
+            let subscription = self.content.has_subscribers().then_some(latest);
             if subscription != sent {
                 let request = WorkerMessage::FollowCatalog { subscription };
                 let _ = messages.send(request).await; // the next session asks again
@@ -57,14 +59,14 @@ impl CatalogCopy {
             }
 
             tokio::select! {
-                _ = subscriptions.changed() => {} // `self` has the sender
-                () = self.content.closed(), if sent.is_some() => {}
+                () = subscriptions.changed() => {}
+                () = self.content.unsubscribed(), if sent.is_some() => {}
             }
         }
     }
 
     pub(super) fn update(&self, update: CatalogUpdate) {
-        self.content.send_modify(|content| {
+        self.content.update(|content| {
             if update.is_complete {
                 content.items = Arc::default();
             }
@@ -77,15 +79,15 @@ impl CatalogCopy {
 impl CatalogSubscription {
     /// Returns `None` as long as the copy may be older than this subscription.
     pub(crate) fn items(&mut self) -> Option<Arc<Vec<CatalogItem>>> {
-        let content = self.content.borrow_and_update();
-        (content.answered >= self.number).then(|| Arc::clone(&content.items))
+        let content = self.content.latest();
+        (content.answered >= self.number).then_some(content.items)
     }
 
     /// Waits for an update after the last call of [`items`](Self::items).
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let mut content = self.content.clone();
         async move {
-            let _ = content.changed().await; // the end of the worker is a change too
+            let _ = content.try_changed().await; // the end of the worker is a change too
         }
     }
 }

@@ -3,58 +3,89 @@
 use std::{net::IpAddr, sync::Arc};
 
 use overlay_gossip::tokio::Agent;
+use swarm_io::{Publisher, Subscriber};
 use swarm_state::{Assignment, NetworkId, worker::AbsentMembers};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::catalog_copy::CatalogCopy;
 
-/// The node's assignment from the leader, and its gossip agent. Clones share them.
+/// Reads the node's assignment and what its background tasks have found out. Each value has one task that writes it.
 #[derive(Clone)]
 pub(super) struct ClusterWatch {
     /// `None` before the first session. The data plane gets each assignment before it appears here.
-    pub(super) assignment: watch::Sender<Option<Arc<Assignment>>>,
+    pub(super) assignment: Subscriber<Option<Arc<Assignment>>>,
     /// The last assignment that this daemon has saved, or has failed to save.
-    pub(super) saved_assignment: watch::Sender<Option<Arc<Assignment>>>,
+    pub(super) saved_assignment: Subscriber<Option<Arc<Assignment>>>,
     /// Notified when the managers may no longer have one of the tasks that have ended here.
     pub(super) task_cleanup: Arc<Notify>,
-    pub(super) catalog: CatalogCopy,
+    pub(super) catalog: Arc<CatalogCopy>,
     /// `None` before the first assignment.
-    pub(super) gossip: watch::Sender<Option<Agent>>,
+    pub(super) gossip: Subscriber<Option<Agent>>,
     /// Nodes whose daemons gossip cannot reach, grouped by how their hosts respond.
-    pub(super) absent: watch::Sender<AbsentMembers>,
+    pub(super) absent: Subscriber<AbsentMembers>,
     /// Changes whenever a leader has registered this node.
-    pub(super) session_started: watch::Sender<()>,
+    #[cfg_attr(not(feature = "manager"), expect(dead_code, reason = "for handovers"))]
+    pub(super) session_started: Subscriber<()>,
     /// Changes whenever a session has broken, or could not be opened.
-    pub(super) session_failed: watch::Sender<()>,
-    /// Whether the managers have removed the node from the swarm.
-    pub(super) removed: watch::Sender<bool>,
+    pub(super) session_failed: Subscriber<()>,
     /// The original's address, if the leader has found this host to be a clone.
-    pub(super) original: watch::Sender<Option<IpAddr>>,
+    pub(super) original: Subscriber<Option<IpAddr>>,
+}
+
+/// The other ends of a [`ClusterWatch`], by the task that owns them.
+#[derive(Default)]
+pub(super) struct ClusterPublishers {
+    pub(super) session: SessionPublishers,
+    pub(super) gossip: GossipPublishers,
+    pub(super) saved_assignment: Publisher<Option<Arc<Assignment>>>,
+}
+
+#[derive(Default)]
+pub(super) struct SessionPublishers {
+    /// Shared with the blocking thread that applies an assignment for the session.
+    pub(super) assignment: Arc<Publisher<Option<Arc<Assignment>>>>,
+    pub(super) started: Publisher<()>,
+    pub(super) failed: Publisher<()>,
+    pub(super) original: Publisher<Option<IpAddr>>,
+}
+
+#[derive(Default)]
+pub(super) struct GossipPublishers {
+    pub(super) agent: Publisher<Option<Agent>>,
+    pub(super) absent: Publisher<AbsentMembers>,
 }
 
 impl ClusterWatch {
     /// Starts with the assignment that the node had before its restart, if any.
-    pub(super) fn new(assignment: Option<Arc<Assignment>>) -> Self {
-        Self {
-            assignment: watch::Sender::new(assignment),
-            saved_assignment: watch::Sender::new(None),
+    pub(super) fn new(assignment: Option<Arc<Assignment>>) -> (Self, ClusterPublishers) {
+        let publishers = ClusterPublishers::default();
+        let ClusterPublishers {
+            session,
+            gossip,
+            saved_assignment,
+        } = &publishers;
+        session.assignment.set(assignment);
+
+        let cluster = Self {
+            assignment: session.assignment.subscribe(),
+            saved_assignment: saved_assignment.subscribe(),
             task_cleanup: Arc::default(),
-            catalog: CatalogCopy::default(),
-            gossip: watch::Sender::new(None),
-            absent: watch::Sender::default(),
-            session_started: watch::Sender::default(),
-            session_failed: watch::Sender::default(),
-            removed: watch::Sender::new(false),
-            original: watch::Sender::new(None),
-        }
+            catalog: Arc::default(),
+            gossip: gossip.agent.subscribe(),
+            absent: gossip.absent.subscribe(),
+            session_started: session.started.subscribe(),
+            session_failed: session.failed.subscribe(),
+            original: session.original.subscribe(),
+        };
+        (cluster, publishers)
     }
 
     pub(super) fn assignment(&self) -> Option<Arc<Assignment>> {
-        self.assignment.borrow().clone()
+        self.assignment.get()
     }
 
     pub(super) fn gossip(&self) -> Option<Agent> {
-        self.gossip.borrow().clone()
+        self.gossip.get()
     }
 
     /// Waits until the gossip agent runs, which needs an assignment and a free port.
@@ -64,7 +95,23 @@ impl ClusterWatch {
             if let Some(agent) = self.gossip() {
                 return agent;
             }
-            let _ = agents.changed().await; // `self` has the sender
+            agents.changed().await;
+        }
+    }
+
+    /// Waits until gossip's list of members has changed after this call.
+    pub(super) fn members_changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut agents = self.gossip.subscribe();
+        let known = agents.get().map(|agent| (agent.members(), agent));
+        async move {
+            let Some((members, agent)) = known else {
+                return agents.changed().await;
+            };
+
+            // Most notifications are about records, and leave the list untouched.
+            Subscriber::from(agent.changed())
+                .wait_until(|_| !Arc::ptr_eq(&agent.members(), &members))
+                .await;
         }
     }
 

@@ -11,12 +11,12 @@ use swarm_diagnosis::{
     Diagnostics,
     findings::{Finding, gateway},
 };
+use swarm_io::Subscriber;
 #[cfg(feature = "unstable")]
 use swarm_state::AssignedTask;
 use swarm_state::Assignment;
 #[cfg(feature = "manager")]
 use swarm_state::{object::HostNetworks, worker::AbsentMembers};
-use tokio::sync::watch;
 
 use super::{
     RenewError, Worker, attachments::Attachments, catalog_copy::CatalogCopy,
@@ -31,7 +31,7 @@ impl Worker {
         self.cluster.assignment()
     }
 
-    pub(crate) fn watch_assignment(&self) -> watch::Receiver<Option<Arc<Assignment>>> {
+    pub(crate) fn watch_assignment(&self) -> Subscriber<Option<Arc<Assignment>>> {
         self.cluster.assignment.subscribe()
     }
 
@@ -58,22 +58,27 @@ impl Worker {
     }
 
     #[cfg(feature = "manager")]
-    pub(crate) fn watch_absent_members(&self) -> watch::Receiver<AbsentMembers> {
+    pub(crate) fn watch_absent_members(&self) -> Subscriber<AbsentMembers> {
         self.cluster.absent.subscribe()
     }
 
+    #[cfg(feature = "manager")]
+    pub(crate) fn members_changed(&self) -> impl Future<Output = ()> + use<> {
+        self.cluster.members_changed()
+    }
+
     /// Whether the managers have removed this node.
-    pub(crate) fn watch_removed(&self) -> watch::Receiver<bool> {
-        self.cluster.removed.subscribe()
+    pub(crate) fn watch_removed(&self) -> Subscriber<bool> {
+        self.managers.removed.subscribe()
     }
 
     /// Records a removal that the node has learned of outside its session.
     pub(crate) fn set_removed(&self) {
-        self.cluster.removed.send_replace(true);
+        self.managers.removed.set(true);
     }
 
     /// Watches for the original's address, which is set if the leader finds this host to be a clone.
-    pub(crate) fn watch_original(&self) -> watch::Receiver<Option<IpAddr>> {
+    pub(crate) fn watch_original(&self) -> Subscriber<Option<IpAddr>> {
         self.cluster.original.subscribe()
     }
 }
@@ -91,7 +96,7 @@ impl Worker {
 
     /// Notifies the receiver whenever a leader registers this node in a new session.
     #[cfg(feature = "manager")]
-    pub(crate) fn watch_sessions(&self) -> watch::Receiver<()> {
+    pub(crate) fn watch_sessions(&self) -> Subscriber<()> {
         self.cluster.session_started.subscribe()
     }
 
@@ -109,7 +114,7 @@ impl Worker {
     /// Lets the node follow these managers, even though they may lack what its own manager has told it.
     #[cfg(feature = "manager")]
     pub(crate) fn abandon_history(&self, managers: Vec<SocketAddr>) {
-        self.managers.history.position.send_replace(None);
+        self.managers.history.position.set(None);
         for manager in managers {
             self.managers.add_address(manager);
         }
@@ -122,6 +127,18 @@ impl Worker {
             && self
                 .assignment()
                 .is_none_or(|assignment| assignment.epoch == epoch)
+    }
+
+    /// Waits until a session has begun or ended, or an attempt has failed, after this call.
+    pub(crate) fn contact_changed(&self) -> impl Future<Output = ()> + use<> {
+        let attempted = self.managers.contact.changed();
+        let session_changed = self.leader.changed();
+        async move {
+            tokio::select! {
+                () = attempted => {}
+                () = session_changed => {}
+            }
+        }
     }
 
     pub(crate) fn return_failure(&self) -> Option<Finding> {
@@ -183,12 +200,12 @@ impl Worker {
     #[cfg(feature = "manager")]
     pub(crate) async fn report_routes(&self) -> Option<HostNetworks> {
         super::host_routes::update(&self.network, &self.reports.host_routes).await;
-        self.reports.host_routes.borrow().clone()
+        self.reports.host_routes.get()
     }
 
     /// Reports a host network that overlaps the gateway bridge.
     pub(crate) fn gateway_finding(&self) -> Option<Finding> {
-        gateway::examine(self.reports.host_routes.borrow().as_ref()?)
+        gateway::examine(&self.reports.host_routes.get()?)
     }
 
     pub(crate) fn diagnostics(&self) -> &Diagnostics {

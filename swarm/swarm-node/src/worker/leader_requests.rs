@@ -1,8 +1,10 @@
 //! Sends requests to the leader over the session, one at a time.
 
-use swarm_io::Progress;
+use std::sync::Arc;
+
+use swarm_io::{Progress, Publisher};
 use swarm_state::RequestError;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tracing::Span;
 
 use crate::{
@@ -13,7 +15,7 @@ use crate::{
 /// The current session's request queue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderRequests {
-    current: watch::Sender<Option<LeaderSession>>,
+    current: Arc<Publisher<Option<LeaderSession>>>,
     /// Moves while a long message from the leader arrives, behind which everything else has to wait.
     pub(crate) progress: Progress,
 }
@@ -37,11 +39,11 @@ impl LeaderRequests {
     pub(crate) async fn session(&self) -> LeaderSession {
         let mut sessions = self.current.subscribe();
         loop {
-            let present = sessions.borrow_and_update().clone();
+            let present = sessions.latest();
             if let Some(session) = present.filter(LeaderSession::is_open) {
                 return session;
             }
-            let _ = sessions.changed().await; // `self` has the sender
+            sessions.changed().await;
         }
     }
 
@@ -57,18 +59,18 @@ impl LeaderRequests {
     /// Waits until a session has begun or ended after this call.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let mut sessions = self.current.subscribe();
-        let open = sessions.borrow().clone().filter(LeaderSession::is_open);
+        let open = sessions.get().filter(LeaderSession::is_open);
         async move {
             match open {
                 Some(session) => session.queue.closed().await,
-                None => drop(sessions.changed().await),
+                None => sessions.changed().await,
             }
         }
     }
 
     pub(crate) fn has_session(&self) -> bool {
         self.current
-            .borrow()
+            .get()
             .as_ref()
             .is_some_and(LeaderSession::is_open)
     }
@@ -81,8 +83,7 @@ impl LeaderRequests {
         mut responses: mpsc::Receiver<Result<Response, RequestError>>,
     ) {
         let (sender, mut queue) = mpsc::channel(MAX_QUEUED);
-        self.current
-            .send_replace(Some(LeaderSession { queue: sender }));
+        self.current.set(Some(LeaderSession { queue: sender }));
 
         let mut waiting = Vec::new();
         loop {

@@ -43,7 +43,7 @@ use swarm_diagnosis::{
     Diagnostics, LocalNode,
     checks::{certificate_check, port_probes},
 };
-use swarm_io::{Alarm, TaskGroup, blocking};
+use swarm_io::{Alarm, Publisher, TaskGroup, blocking};
 use swarm_state::{Assignment, NodeId};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -51,7 +51,7 @@ use tracing::Instrument;
 
 use self::{
     attachments::Attachments,
-    cluster::ClusterWatch,
+    cluster::{ClusterWatch, GossipPublishers, SessionPublishers},
     leader_requests::LeaderRequests,
     network::{NodeNetwork, gossip, host_routes, release_acks, retries, saved_endpoints},
     recovery::{StartWorkerError, recover},
@@ -147,8 +147,9 @@ pub(crate) async fn start(
     managers.suggest(suggested);
     let leader = LeaderRequests::default();
     let store = StoreCopy::open(&config.node.data_dir, node, role, leader.clone()).await;
+    let (cluster, publishers) = ClusterWatch::new(saved);
     let mut worker = Worker::new(
-        ClusterWatch::new(saved),
+        cluster,
         managers,
         leader,
         store,
@@ -167,8 +168,9 @@ pub(crate) async fn start(
         worker.group.spawn_loop("task rejection", rejections);
     }
 
-    worker.spawn_network();
-    worker.spawn_session();
+    let probes = worker.spawn_network(publishers.gossip, publishers.saved_assignment);
+    worker.spawn_checks(probes);
+    worker.spawn_session(publishers.session);
 
     Ok(Arc::new(worker))
 }
@@ -213,7 +215,11 @@ impl Worker {
 
         // The loops that normally save these files batch their writes, and may have been stopped with one
         // pending.
-        saved::save(&mut saved::file(self.data_dir()), &self.cluster).await;
+        saved::save(
+            &mut saved::file(self.data_dir()),
+            self.assignment().as_ref(),
+        )
+        .await;
         saved_endpoints::save(&mut saved_endpoints::file(self.data_dir()), &self.network).await;
         self.managers.history.save().await;
         self.store.purge().await;
@@ -302,27 +308,28 @@ impl Worker {
         }
     }
 
-    /// Starts gossip and the loops that save, report and check the node's network.
-    fn spawn_network(&self) {
-        let Self {
-            group,
-            diagnostics,
-            reports,
-            managers,
-            ..
-        } = self;
+    /// Starts gossip and the loops that save and report the node's network. Returns the peers' port probes.
+    fn spawn_network(
+        &self,
+        publishers: GossipPublishers,
+        saved_assignment: Publisher<Option<Arc<Assignment>>>,
+    ) -> mpsc::Receiver<port_probes::Message> {
+        let group = &self.group;
         let cluster = || self.cluster.clone();
         let network = || Arc::clone(&self.network);
         let data_dir = || self.data_dir().to_owned();
 
         let (probe_sender, probes) = mpsc::channel(gossip::MAX_WAITING_MESSAGES);
-        let duplicates = Arc::clone(&diagnostics.duplicates);
+        let duplicates = Arc::clone(&self.diagnostics.duplicates);
         group.spawn_loop(
             "gossip",
-            gossip::run(cluster(), network(), probe_sender, duplicates),
+            gossip::run(cluster(), publishers, network(), probe_sender, duplicates),
         );
 
-        group.spawn_loop("assignment file", saved::run(data_dir(), cluster()));
+        group.spawn_loop(
+            "assignment file",
+            saved::run(data_dir(), cluster(), saved_assignment),
+        );
         group.spawn_loop(
             "endpoints file",
             saved_endpoints::save_changes(data_dir(), network()),
@@ -332,38 +339,49 @@ impl Worker {
             saved_endpoints::expire(cluster(), network()),
         );
 
-        let routes = reports.host_routes.clone();
-        group.spawn_loop("host routes", host_routes::run(network(), routes));
+        let reports = || Arc::clone(&self.reports);
+        group.spawn_loop("host routes", host_routes::run(network(), reports()));
         group.spawn_loop("workload retries", retries::run(network()));
 
-        let epoch = managers.credentials().epochs.own();
-        let release_seq = reports.release_seq.clone();
+        let epoch = self.credentials().epochs.own();
         group.spawn_loop(
             "release acks",
-            release_acks::run(cluster(), network(), epoch, release_seq),
+            release_acks::run(cluster(), network(), epoch, reports()),
         );
+        probes
+    }
 
-        let node = diagnostics.node.clone();
-        let contact = Arc::clone(&managers.contact);
-        let access = Arc::clone(managers);
-        let checks = certificate_check::run(
-            Arc::clone(&contact),
-            move || access.credentials().identity.subject().validity(),
-            diagnostics.certificate.clone(),
-        );
-        group.spawn_loop("certificate check", checks);
+    /// Starts the checks of the certificate, the peers' ports and the clock.
+    fn spawn_checks(&self, probes: mpsc::Receiver<port_probes::Message>) {
+        let diagnostics = Arc::clone(&self.diagnostics);
+        let managers = Arc::clone(&self.managers);
+        self.group.spawn_loop("certificate check", async move {
+            let contact = Arc::clone(&managers.contact);
+            let validity = || managers.credentials().identity.subject().validity();
+            certificate_check::run(contact, validity, &diagnostics.certificate).await;
+        });
 
-        let cluster = cluster();
-        let findings = diagnostics.links.clone();
-        group.spawn_loop("port probes", async move {
+        let diagnostics = Arc::clone(&self.diagnostics);
+        let contact = Arc::clone(&self.managers.contact);
+        let cluster = self.cluster.clone();
+        self.group.spawn_loop("port probes", async move {
             let agent = cluster.wait_for_gossip().await;
-            port_probes::run(&node, &agent, &contact, probes, &findings).await;
+            let Diagnostics { node, links, .. } = &*diagnostics;
+            port_probes::run(node, &agent, &contact, probes, links).await;
+        });
+
+        let diagnostics = Arc::clone(&self.diagnostics);
+        let leader = self.leader.clone();
+        let pace = self.network.data_plane.pace().clone();
+        self.group.spawn_loop("clock check", async move {
+            clock_check::run(leader, pace, &diagnostics.clock).await;
         });
     }
 
-    fn spawn_session(&self) {
+    fn spawn_session(&self, publishers: SessionPublishers) {
         let session = Session {
             cluster: self.cluster.clone(),
+            publishers,
             managers: Arc::clone(&self.managers),
             leader: self.leader.clone(),
             network: Arc::clone(&self.network),
@@ -378,14 +396,9 @@ impl Worker {
         };
         self.group.spawn_loop(
             "position file",
-            self.managers.history.clone().save_changes(),
+            Arc::clone(&self.managers.history).save_changes(),
         );
         self.group.spawn("session", session.keep_up());
-
-        let pace = self.network.data_plane.pace().clone();
-        let clock_check =
-            clock_check::run(self.leader.clone(), pace, self.diagnostics.clock.clone());
-        self.group.spawn_loop("clock check", clock_check);
 
         self.group
             .spawn_loop("store file", Arc::clone(&self.store).purge_when_due());

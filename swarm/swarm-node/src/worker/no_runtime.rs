@@ -29,22 +29,17 @@ pub(super) async fn warn_about_former_tasks(data_dir: &Path) {
 /// Rejects every assigned task, until the worker stops.
 pub(super) async fn reject_tasks(cluster: ClusterWatch, reports: Arc<ReportSenders>) {
     let mut assignments = cluster.assignment.subscribe();
-    assignments.mark_changed();
-
-    while assignments.changed().await.is_ok() {
-        if let Some(assignment) = cluster.assignment() {
-            reports
-                .tasks
-                .send_if_modified(|statuses| reject(&assignment, statuses));
+    loop {
+        if let Some(assignment) = assignments.latest() {
+            reports.change_statuses(|statuses| reject(&assignment, statuses));
         }
+        assignments.changed().await;
     }
 }
 
-/// Returns whether `statuses` has a new entry.
-fn reject(assignment: &Assignment, statuses: &mut BTreeMap<TaskId, TaskStatus>) -> bool {
+fn reject(assignment: &Assignment, statuses: &mut BTreeMap<TaskId, TaskStatus>) {
     statuses.retain(|id, _| assignment.task(*id).is_some());
 
-    let before = statuses.len();
     for assigned in &assignment.tasks {
         statuses
             .entry(assigned.task.id)
@@ -55,5 +50,4 @@ fn reject(assignment: &Assignment, statuses: &mut BTreeMap<TaskId, TaskStatus>) 
                 ..TaskStatus::default()
             });
     }
-    statuses.len() != before
 }

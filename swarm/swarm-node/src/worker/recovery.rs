@@ -5,7 +5,7 @@ use std::sync::Arc;
 use swarm_state::{Assignment, NodeId};
 
 use super::{
-    attachments::{self, AdoptError, Entry, Records},
+    attachments::{self, AdoptError, Records, Table},
     config::WorkerConfig,
     network::{ConnectError, NodeNetwork, saved_endpoints},
     tasks,
@@ -14,7 +14,7 @@ use super::{
 /// A paused data plane that has been told about everything the previous daemon left running.
 pub(super) struct Recovered {
     pub(super) network: Arc<NodeNetwork>,
-    pub(super) attachments: Vec<Arc<Entry>>,
+    pub(super) attachments: Table,
     /// `None` if the node has no runtime.
     pub(super) tasks: Option<tasks::Adopted>,
 }
@@ -41,7 +41,7 @@ pub(super) async fn recover(
     let data_dir = &config.node.data_dir;
 
     // Find all workloads before starting the data plane, because it disconnects any that it isn't told about.
-    let attachments = attachments::find(&Records::new(data_dir), saved.cloned()).await?;
+    let mut attachments = attachments::find(&Records::new(data_dir), saved.cloned()).await?;
     let tasks = tasks::Adopted::find(&config.node, saved.cloned()).await?;
 
     let network = NodeNetwork::start(config, node).await?;
@@ -56,7 +56,7 @@ pub(super) async fn recover(
         if let Some(tasks) = &tasks {
             tasks.connect(&network).await?;
         }
-        attachments::connect(&attachments, &network).await
+        attachments::connect(&mut attachments, &network).await
     };
     if let Err(error) = connected.await {
         // Wait for this data plane to stop, or the next attempt could not start its own.

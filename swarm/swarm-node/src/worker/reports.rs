@@ -1,30 +1,28 @@
 //! What the session reports to the leader.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use swarm_io::Publisher;
 #[cfg(feature = "unstable")]
 use swarm_state::{AssignedTask, Assignment};
 use swarm_state::{
     TaskId,
     object::{HostNetworks, TaskState, TaskStatus},
 };
-use tokio::{
-    sync::{Notify, watch},
-    time::timeout,
-};
+use tokio::{sync::Notify, time::timeout};
 
 /// The node's reports. The session sends each change.
 #[derive(Debug, Default)]
 pub(super) struct ReportSenders {
     /// The statuses of local tasks, kept until the managers know that they have finished.
-    pub(super) tasks: watch::Sender<BTreeMap<TaskId, TaskStatus>>,
+    pub(super) tasks: Publisher<Arc<BTreeMap<TaskId, TaskStatus>>>,
     /// The networks that the host has its own routes to. `None` until they have been read.
-    pub(super) host_routes: watch::Sender<Option<HostNetworks>>,
+    pub(super) host_routes: Publisher<Option<HostNetworks>>,
     /// The node no longer uses any address that was released up to this release sequence.
-    pub(super) release_seq: watch::Sender<u64>,
+    pub(super) release_seq: Publisher<u64>,
     pub(super) restart: RestartNotice,
     /// Whether the host is shutting down, which is part of the node's description.
-    pub(super) is_shutting_down: watch::Sender<bool>,
+    pub(super) is_shutting_down: Publisher<bool>,
 }
 
 /// Tells the leader that the daemon will start again, so that it does not replace the tasks.
@@ -43,15 +41,24 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 impl ReportSenders {
     #[cfg(feature = "unstable")]
     pub(super) fn set_task_status(&self, task: TaskId, status: TaskStatus) {
-        self.tasks.send_modify(|tasks| {
-            tasks.insert(task, status);
+        self.tasks.update(|tasks| {
+            Arc::make_mut(tasks).insert(task, status);
+        });
+    }
+
+    /// Lets `change` add and remove statuses, and wakes the session only if it has done so.
+    pub(super) fn change_statuses(&self, change: impl FnOnce(&mut BTreeMap<TaskId, TaskStatus>)) {
+        self.tasks.update_if(|tasks| {
+            let before = Arc::clone(tasks);
+            change(Arc::make_mut(tasks));
+            *tasks != before
         });
     }
 
     /// Returns the assigned tasks with their locally reported statuses, which can be newer than the assignment's.
     #[cfg(feature = "unstable")]
     pub(super) fn with_statuses(&self, assignment: &Assignment) -> Vec<AssignedTask> {
-        let reported = self.tasks.borrow();
+        let reported = self.tasks.get();
         let mut tasks = assignment.tasks.clone();
         for assigned in &mut tasks {
             if let Some(status) = reported.get(&assigned.task.id) {
@@ -64,8 +71,9 @@ impl ReportSenders {
     /// Waits for in-progress task starts. The next daemon would mark a task as failed if the runtime has no
     /// record of it yet.
     pub(super) async fn wait_for_starts(&self) {
-        let mut tasks = self.tasks.subscribe();
-        let have_started = tasks.wait_for(|tasks| !tasks.values().any(is_about_to_start));
+        let have_started = self
+            .tasks
+            .wait_until(|tasks| !tasks.values().any(is_about_to_start));
         let _ = timeout(START_TIMEOUT, have_started).await;
     }
 }

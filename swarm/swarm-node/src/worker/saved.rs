@@ -11,7 +11,7 @@ use std::{
 
 use nix::{errno::Errno, unistd::truncate};
 use swarm_io::files::{self, LoadError};
-use swarm_io::is_new_failure;
+use swarm_io::{Publisher, is_new_failure};
 use swarm_state::{
     Assignment, AssignmentChanges, ListChanges, NodeId, Timestamp, worker::batch_interval,
 };
@@ -44,7 +44,11 @@ pub(super) async fn load_any(data_dir: &Path) -> Result<Option<Assignment>, Load
 
 /// Saves each new assignment in the background. Changes that only affect services and other nodes are
 /// batched, because they are frequent.
-pub(super) async fn run(data_dir: PathBuf, cluster: ClusterWatch) {
+pub(super) async fn run(
+    data_dir: PathBuf,
+    cluster: ClusterWatch,
+    publisher: Publisher<Option<Arc<Assignment>>>,
+) {
     let mut file = file(&data_dir);
     let mut assignments = cluster.assignment.subscribe();
 
@@ -52,17 +56,20 @@ pub(super) async fn run(data_dir: PathBuf, cluster: ClusterWatch) {
     assignments.mark_changed();
     let mut saved: Option<Arc<Assignment>> = None;
     let mut pause = MIN_PAUSE;
-    while assignments.changed().await.is_ok() {
+    loop {
+        assignments.changed().await;
+
         // Wait out the pause, unless a change that concerns this node itself cuts it short.
-        let urgent = assignments.wait_for(|present| match (&saved, present) {
+        let urgent = assignments.wait_until(|present| match (&saved, present) {
             (Some(saved), Some(present)) => !saved.eq_ignore_other_nodes(present),
             _ => true,
         });
         let _ = timeout(pause, urgent).await;
 
-        saved = assignments.borrow_and_update().clone();
+        saved = assignments.latest();
         let start = clock::instant();
-        let is_saved = save(&mut file, &cluster).await;
+        let is_saved = save(&mut file, saved.as_ref()).await;
+        publisher.set(saved.clone());
         pause = pause_after(start.elapsed(), saved.as_deref());
 
         // Retry even if no further assignment arrives.
@@ -81,21 +88,22 @@ pub(super) fn pause_after(write: Duration, assignment: Option<&Assignment>) -> D
     (write * 50).clamp(MIN_PAUSE, MAX_PAUSE).max(for_swarm)
 }
 
-/// Saves the current assignment. Returns false on failure.
-pub(super) async fn save(file: &mut IncrementalFile<Assignment>, cluster: &ClusterWatch) -> bool {
-    let Some(assignment) = cluster.assignment() else {
+/// Saves the assignment, if there is one. Returns false on failure.
+pub(super) async fn save(
+    file: &mut IncrementalFile<Assignment>,
+    assignment: Option<&Arc<Assignment>>,
+) -> bool {
+    let Some(assignment) = assignment else {
         return true;
     };
 
-    let written = file.save(Arc::clone(&assignment)).await;
+    let written = file.save(Arc::clone(assignment)).await;
     if let Err(error) = &written {
-        invalidate_if_outdated(file, &assignment).await;
+        invalidate_if_outdated(file, assignment).await;
         if is_new_failure(&file.path, error) {
             tracing::warn!(file = %file.path.display(), %error, "cannot save the assignment for the next start");
         }
     }
-
-    cluster.saved_assignment.send_replace(Some(assignment));
     written.is_ok()
 }
 

@@ -5,22 +5,21 @@ use std::{
     fs::File,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
-use swarm_io::{files, is_new_failure};
+use swarm_io::{Publisher, files, is_new_failure};
 use swarm_state::{HistoryPosition, NodeId, object::Epoch};
-use tokio::{sync::watch, time::sleep};
+use tokio::time::sleep;
 
-/// Clones share their state.
-#[derive(Clone)]
 pub(super) struct SeenHistory {
     path: PathBuf,
     /// A position that was saved for another node or epoch means nothing.
     owner: (NodeId, Epoch),
-    pub(super) position: watch::Sender<Option<HistoryPosition>>,
+    pub(super) position: Publisher<Option<HistoryPosition>>,
     /// Whether the node's assignment comes from a history that its leader lacks.
-    pub(super) has_diverged: watch::Sender<bool>,
+    pub(super) has_diverged: Publisher<bool>,
 }
 
 impl SeenHistory {
@@ -39,16 +38,17 @@ impl SeenHistory {
         Self {
             path,
             owner,
-            position: watch::Sender::new(position),
-            has_diverged: watch::Sender::new(false),
+            position: Publisher::new(position),
+            has_diverged: Publisher::new(false),
         }
     }
 
     /// Saves the positions that are set after this call, until the worker stops.
-    pub(super) fn save_changes(self) -> impl Future<Output = ()> {
+    pub(super) fn save_changes(self: Arc<Self>) -> impl Future<Output = ()> {
         let mut positions = self.position.subscribe();
         async move {
-            while positions.changed().await.is_ok() {
+            loop {
+                positions.changed().await;
                 self.save().await;
                 sleep(SAVE_INTERVAL).await;
             }
@@ -59,7 +59,7 @@ impl SeenHistory {
     /// so that nothing remains of a longer one. There is no fsync, because the position changes often, and an
     /// older one only makes the check more lenient.
     pub(super) async fn save(&self) {
-        let json = serde_json::to_string(&(self.owner, *self.position.borrow()))
+        let json = serde_json::to_string(&(self.owner, self.position.get()))
             .expect("a position is plain data");
         let written = files::with(&self.path, move |path| {
             let file = File::options()

@@ -30,7 +30,7 @@ impl Standby {
             return;
         }
 
-        let cluster = ClusterWatch::new(Some(Arc::clone(&self.assignment)));
+        let (cluster, publishers) = ClusterWatch::new(Some(Arc::clone(&self.assignment)));
         let drain = async {
             cluster.wait_for_gossip().await;
             let drains = workloads.into_iter().map(|(id, networks)| {
@@ -44,7 +44,7 @@ impl Standby {
         let (ignored_probes, _) = mpsc::channel(1);
         let network = Arc::clone(&self.network);
         let is_drained = tokio::select! {
-            () = gossip::run(cluster.clone(), network, ignored_probes, Arc::default()) => false,
+            () = gossip::run(cluster.clone(), publishers.gossip, network, ignored_probes, Arc::default()) => false,
             drained = timeout(DRAIN_TIMEOUT, drain) => drained.is_ok(),
         };
         if !is_drained {

@@ -97,7 +97,7 @@ fn publish(shared: &Shared, engine: Engine) {
             "using a container engine"
         ),
     }
-    shared.engine.send_replace(Some(engine));
+    shared.engine.set(Some(engine));
 }
 
 /// Returns the error of the first failed ping. A closed event stream often means that the engine has stopped, so it

@@ -9,8 +9,9 @@ use std::{
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use serde::Deserialize;
 use swarm_io::engine::{Client, EngineError};
+use swarm_io::{Publisher, Subscriber};
 use swarm_state::spec::RegistryAuth;
-use tokio::{sync::watch, time::timeout};
+use tokio::time::timeout;
 
 use super::{credentials, reference::Reference, shared::lock};
 
@@ -23,7 +24,7 @@ pub(super) struct Pulls(Mutex<Vec<Weak<Pull>>>);
 pub(super) struct Pull {
     image: String,
     auth: Option<RegistryAuth>,
-    state: watch::Receiver<PullState>,
+    state: Subscriber<PullState>,
     /// Driven by the tasks that wait for the image.
     work: Shared<BoxFuture<'static, ()>>,
 }
@@ -65,13 +66,14 @@ impl Pulls {
         let mut pulls = lock(&self.0);
         pulls.retain(|pull| pull.strong_count() > 0);
         for pull in pulls.iter().filter_map(Weak::upgrade) {
-            let is_running = pull.state.borrow().result.is_none();
+            let is_running = pull.state.get().result.is_none();
             if is_running && pull.image == image && pull.auth.as_ref() == auth {
                 return pull;
             }
         }
 
-        let (sender, state) = watch::channel(PullState::default());
+        let sender = Publisher::new(PullState::default());
+        let state = sender.subscribe();
         let puller = Puller {
             client: client.clone(),
             image: image.to_owned(),
@@ -112,7 +114,7 @@ impl Pull {
         let mut states = self.state.clone();
         if let Some(response_timeout) = response_timeout {
             let answer =
-                states.wait_for(|state| state.progress.is_some() || state.result.is_some());
+                states.try_wait_until(|state| state.progress.is_some() || state.result.is_some());
             if timeout(response_timeout, answer).await.is_err() {
                 let seconds = response_timeout.as_secs();
                 return Err(PullError::Failed(format!(
@@ -122,7 +124,7 @@ impl Pull {
         }
 
         loop {
-            let state = states.borrow_and_update().clone();
+            let state = states.latest();
             if let Some(result) = state.result {
                 return result;
             }
@@ -131,7 +133,7 @@ impl Pull {
             let amount = state.progress.unwrap_or_default();
             progress(format!("pulling {name}{amount}"));
             states
-                .changed()
+                .try_changed()
                 .await
                 .map_err(|_| PullError::Failed("it was cancelled".to_owned()))?;
         }
@@ -141,13 +143,13 @@ impl Pull {
 struct Puller {
     client: Client,
     image: String,
-    state: watch::Sender<PullState>,
+    state: Publisher<PullState>,
 }
 
 impl Puller {
     async fn run(self, auth: Option<RegistryAuth>) {
         let result = self.try_credentials(auth).await;
-        self.state.send_modify(|state| state.result = Some(result));
+        self.state.update(|state| state.result = Some(result));
     }
 
     /// Tries the service's credentials, then the node's. The service's token may have expired, and
@@ -195,8 +197,8 @@ impl Puller {
 
             layers.update(message);
             let progress = Some(layers.describe());
-            if self.state.borrow().progress != progress {
-                self.state.send_modify(|state| state.progress = progress);
+            if self.state.get().progress != progress {
+                self.state.update(|state| state.progress = progress);
             }
         }
     }

@@ -464,8 +464,8 @@ impl TaskRuntime for EngineRuntime {
         async move {
             let mut engines = self.shared.engine.subscribe();
             let changed =
-                engines.wait_for(|now| now.as_ref().map(|engine| &engine.status) != known);
-            let _ = changed.await;
+                engines.wait_until(|now| now.as_ref().map(|engine| &engine.status) != known);
+            changed.await;
         }
         .boxed()
     }

@@ -8,8 +8,9 @@ use std::{
     time::Duration,
 };
 
+use swarm_io::Publisher;
 use tokio::{
-    sync::{Notify, Semaphore, watch},
+    sync::{Notify, Semaphore},
     time::timeout,
 };
 
@@ -36,7 +37,7 @@ pub(super) const ROLE_LABEL: &str = "com.docker.swarm.overlay.role";
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) config: EngineConfig,
-    pub(super) engine: watch::Sender<Option<Engine>>,
+    pub(super) engine: Publisher<Option<Engine>>,
     pub(super) sweep_requests: Notify,
     /// Notified when the sweeper has cleaned up after a task.
     pub(super) swept: Notify,
@@ -69,7 +70,7 @@ impl Shared {
     pub(super) fn new(config: EngineConfig) -> Self {
         Self {
             config,
-            engine: watch::Sender::new(None),
+            engine: Publisher::new(None),
             sweep_requests: Notify::new(),
             swept: Notify::new(),
             start_permits: Semaphore::new(MAX_CONCURRENT_STARTS),
@@ -100,18 +101,18 @@ impl Shared {
     }
 
     pub(super) fn engine(&self) -> Option<Engine> {
-        self.engine.borrow().clone()
+        self.engine.get()
     }
 
     /// Waits until the engine works.
     pub(super) async fn working_engine(&self) -> Engine {
         let mut changes = self.engine.subscribe();
         loop {
-            let engine = changes.borrow_and_update().clone();
+            let engine = changes.latest();
             if let Some(engine) = engine.filter(Engine::works) {
                 return engine;
             }
-            let _ = changes.changed().await;
+            changes.changed().await;
         }
     }
 

@@ -185,7 +185,7 @@ impl Starter {
 
         self.task
             .state
-            .send_modify(|state| state.facts.is_fenced = false);
+            .update(|state| state.facts.is_fenced = false);
         let answer = perform(&self.engine.client, &id, "start", ContainerState::has_run).await;
         answer.map_err(engine_error(START))
     }

@@ -42,7 +42,7 @@ pub(super) async fn finish(shared: &Shared, task: &Task, exit: Option<TaskExit>)
     });
     cleaned_up.await;
 
-    task.state.send_modify(|state| {
+    task.state.update(|state| {
         state.exit = exit;
         state.is_over = true;
     });
@@ -51,7 +51,7 @@ pub(super) async fn finish(shared: &Shared, task: &Task, exit: Option<TaskExit>)
 
 /// Sends `signal` (or the container's stop signal, if empty), then kills the container after `grace`.
 pub(super) async fn stop(task: &Task, signal: &str, grace: Duration) -> TaskExit {
-    task.state.send_modify(|state| {
+    task.state.update(|state| {
         state.facts.must_stop = true;
         signal.clone_into(&mut state.signal);
     });
@@ -103,8 +103,7 @@ async fn reconcile(shared: &Shared, task: &Task) -> Option<TaskExit> {
                 wait(task, LONG_INTERVAL).await;
             }
             Step::Kill(cause) => {
-                task.state
-                    .send_modify(|state| state.facts.kill = Some(cause));
+                task.state.update(|state| state.facts.kill = Some(cause));
                 let client = shared.working_engine().await.client;
                 let _ = request_signal(&client, task, "SIGKILL").await; // the next inspection tells
                 wait(task, SHORT_INTERVAL).await;
@@ -171,8 +170,7 @@ async fn adopt(task: &Task, details: &ContainerDetails) {
         tracing::warn!(task = task.id, %error, "cannot save the record of a container");
     }
 
-    task.state
-        .send_modify(|state| state.set_container(container));
+    task.state.update(|state| state.set_container(container));
 }
 
 async fn fence(task: &Task) {
@@ -183,7 +181,7 @@ async fn fence(task: &Task) {
         }
         return wait(task, LONG_INTERVAL).await;
     }
-    task.state.send_modify(|state| state.facts.is_fenced = true);
+    task.state.update(|state| state.facts.is_fenced = true);
 }
 
 /// Signals the process directly if possible. When a request to the engine goes unanswered, nobody can tell
@@ -203,8 +201,7 @@ async fn send_stop_signal(shared: &Shared, task: &Task) {
     }
 
     let is_first = task.dir.access(TaskDir::claim_stop_signal).await;
-    task.state
-        .send_modify(|state| state.facts.is_signalled = true);
+    task.state.update(|state| state.facts.is_signalled = true);
     if !is_first {
         return;
     }
@@ -239,7 +236,7 @@ async fn watch_process(task: &Task) -> Infallible {
         }
 
         task.state
-            .send_modify(|state| state.facts.has_process_ended = true);
+            .update(|state| state.facts.has_process_ended = true);
         task.wake();
     }
     pending().await

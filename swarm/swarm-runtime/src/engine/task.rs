@@ -9,7 +9,8 @@ use nix::{
 };
 use overlay_linux::netns::NetNs;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, watch};
+use swarm_io::Publisher;
+use tokio::sync::Notify;
 
 use super::{
     lifecycle::{Facts, LOST},
@@ -33,7 +34,7 @@ pub(super) struct Task {
     pub(super) images: Vec<String>,
     pub(super) dir: TaskDir,
     pub(super) memory: MemoryDir,
-    pub(super) state: watch::Sender<State>,
+    pub(super) state: Publisher<State>,
     pub(super) wakeups: Notify,
     /// The exec id of a health check that timed out and could not be killed.
     pub(super) stuck_exec: Mutex<Option<String>>,
@@ -82,14 +83,14 @@ impl Task {
             images: super::options::images(launch),
             dir,
             memory,
-            state: watch::Sender::new(state),
+            state: Publisher::new(state),
             wakeups: Notify::new(),
             stuck_exec: Mutex::default(),
         }
     }
 
     pub(super) fn container(&self) -> Option<Container> {
-        self.state.borrow().container.clone()
+        self.state.get().container.clone()
     }
 
     pub(super) fn process(&self) -> Option<Process> {
@@ -97,7 +98,7 @@ impl Task {
     }
 
     pub(super) fn exit(&self) -> Option<TaskExit> {
-        self.state.borrow().exit
+        self.state.get().exit
     }
 
     /// The path of a request about the container, such as `/containers/ID/json` for `/json`.
@@ -107,15 +108,15 @@ impl Task {
     }
 
     pub(super) fn facts(&self) -> Facts {
-        self.state.borrow().facts
+        self.state.get().facts
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.state.borrow().is_over
+        self.state.get().is_over
     }
 
     pub(super) fn stop_signal(&self) -> String {
-        let state = self.state.borrow();
+        let state = self.state.get();
         match &state.container {
             _ if !state.signal.is_empty() => state.signal.clone(),
             Some(container) if !container.stop_signal.is_empty() => container.stop_signal.clone(),
@@ -124,7 +125,7 @@ impl Task {
     }
 
     pub(super) async fn until(&self, condition: impl FnMut(&State) -> bool) {
-        let _ = self.state.subscribe().wait_for(condition).await; // we hold the sender
+        self.state.wait_until(condition).await;
     }
 
     pub(super) async fn wait(&self) -> TaskExit {
@@ -140,7 +141,7 @@ impl Task {
     /// Has the supervisor kill the container. Also signals the process, because the engine may not be responding.
     pub(super) fn kill(&self, cause: ExitCause) {
         self.state
-            .send_modify(|state| state.facts.kill = state.facts.kill.or(Some(cause)));
+            .update(|state| state.facts.kill = state.facts.kill.or(Some(cause)));
         if let Some(process) = self.process() {
             process.signal(Signal::SIGKILL);
         }

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use tokio::sync::watch;
+use swarm_io::Publisher;
 
 /// The socket that a container has asked for. Each has its own stand-in, because their permissions differ.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -37,7 +37,7 @@ pub(crate) struct ContainerSockets {
     pub(crate) of_daemon: Vec<PathBuf>,
     /// Bound, but not yet taken by the server. The lock also serializes changes to the directory.
     listeners: Mutex<Vec<UnixListener>>,
-    is_open: watch::Sender<bool>,
+    is_open: Publisher<bool>,
 }
 
 impl Original {
@@ -58,7 +58,7 @@ impl ContainerSockets {
             dir: std::path::absolute(&dir).unwrap_or(dir),
             of_daemon,
             listeners: Mutex::default(),
-            is_open: watch::Sender::new(false),
+            is_open: Publisher::new(false),
         }
     }
 
@@ -73,13 +73,13 @@ impl ContainerSockets {
             .listeners
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if !*self.is_open.borrow() {
+        if !self.is_open.get() {
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
                 .create(&self.dir)?;
             *listeners = vec![self.bind(Original::Engine)?, self.bind(Original::Daemon)?];
-            self.is_open.send_replace(true);
+            self.is_open.set(true);
         }
 
         if let Some(engine) = engine {
@@ -92,7 +92,7 @@ impl ContainerSockets {
     }
 
     pub(crate) async fn until_open(&self) {
-        let _ = self.is_open.subscribe().wait_for(|is_open| *is_open).await;
+        self.is_open.wait_until(|is_open| *is_open).await;
     }
 
     pub(crate) fn take_listeners(&self) -> Vec<UnixListener> {

@@ -9,8 +9,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use swarm_api::{ContainerConfig, EndpointSettings};
-use swarm_io::files;
-use tokio::sync::{mpsc, oneshot, watch};
+use swarm_io::{Lock, Publisher, files};
+use tokio::sync::{mpsc, oneshot};
 
 use super::records::{Record, Request, cannot_write};
 use crate::api::error::ApiError;
@@ -18,11 +18,12 @@ use crate::api::error::ApiError;
 #[derive(Debug)]
 pub(crate) struct Workers {
     dir: PathBuf,
-    entries: watch::Sender<BTreeMap<String, Entry>>,
+    entries: Lock<BTreeMap<String, Entry>>,
+    entry_added: Publisher<()>,
     /// The directories that the last [`load`](Self::load) could not read, with the reasons.
-    failures: watch::Sender<BTreeMap<PathBuf, String>>,
+    failures: Publisher<BTreeMap<PathBuf, String>>,
     /// The latest records that were deleted before their containers had turned up.
-    unfinished: watch::Sender<VecDeque<Record>>,
+    unfinished: Lock<VecDeque<Record>>,
 }
 
 #[derive(Debug)]
@@ -87,9 +88,10 @@ impl Workers {
         let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         Self {
             dir: data_dir.join("attached"),
-            entries: watch::Sender::default(),
-            failures: watch::Sender::default(),
-            unfinished: watch::Sender::default(),
+            entries: Lock::default(),
+            entry_added: Publisher::default(),
+            failures: Publisher::default(),
+            unfinished: Lock::default(),
         }
     }
 
@@ -109,7 +111,7 @@ impl Workers {
                 .unwrap_or_default()
                 .to_string_lossy()
                 .into_owned();
-            if self.entries.borrow().contains_key(&key) {
+            if self.entries.lock().contains_key(&key) {
                 continue;
             }
 
@@ -128,7 +130,7 @@ impl Workers {
         }
 
         // Loading is retried regularly, so only log the failures that are new.
-        let known = self.failures.send_replace(failures.clone());
+        let known = self.failures.set(failures.clone());
         for (dir, error) in &failures {
             if !known.contains_key(dir) {
                 tracing::warn!(
@@ -142,7 +144,7 @@ impl Workers {
 
     /// Fails if a record with this key may exist without being loaded, so that it is not overwritten.
     pub(crate) fn check_loaded(&self, key: &str) -> Result<(), ApiError> {
-        let failures = self.failures.borrow();
+        let failures = self.failures.get();
         match failures
             .get(&self.dir.join(key))
             .or(failures.get(&self.dir))
@@ -154,7 +156,7 @@ impl Workers {
 
     /// The record of the container with this ID.
     pub(crate) fn of(&self, container: &str) -> Option<Record> {
-        let entries = self.entries.borrow();
+        let entries = self.entries.lock();
         entries
             .values()
             .map(|entry| &entry.record)
@@ -163,11 +165,11 @@ impl Workers {
     }
 
     pub(crate) fn with_key(&self, key: &str) -> Option<Record> {
-        Some(self.entries.borrow().get(key)?.record.clone())
+        Some(self.entries.lock().get(key)?.record.clone())
     }
 
     pub(crate) fn status(&self, key: &str) -> Option<Status> {
-        self.entries.borrow().get(key)?.status.clone()
+        self.entries.lock().get(key)?.status.clone()
     }
 
     pub(crate) fn all(&self) -> Vec<(Record, Option<Status>)> {
@@ -179,7 +181,7 @@ impl Workers {
     }
 
     fn select(&self, is_wanted: fn(&&Entry) -> bool) -> Vec<(Record, Option<Status>)> {
-        let entries = self.entries.borrow();
+        let entries = self.entries.lock();
         let wanted = entries.values().filter(is_wanted);
         wanted
             .map(|entry| (entry.record.clone(), entry.status.clone()))
@@ -187,10 +189,8 @@ impl Workers {
     }
 
     pub(crate) async fn wait_for_any(&self) {
-        let _ = self
-            .entries
-            .subscribe()
-            .wait_for(|entries| !entries.is_empty())
+        self.entry_added
+            .wait_until(|()| !self.entries.lock().is_empty())
             .await;
     }
 
@@ -227,19 +227,14 @@ impl Workers {
     }
 
     pub(crate) fn wake(&self, key: &str) {
-        if self
-            .entries
-            .borrow()
-            .get(key)
-            .is_some_and(Entry::has_no_jobs)
-        {
+        if self.entries.lock().get(key).is_some_and(Entry::has_no_jobs) {
             self.send(key, Job::default());
         }
     }
 
     /// Returns the job if there is no such worker. One that does not fit is dropped, which its client notices.
     fn send(&self, key: &str, job: Job) -> Option<Job> {
-        let entries = self.entries.borrow();
+        let entries = self.entries.lock();
         let Some(entry) = entries.get(key) else {
             return Some(job);
         };
@@ -250,26 +245,27 @@ impl Workers {
     /// Queues a job under the record's key. If that key is new, the caller must start a worker for the returned queue.
     pub(crate) fn send_or_add(&self, record: &Record, job: Job) -> Option<mpsc::Receiver<Job>> {
         let mut added = None;
-        self.entries.send_modify(|entries| {
-            let entry = entries.entry(record.key.clone()).or_insert_with(|| {
-                let (jobs, receiver) = mpsc::channel(MAX_JOBS);
-                added = Some(receiver);
-                Entry {
-                    record: record.clone(),
-                    status: job.request.is_some().then(Status::default),
-                    jobs,
-                }
-            });
-            let _ = entry.jobs.try_send(job);
+        let mut entries = self.entries.lock();
+        let entry = entries.entry(record.key.clone()).or_insert_with(|| {
+            let (jobs, receiver) = mpsc::channel(MAX_JOBS);
+            added = Some(receiver);
+            Entry {
+                record: record.clone(),
+                status: job.request.is_some().then(Status::default),
+                jobs,
+            }
         });
+        let _ = entry.jobs.try_send(job);
+        drop(entries);
+
+        self.entry_added.notify();
         added
     }
 
     /// Returns false if a job has arrived in the meantime, in which case the worker must go on.
     pub(crate) fn remove_if_idle(&self, key: &str) -> bool {
-        self.entries.send_if_modified(|entries| {
-            entries.get(key).is_some_and(Entry::has_no_jobs) && entries.remove(key).is_some()
-        })
+        let mut entries = self.entries.lock();
+        entries.get(key).is_some_and(Entry::has_no_jobs) && entries.remove(key).is_some()
     }
 
     pub(crate) fn set_status(&self, key: &str, status: Option<Status>) {
@@ -281,13 +277,9 @@ impl Workers {
     }
 
     fn modify(&self, key: &str, change: impl FnOnce(&mut Entry)) {
-        self.entries.send_modify(|entries| {
-            change(
-                entries
-                    .get_mut(key)
-                    .expect("only a record's own worker changes it"),
-            );
-        });
+        let mut entries = self.entries.lock();
+        let entry = entries.get_mut(key);
+        change(entry.expect("only a record's own worker changes it"));
     }
 
     /// Publishes a record, and returns when it is on disk.
@@ -308,17 +300,16 @@ impl Workers {
         removed.map_err(cannot_write)?;
 
         if record.container.is_empty() && !record.endpoints.is_empty() {
-            self.unfinished.send_modify(|records| {
-                records.truncate(MAX_UNFINISHED - 1);
-                records.push_front(record.clone());
-            });
+            let mut records = self.unfinished.lock();
+            records.truncate(MAX_UNFINISHED - 1);
+            records.push_front(record.clone());
         }
         Ok(())
     }
 
     /// Returns the deleted record of a container that the engine has created after we had stopped waiting for it.
     pub(crate) fn unfinished(&self, key: &str) -> Option<Record> {
-        let records = self.unfinished.borrow();
+        let records = self.unfinished.lock();
         let record = records.iter().find(|record| record.key == key)?;
         Some(Record {
             request: Some(Request::Create),

@@ -61,7 +61,7 @@ pub(super) async fn run(
         ready.map(|(id, _)| *id).collect()
     });
 
-    let findings = diagnostics.findings.borrow();
+    let findings = diagnostics.findings.get();
     let relevant = findings
         .iter()
         .filter(|finding| CAUSES_OF_LOSS.contains(&finding.cause));

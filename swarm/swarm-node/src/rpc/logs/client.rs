@@ -3,11 +3,12 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
+use swarm_io::{Lock, LockGuard};
 use swarm_state::TaskId;
 use tokio::sync::mpsc;
 
@@ -31,7 +32,7 @@ pub(crate) struct LogOutbox {
 
 /// Routes received batches to their readers. Dropping both this and the [`LogOutbox`] cancels all requests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LogInbox(Arc<Mutex<BTreeMap<u64, mpsc::Sender<LogBatch>>>>);
+pub(crate) struct LogInbox(Arc<Lock<BTreeMap<u64, mpsc::Sender<LogBatch>>>>);
 
 /// The batches of one request. Dropping this cancels the request.
 #[derive(Debug)]
@@ -129,8 +130,8 @@ impl LogInbox {
         }
     }
 
-    fn readers(&self) -> MutexGuard<'_, BTreeMap<u64, mpsc::Sender<LogBatch>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn readers(&self) -> LockGuard<'_, BTreeMap<u64, mpsc::Sender<LogBatch>>> {
+        self.0.lock()
     }
 }
 

@@ -5,31 +5,33 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use swarm_diagnosis::wording::wording;
 use swarm_io::blocking;
-use swarm_state::{Assignment, AttachRequest, NetworkId, RequestError, RequestErrorKind, TaskId};
-use tokio::time::{sleep, timeout};
+use swarm_state::{
+    Assignment, AttachRequest, NetworkId, RequestError, RequestErrorKind, TaskId,
+    election::{ELECTION_TIME, LEADER_TIMEOUT},
+};
+use tokio::time::timeout;
 
 use super::{
     AttachOptions, AttachmentStatus,
     describe::{new_status, refresh},
     detach::{disconnect, sweep_before, sync},
     device::OpenDevice,
+    entry::Entry,
+    owner::Attachments,
     readiness::wait_for_tables,
     reports,
-    reserve::{Source, check_host_ports, no_address, reserve},
+    reserve::{check_host_ports, reserve},
     supervisor,
-    table::{Attachments, Entry},
+    table::{Source, no_address},
 };
 use crate::{
     clock,
     worker::network::{
-        endpoint_io::{connect, hosts_in, rejection},
+        endpoint_io::{connect, hosts_in, rejection, until},
         introduction::introduce,
         policy_of_service,
     },
 };
-
-/// How long to wait for the leader. This allows for several elections, which take 1 to 2 s each.
-pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See [`Node::attach`](crate::Node::attach).
 pub(crate) fn attach(
@@ -63,13 +65,14 @@ async fn attach_or_repeat(
     // a call with different options replaces it.
     let owner = options.owner_or_name();
     let _lock = attachments.lock_owner(owner).await;
-    let present = attachments.find(owner, &options.network);
+    let present = attachments.table().find(owner, &options.network);
     if let Some(present) = &present
         && is_same_attachment(&present.options, &options)
         && present.device.identity() == device.identity()
         && is_assigned(&attachments, present.id)
     {
-        if options.keeps_connections && options != present.current_options() {
+        let state = attachments.state(present);
+        if options.keeps_connections && options != *present.current_options(&state) {
             return update(&attachments, present, options).await;
         }
         return repeat(&attachments, present).await;
@@ -196,7 +199,7 @@ pub(super) async fn update(
 ) -> Result<AttachmentStatus, RequestError> {
     check_host_ports(attachments, &options, &entry.device, Some(entry.id))?;
 
-    let before = entry.status().ok_or_else(lost)?;
+    let before = attachments.status(entry).ok_or_else(lost)?;
     let status = AttachmentStatus {
         options,
         ..before.clone()
@@ -216,8 +219,8 @@ pub(super) async fn repeat(
     attachments: &Attachments,
     entry: &Entry,
 ) -> Result<AttachmentStatus, RequestError> {
-    connect(&attachments.network, entry.id, entry.workload()).await?;
-    let status = entry.status().ok_or_else(lost)?;
+    connect(&attachments.network, entry.id, attachments.workload(entry)).await?;
+    let status = attachments.status(entry).ok_or_else(lost)?;
     Ok(refresh(attachments, status))
 }
 
@@ -237,10 +240,10 @@ async fn complete(
     // Save the record before touching the kernel, so that the next worker can find the namespace if this one stops.
     let status = new_status(entry, &assignment).ok_or_else(lost)?;
     attachments.save(entry, &status).await?;
-    connect(&attachments.network, entry.id, entry.workload()).await?;
+    connect(&attachments.network, entry.id, attachments.workload(entry)).await?;
 
     let status = refresh(attachments, status);
-    attachments.set_saved_status(entry, status.clone());
+    attachments.apply(|table| table.set_status(entry, status.clone()));
     supervisor::spawn(attachments, Arc::clone(entry), false);
 
     // The workload may start as soon as we return, so give everything a moment to settle. The attachment
@@ -263,14 +266,16 @@ async fn wait_for_grant(
     entry: &Entry,
 ) -> Result<Option<Arc<Assignment>>, RequestError> {
     let mut assignments = attachments.cluster.assignment.subscribe();
-    let mut states = entry.state.subscribe();
-    let request = entry.request();
+    let request = entry.request(&attachments.state(entry));
     let start = clock::instant();
 
     loop {
+        let table_changed = attachments.changed();
+        let session_changed = attachments.leader.changed();
+
         // A grant with this id may be left over from the workload's previous run, so it has to match the
         // request as well.
-        let assignment = assignments.borrow_and_update().clone();
+        let assignment = assignments.latest();
         let granted = assignment.filter(|assignment| assignment.attachment(entry.id).is_some());
         let grant = granted
             .as_ref()
@@ -281,7 +286,7 @@ async fn wait_for_grant(
 
         let waited = clock::instant().saturating_duration_since(start);
         let is_late = waited >= LEADER_TIMEOUT;
-        let refusal = states.borrow_and_update().refusal.clone();
+        let refusal = attachments.state(entry).refusal.clone();
         match refusal {
             Some(error) if error.kind != RequestErrorKind::Unavailable => return Err(error),
             Some(error) if is_late => {
@@ -306,26 +311,22 @@ async fn wait_for_grant(
             Some(_) | None => {}
         }
 
-        // Losing the session triggers neither channel, so it is polled for.
+        let next_deadline = [ELECTION_TIME, LEADER_TIMEOUT]
+            .into_iter()
+            .find(|limit| waited < *limit)
+            .map(|limit| start + limit);
         tokio::select! {
-            _ = assignments.changed() => {}
-            _ = states.changed() => {}
-            () = sleep(SESSION_CHECK_INTERVAL) => {}
+            () = assignments.changed() => {}
+            () = table_changed => {}
+            () = session_changed => {}
+            () = until(next_deadline) => {}
         }
     }
 }
 
 fn has_substitute(attachments: &Attachments, request: &AttachRequest) -> bool {
-    let Some(assignment) = attachments.own_assignment() else {
-        return false;
-    };
-
-    let entries = attachments.entries.borrow();
-    let grants = attachments.grants();
-    let substitute = grants.substitute(&assignment, request, |id| {
-        entries.contains_key(&id) && Some(id) != request.replaces
-    });
-    substitute.is_some()
+    let assignment = attachments.own_assignment();
+    assignment.is_some_and(|assignment| attachments.table().has_substitute(&assignment, request))
 }
 
 fn warn_about_missing_aliases(entry: &Entry, assignment: &Assignment) {
@@ -362,7 +363,7 @@ async fn wait_for_peers(attachments: &Attachments, assignment: &Assignment, netw
 
     let mut tables = attachments.network.changes();
     tables
-        .wait_until(|| attachments.network.knows_peer_in(network))
+        .wait_until(|()| attachments.network.knows_peer_in(network))
         .await;
     attachments.network.data_plane.sync().await;
 }
@@ -371,8 +372,8 @@ async fn wait_for_peers(attachments: &Attachments, assignment: &Assignment, netw
 /// leader.
 async fn wait_until_saved(attachments: &Attachments, id: TaskId) {
     let mut saved = attachments.cluster.saved_assignment.subscribe();
-    let _ = saved
-        .wait_for(|assignment| {
+    saved
+        .wait_until(|assignment| {
             assignment
                 .as_ref()
                 .is_some_and(|assignment| assignment.attachment(id).is_some())
@@ -385,8 +386,5 @@ fn lost() -> RequestError {
     RequestError::new(RequestErrorKind::Unavailable, text)
 }
 
-/// How long a workload waits for a new leader before it starts on a substitute.
-const ELECTION_TIME: Duration = Duration::from_secs(2);
-const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bounds the wait for gossip and the disk, which normally takes a few milliseconds.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -19,24 +19,25 @@ use swarm_io::blocking;
 use swarm_state::TaskId;
 use tokio::time::timeout;
 
-use super::table::{Attachments, Entry};
+use super::{
+    entry::{Entry, EntryState},
+    owner::Attachments,
+    table::Table,
+};
 use crate::clock;
 
 /// Runs until the worker stops.
 pub(super) async fn run(attachments: Arc<Attachments>) {
     let notifications = Notifications::open();
-    let mut changes = attachments.entries.subscribe();
+    let mut tables = attachments.subscribe();
     let mut first_seen: BTreeMap<TaskId, Instant> = BTreeMap::new();
     let mut known_servers = Vec::new();
     let mut last_change = None;
     let mut has_unvisited_change = false;
     let mut next_full_round = clock::instant();
 
-    while changes
-        .wait_for(|entries| !entries.is_empty())
-        .await
-        .is_ok()
-    {
+    loop {
+        tables.wait_until(|table| !table.is_empty()).await;
         let servers = blocking(servers_of_host).await;
         let now = clock::instant();
         let is_recent = |time: Instant| now < time + SETUP_TIME;
@@ -54,8 +55,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         }
 
         // Only connected attachments can be inspected. Note when each of them first appeared.
-        let mut entries = attachments.all();
-        entries.retain(|entry| entry.is_connected());
+        let mut entries = attachments.table().select(|_, state| state.is_connected());
         for entry in &entries {
             first_seen.entry(entry.id).or_insert(now);
         }
@@ -73,57 +73,68 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         }
 
         for entry in &entries {
-            // Skip removed entries: a container that has restarted since then reuses the id in a new namespace.
-            if find(entry, &servers).await && !entry.state.borrow().is_removed {
-                attachments.network.update(entry.id, entry.workload()).await;
-            }
+            update(&attachments, entry, &servers).await;
         }
         known_servers = servers;
         drop(entries); // they keep namespaces alive
 
         let pause = if is_starting { FAST_POLL } else { SLOW_POLL };
-        let _ = timeout(pause, changes.changed()).await;
+        let _ = timeout(pause, tables.changed()).await;
 
         // Forget removed attachments now, so that a container that restarts with the same id counts as new.
-        let present = changes.borrow();
-        first_seen.retain(|id, _| present.contains_key(id));
+        let present = tables.get();
+        first_seen.retain(|id, _| present.get(*id).is_some());
     }
 }
 
 /// Finds the servers for adopted attachments, before the queries that queued up during the restart are answered.
-pub(super) async fn restore(adopted: &[Arc<Entry>]) {
+pub(super) async fn restore(adopted: &mut Table) {
     if adopted.is_empty() {
         return;
     }
 
     let servers = blocking(servers_of_host).await;
-    for entry in adopted {
-        find(entry, &servers).await;
+    for entry in adopted.select(|_, _| true) {
+        if let Some(found) = find(&entry, &adopted.state(&entry), &servers).await {
+            adopted.set_bridge_dns_servers(&entry, found);
+        }
     }
 }
 
-/// Stores the servers of an entry in its state. Returns whether they have changed.
-async fn find(entry: &Entry, of_host: &[IpAddr]) -> bool {
-    let Some(netns) = entry.device.netns().cloned() else {
-        return false;
+async fn update(attachments: &Attachments, entry: &Entry, of_host: &[IpAddr]) {
+    let Some(found) = find(entry, &attachments.state(entry), of_host).await else {
+        return;
     };
+    attachments.apply(|table| table.set_bridge_dns_servers(entry, found));
+
+    // Skip removed entries: a container that has restarted since then reuses the id in a new namespace.
+    let state = attachments.state(entry);
+    if !state.is_removed {
+        attachments
+            .network
+            .update(entry.id, entry.workload(&state))
+            .await;
+    }
+}
+
+/// Returns the servers of an entry, if they differ from those in its state.
+async fn find(entry: &Entry, state: &EntryState, of_host: &[IpAddr]) -> Option<Vec<IpAddr>> {
+    let netns = Arc::clone(entry.device.netns()?);
 
     // Don't enter the namespace if there is nothing to find or clear, or if the caller has listed the servers itself.
-    let has_none = of_host.is_empty() && entry.state.borrow().bridge_dns_servers.is_empty();
-    if has_none || !entry.current_options().namespace_dns_servers.is_empty() {
-        return false;
+    let has_none = of_host.is_empty() && state.bridge_dns_servers.is_empty();
+    if has_none
+        || !entry
+            .current_options(state)
+            .namespace_dns_servers
+            .is_empty()
+    {
+        return None;
     }
 
     let of_host = of_host.to_vec();
-    let Some(found) = blocking(move || on_bridges(&netns, of_host)).await else {
-        return false;
-    };
-
-    entry.state.send_if_modified(|state| {
-        let has_changed = state.bridge_dns_servers != found;
-        state.bridge_dns_servers = found;
-        has_changed
-    })
+    let found = blocking(move || on_bridges(&netns, of_host)).await?;
+    (found != state.bridge_dns_servers).then_some(found)
 }
 
 /// Returns the specific IPv4 addresses that DNS servers on the host are bound to. Blocks on netlink.

@@ -1,31 +1,29 @@
 //! Builds an attachment's status from its grant and the data plane's settings.
 
-use std::sync::Arc;
-
 use swarm_state::Assignment;
 
-use super::{
-    AttachmentStatus, Device,
-    table::{Attachments, Entry},
-};
+use super::{AttachOptions, AttachmentStatus, Device, entry::Entry, owner::Attachments};
 
 /// The connected attachments in networks.
 pub(crate) fn statuses(attachments: &Attachments) -> Vec<AttachmentStatus> {
-    describe(attachments, &attachments.in_networks())
+    describe(attachments, AttachOptions::has_network)
 }
 
 /// The connected attachments of an owner, with or without a network.
 #[cfg(feature = "unstable")]
 pub(crate) fn statuses_of(attachments: &Attachments, owner: &str) -> Vec<AttachmentStatus> {
-    let mut entries = attachments.all();
-    entries.retain(|entry| entry.options.owner_or_name() == owner);
-    describe(attachments, &entries)
+    describe(attachments, |options| options.owner_or_name() == owner)
 }
 
-fn describe(attachments: &Attachments, entries: &[Arc<Entry>]) -> Vec<AttachmentStatus> {
-    let statuses = entries.iter().filter_map(|entry| {
-        let mut status = entry.status()?;
-        status.is_held_back = status.is_ready && entry.state.borrow().is_held_back;
+fn describe(
+    attachments: &Attachments,
+    is_wanted: impl Fn(&AttachOptions) -> bool,
+) -> Vec<AttachmentStatus> {
+    let table = attachments.table();
+    let wanted = table.iter().filter(|(entry, _)| is_wanted(&entry.options));
+    let statuses = wanted.filter_map(|(_, state)| {
+        let mut status = state.status.clone()?;
+        status.is_held_back = status.is_ready && state.is_held_back;
         Some(status)
     });
     statuses

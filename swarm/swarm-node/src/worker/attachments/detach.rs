@@ -8,13 +8,15 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     AttachOptions,
-    table::{Attachments, Entry},
+    entry::{Entry, EntryState},
+    owner::Attachments,
+    table::Table,
 };
 
 /// See [`Node::detach`](crate::Node::detach).
 pub(crate) async fn detach(attachments: Arc<Attachments>, owner: String, network: String) {
     let _lock = attachments.lock_owner(&owner).await;
-    let Some(entry) = attachments.find(&owner, &network) else {
+    let Some(entry) = attachments.table().find(&owner, &network) else {
         return;
     };
 
@@ -33,10 +35,9 @@ pub(crate) async fn detach(attachments: Arc<Attachments>, owner: String, network
 /// Detaches everything when the node leaves the swarm, and asks the managers to release all of its addresses,
 /// including reserved ones. The namespaces themselves are left alone.
 pub(crate) async fn detach_all(attachments: &Attachments) {
-    attachments.grants().leave();
-    attachments.entries.send_modify(|_| ()); // wakes `leader_sync`, which sends the releases
+    attachments.apply(Table::leave);
 
-    let entries = attachments.all();
+    let entries = attachments.table().select(|_, _| true);
     for entry in &entries {
         disconnect(attachments, entry).await;
     }
@@ -62,7 +63,7 @@ async fn wait_for_managers(
     if attachments.leader.has_session() {
         let mut assignments = attachments.cluster.assignment.subscribe();
         let confirmed =
-            assignments.wait_for(|assignment| assignment.as_deref().is_none_or(&is_confirmed));
+            assignments.wait_until(|assignment| assignment.as_deref().is_none_or(&is_confirmed));
         let _ = timeout(limit, confirmed).await;
     }
 }
@@ -87,32 +88,31 @@ pub(super) async fn disconnect(attachments: &Attachments, entry: &Entry) {
     }
     attachments.records.remove(id).await;
 
-    entry.state.send_modify(|state| state.is_removed = true);
+    attachments.apply(|table| table.begin_removal(entry));
     attachments.network.detach(id).await;
 
     // The next workload on this grant will reuse the id, so the gossip record must be withdrawn before the
-    // grant becomes idle. The supervisor signals that by dropping its receiver.
-    let _ = timeout(SYNC_TIMEOUT, entry.state.closed()).await;
-    attachments.entries.send_modify(|entries| {
-        entries.remove(&id);
-    });
+    // grant becomes idle.
+    let withdrawn = attachments.wait_until(entry, |state| !state.is_supervised);
+    let _ = timeout(SYNC_TIMEOUT, withdrawn).await;
+    attachments.apply(|table| table.remove(entry));
 }
 
 /// Removes the attachments whose devices are gone, and that have something that a new one asks for.
 pub(super) async fn sweep_before(attachments: &Attachments, new: &AttachOptions) {
-    let mut entries = attachments.all();
-    entries.retain(|entry| entry.overlaps(new));
-    sweep(attachments, entries).await;
+    sweep(attachments, |state| state.overlaps(new)).await;
 }
 
-/// Removes those of the entries whose devices are gone, which takes a system call for each.
-async fn sweep(attachments: &Attachments, entries: Vec<Arc<Entry>>) {
+/// Removes those of the connected attachments that are candidates and whose devices are gone. Each candidate takes
+/// a system call.
+async fn sweep(attachments: &Attachments, is_candidate: impl Fn(&EntryState) -> bool) {
     // A host that shuts down may unmount a namespace while the workload in it is still finishing requests.
-    let mut gone = entries;
-    gone.retain(|entry| !entry.state.borrow().is_evacuated);
+    let mut candidates = attachments
+        .table()
+        .select(|_, state| state.is_connected() && !state.is_evacuated && is_candidate(state));
     let gone = blocking(move || {
-        gone.retain(|entry| entry.is_connected() && entry.device.is_gone());
-        gone
+        candidates.retain(|entry| entry.device.is_gone());
+        candidates
     })
     .await;
 
@@ -121,7 +121,7 @@ async fn sweep(attachments: &Attachments, entries: Vec<Arc<Entry>>) {
         let _lock = attachments.lock_owner(entry.options.owner_or_name()).await;
 
         // The owner may have detached it while we waited for the lock.
-        if !entry.state.borrow().is_removed {
+        if !attachments.state(&entry).is_removed {
             let attachment = &entry.options.name;
             tracing::info!(attachment, "removing an attachment whose device is gone");
             disconnect(attachments, &entry).await;
@@ -137,11 +137,10 @@ async fn sweep(attachments: &Attachments, entries: Vec<Arc<Entry>>) {
 /// Removes the attachments that the managers have released, and whose addresses or names now belong to other
 /// workloads. They would otherwise keep asking, and take an address back while its new owner restarts.
 async fn remove_displaced(attachments: &Attachments) {
-    for entry in attachments.all() {
-        if !is_displaced(attachments, &entry) {
-            continue;
-        }
-
+    let displaced = attachments
+        .table()
+        .select(|entry, _| is_displaced(attachments, entry));
+    for entry in displaced {
         let _lock = attachments.lock_owner(entry.options.owner_or_name()).await;
         if is_displaced(attachments, &entry) {
             let attachment = &entry.options.name;
@@ -156,9 +155,9 @@ async fn remove_displaced(attachments: &Attachments) {
 
 fn is_displaced(attachments: &Attachments, entry: &Entry) -> bool {
     let assignment = attachments.cluster.assignment();
-    let state = entry.state.borrow();
+    let state = attachments.state(entry);
 
-    state.status.is_some()
+    state.is_connected()
         && !state.is_removed
         && state
             .refusal
@@ -168,14 +167,11 @@ fn is_displaced(attachments: &Attachments, entry: &Entry) -> bool {
 }
 
 pub(super) async fn sweep_regularly(attachments: Arc<Attachments>) {
-    let mut entries = attachments.entries.subscribe();
-    while entries
-        .wait_for(|entries| !entries.is_empty())
-        .await
-        .is_ok()
-    {
+    let mut tables = attachments.subscribe();
+    loop {
+        tables.wait_until(|table| !table.is_empty()).await;
         sleep(SWEEP_INTERVAL).await;
-        sweep(&attachments, attachments.all()).await;
+        sweep(&attachments, |_| true).await;
         remove_displaced(&attachments).await;
     }
 }

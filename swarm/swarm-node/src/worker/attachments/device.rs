@@ -109,6 +109,31 @@ impl OpenDevice {
         Ok(Self { handle, identity })
     }
 
+    /// A device that need not exist: a namespace if `netns` is given, otherwise a TAP device. `number` is its identity.
+    #[cfg(test)]
+    pub(super) fn imaginary(number: u32, netns: Option<NetNs>) -> Self {
+        let cookie = number.into();
+        let (handle, number) = match netns {
+            Some(netns) => (
+                Handle::Namespace(OpenNamespace {
+                    netns: Arc::new(netns),
+                    path: PathBuf::new(),
+                    cookie,
+                }),
+                DeviceNumber::NamespaceCookie(cookie),
+            ),
+            None => (
+                Handle::Tap(link_name("tap0").unwrap(), None),
+                DeviceNumber::LinkIndex(number),
+            ),
+        };
+        let boot_id = String::new();
+        Self {
+            handle,
+            identity: DeviceIdentity { boot_id, number },
+        }
+    }
+
     pub(super) const fn identity(&self) -> &DeviceIdentity {
         &self.identity
     }

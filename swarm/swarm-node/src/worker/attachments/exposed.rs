@@ -19,11 +19,8 @@ use swarm_state::{AttachRequest, NetworkId, RequestError, RequestErrorKind, Task
 use tokio::time::sleep;
 
 use super::{
-    AttachOptions, AttachmentStatus, Device,
-    attach::attach,
-    describe::refresh,
-    detach::detach,
-    table::{Attachments, OwnerLock},
+    AttachOptions, AttachmentStatus, Device, attach::attach, describe::refresh, detach::detach,
+    order::Turn, owner::Attachments,
 };
 use crate::{clock, errors::host_problem};
 
@@ -103,10 +100,8 @@ async fn connect(
     attachments: &Arc<Attachments>,
     network: &str,
 ) -> Result<AttachmentStatus, RequestError> {
-    if let Some(status) = attachments
-        .find(OWNER, network)
-        .and_then(|entry| entry.status())
-    {
+    let present = attachments.table().find(OWNER, network);
+    if let Some(status) = present.and_then(|entry| attachments.status(&entry)) {
         return Ok(refresh(attachments, status));
     }
 
@@ -136,7 +131,7 @@ fn create_router(dir: &Path) -> io::Result<PathBuf> {
 /// Unmounts router namespaces that no attachment uses. The caller must hold the lock.
 async fn release_unused(attachments: &Attachments) {
     let mut used = BTreeSet::new();
-    for entry in attachments.all() {
+    for (entry, _) in attachments.table().iter() {
         if let Device::Namespace(path) = &entry.options.device {
             used.extend(path.file_name().map(OsStr::to_owned));
         }
@@ -158,7 +153,7 @@ fn unmount_except(dir: &Path, kept: &BTreeSet<OsString>) {
 
 /// Serializes changes to the routers. This borrows the empty owner name, which no attachment can have,
 /// because `attach` takes the real owner's lock itself.
-async fn lock(attachments: &Attachments) -> OwnerLock<'_> {
+async fn lock(attachments: &Attachments) -> Turn {
     attachments.lock_owner("").await
 }
 

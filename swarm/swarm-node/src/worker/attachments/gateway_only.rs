@@ -11,8 +11,9 @@ use super::{
     AttachOptions, AttachmentStatus,
     attach::{add, open, repeat, update},
     detach::{disconnect, sweep_before, sync},
-    reserve::Source,
-    table::{Attachments, Entry},
+    entry::Entry,
+    owner::Attachments,
+    table::Source,
 };
 use crate::{clock, worker::network::GATEWAY_INTERFACE};
 
@@ -27,7 +28,10 @@ pub(crate) async fn attach_gateway(
     sweep_before(&attachments, &options).await;
 
     let _lock = attachments.lock_owner(options.owner_or_name()).await;
-    if let Some(present) = attachments.find(options.owner_or_name(), &options.network) {
+    if let Some(present) = attachments
+        .table()
+        .find(options.owner_or_name(), &options.network)
+    {
         if present.device.identity() == device.identity() {
             return update(&attachments, &present, options).await;
         }

@@ -15,7 +15,7 @@ use swarm_state::{
 };
 use tokio::time::sleep;
 
-use super::table::Attachments;
+use super::owner::Attachments;
 use crate::{
     clock,
     rpc::session::{Request, Response},
@@ -37,7 +37,7 @@ struct Pause {
 /// Runs until the worker stops.
 pub(super) async fn run(attachments: Arc<Attachments>) {
     let mut assignments = attachments.cluster.assignment.subscribe();
-    let mut entries = attachments.entries.subscribe();
+    let mut tables = attachments.subscribe();
     let mut pauses = Pauses::default();
     let mut saved = VoidGrants::default();
 
@@ -46,13 +46,13 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         // given up.
         let session = attachments.leader.session().await;
         pauses.expire();
-        entries.mark_unchanged();
+        tables.mark_unchanged();
 
-        let Some(assignment) = assignments.borrow_and_update().clone() else {
-            let _ = assignments.changed().await;
+        let Some(assignment) = assignments.latest() else {
+            assignments.changed().await;
             continue;
         };
-        let mut changes = plan(&attachments, &assignment);
+        let mut changes = attachments.plan(&assignment);
         changes.retain(|change| !pauses.contains(change, &assignment));
 
         // The node must have recorded that it no longer uses a grant before the leader may give its addresses
@@ -63,8 +63,8 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
 
         let Some((request, sent)) = next_request(changes) else {
             tokio::select! {
-                _ = assignments.changed() => {}
-                _ = entries.changed() => {}
+                () = assignments.changed() => {}
+                () = tables.changed() => {}
                 () = until(pauses.first_end()) => {}
                 () = sleep(EXPIRY_CHECK_INTERVAL) => {}
             }
@@ -92,17 +92,6 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
     }
 }
 
-fn plan(attachments: &Attachments, assignment: &Assignment) -> Vec<GrantChange> {
-    let entries = attachments.entries.borrow();
-    let workloads: Vec<AttachRequest> = entries
-        .values()
-        .filter(|entry| entry.options.has_network())
-        .map(|entry| entry.request())
-        .collect();
-    let mut grants = attachments.grants();
-    grants.plan(clock::instant(), assignment, &workloads)
-}
-
 /// Persists the void grants if any change requires that. On failure those changes must not be sent, so they
 /// are removed from `changes` and returned.
 async fn save(
@@ -110,12 +99,13 @@ async fn save(
     saved: &mut VoidGrants,
     changes: &mut Vec<GrantChange>,
 ) -> Vec<GrantChange> {
-    let needs_saving = |change: &GrantChange| attachments.grants().needs_saving(change);
+    let grants = attachments.table().grants().clone();
+    let needs_saving = |change: &GrantChange| grants.needs_saving(change);
     if !changes.iter().any(needs_saving) {
         return Vec::new();
     }
 
-    let void = attachments.grants().void().clone();
+    let void = grants.void().clone();
     if void != *saved
         && let Err(error) = attachments.records.save_void_grants(&void).await
     {
@@ -177,32 +167,29 @@ const fn urgency(change: &GrantChange) -> u8 {
 
 /// Passes a rejection to the waiting caller, and returns the delay before the next attempt.
 fn handle_refusal(attachments: &Attachments, id: TaskId, error: RequestError) -> Duration {
-    let Some(entry) = attachments.entries.borrow().get(&id).cloned() else {
+    let Some(entry) = attachments.table().get(id).cloned() else {
         return Duration::ZERO;
     };
+    let before = attachments.state(&entry);
+    attachments.apply(|table| table.set_refusal(&entry, error.clone()));
+    if !before.is_connected() {
+        return RETRY_INTERVAL;
+    }
 
-    let mut pause = RETRY_INTERVAL;
-    entry.state.send_modify(|state| {
-        // An entry with a status is already running, so no caller is waiting and the log is the only place to
-        // report the rejection.
-        if state.status.is_some() {
-            if state.refusal.as_ref() != Some(&error) {
-                let attachment = &entry.options.name;
-                tracing::warn!(
-                    attachment,
-                    error = wording().message(&error),
-                    "the managers rejected a running attachment"
-                );
-            }
-            pause = if error.kind == RequestErrorKind::Unavailable {
-                SLOW_RETRY_INTERVAL
-            } else {
-                LOST_RETRY_INTERVAL
-            };
-        }
-        state.refusal = Some(error);
-    });
-    pause
+    // The attachment is already running, so no caller is waiting and the log is the only place to report the
+    // rejection.
+    if before.refusal.as_ref() != Some(&error) {
+        tracing::warn!(
+            attachment = entry.options.name,
+            error = wording().message(&error),
+            "the managers rejected a running attachment"
+        );
+    }
+    if error.kind == RequestErrorKind::Unavailable {
+        SLOW_RETRY_INTERVAL
+    } else {
+        LOST_RETRY_INTERVAL
+    }
 }
 
 impl Pauses {

@@ -2,46 +2,41 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::Arc,
 };
 
-use tokio::sync::watch;
+use swarm_io::{Lock, Publisher, Subscriber};
 
-/// A queue of calls for each owner. It belongs to the node, because a call outlives the worker that is
-/// replaced when the node's role or address changes.
+/// A queue of calls for each owner.
 #[derive(Debug, Default)]
-pub(crate) struct CallOrder {
-    queues: watch::Sender<Queues>,
-    next_ticket: AtomicU64,
-}
+pub(crate) struct CallOrder(Arc<Shared>);
 
 /// A place in the queue of an owner. Dropping it lets the next call begin.
 #[derive(Debug)]
 pub(crate) struct Turn {
-    queues: watch::Sender<Queues>,
+    shared: Arc<Shared>,
     owner: String,
     ticket: u64,
 }
 
-/// The tickets of the calls that are running or waiting, by owner.
-type Queues = BTreeMap<String, BTreeSet<u64>>;
+#[derive(Debug, Default)]
+struct Shared {
+    /// The tickets of the calls that are running or waiting, by owner. No queue is empty.
+    queues: Lock<BTreeMap<String, BTreeSet<u64>>>,
+    call_ended: Publisher<()>,
+}
 
 impl CallOrder {
     /// Joins the back of the owner's queue. Do this before spawning a task for the call, because tasks start in any
     /// order.
     pub(crate) fn enqueue(&self, owner: &str) -> Turn {
-        let mut ticket = 0;
-
-        // Take the ticket under the lock so that tickets are queued in order. Joining the back of a queue
-        // unblocks no one, so there is no need to notify.
-        self.queues.send_if_modified(|queues| {
-            ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
-            queues.entry(owner.to_owned()).or_default().insert(ticket);
-            false
-        });
+        let mut queues = self.0.queues.lock();
+        let queue = queues.entry(owner.to_owned()).or_default();
+        let ticket = queue.last().map_or(0, |last| last + 1);
+        queue.insert(ticket);
 
         Turn {
-            queues: self.queues.clone(),
+            shared: Arc::clone(&self.0),
             owner: owner.to_owned(),
             ticket,
         }
@@ -49,36 +44,41 @@ impl CallOrder {
 
     /// Whether a call for the owner is running or waiting.
     pub(crate) fn has_calls(&self, owner: &str) -> bool {
-        self.queues.borrow().contains_key(owner)
+        self.0.queues.lock().contains_key(owner)
+    }
+
+    /// Changes whenever a call ends.
+    pub(crate) fn subscribe(&self) -> Subscriber<()> {
+        self.0.call_ended.subscribe()
     }
 }
 
 impl Turn {
     /// Waits until all earlier calls for the owner have finished.
     pub(crate) async fn wait(&self) {
-        let mut queues = self.queues.subscribe();
-        let is_first = queues.wait_for(|queues| {
-            queues.get(&self.owner).and_then(BTreeSet::first) == Some(&self.ticket)
-        });
-        let _ = is_first.await; // cannot fail, because `self` holds a sender
+        self.shared
+            .call_ended
+            .wait_until(|()| self.is_first())
+            .await;
+    }
+
+    fn is_first(&self) -> bool {
+        let queues = self.shared.queues.lock();
+        queues.get(&self.owner).and_then(BTreeSet::first) == Some(&self.ticket)
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.queues.send_if_modified(|queues| {
-            let Some(queue) = queues.get_mut(&self.owner) else {
-                return false;
-            };
+        let mut queues = self.shared.queues.lock();
+        let queue = queues.get_mut(&self.owner).expect("it has this ticket");
+        queue.remove(&self.ticket);
+        if queue.is_empty() {
+            queues.remove(&self.owner);
+        }
 
-            // Notify only if another call is waiting behind this one.
-            queue.remove(&self.ticket);
-            if queue.is_empty() {
-                queues.remove(&self.owner);
-                return false;
-            }
-            true
-        });
+        drop(queues);
+        self.shared.call_ended.notify();
     }
 }
 
@@ -101,6 +101,6 @@ mod tests {
         assert!(third.wait().now_or_never().is_some());
 
         drop(third);
-        assert!(order.queues.borrow().is_empty());
+        assert!(!order.has_calls("a"));
     }
 }

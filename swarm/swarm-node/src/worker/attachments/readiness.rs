@@ -9,10 +9,7 @@ use swarm_io::blocking;
 use swarm_state::{RequestError, RequestErrorKind, TaskId};
 use tokio::time::{timeout, timeout_at};
 
-use super::{
-    AttachmentStatus,
-    table::{Attachments, Entry},
-};
+use super::{AttachmentStatus, entry::Entry, owner::Attachments};
 use crate::{errors::host_problem, worker::network::confirmations::PhaseChange};
 
 /// See [`Attachment::set_ready`](crate::Attachment::set_ready).
@@ -24,7 +21,7 @@ pub(crate) async fn set_ready(
     let _lock = attachments.lock_owner(&attachment.owner).await;
     let entry = find(&attachments, &attachment).await?;
 
-    if let Some(mut status) = entry.status()
+    if let Some(mut status) = attachments.status(&entry)
         && status.is_ready != is_ready
     {
         status.is_ready = is_ready;
@@ -47,15 +44,19 @@ pub(crate) async fn wait_until_drained(
     attachment: AttachmentStatus,
     deadline: Instant,
 ) -> Result<(), RequestError> {
-    let found = attachments.find(&attachment.owner, &attachment.network);
-    let Some((id, mut states)) = found.map(|entry| (entry.id, entry.state.subscribe())) else {
+    let found = attachments
+        .table()
+        .find(&attachment.owner, &attachment.network);
+    let Some(entry) = found else {
         return Ok(());
     };
 
     let name = &attachment.options.name;
-    let ended = states.wait_for(|state| state.is_drained || state.is_removed || state.is_ready());
+    let ended = attachments.wait_until(&entry, |state| {
+        state.is_drained || state.is_removed || state.is_ready()
+    });
     match timeout_at(deadline.into(), ended).await {
-        Ok(Ok(state)) if state.is_ready() && !state.is_removed => {
+        Ok(state) if state.is_ready() && !state.is_removed => {
             let text = format!("{name} was set ready again while it was draining");
             Err(RequestError::new(
                 RequestErrorKind::FailedPrecondition,
@@ -64,7 +65,7 @@ pub(crate) async fn wait_until_drained(
         }
         Ok(_) => Ok(()),
         Err(_) => {
-            let hosts = unconfirmed_hosts(&attachments, id);
+            let hosts = unconfirmed_hosts(&attachments, entry.id);
             let text = format!(
                 "{name} is no longer ready, but {hosts} may still send it new connections; try again"
             );
@@ -76,16 +77,11 @@ pub(crate) async fn wait_until_drained(
 /// Takes all attachments out of the load balancers, and waits until the other hosts have confirmed that.
 #[cfg(feature = "unstable")]
 pub(crate) async fn drain_all(attachments: &Attachments) {
-    let entries = attachments.in_networks();
-    // Mark them all before waiting for any, so that they drain concurrently.
-    for entry in &entries {
-        entry.state.send_modify(|state| state.is_evacuated = true);
-    }
-
-    for entry in &entries {
-        let mut states = entry.state.subscribe();
-        let _ = states
-            .wait_for(|state| state.is_drained || state.is_removed || state.status.is_none())
+    for entry in attachments.apply(super::table::Table::evacuate) {
+        attachments
+            .wait_until(&entry, |state| {
+                state.is_drained || state.is_removed || !state.is_connected()
+            })
             .await;
     }
 }
@@ -125,7 +121,7 @@ pub(crate) async fn check(
 
     let assignment = attachments.cluster.assignment();
     if assignment.is_none_or(|assignment| assignment.attachment(entry.id).is_none()) {
-        let refusal = entry.state.borrow().refusal.clone();
+        let refusal = attachments.state(&entry).refusal.clone();
         return Err(refusal.unwrap_or_else(|| {
             let text = format!("the managers have not confirmed {name} yet; try again");
             RequestError::new(RequestErrorKind::Unavailable, text)
@@ -146,7 +142,7 @@ pub(crate) async fn check(
 pub(super) async fn wait_for_tables(attachments: &Attachments, id: TaskId, is_ready: bool) {
     let mut tables = attachments.network.changes();
     tables
-        .wait_until(|| attachments.network.is_discoverable(id) == is_ready)
+        .wait_until(|()| attachments.network.is_discoverable(id) == is_ready)
         .await;
 }
 
@@ -154,7 +150,9 @@ async fn find(
     attachments: &Attachments,
     attachment: &AttachmentStatus,
 ) -> Result<Arc<Entry>, RequestError> {
-    let found = attachments.find(&attachment.owner, &attachment.network);
+    let found = attachments
+        .table()
+        .find(&attachment.owner, &attachment.network);
 
     let existing = blocking(move || found.filter(|entry| !entry.device.is_gone())).await;
     existing.ok_or_else(|| {

@@ -9,18 +9,21 @@ use swarm_state::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::table::{Attachments, Entry};
+use super::{
+    entry::{Entry, EntryState},
+    owner::Attachments,
+};
 use crate::rpc::session::Request;
 
 /// Runs until the worker stops.
 pub(super) async fn run(attachments: Arc<Attachments>) {
     let mut assignments = attachments.cluster.assignment.subscribe();
-    let mut entries = attachments.entries.subscribe();
+    let mut tables = attachments.subscribe();
 
     loop {
         let session = attachments.leader.session().await;
-        entries.mark_unchanged();
-        let assignment = assignments.borrow_and_update().clone();
+        tables.mark_unchanged();
+        let assignment = assignments.latest();
         let reports = match &assignment {
             Some(assignment) => outdated(&attachments, assignment),
             None => Vec::new(),
@@ -28,8 +31,8 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
 
         if reports.is_empty() {
             tokio::select! {
-                _ = assignments.changed() => {}
-                _ = entries.changed() => {}
+                () = assignments.changed() => {}
+                () = tables.changed() => {}
             }
             continue;
         }
@@ -61,29 +64,29 @@ pub(super) async fn wait_until_reported(attachments: &Attachments, entry: &Entry
 
     let is_reported = |assignment: &Assignment| {
         let grant = assignment.attachment(entry.id);
-        grant.is_none_or(|grant| has_same_options(&grant.report, &report(entry)))
+        let wanted = report(entry, &attachments.state(entry));
+        grant.is_none_or(|grant| has_same_options(&grant.report, &wanted))
     };
     let mut assignments = attachments.cluster.assignment.subscribe();
-    let _ = assignments
-        .wait_for(|assignment| assignment.as_deref().is_none_or(is_reported))
+    assignments
+        .wait_until(|assignment| assignment.as_deref().is_none_or(is_reported))
         .await;
 }
 
 /// Returns the reports that differ from the managers' copy.
 fn outdated(attachments: &Attachments, assignment: &Assignment) -> Vec<(TaskId, AttachmentReport)> {
-    let entries = attachments.all();
-    let reports = entries.iter().filter_map(|entry| {
+    let table = attachments.table();
+    let reports = table.iter().filter_map(|(entry, state)| {
         let grant = assignment
             .attachment(entry.id)
             .filter(|grant| grant.is_active())?;
-        let report = report(entry);
+        let report = report(entry, state);
         (report != grant.report).then_some((entry.id, report))
     });
     reports.take(AttachRequest::MAX_PER_OPERATION).collect()
 }
 
-fn report(entry: &Entry) -> AttachmentReport {
-    let state = entry.state.borrow();
+fn report(entry: &Entry, state: &EntryState) -> AttachmentReport {
     let status = state.status.as_ref();
     let is_ready = status.map_or(entry.options.is_ready_at_first(), |status| status.is_ready);
 
@@ -95,8 +98,8 @@ fn report(entry: &Entry) -> AttachmentReport {
         Readiness::Ready
     };
 
-    let ports = status
-        .map_or(&entry.options, |status| &status.options)
+    let ports = entry
+        .current_options(state)
         .host_ports
         .iter()
         .map(|port| (port.protocol.into(), port.host_port));

@@ -20,7 +20,7 @@ use swarm_state::{
     worker::{OtherMembers, SocketReadiness},
 };
 
-use super::table::{Attachments, Entry};
+use super::{entry::Entry, owner::Attachments};
 use crate::{
     clock,
     worker::{cluster::ClusterWatch, network::NodeNetwork},

@@ -6,12 +6,8 @@ use swarm_state::{
     TaskId,
     worker::{Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints},
 };
-use tokio::sync::watch;
 
-use super::{
-    sockets::SocketFollower,
-    table::{Attachments, Entries, Entry, EntryState},
-};
+use super::{entry::Entry, owner::Attachments, sockets::SocketFollower};
 use crate::{
     clock,
     worker::{
@@ -26,50 +22,52 @@ struct Driver {
     wait: Option<Pending<Condition>>,
 }
 
+/// Marks an entry as supervised until it is dropped, even if its task is aborted or never starts.
+struct Supervision {
+    attachments: Arc<Attachments>,
+    entry: Arc<Entry>,
+}
+
 /// Supervises the attachment until it is removed. If the daemon stops earlier, the attachment stays.
-pub(super) fn spawn(attachments: &Attachments, entry: Arc<Entry>, is_adopted: bool) {
-    let cluster = attachments.cluster.clone();
+pub(super) fn spawn(attachments: &Arc<Attachments>, entry: Arc<Entry>, is_adopted: bool) {
     let io = EndpointIo::new(
-        &cluster,
+        &attachments.cluster,
         &attachments.network,
         entry.id,
         PeerWait::Unlimited,
     );
-
     let sockets = SocketFollower::new(attachments, &entry, is_adopted);
-    let entries = attachments.entries.clone();
 
-    // Subscribe before spawning. A removal waits for this receiver to be dropped, even if the task hasn't
-    // started yet.
-    let states = entry.state.subscribe();
+    let supervision = Supervision::begin(Arc::clone(attachments), entry);
     attachments.spawner.spawn(
         "attachment supervisor",
-        run(cluster, io, entry, entries, states, sockets, is_adopted),
+        run(supervision, io, sockets, is_adopted),
     );
 }
 
 async fn run(
-    cluster: ClusterWatch,
+    supervision: Supervision,
     io: EndpointIo,
-    entry: Arc<Entry>,
-    entries: watch::Sender<Entries>,
-    mut states: watch::Receiver<EntryState>,
     mut sockets: Option<SocketFollower>,
     is_adopted: bool,
 ) {
+    let Supervision { attachments, entry } = &supervision;
+    let cluster = &attachments.cluster;
     let mut assignments = cluster.assignment.subscribe();
     let mut gossip = cluster.gossip.subscribe();
 
-    let mut present = endpoints(&cluster, entry.id);
-    let mut driver = Driver::new(io, &entry, present.clone(), is_adopted);
+    let mut present = endpoints(cluster, entry.id);
+    let is_ready = attachments.state(entry).is_ready();
+    let mut driver = Driver::new(io, present.clone(), is_adopted, is_ready);
 
     loop {
         if let Some(sockets) = &mut sockets {
-            follow_sockets(sockets, &entry, &entries).await;
+            follow_sockets(sockets, attachments, entry).await;
         }
 
         let now = clock::instant();
-        let is_ready = entry.state.borrow().is_ready();
+        let state = attachments.state(entry);
+        let is_ready = state.is_ready();
         let node = driver.io.node_network();
 
         // Don't start draining until gossip is up, or the drain would finish without any peer having been told.
@@ -78,13 +76,13 @@ async fn run(
         }
         driver.supervisor.set_node_network(node);
 
-        let next = endpoints(&cluster, entry.id);
+        let next = endpoints(cluster, entry.id);
         if next != present {
             present = next;
             driver.supervisor.set_endpoints(now, present.clone());
         }
 
-        if entry.state.borrow().is_removed {
+        if state.is_removed {
             if let Some(sockets) = &mut sockets {
                 sockets.withdraw();
             }
@@ -93,7 +91,7 @@ async fn run(
             return;
         }
 
-        if is_ready && entry.state.borrow().is_held_back {
+        if is_ready && state.is_held_back {
             driver.supervisor.hold_back(now);
         } else if is_ready {
             driver.supervisor.serve(now);
@@ -102,10 +100,9 @@ async fn run(
 
         // Until the attachment is in the assignment, we don't know which hosts have to confirm.
         let is_confirmed = driver.supervisor.is_drained() && !present.networks.is_empty();
-        entry.state.send_if_modified(|state| {
-            let is_drained = is_confirmed && !state.is_ready();
-            std::mem::replace(&mut state.is_drained, is_drained) != is_drained
-        });
+        if state.is_drained != (is_confirmed && !is_ready) {
+            attachments.apply(|table| table.set_drain_confirmed(entry, is_confirmed));
+        }
 
         tokio::select! {
             condition = complete(&mut driver.wait) => {
@@ -114,10 +111,10 @@ async fn run(
             () = until(driver.supervisor.poll_timeout()) => {
                 driver.supervisor.handle_timeout(clock::instant());
             }
-            _ = states.changed() => {}
-            _ = assignments.changed() => {}
+            _ = attachments.wait_until(entry, |next| !Arc::ptr_eq(next, &state)) => {}
+            () = assignments.changed() => {}
             () = until(sockets.as_ref().map(SocketFollower::next_poll)) => {}
-            _ = gossip.changed() => {
+            () = gossip.changed() => {
                 if let Some(sockets) = &mut sockets {
                     sockets.forget_record();
                 }
@@ -126,27 +123,34 @@ async fn run(
     }
 }
 
-/// Polls the sockets if a poll is due. Changes notify the table's watchers so that they are reported.
-async fn follow_sockets(
-    sockets: &mut SocketFollower,
-    entry: &Entry,
-    entries: &watch::Sender<Entries>,
-) {
+/// Polls the sockets if a poll is due.
+async fn follow_sockets(sockets: &mut SocketFollower, attachments: &Attachments, entry: &Entry) {
     if clock::instant() < sockets.next_poll() {
         return;
     }
 
     let is_held_back = sockets.poll().await;
-    let has_changed = entry.state.send_if_modified(|state| {
-        std::mem::replace(&mut state.is_held_back, is_held_back) != is_held_back
-    });
-    if has_changed {
-        entries.send_modify(|_| ());
+    if attachments.state(entry).is_held_back != is_held_back {
+        attachments.apply(|table| table.set_held_back(entry, is_held_back));
+    }
+}
+
+impl Supervision {
+    fn begin(attachments: Arc<Attachments>, entry: Arc<Entry>) -> Self {
+        attachments.apply(|table| table.set_supervised(&entry, true));
+        Self { attachments, entry }
+    }
+}
+
+impl Drop for Supervision {
+    fn drop(&mut self) {
+        self.attachments
+            .apply(|table| table.set_supervised(&self.entry, false));
     }
 }
 
 impl Driver {
-    fn new(io: EndpointIo, entry: &Entry, endpoints: Endpoints, is_adopted: bool) -> Self {
+    fn new(io: EndpointIo, endpoints: Endpoints, is_adopted: bool, is_ready: bool) -> Self {
         let mut supervisor = if is_adopted {
             EndpointSupervisor::adopted(endpoints, io.node_network())
         } else {
@@ -154,7 +158,7 @@ impl Driver {
         };
 
         // An adopted attachment that is already ready must not be published as starting, even briefly.
-        if !(is_adopted && entry.state.borrow().is_ready()) {
+        if !(is_adopted && is_ready) {
             supervisor.start();
         }
 

@@ -19,12 +19,9 @@ use std::{
 
 use overlay_gossip::{NodeName, tokio::Agent};
 use serde::{Deserialize, Serialize};
-use swarm_io::Pacer;
+use swarm_io::{Lock, Pacer, Publisher};
 use swarm_state::{NodeId, TaskId, worker::batch_interval};
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::sleep;
 
 use super::NodeNetwork;
 use crate::clock;
@@ -39,9 +36,14 @@ const MAX_PENDING_QUERIES: usize = 100_000;
 #[derive(Debug, Default)]
 pub(in crate::worker) struct Confirmations {
     /// For each change that someone waits for, the nodes that have not confirmed it yet.
-    missing: watch::Sender<BTreeMap<Change, BTreeSet<NodeId>>>,
+    missing: Lock<BTreeMap<Change, BTreeSet<NodeId>>>,
+    /// Notified when a change begins to wait, or gets its last confirmation.
+    progress: Publisher<()>,
+    /// Notified for every confirmation, which in a large swarm is too often for most waiters.
+    confirmed: Publisher<()>,
     /// Each with its time of arrival.
-    queries: watch::Sender<BTreeMap<(NodeId, Change), Instant>>,
+    queries: Lock<BTreeMap<(NodeId, Change), Instant>>,
+    query_arrived: Publisher<()>,
 }
 
 /// A task and its new phase.
@@ -55,8 +57,8 @@ pub(in crate::worker) enum PhaseChange {
     Draining,
 }
 
-/// A drop guard that stops the queries for a change when its waiter goes away.
-struct Waiting<'a> {
+/// A change that waits for confirmations. Dropping this stops the queries.
+pub(super) struct Request<'a> {
     confirmations: &'a Confirmations,
     change: Change,
 }
@@ -77,48 +79,20 @@ enum MessageKind {
 }
 
 impl Confirmations {
-    /// Waits until each of `nodes` has confirmed a published change. `excused` is polled for nodes to stop
-    /// waiting for.
-    pub(super) async fn wait(
-        &self,
-        change: Change,
-        nodes: BTreeSet<NodeId>,
-        excused: impl Fn() -> BTreeSet<NodeId>,
-    ) {
-        let mut changes = self.missing.subscribe();
-        let awaited = &nodes - &excused();
-        self.missing.send_modify(|missing| {
-            missing.insert(change, awaited);
-        });
-        let _waiting = Waiting {
+    /// Asks each of `nodes` to confirm a published change.
+    pub(super) fn request(&self, change: Change, nodes: BTreeSet<NodeId>) -> Request<'_> {
+        self.missing.lock().insert(change, nodes);
+        self.progress.notify();
+        Request {
             confirmations: self,
             change,
-        };
-
-        // Nothing notifies us when a node becomes excused, so check again after each interval.
-        loop {
-            let confirmed =
-                changes.wait_for(|missing| missing.get(&change).is_none_or(BTreeSet::is_empty));
-            if timeout(poll_interval(nodes.len()), confirmed).await.is_ok() {
-                return;
-            }
-            for node in excused() {
-                self.confirm(node, &[change]);
-            }
-        }
-    }
-
-    /// Waits until one node's confirmation is no longer missing. It polls, because only the last one notifies.
-    pub(super) async fn wait_for_node(&self, change: Change, node: NodeId) {
-        while self.missing(change).contains(&node) {
-            sleep(QUERY_INTERVAL).await;
         }
     }
 
     /// The nodes whose confirmation of a change is still awaited.
     pub(in crate::worker) fn missing(&self, change: Change) -> BTreeSet<NodeId> {
         self.missing
-            .borrow()
+            .lock()
             .get(&change)
             .cloned()
             .unwrap_or_default()
@@ -131,7 +105,8 @@ impl Confirmations {
         };
 
         match kind {
-            MessageKind::Query => self.queries.send_modify(|queries| {
+            MessageKind::Query => {
+                let mut queries = self.queries.lock();
                 let room = MAX_PENDING_QUERIES.saturating_sub(queries.len());
                 queries.extend(
                     tasks
@@ -139,24 +114,25 @@ impl Confirmations {
                         .take(room)
                         .map(|task| ((from, task), clock::instant())),
                 );
-            }),
+                drop(queries);
+                self.query_arrived.notify();
+            }
             MessageKind::Confirmation => self.confirm(from, &tasks),
         }
     }
 
     /// Asks the nodes whose confirmations are missing, until the worker stops.
     pub(in crate::worker) async fn send_queries(&self, agent: &Agent) {
-        let mut changes = self.missing.subscribe();
         let mut asked = BTreeMap::new();
-        while changes
-            .wait_for(|missing| !missing.is_empty())
-            .await
-            .is_ok()
-        {
+        loop {
+            self.progress
+                .wait_until(|()| !self.missing.lock().is_empty())
+                .await;
+
             let size = agent.members().len();
             let queries = self.due_queries(clock::instant(), size, &mut asked);
             send(agent, MessageKind::Query, queries).await;
-            sleep(poll_interval(size)).await;
+            sleep(send_interval(size)).await;
         }
     }
 
@@ -170,7 +146,7 @@ impl Confirmations {
         asked.retain(|_, at| now < *at + repeat_interval(size));
 
         let mut queries = Vec::new();
-        for (change, nodes) in self.missing.borrow().iter() {
+        for (change, nodes) in self.missing.lock().iter() {
             if !asked.contains_key(change) {
                 asked.insert(*change, now);
                 queries.extend(nodes.iter().map(|node| (*node, *change)));
@@ -186,32 +162,29 @@ impl Confirmations {
         size: usize,
         is_applied: impl Fn(Change) -> bool,
     ) -> Vec<(NodeId, Change)> {
-        let mut taken = Vec::new();
-        self.queries.send_if_modified(|queries| {
-            queries.retain(|&(node, change), arrival| {
-                if is_applied(change) {
-                    taken.push((node, change));
-                    return false;
-                }
-                now < *arrival + 2 * repeat_interval(size)
-            });
-            false
-        });
+        // `is_applied` locks the tables, so it must not run under our lock.
+        let mut taken: Vec<_> = self.queries.lock().keys().copied().collect();
+        taken.retain(|(_, change)| is_applied(*change));
+
+        let mut queries = self.queries.lock();
+        for query in &taken {
+            queries.remove(query);
+        }
+        queries.retain(|_, arrival| now < *arrival + 2 * repeat_interval(size));
         taken
     }
 
     /// Answers the queries of other nodes, until the worker stops.
     pub(in crate::worker) async fn answer_queries(&self, agent: &Agent, network: &NodeNetwork) {
-        let mut arrivals = self.queries.subscribe();
+        let mut arrivals = self.query_arrived.subscribe();
         let mut tables = network.changes();
         let mut pacer = Pacer::default();
 
         loop {
-            let has_queries = !self.queries.borrow().is_empty();
+            let has_queries = !self.queries.lock().is_empty();
             tokio::select! {
-                Ok(()) = arrivals.changed() => {}
-                Ok(()) = tables.changed(), if has_queries => {}
-                else => return,
+                () = arrivals.changed() => {}
+                () = tables.changed(), if has_queries => {}
             }
 
             let size = agent.members().len();
@@ -237,29 +210,75 @@ impl Confirmations {
         }
     }
 
-    pub(super) fn confirm(&self, node: NodeId, changes: &[Change]) {
-        // Wake the waiters only when a change has its last confirmation, rather than once for every node.
-        self.missing.send_if_modified(|missing| {
-            let mut is_any_complete = false;
-            for change in changes {
-                if let Some(nodes) = missing.get_mut(change) {
-                    is_any_complete |= nodes.remove(&node) && nodes.is_empty();
-                }
+    fn confirm(&self, node: NodeId, changes: &[Change]) {
+        let mut missing = self.missing.lock();
+        let mut is_any_complete = false;
+        for change in changes {
+            if let Some(nodes) = missing.get_mut(change) {
+                is_any_complete |= nodes.remove(&node) && nodes.is_empty();
             }
-            is_any_complete
-        });
+        }
+        drop(missing);
+
+        self.confirmed.notify();
+        if is_any_complete {
+            self.progress.notify();
+        }
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Request<'_> {
+    pub(super) fn missing(&self) -> BTreeSet<NodeId> {
+        self.confirmations.missing(self.change)
+    }
+
+    /// Stops waiting for a node.
+    pub(super) fn excuse(&self, node: NodeId) {
+        self.confirmations.confirm(node, &[self.change]);
+    }
+
+    /// Like [`complete`](Self::complete), but does not wait for the nodes that `excused` returns. That is called again
+    /// whenever a future from `excuses_changed` is ready.
+    pub(super) async fn complete_except<F: Future<Output = ()>>(
+        &self,
+        excused: impl Fn() -> BTreeSet<NodeId>,
+        excuses_changed: impl Fn() -> F,
+    ) {
+        loop {
+            let changed = excuses_changed();
+            for node in excused() {
+                self.excuse(node);
+            }
+
+            tokio::select! {
+                () = self.complete() => return,
+                () = changed => {}
+            }
+        }
+    }
+
+    /// Waits until no confirmation is missing.
+    pub(super) async fn complete(&self) {
+        let progress = &self.confirmations.progress;
+        progress.wait_until(|()| self.missing().is_empty()).await;
+    }
+
+    pub(super) async fn confirmed_by(&self, node: NodeId) {
+        let confirmed = &self.confirmations.confirmed;
+        confirmed
+            .wait_until(|()| !self.missing().contains(&node))
+            .await;
+    }
+}
+
+impl Drop for Request<'_> {
     fn drop(&mut self) {
-        self.confirmations.missing.send_modify(|missing| {
-            missing.remove(&self.change);
-        });
+        self.confirmations.missing.lock().remove(&self.change);
+        self.confirmations.progress.notify();
     }
 }
 
-fn poll_interval(nodes: usize) -> Duration {
+fn send_interval(nodes: usize) -> Duration {
     QUERY_INTERVAL.max(batch_interval(nodes))
 }
 
@@ -315,9 +334,7 @@ mod tests {
         let node = NodeId::from_random([1; _]);
         let change = (TaskId::from_random([2; _]), PhaseChange::Ready);
         let confirmations = Confirmations::default();
-        confirmations
-            .missing
-            .send_replace([(change, [node].into())].into());
+        let _request = confirmations.request(change, [node].into());
 
         for (size, expected) in [(3, 40), (200, 2)] {
             let mut asked = BTreeMap::new();
@@ -328,9 +345,7 @@ mod tests {
         }
 
         for (seconds, expected) in [(3, 1), (4, 0)] {
-            confirmations
-                .queries
-                .send_replace([((node, change), start)].into());
+            confirmations.queries.lock().insert((node, change), start);
             let now = start + Duration::from_secs(seconds);
             assert_eq!(confirmations.take_queries(now, 200, |_| false), []);
             assert_eq!(

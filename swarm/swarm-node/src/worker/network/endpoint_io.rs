@@ -5,7 +5,7 @@
 use std::{
     collections::BTreeSet,
     future::pending,
-    pin::{Pin, pin},
+    pin::Pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -14,15 +14,16 @@ use futures_util::future::join_all;
 use overlay_dataplane::{PortKey, UpdateError};
 use overlay_gossip::tokio::Agent;
 use swarm_diagnosis::checks::listening::wait_until_listening;
+use swarm_io::Subscriber;
 use swarm_state::{
     Assignment, NetworkId, NodeId, RequestError, RequestErrorKind, TaskId,
     worker::{self, Condition, EndpointPhase},
 };
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep_until, timeout};
 
 use super::{
     LocalWorkload, NodeNetwork, confirmations::PhaseChange, endpoints::publish_held_back,
-    host_checks::wait_until_silent, publish_endpoints, table_changes::TableChanges,
+    host_checks::wait_until_silent, publish_endpoints,
 };
 use crate::{gossip::members, worker::cluster::ClusterWatch};
 
@@ -34,7 +35,7 @@ pub(in crate::worker) struct EndpointIo {
     peer_wait: PeerWait,
     id: TaskId,
     /// Marked as seen before each publish, so that it fires on the next table change after that.
-    tables: TableChanges,
+    tables: Subscriber<()>,
 }
 
 /// How long a workload waits for other nodes to confirm its phase.
@@ -115,11 +116,9 @@ impl EndpointIo {
                         wait_until_listening(netns, ports).await;
                     }
                 }
-                Condition::TablesChanged => {
-                    let _ = io.tables.changed().await;
-                }
+                Condition::TablesChanged => io.tables.changed().await,
                 Condition::NotReadyInTables => {
-                    io.tables.wait_until(|| !io.network.is_ready(io.id)).await;
+                    io.tables.wait_until(|()| !io.network.is_ready(io.id)).await;
                 }
                 Condition::DataPlaneEnabled => io.network.wait_until_enabled().await,
                 Condition::DataPlaneSynced => {
@@ -148,7 +147,7 @@ impl EndpointIo {
         let applied = async {
             let mut tables = self.network.changes();
             tables
-                .wait_until(|| self.network.is_ready_everywhere(self.id))
+                .wait_until(|()| self.network.is_ready_everywhere(self.id))
                 .await;
             self.network.data_plane.sync().await;
         };
@@ -162,8 +161,6 @@ impl EndpointIo {
         else {
             return;
         };
-        let confirmations = &self.network.confirmations;
-        let change = (self.id, phase);
 
         let mut peers = running_daemons_in(&agent, networks);
         if matches!(self.peer_wait, PeerWait::Unlimited) {
@@ -178,13 +175,17 @@ impl EndpointIo {
             return self.wait_until_drained(&agent, peers).await;
         }
 
-        let mut confirmed =
-            pin!(confirmations.wait(change, peers.clone(), || self.excused(&agent, &peers)));
+        let request = self
+            .network
+            .confirmations
+            .request((self.id, phase), peers.clone());
+        let confirmed =
+            request.complete_except(|| self.excused(&agent, &peers), || self.excuses_changed());
         match self.peer_wait {
             PeerWait::Unlimited => confirmed.await,
             PeerWait::Limited => {
-                if timeout(CONFIRMATION_TIMEOUT, &mut confirmed).await.is_err() {
-                    let peers = confirmations.missing(change);
+                if timeout(CONFIRMATION_TIMEOUT, confirmed).await.is_err() {
+                    let peers = request.missing();
                     tracing::warn!(task = %self.id, ?phase, ?peers, "some nodes have not confirmed the phase of a task");
                 }
             }
@@ -193,29 +194,43 @@ impl EndpointIo {
 
     /// Waits until each peer has confirmed the drain, or has proved unable to send us connections.
     async fn wait_until_drained(&self, agent: &Agent, peers: BTreeSet<NodeId>) {
-        let confirmations = &self.network.confirmations;
         let change = (self.id, PhaseChange::Draining);
+        let request = &self.network.confirmations.request(change, peers);
 
         let excuse_silent_hosts = async {
             loop {
-                let absent = self.excused(agent, &confirmations.missing(change));
+                let excuses_changed = self.excuses_changed();
+                let absent = self.excused(agent, &request.missing());
                 join_all(absent.into_iter().map(|node| async move {
                     tokio::select! {
-                        () = wait_until_silent(&self.cluster, &self.network, node) => {
-                            confirmations.confirm(node, &[change]);
-                        }
-                        () = confirmations.wait_for_node(change, node) => {}
+                        () = wait_until_silent(&self.cluster, &self.network, node) => request.excuse(node),
+                        () = request.confirmed_by(node) => {}
                     }
                 }))
                 .await;
-                sleep(ABSENCE_POLL_INTERVAL).await;
+                excuses_changed.await;
             }
         };
 
         tokio::select! {
             biased;
-            () = confirmations.wait(change, peers, BTreeSet::new) => {}
+            () = request.complete() => {}
             () = excuse_silent_hosts => {}
+        }
+    }
+
+    /// Waits until the result of [`excused`](Self::excused) may have changed after this call.
+    fn excuses_changed(&self) -> impl Future<Output = ()> + use<> {
+        let members_changed = self.cluster.members_changed();
+        let mut assignments = self.cluster.assignment.subscribe();
+        let mut absent = self.cluster.absent.subscribe();
+        let waits_for_hosts = matches!(self.peer_wait, PeerWait::Unlimited);
+        async move {
+            tokio::select! {
+                () = members_changed => {}
+                () = assignments.changed(), if waits_for_hosts => {}
+                () = absent.changed(), if waits_for_hosts => {}
+            }
         }
     }
 
@@ -232,7 +247,7 @@ impl EndpointIo {
         {
             // A host without a daemon still forwards packets, so wait for it until it falls silent or is
             // marked as down.
-            let absent = self.cluster.absent.borrow();
+            let absent = self.cluster.absent.get();
             for node in assignment.nodes.iter().filter(|node| !node.down) {
                 if !absent.dead.contains(&node.id) && !absent.unreachable.contains(&node.id) {
                     excused.remove(&node.id);
@@ -350,4 +365,3 @@ pub(in crate::worker) async fn until(deadline: Option<Instant>) {
 
 /// After this time a task continues without the missing confirmations.
 pub(super) const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
-const ABSENCE_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -15,13 +15,13 @@ use overlay_gossip::{
     tokio::{Agent, Events},
 };
 use swarm_diagnosis::{checks::port_probes, findings::duplicates::Duplicates};
-use swarm_io::{Pacer, is_new_failure, tick};
+use swarm_io::{Pacer, Subscriber, is_new_failure, tick};
 use swarm_state::{
     Assignment, NodeId, TaskId,
     worker::{EndpointPhase, batch_interval},
 };
 use tokio::{
-    sync::{mpsc, watch},
+    sync::mpsc,
     time::{sleep, timeout},
 };
 
@@ -29,7 +29,10 @@ use super::{NodeNetwork, liveness, publish_endpoints, seeds};
 use crate::{
     clock,
     gossip::keys,
-    worker::{cluster::ClusterWatch, saved},
+    worker::{
+        cluster::{ClusterWatch, GossipPublishers},
+        saved,
+    },
 };
 
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,17 +50,15 @@ pub(in crate::worker) const MAX_WAITING_MESSAGES: usize = 1024;
 /// Peers' port probes are passed to `probes`, and evidence of a clone of this node to `duplicates`.
 pub(in crate::worker) async fn run(
     cluster: ClusterWatch,
+    publishers: GossipPublishers,
     network: Arc<NodeNetwork>,
     probes: mpsc::Sender<port_probes::Message>,
     duplicates: Arc<Duplicates>,
 ) {
     let config = &network.config;
     let mut assignments = cluster.assignment.subscribe();
-    let first = assignments
-        .wait_for(Option::is_some)
-        .await
-        .map(|assignment| assignment.clone());
-    let Ok(Some(first)) = first else { return };
+    let first = assignments.wait_until(Option::is_some).await;
+    let first = first.expect("that was the condition");
 
     let (agent, events) = loop {
         match start(&network, &first).await {
@@ -75,7 +76,7 @@ pub(in crate::worker) async fn run(
     if config.owns(&first) {
         withdraw_lost_workloads(&network, &agent, &first);
     }
-    cluster.gossip.send_replace(Some(agent.clone()));
+    publishers.agent.set(Some(agent.clone()));
 
     let (report_sender, reports) = mpsc::channel(MAX_WAITING_MESSAGES);
 
@@ -88,7 +89,7 @@ pub(in crate::worker) async fn run(
         () = network.follow_profiles() => {}
         () = share_slowdown(&network, &agent) => {}
         () = seeds::run(&cluster, &agent) => {}
-        () = liveness::run(&cluster, &network, &agent, reports) => {}
+        () = liveness::run(&cluster, &publishers.absent, &network, &agent, reports) => {}
         () = network.confirmations.send_queries(&agent) => {}
         () = network.confirmations.answer_queries(&agent, &network) => {}
     }
@@ -153,7 +154,7 @@ pub(in crate::worker) fn networks_by_workload(
 async fn follow_assignment(
     network: &NodeNetwork,
     agent: &Agent,
-    mut assignments: watch::Receiver<Option<Arc<Assignment>>>,
+    mut assignments: Subscriber<Option<Arc<Assignment>>>,
 ) {
     let mut records = agent.changed();
     let mut reports = network.data_plane.reports();
@@ -162,7 +163,7 @@ async fn follow_assignment(
     let mut applied_keys = Vec::new();
 
     loop {
-        let Some(assignment) = assignments.borrow_and_update().clone() else {
+        let Some(assignment) = assignments.latest() else {
             return;
         };
         records.mark_unchanged();
@@ -181,7 +182,7 @@ async fn follow_assignment(
         network.read_gossip(agent);
 
         tokio::select! {
-            changed = assignments.changed() => if changed.is_err() { return },
+            () = assignments.changed() => {}
             changed = records.changed() => if changed.is_err() { return },
             changed = reports.changed() => if changed.is_err() { return },
         }

@@ -136,14 +136,14 @@ pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetw
     while silences < SILENCES_IN_A_ROW {
         let check = HostCheck {
             node,
-            round_trip: cluster.absent.borrow().round_trip(node),
+            round_trip: cluster.absent.get().round_trip(node),
             was_silent: silences > 0,
         };
 
         let answer = Attempts::new(check).run(cluster, network).await;
 
         // A late answer to one of `Liveness`'s earlier checks shows that ours were too short.
-        if cluster.absent.borrow().round_trip(node) > check.round_trip {
+        if cluster.absent.get().round_trip(node) > check.round_trip {
             silences = 0;
             continue;
         }
@@ -151,7 +151,7 @@ pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetw
         match answer {
             HostAnswer::Silence | HostAnswer::NotForwarding => silences += 1,
             // A node that has left has removed its networks, but its host still refuses connections.
-            HostAnswer::Connection(_) if cluster.absent.borrow().left.contains(&node) => return,
+            HostAnswer::Connection(_) if cluster.absent.get().left.contains(&node) => return,
             HostAnswer::Echo(_) | HostAnswer::Connection(_) => {
                 silences = 0;
                 sleep(RECHECK_INTERVAL).await;

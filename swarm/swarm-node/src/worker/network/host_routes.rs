@@ -11,20 +11,19 @@ use std::{
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, health::Pace, host};
 use overlay_linux::notifications::Notifications;
-use swarm_io::{blocking, files, tick};
+use swarm_io::{Publisher, blocking, files, tick};
 use swarm_state::{Assignment, object::HostNetworks};
-use tokio::sync::watch;
 
 use super::NodeNetwork;
-use crate::{clock, worker::config::WorkerConfig};
+use crate::{
+    clock,
+    worker::{config::WorkerConfig, reports::ReportSenders},
+};
 
 /// Reads the routes again after changes, until the worker stops.
 ///
 /// The host's DNS servers have to be polled, so the kernel's notifications are read at the same time.
-pub(in crate::worker) async fn run(
-    network: Arc<NodeNetwork>,
-    report: watch::Sender<Option<HostNetworks>>,
-) {
+pub(in crate::worker) async fn run(network: Arc<NodeNetwork>, reports: Arc<ReportSenders>) {
     let notifications = Notifications::open();
     let mut read_with = None;
 
@@ -41,7 +40,9 @@ pub(in crate::worker) async fn run(
         let config = network.config.clone();
         let servers = blocking(move || dns_servers(&config)).await.ok();
         if has_changed || read_with.as_ref() != Some(&servers) {
-            read_with = update(&network, &report).await.then_some(servers);
+            read_with = update(&network, &reports.host_routes)
+                .await
+                .then_some(servers);
         }
 
         // Back off so that reading takes at most 1% of the time, even with a huge routing table.
@@ -52,7 +53,7 @@ pub(in crate::worker) async fn run(
 /// Reads the routes once. On error, returns false and leaves the report unchanged.
 pub(in crate::worker) async fn update(
     network: &NodeNetwork,
-    report: &watch::Sender<Option<HostNetworks>>,
+    report: &Publisher<Option<HostNetworks>>,
 ) -> bool {
     let config = network.config.clone();
     let gateway = network.data_plane.gateway_network();
@@ -60,11 +61,7 @@ pub(in crate::worker) async fn update(
         return false;
     };
 
-    report.send_if_modified(|reported| {
-        let has_changed = reported.as_ref() != Some(&routes);
-        *reported = Some(routes);
-        has_changed
-    });
+    report.set_if_different(Some(routes));
     true
 }
 

@@ -44,14 +44,17 @@ pub(in crate::worker) async fn introduce(
     };
     let confirmed = async {
         let change = (id, PhaseChange::Starting);
-        network
-            .confirmations
-            .wait(change, peers.clone(), stopped_peers)
+        let request = network.confirmations.request(change, peers.clone());
+        request
+            .complete_except(stopped_peers, || cluster.members_changed())
             .await;
+        drop(request);
 
         // Servers on this node must recognise the workload too, so wait for our own tables and data plane.
         let mut tables = network.changes();
-        tables.wait_until(|| network.is_known_everywhere(id)).await;
+        tables
+            .wait_until(|()| network.is_known_everywhere(id))
+            .await;
         network.data_plane.sync().await;
     };
 

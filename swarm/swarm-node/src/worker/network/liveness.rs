@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use overlay_gossip::tokio::Agent;
 use serde::{Deserialize, Serialize};
+use swarm_io::Publisher;
 use swarm_state::{
     NodeId,
     worker::{AbsentMembers, HostAnswer, HostReport, Liveness},
@@ -29,6 +30,7 @@ pub(in crate::worker) fn parse_report(payload: &[u8]) -> Option<NodeId> {
 /// Keeps the peers' liveness up to date until the worker stops.
 pub(in crate::worker) async fn run(
     cluster: &ClusterWatch,
+    absent: &Publisher<AbsentMembers>,
     network: &NodeNetwork,
     agent: &Agent,
     mut reports: mpsc::Receiver<NodeId>,
@@ -42,12 +44,12 @@ pub(in crate::worker) async fn run(
     let mut session_failed = cluster.session_failed.subscribe();
 
     // The data plane already has this state, so it only serves as the baseline for `publish`.
-    cluster.absent.send_replace(liveness.absent_members());
+    absent.set(liveness.absent_members());
 
     assignments.mark_changed();
     loop {
         let has_new_nodes = tokio::select! {
-            Ok(()) = assignments.changed() => true,
+            () = assignments.changed() => true,
             // Most notifications are about records and leave the member list untouched.
             Ok(()) = gossip.changed() => !Arc::ptr_eq(&agent.members(), &known_members),
             Some(checked) = checks.next() => {
@@ -64,7 +66,7 @@ pub(in crate::worker) async fn run(
                 }
                 false
             }
-            Ok(()) = session_failed.changed() => {
+            () = session_failed.changed() => {
                 if let Some(assignment) = cluster.assignment() {
                     liveness.check_managers(clock::instant(), &assignment);
                 }
@@ -86,7 +88,7 @@ pub(in crate::worker) async fn run(
             let mut attempts = Attempts::new(check);
             checks.push(async move { (attempts.run(cluster, network).await, attempts) });
         }
-        publish(cluster, network, agent, liveness.absent_members());
+        publish(cluster, absent, network, agent, liveness.absent_members());
 
         while let Some(report) = liveness.poll_report() {
             send_report(agent, report).await;
@@ -102,8 +104,14 @@ async fn send_report(agent: &Agent, HostReport { to, reached }: HostReport) {
     }
 }
 
-fn publish(cluster: &ClusterWatch, network: &NodeNetwork, agent: &Agent, absent: AbsentMembers) {
-    let former = cluster.absent.borrow().clone();
+fn publish(
+    cluster: &ClusterWatch,
+    publisher: &Publisher<AbsentMembers>,
+    network: &NodeNetwork,
+    agent: &Agent,
+    absent: AbsentMembers,
+) {
+    let former = publisher.get();
     if absent == former {
         return;
     }
@@ -121,7 +129,7 @@ fn publish(cluster: &ClusterWatch, network: &NodeNetwork, agent: &Agent, absent:
         tracing::debug!(round_trips = ?absent.slow, "the slow links have changed");
         agent.set_round_trips(absent.slow_addresses(&assignment));
     }
-    cluster.absent.send_replace(absent);
+    publisher.set(absent);
 }
 
 #[cfg(test)]

@@ -21,45 +21,40 @@ pub(super) mod release_acks;
 pub(super) mod retries;
 pub(super) mod saved_endpoints;
 mod seeds;
-mod table_changes;
 mod traffic;
 mod workloads;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use overlay_dataplane::{
     Config, DataPlane, GroPort, HostProfile, NetNs, NetworkKind, Phase, PortKey, PublishedPort,
-    StartError, State, UpdateError,
+    Report, StartError, State, UpdateError,
 };
 #[cfg(feature = "unstable")]
 use overlay_dataplane::{DataPlaneFailure, FailedObject};
 use overlay_gossip::tokio::Agent;
-use swarm_io::{OwnThread, blocking};
+use swarm_io::{Lock, LockGuard, OwnThread, Publisher, Subscriber, blocking};
 use swarm_state::{
     Assignment, NetworkId, NodeId, TaskId,
     worker::{AbsentMembers, join_batch_interval},
 };
-use tokio::{
-    sync::{Notify, watch},
-    time::sleep_until,
-};
+use tokio::{sync::Notify, time::sleep_until};
 
 use self::{
     confirmations::Confirmations,
     endpoints::{EndpointIndex, SavedEndpoint},
     profiles::{ProfileChange, Profiles},
-    table_changes::TableChanges,
     traffic::TrafficMeter,
     workloads::{port_limit, published_port},
 };
 use super::config::WorkerConfig;
-use crate::clock;
 use crate::model::{HostPort, Workload};
+use crate::{clock, lock_order};
 
 pub(super) use self::{
     endpoints::publish_endpoints,
@@ -77,15 +72,15 @@ pub(crate) struct NodeNetwork {
     pub(super) config: WorkerConfig,
     /// Runs the gossip agent, which has to answer probes however busy the node is.
     gossip_thread: OwnThread,
-    described: Mutex<Described>,
+    described: Lock<Described>,
     /// Held by the blocking thread that changes workloads, so that changes stay ordered even if a caller is
     /// cancelled.
     workload_change: Arc<tokio::sync::Mutex<()>>,
     /// Changes whenever endpoints or the assignment have changed.
-    changes: watch::Sender<()>,
+    changes: Publisher<()>,
     new_profiles: Notify,
     /// Whether the data plane may change the kernel.
-    is_enabled: watch::Sender<bool>,
+    is_enabled: Publisher<bool>,
 }
 
 /// An adopted workload could not be added to the data plane, whose first pass would then remove its interfaces.
@@ -154,10 +149,10 @@ impl NodeNetwork {
             traffic: TrafficMeter::default(),
             config: config.clone(),
             gossip_thread: OwnThread::start("gossip")?,
-            described: Mutex::default(),
-            changes: watch::Sender::default(),
+            described: Lock::with_rank(lock_order::TABLES, Described::default()),
+            changes: Publisher::default(),
             new_profiles: Notify::new(),
-            is_enabled: watch::Sender::new(false),
+            is_enabled: Publisher::new(false),
         })
     }
 
@@ -165,7 +160,7 @@ impl NodeNetwork {
     /// restarted daemon will remove whatever it hasn't heard about yet.
     pub(super) fn enable(&self) {
         self.data_plane.resume();
-        self.is_enabled.send_replace(true);
+        self.is_enabled.set(true);
     }
 
     /// Waits for a turn on the gossip thread, and for a pass of the data plane unless that is paused.
@@ -177,33 +172,34 @@ impl NodeNetwork {
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
-        *self.is_enabled.borrow()
+        self.is_enabled.get()
     }
 
-    pub(crate) fn watch_enabled(&self) -> watch::Receiver<bool> {
+    pub(crate) fn watch_enabled(&self) -> Subscriber<bool> {
         self.is_enabled.subscribe()
     }
 
     pub(super) async fn wait_until_enabled(&self) {
-        let _ = self
-            .is_enabled
-            .subscribe()
-            .wait_for(|is_enabled| *is_enabled)
-            .await;
+        self.is_enabled.wait_until(|is_enabled| *is_enabled).await;
+    }
+
+    /// The result of the data plane's last pass.
+    pub(crate) fn report(&self) -> Arc<Report> {
+        Subscriber::from(self.data_plane.reports()).get()
     }
 
     /// Returns what the data plane failed to apply. Conflicts within the desired state are omitted: the
     /// managers allocate unique values, so conflicts arise only briefly when updates are reordered.
     #[cfg(feature = "unstable")]
     pub(crate) fn failures(&self) -> Vec<DataPlaneFailure> {
-        let mut failures = self.data_plane.reports().borrow().failures.clone();
+        let mut failures = self.report().failures.clone();
         failures.retain(|failure| failure.object != FailedObject::Description);
         failures
     }
 
     /// Subscribes to changes in the endpoints or the assignment.
-    pub(crate) fn changes(&self) -> TableChanges {
-        TableChanges::subscribe(&self.changes)
+    pub(crate) fn changes(&self) -> Subscriber<()> {
+        self.changes.subscribe()
     }
 
     /// Applies the differences from the previous assignment. This blocks, so call it through
@@ -212,7 +208,7 @@ impl NodeNetwork {
         let mut described = self.described();
         self.data_plane
             .update(|state| described.set_assignment(state, assignment, &self.config));
-        self.changes.send_replace(());
+        self.changes.notify();
     }
 
     /// Applies the gossip records that have changed since the last call. The profiles of new nodes are left to
@@ -238,7 +234,7 @@ impl NodeNetwork {
             described.apply_profiles(state, &self.config);
             described.endpoints.apply(state, records);
         });
-        self.changes.send_replace(());
+        self.changes.notify();
     }
 
     /// Applies new host profiles until the worker stops. While nodes keep joining, their profiles are batched.
@@ -252,7 +248,7 @@ impl NodeNetwork {
             if described.has_new_profiles {
                 self.data_plane
                     .update(|state| described.apply_profiles(state, &self.config));
-                self.changes.send_replace(());
+                self.changes.notify();
             }
 
             let nodes = described
@@ -269,7 +265,7 @@ impl NodeNetwork {
         let mut described = self.described();
         self.data_plane
             .update(|state| described.endpoints.set_absent_members(state, absent));
-        self.changes.send_replace(());
+        self.changes.notify();
     }
 
     /// The nodes that get no new connections.
@@ -303,7 +299,7 @@ impl NodeNetwork {
         if !removals.is_empty() {
             self.data_plane
                 .update(|state| described.endpoints.apply(state, removals));
-            self.changes.send_replace(());
+            self.changes.notify();
         }
         described.endpoints.has_saved()
     }
@@ -325,7 +321,7 @@ impl NodeNetwork {
 
     /// Tells the other nodes what the data plane has found out about this host.
     pub(super) fn publish_profile(&self, agent: &Agent, assignment: &Assignment) {
-        let report = Arc::clone(&self.data_plane.reports().borrow());
+        let report = self.report();
         if let Some(profile) = &report.profile {
             profiles::publish(agent, assignment, profile);
         }
@@ -379,7 +375,7 @@ impl NodeNetwork {
             if let Err(error) = plane.update(|state| state.set_workload(id.as_str(), workload)) {
                 tracing::warn!(workload = %id, %error, "the data plane rejected a workload");
                 described.rejected.insert(id);
-                network.changes.send_replace(());
+                network.changes.notify();
             }
         })
         .await;
@@ -570,10 +566,8 @@ impl NodeNetwork {
             })
     }
 
-    fn described(&self) -> MutexGuard<'_, Described> {
-        self.described
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn described(&self) -> LockGuard<'_, Described> {
+        self.described.lock()
     }
 }
 

@@ -4,24 +4,25 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use overlay_dataplane::State;
 use swarm_state::{Assignment, object::Epoch};
-use tokio::{sync::watch, time::sleep};
+use tokio::time::sleep;
 
 use super::NodeNetwork;
-use crate::worker::cluster::ClusterWatch;
+use crate::worker::{cluster::ClusterWatch, reports::ReportSenders};
 
 /// Updates the reported release sequence until the worker stops.
 pub(in crate::worker) async fn run(
     cluster: ClusterWatch,
     network: Arc<NodeNetwork>,
     epoch: Epoch,
-    release_seq: watch::Sender<u64>,
+    reports: Arc<ReportSenders>,
 ) {
+    let release_seq = &reports.release_seq;
     let mut assignments = cluster.assignment.subscribe();
     let mut endpoints = network.changes();
     let data_plane = &network.data_plane;
 
     loop {
-        let assignment = assignments.borrow_and_update().clone();
+        let assignment = assignments.latest();
         endpoints.mark_unchanged();
 
         // Release sequences of different epochs are unrelated, so an assignment saved under an earlier one
@@ -30,7 +31,7 @@ pub(in crate::worker) async fn run(
         if let Some(assignment) = assignment
             && assignment.epoch == epoch
             && let Some(pending) = assignment.release_seq
-            && pending > *release_seq.borrow()
+            && pending > release_seq.get()
         {
             usage = check(
                 || data_plane.read(|state| uses_released(state, &assignment)),
@@ -39,15 +40,15 @@ pub(in crate::worker) async fn run(
             .await;
 
             if usage == Usage::Unused {
-                release_seq.send_replace(pending);
+                release_seq.set(pending);
             }
         }
 
         // An address that is still in use can only be freed by one of these changes, but a failed pass needs
         // a timer.
         tokio::select! {
-            changed = assignments.changed() => if changed.is_err() { return },
-            changed = endpoints.changed() => if changed.is_err() { return },
+            () = assignments.changed() => {}
+            () = endpoints.changed() => {}
             () = sleep(RETRY_INTERVAL), if usage == Usage::Unknown => {}
         }
     }

@@ -15,8 +15,8 @@ pub(in crate::worker) async fn run(network: Arc<NodeNetwork>) {
     loop {
         sleep(RETRY_INTERVAL).await;
         let is_done = network.change_workload(retry).await;
-        if is_done && changes.changed().await.is_err() {
-            return;
+        if is_done {
+            changes.changed().await;
         }
     }
 }

@@ -95,9 +95,7 @@ pub(in crate::worker) async fn save_changes(data_dir: PathBuf, network: Arc<Node
 
         let assignment = network.described().assignment.clone();
         sleep(pause_after(start.elapsed(), assignment.as_deref())).await;
-        if changes.changed().await.is_err() {
-            return;
-        }
+        changes.changed().await;
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn run(cluster: &ClusterWatch, agent: &Agent) {
     let mut waited_for = BTreeMap::new();
     loop {
         gossip.mark_unchanged();
-        let Some(assignment) = assignments.borrow_and_update().clone() else {
+        let Some(assignment) = assignments.latest() else {
             return;
         };
 
@@ -46,9 +46,8 @@ pub(super) async fn run(cluster: &ClusterWatch, agent: &Agent) {
         if missing.is_empty() {
             waited_for.clear();
             tokio::select! {
-                Ok(()) = assignments.changed() => {}
+                () = assignments.changed() => {}
                 Ok(()) = gossip.changed() => {}
-                else => return,
             }
         } else {
             let up = members.iter().filter(|member| member.is_up).count();

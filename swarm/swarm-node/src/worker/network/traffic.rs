@@ -6,18 +6,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use overlay_dataplane::{NetNs, Traffic};
+use swarm_io::{Lock, LockGuard};
 use swarm_state::{Assignment, TaskId};
 
 use crate::clock;
 
 /// The traffic of the services on this node.
 #[derive(Debug, Default)]
-pub(crate) struct TrafficMeter(Mutex<Accounts>);
+pub(crate) struct TrafficMeter(Lock<Accounts>);
 
 #[derive(Debug, Default)]
 struct Accounts {
@@ -130,8 +131,8 @@ impl TrafficMeter {
         }
     }
 
-    fn accounts(&self) -> MutexGuard<'_, Accounts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn accounts(&self) -> LockGuard<'_, Accounts> {
+        self.0.lock()
     }
 }
 

@@ -2,8 +2,7 @@
 
 use overlay_dataplane::health::Pace;
 use swarm_diagnosis::findings::{Finding, host};
-use swarm_io::tick;
-use tokio::sync::watch;
+use swarm_io::{Publisher, tick};
 
 use crate::{
     clock,
@@ -15,23 +14,23 @@ use crate::{
 pub(in crate::worker) async fn run(
     leader: LeaderRequests,
     pace: Pace,
-    finding: watch::Sender<Option<Finding>>,
+    finding: &Publisher<Option<Finding>>,
 ) {
     let mut last_turn = clock::instant();
     loop {
         tick(2 * Pace::LONG_ROUND).await;
-        if !pace.take_turn(&mut last_turn) && finding.borrow().is_none() {
+        if !pace.take_turn(&mut last_turn) && finding.get().is_none() {
             continue;
         }
 
         // Without a leader, there is nothing to compare with.
         if !leader.has_session() {
-            finding.send_replace(None);
+            finding.set(None);
         }
         let session = leader.session().await;
 
         let asked = clock::now();
-        finding.send_replace(match session.ask(Request::Time).await {
+        finding.set(match session.ask(Request::Time).await {
             Some(Ok(Response::Time { time, leader })) => {
                 host::clock::examine(asked, clock::now(), time, &leader)
             }

@@ -1,12 +1,9 @@
 //! How this node reaches the managers.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{net::SocketAddr, sync::Arc};
 
 use swarm_diagnosis::findings::leader_contact::LeaderContact;
-use tokio::sync::watch;
+use swarm_io::{Lock, Publisher};
 
 use crate::{
     credentials::Credentials,
@@ -20,12 +17,14 @@ use crate::{
 
 /// The managers' addresses, and the credentials that this node presents to them.
 pub(crate) struct ManagerAccess {
-    addresses: Mutex<Vec<SocketAddr>>,
+    addresses: Publisher<Vec<SocketAddr>>,
     /// Addresses for the session to try next.
-    suggested: Mutex<Vec<SocketAddr>>,
-    credentials: watch::Sender<Credentials>,
+    suggested: Lock<Vec<SocketAddr>>,
+    credentials: Publisher<Credentials>,
+    /// Whether the managers have removed the node from the swarm.
+    pub(in crate::worker) removed: Publisher<bool>,
     pub(in crate::worker) contact: Arc<LeaderContact>,
-    pub(in crate::worker) history: SeenHistory,
+    pub(in crate::worker) history: Arc<SeenHistory>,
 }
 
 /// Why the node could not renew its certificate.
@@ -61,42 +60,44 @@ impl ManagerAccess {
         history: SeenHistory,
     ) -> Self {
         Self {
-            addresses: Mutex::new(addresses),
-            suggested: Mutex::default(),
-            credentials: watch::Sender::new(credentials),
+            addresses: Publisher::new(addresses),
+            suggested: Lock::default(),
+            credentials: Publisher::new(credentials),
+            removed: Publisher::new(false),
             contact: Arc::default(),
-            history,
+            history: Arc::new(history),
         }
     }
 
     pub(in crate::worker) fn addresses(&self) -> Vec<SocketAddr> {
-        lock(&self.addresses).clone()
+        self.addresses.get()
     }
 
     pub(in crate::worker) fn set_addresses(&self, addresses: Vec<SocketAddr>) {
-        *lock(&self.addresses) = addresses;
+        self.addresses.set(addresses);
         self.suggest(Vec::new());
     }
 
     pub(in crate::worker) fn suggest(&self, addresses: Vec<SocketAddr>) {
-        *lock(&self.suggested) = addresses;
+        *self.suggested.lock() = addresses;
     }
 
     pub(super) fn next_suggestion(&self) -> Option<SocketAddr> {
-        lock(&self.suggested).pop()
+        self.suggested.lock().pop()
     }
 
     /// Remembers a manager that the session has discovered. A node with an expired certificate receives no
     /// assignment, so this is how it learns where to renew.
     pub(in crate::worker) fn add_address(&self, manager: SocketAddr) {
-        let mut addresses = lock(&self.addresses);
-        if !addresses.contains(&manager) {
-            addresses.insert(0, manager);
-        }
+        self.addresses.update(|addresses| {
+            if !addresses.contains(&manager) {
+                addresses.insert(0, manager);
+            }
+        });
     }
 
     pub(crate) fn credentials(&self) -> Credentials {
-        self.credentials.borrow().clone()
+        self.credentials.get()
     }
 
     /// Waits for this node's issuer or trust root to change. The baseline is taken at the call, not at the
@@ -105,15 +106,15 @@ impl ManagerAccess {
         let present = self.credentials().identity.tls_info();
         let mut credentials = self.credentials.subscribe();
         async move {
-            let _ = credentials
-                .wait_for(|credentials| credentials.identity.tls_info() != present)
+            credentials
+                .wait_until(|credentials| credentials.identity.tls_info() != present)
                 .await;
         }
     }
 
     /// Replaces the certificate for later connections.
     pub(crate) fn set_credentials(&self, credentials: Credentials) {
-        self.credentials.send_replace(credentials);
+        self.credentials.set(credentials);
     }
 
     /// Requests a certificate for a new key from each manager in turn. Returns it with the address
@@ -148,8 +149,4 @@ impl ManagerAccess {
 
         Err(last_error)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,11 +7,7 @@ pub(super) mod managers;
 mod questions;
 mod returning;
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use swarm_diagnosis::{
     Diagnostics,
@@ -19,7 +15,7 @@ use swarm_diagnosis::{
     trace::runner::watch::Watches,
     wording::wording,
 };
-use swarm_io::{Spawner, blocking, is_new_failure, tick};
+use swarm_io::{Lock, LockGuard, Spawner, Subscriber, blocking, is_new_failure, tick};
 use swarm_state::{
     Assignment, RequestError, Timestamp,
     returning::RunningWorkloads,
@@ -27,7 +23,7 @@ use swarm_state::{
     worker::{self, Report, WorkerInput, WorkerSession},
 };
 use tokio::{
-    sync::{mpsc, watch},
+    sync::mpsc,
     time::{sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -35,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use self::managers::ManagerAccess;
 use super::{
     attachments::Attachments,
-    cluster::ClusterWatch,
+    cluster::{ClusterWatch, SessionPublishers},
     leader_requests::LeaderRequests,
     network::{NodeNetwork, host_routes},
     reports::ReportSenders,
@@ -58,8 +54,8 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(3);
 
 /// The state that the worker keeps across successive sessions.
 pub(super) struct Session {
-    /// Where assignments, and news of removal or cloning, are published.
     pub(super) cluster: ClusterWatch,
+    pub(super) publishers: SessionPublishers,
     pub(super) managers: Arc<ManagerAccess>,
     pub(super) leader: LeaderRequests,
     pub(super) network: Arc<NodeNetwork>,
@@ -69,7 +65,7 @@ pub(super) struct Session {
     pub(super) watches: Arc<Watches>,
     pub(super) attachments: Arc<Attachments>,
     pub(super) spawner: Spawner,
-    pub(super) machine: Mutex<WorkerSession>,
+    pub(super) machine: Lock<WorkerSession>,
     /// Whether the node has never saved an assignment, and so has no networks in the kernel.
     pub(super) is_new_node: bool,
 }
@@ -81,9 +77,9 @@ struct Inboxes {
 }
 
 /// The state machine of a worker that has just started.
-pub(super) fn machine(cluster: &ClusterWatch, managers: &ManagerAccess) -> Mutex<WorkerSession> {
+pub(super) fn machine(cluster: &ClusterWatch, managers: &ManagerAccess) -> Lock<WorkerSession> {
     let assignment = cluster.assignment();
-    Mutex::new(WorkerSession::new(
+    Lock::new(WorkerSession::new(
         clock::instant(),
         managers.addresses(),
         assignment.as_deref(),
@@ -93,17 +89,15 @@ pub(super) fn machine(cluster: &ClusterWatch, managers: &ManagerAccess) -> Mutex
 /// Reports the node's findings whenever they change. The leader forgets them at the start of a
 /// session.
 async fn send_findings(
-    mut findings: watch::Receiver<Vec<Finding>>,
+    mut findings: Subscriber<Vec<Finding>>,
     messages: mpsc::Sender<WorkerMessage>,
 ) {
     let mut status = StatusMessage::default();
     loop {
         // The findings are published in every round, changed or not.
-        if findings.changed().await.is_err() {
-            return std::future::pending().await;
-        }
+        findings.changed().await;
 
-        let text = status.update(clock::instant(), &findings.borrow());
+        let text = status.update(clock::instant(), &findings.get());
         if let Some(text) = text {
             let _ = messages.send(WorkerMessage::Findings(text)).await;
         }
@@ -146,26 +140,26 @@ impl Session {
                 () = self.manager_lost() => WorkerInput::Closed,
                 () = authority_changed => WorkerInput::DescriptionChanged,
                 () = engine_changed => WorkerInput::DescriptionChanged,
-                Ok(()) = shutdown.changed() => WorkerInput::DescriptionChanged,
+                () = shutdown.changed() => WorkerInput::DescriptionChanged,
             };
 
             self.machine().handle_input(clock::instant(), end);
             if end == WorkerInput::Closed {
-                self.cluster.session_failed.send_replace(());
+                self.publishers.failed.notify();
             } else if end == WorkerInput::Removed {
                 tracing::info!("this node was removed from the swarm");
-                self.cluster.removed.send_replace(true);
+                self.managers.removed.set(true);
             }
         }
     }
 
-    fn machine(&self) -> MutexGuard<'_, WorkerSession> {
-        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+    fn machine(&self) -> LockGuard<'_, WorkerSession> {
+        self.machine.lock()
     }
 
     fn update_round_trips(&self) {
         if let Some(assignment) = self.cluster.assignment() {
-            let round_trips = self.cluster.absent.borrow().slow_addresses(&assignment);
+            let round_trips = self.cluster.absent.get().slow_addresses(&assignment);
             self.machine().set_round_trips(round_trips);
         }
     }
@@ -189,7 +183,7 @@ impl Session {
             }
 
             tokio::select! {
-                Ok(()) = absent.changed() => self.update_round_trips(),
+                () = absent.changed() => self.update_round_trips(),
                 result = changed.changed() => if result.is_err() { return },
             }
         }
@@ -217,16 +211,14 @@ impl Session {
         let history = &self.managers.history;
         let epoch = self.managers.credentials().epochs.own();
         let saved = self.cluster.assignment();
-        if !*history.has_diverged.borrow()
-            && saved.as_ref().is_none_or(|saved| saved.epoch == epoch)
-        {
+        if !history.has_diverged.get() && saved.as_ref().is_none_or(|saved| saved.epoch == epoch) {
             return Ok(());
         }
 
         let connection = self.dial(manager, &Hello::Return).await?;
         let attachments = self.attachments.running();
         let running = saved
-            .map(|saved| RunningWorkloads::new(&saved, &self.reports.tasks.borrow(), attachments));
+            .map(|saved| RunningWorkloads::new(&saved, &self.reports.tasks.get(), attachments));
         if let Err(failure) = returning::ask(connection, history, running.unwrap_or_default()).await
         {
             return Err(self.give_up(manager, failure).await);
@@ -373,10 +365,10 @@ impl Session {
                 }
                 LeaderMessage::Removed => return WorkerInput::Removed,
                 LeaderMessage::Position(position) => {
-                    self.managers.history.position.send_replace(Some(position));
+                    self.managers.history.position.set(Some(position));
                 }
                 LeaderMessage::MissingHistory => {
-                    self.managers.history.has_diverged.send_replace(true);
+                    self.managers.history.has_diverged.set(true);
                     return WorkerInput::Undecided;
                 }
                 LeaderMessage::Rejected(error) => {
@@ -386,7 +378,7 @@ impl Session {
                 }
                 LeaderMessage::Undecided => return WorkerInput::Undecided,
                 LeaderMessage::Duplicate { original } => {
-                    self.cluster.original.send_replace(Some(original));
+                    self.publishers.original.set(Some(original));
                     return WorkerInput::Closed;
                 }
                 LeaderMessage::Logs(request) => drop(logs.send(request).await),
@@ -430,7 +422,7 @@ impl Session {
             .serve(messages.clone(), inboxes.responses);
         self.spawn_until(end, "leader requests", requests);
 
-        let catalog = self.cluster.catalog.clone().follow(messages.clone());
+        let catalog = Arc::clone(&self.cluster.catalog).follow(messages.clone());
         self.spawn_until(end, "catalog requests", catalog);
 
         let findings = send_findings(self.diagnostics.findings.subscribe(), messages.clone());
@@ -492,7 +484,7 @@ impl Session {
         blocking(move || data_plane.set_cluster_time(clock::system_time(time))).await;
 
         self.managers.contact.session_started();
-        self.cluster.session_started.send_replace(());
+        self.publishers.started.notify();
     }
 
     async fn set_assignment(&self, assignment: Assignment) {
@@ -508,13 +500,13 @@ impl Session {
         self.machine().set_assignment(&assignment);
 
         // Do everything in one blocking closure, so that a dropped session cannot leave it half done.
-        let cluster = self.cluster.clone();
+        let assignments = Arc::clone(&self.publishers.assignment);
         let is_new_node = self.is_new_node;
         self.network
             .change_workload(move |network| {
                 // Update the data plane first, so that a task's networks exist by the time it starts.
                 network.set_assignment(&assignment);
-                let former = cluster.assignment.send_replace(Some(assignment));
+                let former = assignments.set(Some(assignment));
 
                 // A new node has no kernel state to protect, so it need not wait for gossip.
                 if former.is_none() && is_new_node {
@@ -524,8 +516,8 @@ impl Session {
             .await;
 
         // What the node has acknowledged in another history says nothing about this one's releases.
-        if self.managers.history.has_diverged.send_replace(false) {
-            self.reports.release_seq.send_replace(0);
+        if self.managers.history.has_diverged.set(false) {
+            self.reports.release_seq.set(0);
         }
     }
 
@@ -557,9 +549,9 @@ impl Session {
 
             // The state machine decides what to report, so the first four branches only wake the loop.
             tokio::select! {
-                Ok(()) = tasks.changed() => {}
-                Ok(()) = routes.changed() => {}
-                Ok(()) = release_seq.changed() => {}
+                () = tasks.changed() => {}
+                () = routes.changed() => {}
+                () = release_seq.changed() => {}
                 () = sleep_until(timeout.into()) => {}
                 () = reports.restart.requested() => {
                     let _ = writer.send(&WorkerMessage::Restarting).await;
@@ -573,12 +565,12 @@ impl Session {
 
     fn poll_report(&self) -> Option<Report> {
         let reports = &self.reports;
-        let tasks = reports.tasks.borrow();
-        let routes = reports.host_routes.borrow();
-        let release_seq = if *self.managers.history.has_diverged.borrow() {
+        let tasks = reports.tasks.get();
+        let routes = reports.host_routes.get();
+        let release_seq = if self.managers.history.has_diverged.get() {
             0
         } else {
-            *reports.release_seq.borrow()
+            reports.release_seq.get()
         };
 
         let reports = worker::Reports {
@@ -596,7 +588,7 @@ impl Session {
                 let description = NodeDescription {
                     tls_info,
                     installed: Some(self.network.config.installed),
-                    is_shutting_down: *self.reports.is_shutting_down.borrow(),
+                    is_shutting_down: self.reports.is_shutting_down.get(),
                     ..self.network.config.node.description()
                 };
                 WorkerMessage::Register {
@@ -605,7 +597,7 @@ impl Session {
                     data_path_addr: Some(self.network.config.addresses.data_path.advertised),
                     moved: self.network.config.moved,
                     routes,
-                    seen: *self.managers.history.position.borrow(),
+                    seen: self.managers.history.position.get(),
                 }
             }
             Report::Routes(routes) => WorkerMessage::Routes(routes),

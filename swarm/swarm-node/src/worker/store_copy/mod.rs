@@ -15,12 +15,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use swarm_io::{Lock, Publisher};
 use swarm_state::{
     NodeId, RequestError,
+    election::LEADER_TIMEOUT,
     store::{Batch, Changes, STALE_AFTER, Sequence, Store},
 };
 use tokio::{
-    sync::{Mutex, MutexGuard, mpsc, watch},
+    sync::{Mutex, MutexGuard, mpsc},
     time::{sleep, timeout, timeout_at},
 };
 
@@ -30,12 +32,14 @@ use super::leader_requests::{LeaderRequests, LeaderSession};
 use crate::{
     clock,
     errors::{internal, outcome_unknown, unavailable},
+    lock_order,
     model::Role,
     rpc::session::{Request, Response, StorePage, WorkerMessage},
 };
 
 pub(crate) struct StoreCopy {
-    content: watch::Sender<Content>,
+    content: Lock<Content>,
+    changes: Publisher<()>,
     /// Locked while the content or the file changes. `None` on a manager.
     journal: Option<Mutex<Journal>>,
     /// Held by the session that updates the content, whose task can briefly overlap with the next one.
@@ -43,7 +47,7 @@ pub(crate) struct StoreCopy {
     leader: LeaderRequests,
 }
 
-pub(crate) struct Content {
+struct Content {
     /// `None` until it is first received.
     store: Option<Store>,
     /// When the content was last known to be current. `None` until the first update of each session.
@@ -71,10 +75,14 @@ impl StoreCopy {
 
         let mut journal = Journal::new(data_dir, node);
         Self {
-            content: watch::Sender::new(Content {
-                store: journal.load().await,
-                confirmed_at: None,
-            }),
+            content: Lock::with_rank(
+                lock_order::STORE_COPY,
+                Content {
+                    store: journal.load().await,
+                    confirmed_at: None,
+                },
+            ),
+            changes: Publisher::default(),
             journal: (role == Role::Worker).then(|| Mutex::new(journal)),
             follower: Mutex::default(),
             leader,
@@ -83,12 +91,15 @@ impl StoreCopy {
 
     /// Passes the store to `read`, and whether it is stale. Returns `None` if there is no content yet.
     pub(crate) fn read<R>(&self, read: impl FnOnce(&Store, bool) -> R) -> Option<R> {
-        let content = self.content.borrow();
+        let content = self.content.lock();
         Some(read(content.store.as_ref()?, content.is_stale()))
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Content> {
-        self.content.subscribe()
+    /// Waits until the content or its staleness may have changed after this call.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let changes = self.changes.subscribe();
+        let confirmed_at = self.content.lock().confirmed_at;
+        changes.changed_or_expired(confirmed_at.map(|time| time + STALE_AFTER))
     }
 
     /// Catches up with all acknowledged writes, and returns the revision.
@@ -100,12 +111,12 @@ impl StoreCopy {
         let latest = revision_in(answer.map_err(|_| no_leader())??)?;
 
         // Before the first update of a session, the revision may be that of another epoch.
-        let mut content = self.subscribe();
-        let arrived = content.wait_for(|content| {
+        let arrived = self.changes.wait_until(|()| {
+            let content = self.content.lock();
             content.confirmed_at.is_some() && content.revision() >= Some(latest)
         });
         match progress.timeout(LEADER_TIMEOUT, arrived).await {
-            Ok(_) => Ok(latest),
+            Ok(()) => Ok(latest),
             Err(_) => Err(unavailable(
                 "this node is still receiving the store; try again",
             )),
@@ -139,7 +150,7 @@ impl StoreCopy {
 
         loop {
             let asked_at = clock::instant();
-            let known = self.content.borrow().revision();
+            let known = self.content.lock().revision();
             messages
                 .send(WorkerMessage::FollowStore { known })
                 .await
@@ -163,7 +174,7 @@ impl StoreCopy {
                 revision = changes.revision,
                 "updating the copy of the store"
             );
-            self.content.send_modify(|content| {
+            self.change(|content| {
                 content.store.get_or_insert_default().update(changes);
 
                 // On a slow link or disk, an update can be out of date by the time that it gets here.
@@ -174,10 +185,8 @@ impl StoreCopy {
 
     /// Notes that the leader has no update for this copy.
     pub(super) fn confirm(&self) {
-        self.content.send_if_modified(|content| {
-            let was_stale = content.is_stale();
+        self.change(|content| {
             content.confirmed_at = content.confirmed_at.map(|_| clock::instant());
-            was_stale != content.is_stale()
         });
     }
 
@@ -187,13 +196,13 @@ impl StoreCopy {
             return std::future::pending().await;
         };
 
-        let mut content = self.subscribe();
+        let mut changes = self.changes.subscribe();
         loop {
             let due = journal.lock().await.purge_due();
             match due {
                 Some(due) if due <= clock::instant() => self.purge().await,
-                Some(due) => drop(timeout_at(due.into(), content.changed()).await),
-                None => drop(content.changed().await),
+                Some(due) => drop(timeout_at(due.into(), changes.changed()).await),
+                None => changes.changed().await,
             }
         }
     }
@@ -203,6 +212,11 @@ impl StoreCopy {
         if let Some(journal) = &self.journal {
             journal.lock().await.purge(|| self.everything()).await;
         }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Content)) {
+        change(&mut self.content.lock());
+        self.changes.notify();
     }
 
     fn everything(&self) -> Option<Changes> {
@@ -230,9 +244,7 @@ impl Content {
 
 impl Drop for Following<'_> {
     fn drop(&mut self) {
-        self.copy
-            .content
-            .send_modify(|content| content.confirmed_at = None);
+        self.copy.change(|content| content.confirmed_at = None);
     }
 }
 
@@ -262,5 +274,4 @@ fn no_leader() -> RequestError {
     unavailable("this node cannot reach a leader; more than half of the managers must be online")
 }
 
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(2);

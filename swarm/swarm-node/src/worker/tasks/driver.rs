@@ -3,13 +3,14 @@
 use std::{collections::BTreeSet, convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use swarm_diagnosis::checks::listening::PortWatcher;
+use swarm_io::Subscriber;
 use swarm_state::{
     AssignedTask, TaskId,
     object::{ContainerStatus, TaskExit, TaskPort, TaskState, TaskStatus},
     spec::PortConfig,
     worker::{TaskAction, TaskHistory, TaskInput, TaskOutput, TaskSupervisor},
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::time::sleep;
 
 use super::{
     Tasks,
@@ -29,13 +30,13 @@ use crate::{
 pub(super) async fn drive(
     tasks: Arc<Tasks>,
     id: TaskId,
-    mut assigned: watch::Receiver<Option<AssignedTask>>,
+    mut assigned: Subscriber<Option<Arc<AssignedTask>>>,
     mut adopted: Option<AdoptedTask>,
 ) -> TaskId {
     let mut gossip = tasks.cluster.gossip.subscribe();
 
     let history = find_history(&tasks, id, &mut adopted).await;
-    let task = assigned.borrow_and_update().clone();
+    let task = assigned.latest().map(Arc::unwrap_or_clone);
     let mut driver = Driver::new(tasks, id, task, adopted, history);
 
     loop {
@@ -72,10 +73,10 @@ pub(super) async fn drive(
             never = complete(&mut driver.overdue_exit) => match never {},
             event = complete(&mut driver.health) => event,
             () = until(driver.supervisor.poll_timeout()) => Event::Timeout,
-            Ok(()) = assigned.changed() => {
-                Event::Assigned(assigned.borrow_and_update().clone().map(Box::new))
+            () = assigned.changed() => {
+                Event::Assigned(assigned.latest().map(Arc::unwrap_or_clone).map(Box::new))
             }
-            Ok(()) = gossip.changed(), if !driver.has_gossip => Event::NodeNetwork,
+            () = gossip.changed(), if !driver.has_gossip => Event::NodeNetwork,
             never = complete(&mut driver.dns_updates) => match never {},
             never = complete(&mut driver.errors), if is_running => {
                 match never {}
@@ -110,11 +111,7 @@ async fn find_history(
             tasks.network.detach(id).await;
 
             // A saved assignment is never a reason to start a task.
-            let _ = tasks
-                .is_current
-                .subscribe()
-                .wait_for(|is_current| *is_current)
-                .await;
+            tasks.is_current.wait_until(|is_current| *is_current).await;
             TaskHistory::NeverRan
         }
         Some(_) | None => TaskHistory::Unknown,
@@ -304,7 +301,7 @@ impl Driver {
                 self.health = None;
                 self.ports = None;
 
-                let shutdown = *tasks.shutdown.borrow();
+                let shutdown = tasks.shutdown.get();
                 let grace = shutdown.map_or(grace, |shutdown| {
                     shutdown.remaining_grace(clock::instant(), grace)
                 });

@@ -45,8 +45,9 @@ pub(super) async fn remove_stale(tasks: Arc<Tasks>) {
     let mut retained = None;
 
     assignments.mark_changed();
-    while assignments.changed().await.is_ok() {
-        let Some(assignment) = assignments.borrow_and_update().clone() else {
+    loop {
+        assignments.changed().await;
+        let Some(assignment) = assignments.latest() else {
             continue;
         };
         let ids = ids(&assignment.engine_networks);

@@ -3,6 +3,7 @@
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
+use swarm_io::Subscriber;
 use swarm_state::{
     TaskId,
     object::{TaskState, TaskStatus},
@@ -23,7 +24,7 @@ pub(super) async fn report_errors(
         return pending().await;
     }
 
-    let mut reports = tasks.network.data_plane.reports();
+    let mut reports = Subscriber::from(tasks.network.data_plane.reports());
     let mut unreachable = tasks.unreachable.clone();
     loop {
         if error(&tasks, id) != running.err {
@@ -37,9 +38,8 @@ pub(super) async fn report_errors(
         }
 
         tokio::select! {
-            Ok(()) = reports.changed() => {}
-            Ok(()) = unreachable.changed() => {}
-            else => return pending().await,
+            () = reports.changed() => {}
+            () = unreachable.changed() => {}
         }
     }
 }
@@ -53,7 +53,7 @@ pub(super) async fn report_overdue_exit(tasks: Arc<Tasks>, id: TaskId) -> Infall
     if let Some(assignment) = tasks.cluster.assignment()
         && let Some(assigned) = assignment.task(id)
     {
-        let reported = tasks.reports.tasks.borrow().get(&id).cloned();
+        let reported = tasks.reports.tasks.get().get(&id).cloned();
         let mut status = reported.unwrap_or_else(|| assigned.task.status.clone());
         status.state = status.state.max(TaskState::Starting);
         status.err = "the process has ended, but the container engine has not said how".to_owned();
@@ -67,7 +67,7 @@ pub(super) async fn report_overdue_exit(tasks: Arc<Tasks>, id: TaskId) -> Infall
 fn error(tasks: &Tasks, id: TaskId) -> String {
     // A failure of the whole host affects at least the task's published ports or its traffic to
     // other networks.
-    let report = Arc::clone(&tasks.network.data_plane.reports().borrow());
+    let report = tasks.network.report();
     if let Some(failure) = report
         .workload_failure(id.as_str())
         .or(report.host_failure())
@@ -75,7 +75,7 @@ fn error(tasks: &Tasks, id: TaskId) -> String {
         return format!("the network of the task is incomplete: {}", failure.reason);
     }
 
-    let unreachable = tasks.unreachable.borrow();
+    let unreachable = tasks.unreachable.get();
     unreachable
         .get(&id)
         .map(ToString::to_string)

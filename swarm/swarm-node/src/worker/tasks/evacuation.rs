@@ -13,21 +13,20 @@
 
 use std::{
     collections::BTreeSet,
+    future::pending,
     path::PathBuf,
     time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
-use swarm_io::files;
+use swarm_io::{Subscriber, files};
 use swarm_state::{
     TaskId,
+    election::election_and,
     object::{Task, TaskState},
     spec::TaskSpec,
 };
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::{timeout, timeout_at};
 
 use super::Tasks;
 use crate::{
@@ -69,7 +68,7 @@ impl Worker {
     /// Drains all workloads and stops the tasks. Every step has a timeout.
     pub(crate) async fn evacuate(&self, shutdown: Shutdown) {
         let sessions = self.watch_sessions();
-        self.reports.is_shutting_down.send_replace(true);
+        self.reports.is_shutting_down.set(true);
 
         let drain = timeout(DRAIN_TIMEOUT, attachments::drain_all(&self.attachments));
         let (drained, ()) = tokio::join!(drain, self.stop_tasks(shutdown, &sessions));
@@ -79,25 +78,30 @@ impl Worker {
     }
 
     /// The announcement is sent by opening a new session, so `sessions` changes once a leader has received it.
-    async fn stop_tasks(&self, mut shutdown: Shutdown, sessions: &watch::Receiver<()>) {
+    async fn stop_tasks(&self, mut shutdown: Shutdown, sessions: &Subscriber<()>) {
         let Some(tasks) = &self.tasks else { return };
 
         let assigned = self.assigned_tasks();
         let interrupted = assigned.iter().map(|assigned| assigned.task.id).collect();
         record_interrupted(&self.network.config.node, interrupted).await;
-        tasks.shutdown.send_replace(Some(shutdown));
+        tasks.shutdown.set(Some(shutdown));
 
         // A leader that knows of the shutdown stops most tasks immediately. Those with `start-first` keep
         // serving until their successors do, so it is worth waiting for as long as there is such a leader.
         let began = shutdown.began;
         let is_handing_over = || {
-            let is_announced = sessions.has_changed().unwrap_or(false);
-            self.has_session()
-                && (is_announced || began.elapsed() < LEADER_TIMEOUT)
-                && self
-                    .assigned_tasks()
-                    .iter()
-                    .any(|assigned| assigned.task.should_run())
+            let assigned = self.assigned_tasks();
+            self.has_session() && assigned.iter().any(|assigned| assigned.task.should_run())
+        };
+        let no_leader_answers = async || {
+            let mut announced = sessions.clone();
+            let deadline = began + ANNOUNCEMENT_TIMEOUT;
+            if timeout_at(deadline.into(), announced.changed())
+                .await
+                .is_ok()
+            {
+                pending().await
+            }
         };
 
         // Each task has its own handover timeout. Step through them in ascending order, and publish each one as it
@@ -108,26 +112,52 @@ impl Worker {
                 .map(|assigned| handover_timeout(&assigned.task)),
         );
         for limit in limits {
-            wait_until(limit.saturating_sub(began.elapsed()), || !is_handing_over()).await;
+            let time_left = limit.saturating_sub(began.elapsed());
+            tokio::select! {
+                () = self.wait_until(time_left, || !is_handing_over()) => {}
+                () = no_leader_answers() => {}
+            }
             shutdown.waited = limit;
-            tasks.shutdown.send_replace(Some(shutdown));
+            tasks.shutdown.set(Some(shutdown));
         }
 
         // This covers any task that has been assigned in the meantime.
         shutdown.waited = Duration::MAX;
-        tasks.shutdown.send_replace(Some(shutdown));
+        tasks.shutdown.set(Some(shutdown));
 
         let running = self.started_tasks();
         let longest = running.iter().map(|task| grace_period(&task.spec)).max();
         let limit = longest.unwrap_or_default().saturating_add(STOP_MARGIN);
-        wait_until(limit, || self.started_tasks().is_empty()).await;
+        self.wait_until(limit, || self.started_tasks().is_empty())
+            .await;
 
         // Give the final statuses time to reach the leader. Replacement tasks wait for them, and would otherwise start
         // only when the leader notices that this host is gone.
-        wait_until(REPORT_TIMEOUT, || {
+        self.wait_until(REPORT_TIMEOUT, || {
             !self.has_session() || self.assigned_tasks().is_empty()
         })
         .await;
+    }
+
+    /// Waits at most `limit` for a condition on the assigned tasks and the session.
+    async fn wait_until(&self, limit: Duration, is_done: impl Fn() -> bool) {
+        let mut assignments = self.watch_assignment();
+        let mut statuses = self.reports.tasks.subscribe();
+        let done = async {
+            loop {
+                let contact_changed = self.contact_changed();
+                if is_done() {
+                    return;
+                }
+
+                tokio::select! {
+                    () = assignments.changed() => {}
+                    () = statuses.changed() => {}
+                    () = contact_changed => {}
+                }
+            }
+        };
+        let _ = timeout(limit, done).await;
     }
 
     /// The tasks that have a process or are about to get one.
@@ -232,17 +262,8 @@ fn handover_timeout(task: &Task) -> Duration {
     (grace_period(&task.spec) / 2).max(MIN_HANDOVER_TIMEOUT)
 }
 
-async fn wait_until(limit: Duration, is_done: impl Fn() -> bool) {
-    let poll = async {
-        while !is_done() {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    let _ = timeout(limit, poll).await;
-}
-
 /// How long a leader has to acknowledge the shutdown.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+const ANNOUNCEMENT_TIMEOUT: Duration = election_and(Duration::from_secs(1));
 /// Gives the leader a chance even if a task has no grace period.
 const MIN_HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long attachments wait for the other nodes. Tasks have the same limit.
@@ -251,7 +272,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_MARGIN: Duration = Duration::from_secs(20);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests {

@@ -3,11 +3,11 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Instant,
 };
 
-use swarm_io::is_new_failure;
+use swarm_io::{Lock, LockGuard, is_new_failure};
 use swarm_state::{
     TaskId, Timestamp,
     spec::{HealthCheck, Labels},
@@ -87,7 +87,7 @@ pub(crate) struct HealthChanges(broadcast::Sender<HealthChange>);
 /// The health of all local tasks, and of the last ones that have ended.
 #[derive(Debug)]
 pub(crate) struct HealthTable {
-    entries: Mutex<Entries>,
+    entries: Lock<Entries>,
     changes: HealthChanges,
 }
 
@@ -149,7 +149,7 @@ impl HealthChanges {
 impl HealthTable {
     pub(super) fn new(changes: HealthChanges) -> Self {
         Self {
-            entries: Mutex::default(),
+            entries: Lock::default(),
             changes,
         }
     }
@@ -172,8 +172,8 @@ impl HealthTable {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> LockGuard<'_, Entries> {
+        self.entries.lock()
     }
 }
 

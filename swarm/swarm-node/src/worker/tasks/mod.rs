@@ -31,10 +31,9 @@ use futures_util::future::join_all;
 use swarm_diagnosis::{
     checks::socket_checks, findings::listening::Unreachable, trace::runner::NameFiles,
 };
-use swarm_io::{Alarm, TaskFailure};
+use swarm_io::{Alarm, Publisher, Subscriber, TaskFailure};
 use swarm_runtime::{AdoptedTask, TaskRuntime};
 use swarm_state::{Assignment, TaskId, object::TaskStatus};
-use tokio::sync::watch;
 
 pub(super) use swarm_runtime::RuntimeError as AdoptError;
 
@@ -68,10 +67,10 @@ pub(super) struct Tasks {
     reports: Arc<ReportSenders>,
     health: HealthTable,
     /// Set once the drivers have an assignment from the leader, rather than the saved one.
-    is_current: watch::Sender<bool>,
+    is_current: Publisher<bool>,
     /// Set when the host shuts down.
-    shutdown: watch::Sender<Option<Shutdown>>,
-    unreachable: watch::Receiver<BTreeMap<TaskId, Unreachable>>,
+    shutdown: Publisher<Option<Shutdown>>,
+    unreachable: Subscriber<BTreeMap<TaskId, Unreachable>>,
 }
 
 impl Adopted {
@@ -144,8 +143,8 @@ impl Adopted {
             network: Arc::clone(&worker.network),
             reports: Arc::clone(&worker.reports),
             health: HealthTable::new(health_changes),
-            is_current: watch::Sender::new(false),
-            shutdown: watch::Sender::new(None),
+            is_current: Publisher::new(false),
+            shutdown: Publisher::new(None),
             unreachable: diagnostics.unreachable_tasks.subscribe(),
         });
 
@@ -166,12 +165,12 @@ impl Adopted {
         group.spawn("runtime watcher", watcher);
 
         let checked = Arc::clone(&tasks);
-        let checks = socket_checks::run(
-            diagnostics.node.clone(),
-            move |id| checked.healthy_status(id),
-            diagnostics.unreachable_tasks.clone(),
-        );
-        group.spawn_loop("socket checks", checks);
+        let diagnostics = Arc::clone(diagnostics);
+        group.spawn_loop("socket checks", async move {
+            let healthy_status = |id| checked.healthy_status(id);
+            let node = diagnostics.node.clone();
+            socket_checks::run(node, healthy_status, &diagnostics.unreachable_tasks).await;
+        });
 
         tasks
     }
@@ -182,7 +181,7 @@ impl Tasks {
     pub(super) async fn remove_all(&self) {
         // Host-network tasks are unknown to the data plane, so find them through their statuses.
         let mut tasks = BTreeSet::from_iter(self.network.workloads());
-        tasks.extend(self.reports.tasks.borrow().keys());
+        tasks.extend(self.reports.tasks.get().keys());
         join_all(tasks.into_iter().map(|task| async move {
             stop_and_remove(&*self.runtime, task.as_str()).await;
             self.network.detach(task).await;
@@ -201,7 +200,7 @@ impl Tasks {
             return None;
         }
 
-        self.reports.tasks.borrow().get(&id).cloned()
+        self.reports.tasks.get().get(&id).cloned()
     }
 }
 

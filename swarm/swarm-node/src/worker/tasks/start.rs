@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use overlay_dataplane::NetNs;
 use swarm_diagnosis::wording::wording;
-use swarm_io::blocking;
+use swarm_io::{Publisher, Subscriber, blocking};
 use swarm_state::{
     AssignedTask, TaskId,
     object::{TaskState, TaskStatus},
     spec::HealthCheck,
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::time::sleep;
 
 use super::{
     Tasks, engine_networks,
@@ -90,8 +90,9 @@ pub(super) async fn prepare(
         &launch,
     )?;
 
-    let (progress, texts) = watch::channel(String::new());
-    let on_progress = move |text| drop(progress.send_replace(text));
+    let progress = Publisher::new(String::new());
+    let texts = progress.subscribe();
+    let on_progress = move |text| drop(progress.set(text));
     let prepared = tokio::select! {
         result = tasks.runtime.prepare(&launch, &on_progress) => result?,
         never = report_progress(tasks, assigned.task.id, texts) => match never {},
@@ -120,19 +121,19 @@ pub(super) async fn prepare(
 async fn report_progress(
     tasks: &Tasks,
     id: TaskId,
-    mut texts: watch::Receiver<String>,
+    mut texts: Subscriber<String>,
 ) -> std::convert::Infallible {
     loop {
         sleep(PROGRESS_INTERVAL).await;
-        if texts.has_changed().unwrap_or(false) {
-            let status = TaskStatus {
-                timestamp: clock::now(),
-                state: TaskState::Preparing,
-                message: texts.borrow_and_update().clone(),
-                ..TaskStatus::default()
-            };
-            tasks.reports.set_task_status(id, status);
-        }
+        texts.changed().await;
+
+        let status = TaskStatus {
+            timestamp: clock::now(),
+            state: TaskState::Preparing,
+            message: texts.latest(),
+            ..TaskStatus::default()
+        };
+        tasks.reports.set_task_status(id, status);
     }
 }
 

@@ -7,14 +7,13 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use swarm_io::Spawner;
+use swarm_io::{Publisher, Spawner};
 use swarm_state::{
     AssignedTask, Assignment, TaskId,
     object::TaskState,
     spec::SHUTDOWN_DELAY_LABEL,
     worker::{AssignmentSource, EarlierTasks, LocalTasks},
 };
-use tokio::sync::watch;
 use tracing::Instrument;
 
 use super::{Adopted, Tasks, driver::drive};
@@ -36,7 +35,7 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
             .collect(),
         ended: ended.iter().filter_map(|id| id.parse().ok()).collect(),
     });
-    let mut senders: BTreeMap<TaskId, watch::Sender<Option<AssignedTask>>> = BTreeMap::new();
+    let mut senders: BTreeMap<TaskId, Publisher<Option<Arc<AssignedTask>>>> = BTreeMap::new();
     let mut held_back = BTreeSet::new();
     let mut drivers = FuturesUnordered::new();
 
@@ -44,11 +43,8 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
     assignments.mark_changed();
     loop {
         tokio::select! {
-            changed = assignments.changed() => {
-                if changed.is_err() {
-                    return;
-                }
-                let assignment = assignments.borrow_and_update().clone();
+            () = assignments.changed() => {
+                let assignment = assignments.latest();
                 let Some(assignment) = assignment.filter(|assignment| tasks.network.config.owns(assignment)) else {
                     continue;
                 };
@@ -58,28 +54,27 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                 };
 
                 let mut new = BTreeSet::new();
-                tasks.reports.tasks.send_if_modified(|statuses| {
-                    let before = statuses.len();
+                tasks.reports.change_statuses(|statuses| {
                     new = local.set_assignment(&assignment, source, statuses);
-                    statuses.len() != before
                 });
 
                 held_back = local.held_back(&assignment);
                 for (id, sender) in &senders {
                     send_if_changed(sender, desired(&tasks, &assignment, &held_back, *id).as_deref());
                 }
-                tasks.is_current.send_replace(source == AssignmentSource::Leader);
+                tasks.is_current.set(source == AssignmentSource::Leader);
 
                 for id in new {
                     let task = desired(&tasks, &assignment, &held_back, id).map(Cow::into_owned);
-                    let (sender, assigned) = watch::channel(task);
+                    let sender = Publisher::new(task.map(Arc::new));
+                    let assigned = sender.subscribe();
                     senders.insert(id, sender);
                     let driver = drive(Arc::clone(&tasks), id, assigned, adopted.remove(&id));
                     let span = tracing::debug_span!("task", %id);
                     drivers.push(spawner.spawn("task driver", driver.instrument(span)));
                 }
             }
-            Ok(()) = shutdown.changed() => assignments.mark_changed(),
+            () = shutdown.changed() => assignments.mark_changed(),
             Some(finished) = drivers.next() => {
                 if let Some(id) = finished {
                     senders.remove(&id);
@@ -110,7 +105,7 @@ fn desired<'a>(
         assigned.to_mut().task.desired_state = TaskState::Ready;
     }
 
-    let shutdown = *tasks.shutdown.borrow();
+    let shutdown = tasks.shutdown.get();
     if assigned.task.should_run()
         && shutdown.is_some_and(|shutdown| shutdown.must_stop(&assigned.task))
     {
@@ -127,8 +122,8 @@ fn desired<'a>(
     Some(assigned)
 }
 
-fn send_if_changed(sender: &watch::Sender<Option<AssignedTask>>, next: Option<&AssignedTask>) {
-    if sender.borrow().as_ref() != next {
-        sender.send_replace(next.cloned());
+fn send_if_changed(sender: &Publisher<Option<Arc<AssignedTask>>>, next: Option<&AssignedTask>) {
+    if sender.get().as_deref() != next {
+        sender.set(next.cloned().map(Arc::new));
     }
 }
