@@ -61,6 +61,7 @@ impl Pace {
 
     /// Like [`hurry`](Self::hurry), but for this many more [rounds](Self::ROUND). Each quick round checks one tunnel,
     /// so pass the number of hosts to have them all checked.
+    #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     pub fn hurry_for(&self, rounds: u16) -> bool {
         let now = Instant::now();
         let end = now + Self::QUICK_TIME + Self::ROUND * self.slowdown() * rounds.into();

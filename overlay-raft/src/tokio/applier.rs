@@ -139,6 +139,7 @@ impl Applier {
     }
 
     /// Publishes a status while the thread is stuck or dead, leaving the applied index unchanged.
+    #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     pub(super) fn publish_directly(&self, status: Status) {
         self.status.send_modify(|published| {
             *published = Status {
@@ -287,6 +288,7 @@ impl<S: StateMachine> Worker<S> {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     fn report(&self, done: Done) {
         match done {
             Done::Applied(reply, applied) => {

@@ -84,6 +84,7 @@ impl<S: StateMachine> Raft<S> {
     /// means that no leader made contact within
     /// [`Config::proposal_timeout`](crate::Config::proposal_timeout). You can then join again, also
     /// with a corrected context or after a restart.
+    #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     pub async fn join(
         &self,
         context: Vec<u8>,
@@ -200,6 +201,7 @@ impl<S: StateMachine> Raft<S> {
     /// Tries to transfer leadership to `to`, and waits until it has taken over. Gives up after two
     /// election timeouts (longer on a slow disk), so check [`status`](Self::status) for the
     /// outcome.
+    #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     pub async fn transfer_leadership(&self, to: MemberId) {
         let (reply, limit) = oneshot::channel();
         let request = Request::TransferLeadership { to, reply };
@@ -249,6 +251,7 @@ impl<S: StateMachine> Raft<S> {
     }
 
     /// Waits until this member has applied this index, or has stopped.
+    #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     pub async fn wait_applied(&self, index: u64) {
         let mut applied = self.applied.clone();
         let _ = applied.wait_for(|applied| *applied >= index).await;

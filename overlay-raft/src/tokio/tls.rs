@@ -141,6 +141,7 @@ mod tests {
 
     #[test]
     #[::tokio::main(flavor = "current_thread")]
+    #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     async fn members_replicate_over_tls() {
         let authority = Authority::new();
         let mut members = Vec::new();

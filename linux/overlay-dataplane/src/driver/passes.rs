@@ -44,6 +44,7 @@ impl Passes {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     pub(super) fn run(&mut self, shared: &Shared, cause: Cause) -> Report {
         match cause {
             Cause::Update => {}

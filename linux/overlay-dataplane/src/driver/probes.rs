@@ -67,6 +67,7 @@ struct Socket {
 
 impl Driver {
     /// Probes until the data plane stops, reopening the socket whenever necessary.
+    #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     async fn run(mut self) -> Option<()> {
         self.topologies.wait_for(Option::is_some).await.ok()?;
 
