@@ -13,6 +13,7 @@ mod recovery;
 mod second_day;
 mod store;
 mod store_failures;
+mod stress;
 mod testing;
 mod wording;
 
