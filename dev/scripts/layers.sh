@@ -21,7 +21,7 @@ declare -A may=(
   [swarm-dashboard]="swarm-io swarm-state swarm-node"
   [swarm-docker]="overlay-core overlay-ipam overlay-linux swarm-dashboard swarm-io swarm-state swarm-api swarm-runtime swarm-node"
   [swarm-client]="swarm-state swarm-api swarm-node"
-  [swarm-plugins]="swarm-node swarm-client"
+  [swarm-plugins]="swarm-state swarm-node swarm-client"
   [swarm-demo]="overlay-linux overlay-dataplane overlay-lab swarm-state swarm-api swarm-diagnosis swarm-runtime swarm-node swarm-dashboard swarm-docker swarm-client"
 
   [swarm-bin]="overlay-linux swarm-io swarm-runtime swarm-node swarm-dashboard swarm-docker swarm-client swarm-plugins swarm-demo"

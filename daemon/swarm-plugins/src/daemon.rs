@@ -14,6 +14,7 @@ use swarm_client::api::{ApiError, Client, encode};
 use swarm_client::daemon_address::{DEFAULT_SOCKET, DaemonAddress};
 use swarm_client::out;
 use swarm_node::{Network, NetworkOptions};
+use swarm_state::election;
 use tokio::runtime::Runtime;
 
 use crate::error::PluginError;
@@ -221,7 +222,7 @@ fn path(action: &str, key: &Key) -> String {
 
 /// The timeout for calls that the daemon handles locally.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for calls that need a leader. It must exceed the 10 s that the daemon waits for one.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout for calls that need a leader. It must exceed the time that the daemon waits for one.
+const LEADER_TIMEOUT: Duration = election::LEADER_TIMEOUT.saturating_mul(2);
 const RECONNECTS: u32 = 20;
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);

@@ -179,11 +179,6 @@ impl<T: Clone> Subscriber<T> {
         }
     }
 
-    /// Whether there is a value that has not been seen. False once the publisher is gone.
-    pub fn has_changed(&self) -> bool {
-        self.0.has_changed().unwrap_or(false)
-    }
-
     /// Whether the publisher is gone.
     pub fn is_closed(&self) -> bool {
         self.0.has_changed().is_err()
@@ -275,11 +270,11 @@ mod tests {
     #[test]
     fn only_a_real_change_wakes_the_subscribers() {
         let number = Publisher::new(1);
-        let subscriber = number.subscribe();
+        let mut subscriber = number.subscribe();
         assert!(!number.set_if_different(1));
-        assert!(!subscriber.has_changed());
+        assert_eq!(subscriber.changed().now_or_never(), None);
         assert!(number.set_if_different(2));
-        assert!(subscriber.has_changed());
+        assert_eq!(subscriber.changed().now_or_never(), Some(()));
     }
 
     #[test]

@@ -7,8 +7,9 @@
 //!   REPLICATED_STATE ─▶ STORE_COPY ─▶ TABLES ─▶ any one other lock, or a write to a publisher
 //! ```
 //!
-//! A thread may skip ranks, and may read a publisher at any time. The data plane and the gossip agent have locks of
-//! their own, which come last and are not checked: a closure that is passed to them must take no lock of ours.
+//! A thread may skip ranks, and may read a publisher at any time. The locks inside other crates, such as those of the
+//! data plane, the gossip agent and a task group, come last and are not checked. A closure that is passed to the data
+//! plane must therefore take no `Lock`.
 
 use swarm_io::Rank;
 

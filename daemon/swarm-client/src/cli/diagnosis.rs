@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use swarm_node::diagnosis::{Diagnosis, LinkState, NodeDiagnosis};
 use swarm_node::unstable::diagnosis::LocalReport;
 use swarm_node::{Cause, Finding, Severity};
+use swarm_state::election::election_and;
 use tokio::time::{sleep, timeout};
 
 use crate::api::{ApiError, Client, with_own_commands};
@@ -21,7 +22,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the whole check, chosen so that the command finishes within 10 s.
 const TIMEOUT: Duration = Duration::from_millis(9500);
 /// How long an incomplete check is retried, to ride out a daemon restart or a leader election.
-const RETRY_TIME: Duration = Duration::from_secs(3);
+const RETRY_TIME: Duration = election_and(Duration::from_secs(1));
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of findings printed per cause. The rest are only counted.
 const MAX_PER_CAUSE: usize = 8;

@@ -416,16 +416,10 @@ async fn join_raft(
 ) -> Result<(), RequestError> {
     request_membership(credentials, peer, &member.join_request(manager.node)).await?;
 
-    // Poll rather than sleep once, because the timeout grows with the measured disk latency.
-    let time_is_up = async {
-        manager.catching_up.note();
-        while !manager.is_join_stalled() {
-            sleep(REQUEST_INTERVAL).await;
-        }
-    };
+    manager.catching_up.note();
     tokio::select! {
         result = become_voter(manager, member) => result,
-        () = time_is_up => Err(unavailable(format!(
+        () = manager.join_stalled() => Err(unavailable(format!(
             "no more of the log arrives from the other managers; can they reach this node at {}?",
             member.addr
         ))),

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use overlay_dataplane::health::Pace;
 use overlay_gossip::tokio::Agent;
 use overlay_raft::{
     Config, MemberId, ProposeError, RedbLog, Role, Status, Transmit,
@@ -118,7 +117,7 @@ const PROPOSE_TIMEOUT: Duration = LEADER_TIMEOUT.saturating_mul(2);
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new manager may make no progress on its way to becoming a voter.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
-const STALL_CHECK_INTERVAL: Duration = Pace::LONG_ROUND;
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of disk writes to allow for on top of `JOIN_TIMEOUT`, so that managers with slow disks can join.
 const JOIN_WRITES: u32 = 8;
 /// How long a new manager may take to save or load a snapshot, before we assume that it hangs.
@@ -299,19 +298,26 @@ impl ManagerCore {
         }
     }
 
-    /// Waits until [`state`](Self::state) or the replicated state may have changed after this call.
-    pub(super) fn state_changed(&self) -> impl Future<Output = ()> + use<> {
+    /// Waits until Raft's status has changed, or Raft has stopped, after this call.
+    pub(super) fn raft_changed(&self) -> impl Future<Output = ()> + use<> {
         let mut status = self.watch_raft().subscribe();
         let is_running = !status.is_closed();
-
-        // A join stalls when nothing happens, so only a timer can notice that.
-        let may_stall = !self.has_vote();
         async move {
-            tokio::select! {
-                _ = status.try_changed(), if is_running => {}
-                () = sleep(STALL_CHECK_INTERVAL), if may_stall => {}
-                else => std::future::pending().await,
+            if is_running {
+                let _ = status.try_changed().await;
+            } else {
+                std::future::pending().await
             }
+        }
+    }
+
+    /// Waits until [`is_join_stalled`](Self::is_join_stalled).
+    pub(super) async fn join_stalled(&self) {
+        // A join stalls when nothing happens, and its timeout moves with the measured disk latency. Only a timer
+        // can notice that, but a voter needs none.
+        while !self.is_join_stalled() {
+            self.wait_while(|| self.has_vote()).await;
+            sleep(STALL_CHECK_INTERVAL).await;
         }
     }
 

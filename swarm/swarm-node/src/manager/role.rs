@@ -1,6 +1,6 @@
 //! Changes the role of a running node. Its tasks keep running.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{future::pending, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::OptionFuture;
 use swarm_io::files;
@@ -23,12 +23,14 @@ use crate::{
 
 /// Time for a leadership transfer to take effect before it is retried.
 const TRANSFER_INTERVAL: Duration = ELECTION_TIME;
+/// How far an assignment may lag behind the Raft log.
+const ASSIGNMENT_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns when the node can be promoted or demoted. A leader first hands over its leadership.
 pub(crate) async fn wait_for_new_role(worker: &Worker, manager: Option<&Manager>) {
     loop {
         let mut assignments = worker.watch_assignment();
-        let state_changed = OptionFuture::from(manager.map(|manager| manager.state_changed()));
+        let raft_changed = OptionFuture::from(manager.map(|manager| manager.raft_changed()));
 
         match pending_change(worker, manager) {
             Some(change @ (RoleChange::Promote | RoleChange::Demote)) => {
@@ -40,11 +42,22 @@ pub(crate) async fn wait_for_new_role(worker: &Worker, manager: Option<&Manager>
                 transfer_leadership(manager).await;
                 sleep(TRANSFER_INTERVAL).await;
             }
-            None => tokio::select! {
-                () = assignments.changed() => {}
-                // Some causes, such as a lost Raft log, produce no assignment.
-                Some(()) = state_changed => {}
-            },
+            None => {
+                // Some causes, such as a lost Raft log, produce no assignment. But Raft also hears of a demotion
+                // before the assignment does, and that must not be mistaken for one of them.
+                let may_be_excluded = async {
+                    tokio::select! {
+                        Some(()) = raft_changed => {}
+                        Some(()) = OptionFuture::from(manager.map(|manager| manager.join_stalled())) => {}
+                        else => pending().await,
+                    }
+                    sleep(ASSIGNMENT_DELAY).await;
+                };
+                tokio::select! {
+                    () = assignments.changed() => {}
+                    () = may_be_excluded => {}
+                }
+            }
         }
     }
 }

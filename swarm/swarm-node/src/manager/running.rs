@@ -4,7 +4,7 @@ use std::{error::Error, time::Duration};
 
 use overlay_raft::{MemberId, Status};
 use swarm_diagnosis::findings::Finding;
-use swarm_state::spec::NodeState;
+use swarm_state::{election::ELECTION_TIME, spec::NodeState};
 use tokio::time::{sleep, timeout};
 
 use super::{LeaderReply, Manager, autolock, renew_own_certificate};
@@ -146,5 +146,5 @@ fn other_voters(status: &Status) -> impl Iterator<Item = MemberId> {
         .filter(|voter| *voter != status.id)
 }
 
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDOVER_TIMEOUT: Duration = ELECTION_TIME;
 const LEAVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);

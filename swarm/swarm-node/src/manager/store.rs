@@ -154,7 +154,7 @@ impl ManagerCore {
 
     /// Waits until the replica, its staleness or the leadership may have changed after this call.
     pub(crate) fn store_changed(&self) -> impl Future<Output = ()> + use<> {
-        let applied = self.state_changed();
+        let applied = self.raft_changed();
         let confirmed_or_stale = self.store_freshness.changed();
         async move {
             tokio::select! {

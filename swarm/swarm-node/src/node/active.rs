@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_dataplane::DataPlaneFailure;
 use swarm_io::{Alarm, Publisher, Subscriber, TaskGroup, addresses::NodeAddresses};
-use swarm_state::{Assignment, ClusterId, NodeId, RequestError};
+use swarm_state::{Assignment, ClusterId, NodeId, RequestError, election::election_and};
 use tokio::time::timeout;
 
 use super::{certificate, other_epochs};
@@ -309,7 +309,7 @@ async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<M
 /// changes can take 10 s on a busy host.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for leaving the Raft group. Without a quorum, the node leaves the swarm anyway.
-const LEAVE_RAFT_TIMEOUT: Duration = Duration::from_secs(5);
+const LEAVE_RAFT_TIMEOUT: Duration = election_and(Duration::from_secs(3));
 
 const NOT_READY: &str = "the managers sent no assignment, or the gossip agent or the data plane \
     did not start in time; see the daemon's log for the reason (is the gossip port in use?)";

@@ -89,11 +89,6 @@ impl Worker {
         self.leader.clone()
     }
 
-    #[cfg(feature = "unstable")]
-    pub(crate) fn has_session(&self) -> bool {
-        self.managers.contact.has_session()
-    }
-
     /// Notifies the receiver whenever a leader registers this node in a new session.
     #[cfg(feature = "manager")]
     pub(crate) fn watch_sessions(&self) -> Subscriber<()> {

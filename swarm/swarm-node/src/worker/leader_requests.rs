@@ -1,6 +1,6 @@
 //! Sends requests to the leader over the session, one at a time.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use swarm_io::{Progress, Publisher};
 use swarm_state::RequestError;
@@ -11,6 +11,10 @@ use crate::{
     kind::kind_of,
     rpc::session::{Request, Response, WorkerMessage},
 };
+
+/// A session that follows a redirect is back within milliseconds, so a gap this short does not mean that the leader
+/// is lost.
+pub(super) const RECONNECT_TIME: Duration = Duration::from_millis(100);
 
 /// The current session's request queue.
 #[derive(Clone, Debug, Default)]

@@ -26,10 +26,13 @@ use super::{
 };
 use crate::{
     clock,
-    worker::network::{
-        endpoint_io::{connect, hosts_in, rejection, until},
-        introduction::introduce,
-        policy_of_service,
+    worker::{
+        leader_requests::RECONNECT_TIME,
+        network::{
+            endpoint_io::{connect, hosts_in, rejection, until},
+            introduction::introduce,
+            policy_of_service,
+        },
     },
 };
 
@@ -318,7 +321,9 @@ async fn wait_for_grant(
         tokio::select! {
             () = assignments.changed() => {}
             () = table_changed => {}
-            () = session_changed => {}
+            () = session_changed => {
+                let _ = timeout(RECONNECT_TIME, attachments.leader.session()).await;
+            }
             () = until(next_deadline) => {}
         }
     }

@@ -28,10 +28,10 @@ pub(crate) async fn attach_gateway(
     sweep_before(&attachments, &options).await;
 
     let _lock = attachments.lock_owner(options.owner_or_name()).await;
-    if let Some(present) = attachments
+    let present = attachments
         .table()
-        .find(options.owner_or_name(), &options.network)
-    {
+        .find(options.owner_or_name(), &options.network);
+    if let Some(present) = present {
         if present.device.identity() == device.identity() {
             return update(&attachments, &present, options).await;
         }

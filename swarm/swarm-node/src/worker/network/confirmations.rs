@@ -260,14 +260,23 @@ impl Request<'_> {
     /// Waits until no confirmation is missing.
     pub(super) async fn complete(&self) {
         let progress = &self.confirmations.progress;
-        progress.wait_until(|()| self.missing().is_empty()).await;
+        progress.wait_until(|()| !self.misses(|_| true)).await;
     }
 
     pub(super) async fn confirmed_by(&self, node: NodeId) {
         let confirmed = &self.confirmations.confirmed;
         confirmed
-            .wait_until(|()| !self.missing().contains(&node))
+            .wait_until(|()| !self.misses(|missing| *missing == node))
             .await;
+    }
+
+    fn misses(&self, is_wanted: impl Fn(&NodeId) -> bool) -> bool {
+        let missing = self.confirmations.missing.lock();
+        missing
+            .get(&self.change)
+            .into_iter()
+            .flatten()
+            .any(is_wanted)
     }
 }
 

@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
+use futures_util::{FutureExt, future::join_all};
 use swarm_io::{Subscriber, files};
 use swarm_state::{
     TaskId,
@@ -26,13 +26,13 @@ use swarm_state::{
     object::{Task, TaskState},
     spec::TaskSpec,
 };
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use super::Tasks;
 use crate::{
     clock,
     config::NodeConfig,
-    worker::{Worker, attachments},
+    worker::{Worker, attachments, leader_requests::RECONNECT_TIME},
 };
 
 /// The progress of the host's shutdown.
@@ -71,14 +71,14 @@ impl Worker {
         self.reports.is_shutting_down.set(true);
 
         let drain = timeout(DRAIN_TIMEOUT, attachments::drain_all(&self.attachments));
-        let (drained, ()) = tokio::join!(drain, self.stop_tasks(shutdown, &sessions));
+        let (drained, ()) = tokio::join!(drain, self.stop_tasks(shutdown, sessions));
         if drained.is_err() {
             tracing::warn!("some nodes may still send connections to this node's attachments");
         }
     }
 
     /// The announcement is sent by opening a new session, so `sessions` changes once a leader has received it.
-    async fn stop_tasks(&self, mut shutdown: Shutdown, sessions: &Subscriber<()>) {
+    async fn stop_tasks(&self, mut shutdown: Shutdown, mut sessions: Subscriber<()>) {
         let Some(tasks) = &self.tasks else { return };
 
         let assigned = self.assigned_tasks();
@@ -91,18 +91,18 @@ impl Worker {
         let began = shutdown.began;
         let is_handing_over = || {
             let assigned = self.assigned_tasks();
-            self.has_session() && assigned.iter().any(|assigned| assigned.task.should_run())
+            assigned.iter().any(|assigned| assigned.task.should_run())
         };
-        let no_leader_answers = async || {
-            let mut announced = sessions.clone();
+        let announcement_failed = async {
             let deadline = began + ANNOUNCEMENT_TIMEOUT;
-            if timeout_at(deadline.into(), announced.changed())
+            if timeout_at(deadline.into(), sessions.changed())
                 .await
                 .is_ok()
             {
                 pending().await
             }
-        };
+        }
+        .shared();
 
         // Each task has its own handover timeout. Step through them in ascending order, and publish each one as it
         // passes so that the tasks with that timeout stop.
@@ -115,7 +115,8 @@ impl Worker {
             let time_left = limit.saturating_sub(began.elapsed());
             tokio::select! {
                 () = self.wait_until(time_left, || !is_handing_over()) => {}
-                () = no_leader_answers() => {}
+                () = announcement_failed.clone() => {}
+                () = self.leader_lost() => {}
             }
             shutdown.waited = limit;
             tasks.shutdown.set(Some(shutdown));
@@ -133,27 +134,38 @@ impl Worker {
 
         // Give the final statuses time to reach the leader. Replacement tasks wait for them, and would otherwise start
         // only when the leader notices that this host is gone.
-        self.wait_until(REPORT_TIMEOUT, || {
-            !self.has_session() || self.assigned_tasks().is_empty()
-        })
-        .await;
+        tokio::select! {
+            () = self.wait_until(REPORT_TIMEOUT, || self.assigned_tasks().is_empty()) => {}
+            () = self.leader_lost() => {}
+        }
     }
 
-    /// Waits at most `limit` for a condition on the assigned tasks and the session.
+    /// Returns once the node has been without a session for longer than a redirect takes.
+    async fn leader_lost(&self) {
+        let contact = &self.managers.contact;
+        loop {
+            let changed = contact.changed();
+            if contact.has_session() {
+                changed.await;
+                continue;
+            }
+
+            sleep(RECONNECT_TIME).await;
+            if !contact.has_session() {
+                return;
+            }
+        }
+    }
+
+    /// Waits at most `limit` for a condition on the assigned tasks.
     async fn wait_until(&self, limit: Duration, is_done: impl Fn() -> bool) {
         let mut assignments = self.watch_assignment();
         let mut statuses = self.reports.tasks.subscribe();
         let done = async {
-            loop {
-                let contact_changed = self.contact_changed();
-                if is_done() {
-                    return;
-                }
-
+            while !is_done() {
                 tokio::select! {
                     () = assignments.changed() => {}
                     () = statuses.changed() => {}
-                    () = contact_changed => {}
                 }
             }
         };
