@@ -240,4 +240,19 @@ mod tests {
         let epochs = Epochs::load(StoredEpoch::default(), file.into()).await;
         assert_eq!(epochs.refused_epochs(), ["7".parse().unwrap()]);
     }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_first_refusal_of_an_epoch_survives_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = || Epochs::load(StoredEpoch::default(), dir.path().join("contested"));
+        let other = "7".parse().unwrap();
+
+        let epochs = start().await;
+        epochs.refuse(([192, 0, 2, 1], 2377).into(), other).await;
+
+        let restarted = start().await;
+        assert_eq!(restarted.refused_epochs(), [other]);
+        assert!(restarted.statement().status.is_contested);
+    }
 }

@@ -102,6 +102,27 @@ fn each_recovery_from_a_backup_outranks_the_certificates_issued_since() {
 }
 
 #[test]
+fn a_returning_attachment_displaces_only_the_holder_of_its_mac_address() {
+    let mut world = World::new(1);
+    world.create_network(json!({"Name": "app", "Attachable": true}));
+    let [holder, _bystander] = ["holder", "bystander"].map(|name| {
+        let request = world.attach_request(name, "app");
+        world.attach(world.nodes[0], request).unwrap()
+    });
+    recover(&mut world);
+
+    let mut request = world.attach_request("new", "app");
+    request.mac = Some(holder.interface.mac);
+    let running = workloads(&world, vec![request.clone()]);
+    let operation = running.reattach(&world.state, world.nodes[0], &request);
+
+    let Ok(Some(Operation::UpdateAttachments { detach, .. })) = operation else {
+        panic!("{operation:?}");
+    };
+    assert_eq!(detach, [holder.id]);
+}
+
+#[test]
 fn a_returning_attachment_takes_an_address_only_from_its_own_node() {
     for holder in [0, 1] {
         let mut world = World::new(2);

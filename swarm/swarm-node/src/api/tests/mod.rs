@@ -17,7 +17,7 @@ use super::{ClusterOptions, Node, RecoveryOptions};
 use crate::{
     model::Role,
     rpc::{enrollment, messages::IssueRequest},
-    security::{NodeIdentity, NodeKey},
+    security::{CertRole, NodeIdentity, NodeKey},
 };
 
 #[test]
@@ -114,6 +114,29 @@ async fn a_workers_claims_and_messages_are_limited() {
             .exchange(session(), &[peer.registration(), request], "/response")
             .await;
         assert_eq!(response.is_some(), is_served, "{values}");
+    }
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_managers_certificate_is_recorded_before_it_is_handed_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let manager = found(dir.path()).await;
+    let identity = enroll(&manager, Role::Manager).await;
+    let peer = Peer::new(&manager, Sender::Manager, Some(identity)).await;
+    let hello = json!({"hello": "renew_certificate", "csr_pem": peer.key.csr().unwrap()});
+
+    // A record that is only on its way could win the race once.
+    for _ in 0..10 {
+        let reply = peer.exchange(hello.clone(), &[], "").await.unwrap();
+        let recorded = manager
+            .raw
+            .read(|state| state.node(peer.id).unwrap().renewal.issued);
+
+        let [ca, certificate] = ["ca_pem", "cert_pem"].map(|field| reply[field].as_str().unwrap());
+        let issued = NodeIdentity::new(ca, certificate, peer.key.pem()).unwrap();
+        assert_eq!(issued.subject().role, CertRole::Manager);
+        assert_eq!(issued.subject().generation, recorded.unwrap());
     }
 }
 

@@ -1,10 +1,12 @@
-use overlay_gossip::{NodeName, Record};
+use futures_util::FutureExt;
+use overlay_dataplane::AccessPolicy;
+use overlay_gossip::{NodeName, Profile, Record};
 use serde_json::json;
 use swarm_io::addresses::{MappedAddr, NodeAddresses};
 use swarm_state::{NetworkId, ServiceId};
 
-use super::{discovery::Discovery, *};
-use crate::config::NodeConfig;
+use super::{discovery::Discovery, introduction::introduce, *};
+use crate::{config::NodeConfig, worker::cluster::ClusterWatch};
 
 /// A worker that knows all gossip keys can publish records with any key.
 #[test]
@@ -132,11 +134,7 @@ fn a_saved_endpoint_counts_until_a_record_replaces_it_or_its_node_is_back() {
 fn a_saved_profile_gives_the_boundary_the_addresses_of_a_node_without_gossip() {
     let swarm = Swarm::new();
     let other = NodeId::from_random([9; 16]);
-    let mut assignment = Assignment::clone(&assignment(
-        swarm.web,
-        swarm.node,
-        [swarm.ingress, swarm.blue],
-    ));
+    let mut assignment = swarm.assignment();
     let node = json!({"id": other, "hostname": "b", "down": false, "data_path_addr": "192.0.2.2"});
     assignment.nodes.push(serde_json::from_value(node).unwrap());
     assignment.nodes.sort_by_key(|node| node.id);
@@ -153,6 +151,80 @@ fn a_saved_profile_gives_the_boundary_the_addresses_of_a_node_without_gossip() {
         .data_plane
         .read(|state| state.hosts().any(|(_, host)| host.profile == profile));
     assert!(is_described);
+}
+
+#[test]
+fn a_record_counts_as_soon_as_its_node_has_an_address() {
+    let swarm = Swarm::new();
+    let other = NodeId::from_random([9; 16]);
+    let with_address = |addr: Option<&str>| {
+        let mut assignment = swarm.assignment();
+        Arc::make_mut(&mut assignment.services[0]).tasks[0].node = other;
+        let node = json!({"id": other, "hostname": "b", "down": false, "data_path_addr": addr});
+        assignment.nodes.push(serde_json::from_value(node).unwrap());
+        assignment.nodes.sort_by_key(|node| node.id);
+        Arc::new(assignment)
+    };
+
+    swarm.network.set_assignment(&with_address(None));
+    swarm.receive(vec![record(swarm.web, other, swarm.ingress)]);
+    assert_eq!(swarm.phases(), []);
+
+    swarm
+        .network
+        .set_assignment(&with_address(Some("192.0.2.2")));
+    assert_eq!(swarm.phases(), [(swarm.web, Phase::Ready)]);
+}
+
+#[test]
+fn only_the_tasks_of_a_removed_service_that_may_have_started_are_draining() {
+    use overlay_gossip::Phase::{Ready, Starting};
+
+    for (phase, is_stale, expected) in [
+        (Starting, false, Phase::Starting),
+        (Starting, true, Phase::Draining),
+        (Ready, false, Phase::Draining),
+    ] {
+        let swarm = Swarm::new();
+        let mut assignment = swarm.assignment();
+        Arc::make_mut(&mut assignment.services[0]).is_removed = true;
+        swarm.network.set_assignment(&Arc::new(assignment));
+
+        let mut record = record(swarm.web, swarm.node, swarm.ingress);
+        record.phase = phase;
+        record.stale = is_stale;
+        record.value = Discovery::Hidden.to_bytes();
+        swarm.receive(vec![record]);
+        assert_eq!(swarm.phases(), [(swarm.web, expected)]);
+    }
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_new_client_waits_to_be_known_only_beside_a_protected_server_outside_the_ingress_network()
+{
+    let gossip = overlay_gossip::Config::new(NodeName::new("a").unwrap(), Profile::Fast);
+    let loopback = ([127, 0, 0, 1], 0).into();
+    let (agent, _events) = Agent::bind(gossip, loopback, loopback).await.unwrap();
+    let protected = AccessPolicy::default().allow_from("web:80".parse().unwrap());
+
+    for (access, is_ingress, has_to_wait) in [
+        (protected.clone(), false, true),
+        (protected, true, false),
+        (AccessPolicy::default(), false, false),
+    ] {
+        let swarm = Swarm::new();
+        let mut assignment = swarm.assignment();
+        Arc::make_mut(&mut assignment.services[0]).access = access;
+        assignment.networks[0].ingress = is_ingress;
+        let assignment = Arc::new(assignment);
+        swarm.network.set_assignment(&assignment);
+
+        let (cluster, publishers) = ClusterWatch::new(Some(assignment));
+        publishers.gossip.agent.set(Some(agent.clone()));
+        let introduced = introduce(&cluster, &swarm.network, swarm.web).now_or_never();
+        assert_eq!(introduced.is_none(), has_to_wait);
+    }
 }
 
 /// One node, whose data plane stays paused, so the kernel is not changed.
@@ -202,6 +274,11 @@ impl Swarm {
             .network
             .set_assignment(&assignment(swarm.web, node, [swarm.ingress, swarm.blue]));
         swarm
+    }
+
+    /// The first assignment, for a test to edit.
+    fn assignment(&self) -> Assignment {
+        Arc::unwrap_or_clone(assignment(self.web, self.node, [self.ingress, self.blue]))
     }
 
     /// Replaces the content of the gossip tables.

@@ -31,6 +31,24 @@ fn the_model_finds_the_fault_of_each_wrong_rule() {
     }
 }
 
+/// A signal that is spent before the program runs is not sent again, so the program would be killed instead.
+#[test]
+fn the_stop_signal_is_kept_for_a_process_that_may_run() {
+    for (pid, has_process_ended, expected) in [
+        (None, false, Step::Inspect),
+        (Some(7), false, Step::Signal),
+        (Some(7), true, Step::Inspect),
+    ] {
+        let facts = Facts {
+            must_stop: true,
+            pid,
+            has_process_ended,
+            ..Facts::default()
+        };
+        assert_eq!(next_step(facts, None), expected, "{facts:?}");
+    }
+}
+
 #[test]
 fn the_exit_code_of_a_container_that_has_not_exited_is_ignored() {
     let observe = |status: &str, started_at: &str| {
