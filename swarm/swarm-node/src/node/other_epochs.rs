@@ -12,7 +12,7 @@ use overlay_gossip::{Config, NameProbe, NodeName, Profile};
 use swarm_io::tick;
 use swarm_state::{
     NodeId, State,
-    epochs::{Decision, EpochStatus},
+    epochs::{Decision, EpochChain, EpochStatus},
 };
 use tokio::{
     net::{TcpStream, UdpSocket},
@@ -25,6 +25,7 @@ use crate::{
     credentials::Greeted,
     epoch::{Epochs, Successor},
     manager::Manager,
+    rpc::greeting::Welcome,
     worker::{self, Worker},
 };
 
@@ -88,18 +89,11 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
         }
         epochs.greet_later(addr);
 
-        // A manager that our recovery has replaced is no conflict if it has no leader and we have all of its
-        // entries, because it is going to follow us.
-        let statement = welcome.statement;
-        if !welcome.has_leader
-            && epochs
-                .stored
-                .chain
-                .continues(statement.epoch(), welcome.committed)
-        {
+        if is_going_to_follow(&epochs.stored.chain, &welcome) {
             continue;
         }
 
+        let statement = welcome.statement;
         match decide(epochs, manager, has_manager, &statement.status) {
             Decision::Follow => {
                 epochs.successor.set(Some(Successor {
@@ -116,6 +110,11 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
             }
         }
     }
+}
+
+/// A manager that our recovery has replaced is no conflict if it has no leader and we have all of its entries.
+fn is_going_to_follow(own: &EpochChain, welcome: &Welcome) -> bool {
+    !welcome.has_leader && own.continues(welcome.statement.epoch(), welcome.committed)
 }
 
 fn decide(
@@ -222,3 +221,32 @@ async fn call(source: SocketAddr, nodes: &[(NodeId, IpAddr)], port: u16) -> io::
 /// Limits the concurrent port checks, each of which takes a socket.
 const MAX_CHECKS: usize = 128;
 const LABEL: &str = "recovery";
+
+#[cfg(test)]
+mod tests {
+    use swarm_state::epochs::{LogPosition, Takeover};
+
+    use super::*;
+    use crate::epoch::Statement;
+
+    #[test]
+    fn a_replaced_manager_is_harmless_only_without_a_leader_or_further_entries() {
+        let end = LogPosition { term: 2, index: 10 };
+        let own = EpochChain::default().followed_by("7".parse().unwrap(), Takeover::Continued(end));
+
+        for (has_leader, index, is_harmless) in
+            [(false, 10, true), (true, 10, false), (false, 11, false)]
+        {
+            let welcome = Welcome {
+                statement: Statement {
+                    status: EpochStatus::default(),
+                    origin: None,
+                },
+                has_leader,
+                committed: LogPosition { index, ..end },
+                refusal: None,
+            };
+            assert_eq!(is_going_to_follow(&own, &welcome), is_harmless);
+        }
+    }
+}
