@@ -84,7 +84,7 @@ impl<T: Clone> Publisher<T> {
         is_changed
     }
 
-    /// Returns a subscriber that has seen the present value.
+    /// Returns a subscriber that has seen the current value.
     pub fn subscribe(&self) -> Subscriber<T> {
         Subscriber(self.sender.subscribe())
     }
@@ -189,12 +189,12 @@ impl<T: Clone> Subscriber<T> {
         self.0.mark_changed();
     }
 
-    /// Marks the present value as seen.
+    /// Marks the current value as seen.
     pub fn mark_unchanged(&mut self) {
         self.0.mark_unchanged();
     }
 
-    /// Returns a subscriber that has seen the present value.
+    /// Returns a subscriber that has seen the current value.
     #[must_use]
     pub fn subscribe(&self) -> Self {
         let mut subscriber = self.clone();

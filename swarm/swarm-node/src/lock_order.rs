@@ -1,7 +1,7 @@
 //! The order in which a thread may take the node's locks. Debug builds check it.
 //!
 //! Most shared state needs no order, because it is in a [`Publisher`](swarm_io::Publisher) and its readers get a
-//! snapshot. What is too large to copy for each change is in a [`Lock`](swarm_io::Lock) instead:
+//! snapshot. What is too large to copy, or private to one type, is in a [`Lock`](swarm_io::Lock) instead:
 //!
 //! ```text
 //!   REPLICATED_STATE ─▶ STORE_COPY ─▶ TABLES ─▶ any one other lock, or a write to a publisher

@@ -195,7 +195,7 @@ impl ManagerCore {
         self.watch_raft().get()
     }
 
-    /// Changes with every applied entry and every election, and is closed when Raft stops. The present status
+    /// Changes with every applied entry and every election, and is closed when Raft stops. The current status
     /// counts as a change.
     pub(crate) fn watch_raft(&self) -> Subscriber<Status> {
         let mut status = Subscriber::from(self.raft.status());
