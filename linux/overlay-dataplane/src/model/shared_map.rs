@@ -25,10 +25,6 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
         self.iter().map(|(key, _)| key)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
         let (found, value) = self.iter_from(key).next()?;
         (found == key).then_some(value)

@@ -16,6 +16,7 @@ mod bad_input;
 mod cluster;
 mod descriptions;
 mod dns;
+mod early_flows;
 mod echo;
 mod fast_path;
 mod findings;

@@ -75,9 +75,15 @@ pub(crate) fn ask(from: &NetNs, to: IpAddr, port: u16) -> Option<String> {
 }
 
 pub(crate) fn udp_socket(from: &NetNs, to: IpAddr, port: u16) -> UdpSocket {
+    let socket = unconnected_udp_socket(from, to);
+    socket.connect((to, port)).unwrap();
+    socket
+}
+
+/// A socket of the IP version of `to`, which needs no route yet.
+pub(crate) fn unconnected_udp_socket(from: &NetNs, to: IpAddr) -> UdpSocket {
     let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = from.run(|| UdpSocket::bind(any)).unwrap().unwrap();
-    socket.connect((to, port)).unwrap();
     socket.set_read_timeout(Some(ATTEMPT_TIMEOUT)).unwrap();
     socket
 }

@@ -1,4 +1,4 @@
-//! Deletes conntrack entries that point to a removed backend or have expired.
+//! Deletes conntrack entries that point to a removed backend, lack their NAT, or have expired.
 //!
 //! Every UDP datagram and every retransmitted SYN refreshes its conntrack entry, so such a flow
 //! would stay pinned to a dead backend indefinitely. Established TCP connections are left to close

@@ -19,10 +19,7 @@ use super::{
 use crate::{
     PortKey, Protocol,
     kernel::routing_mesh::mesh_network,
-    model::{
-        tables::VirtualIps,
-        topology::{DesiredState, LocalNamespace, Topology},
-    },
+    model::topology::{DesiredState, LocalInterface, LocalNamespace, Topology},
 };
 
 /// Deletes the entries of all published ports in the calling thread's namespace.
@@ -133,10 +130,6 @@ impl Search {
         namespace: &LocalNamespace,
         lost: &BTreeSet<IpAddr>,
     ) -> Result<(), ConntrackError> {
-        if state.vips_of(namespace).all(VirtualIps::is_empty) {
-            return Ok(());
-        }
-
         // A search walks the entries of all namespaces, but counting those of one is cheap.
         let table = Conntrack::open_in(&namespace.netns)?;
         if table.count().is_ok_and(|count| count == 0) {
@@ -145,7 +138,8 @@ impl Search {
 
         let deleted = table.delete_matching(|entry| {
             self.must_delete(entry, lost, || {
-                is_stale_in_namespace(entry, state, namespace)
+                is_stale_at_vip(entry, state, namespace)
+                    || has_missed_gateway_nat(entry, &state.topology, namespace)
             })
         });
         deleted.map(drop)
@@ -201,7 +195,7 @@ fn is_stale_in_host(entry: &Entry, topology: &Topology, targets: &PortTargets<'_
 
 /// An entry of a VIP is stale if its DNAT target is not a backend, or if it has no DNAT although
 /// there are backends.
-fn is_stale_in_namespace(entry: &Entry, state: &DesiredState, namespace: &LocalNamespace) -> bool {
+fn is_stale_at_vip(entry: &Entry, state: &DesiredState, namespace: &LocalNamespace) -> bool {
     let Some(vip) = state
         .vips_of(namespace)
         .find_map(|vips| vips.get(&entry.original.destination))
@@ -213,6 +207,31 @@ fn is_stale_in_namespace(entry: &Entry, state: &DesiredState, namespace: &LocalN
         Some(to) => !vip.backends.contains(&to.ip()),
         None => !vip.backends.is_empty(),
     }
+}
+
+/// A namespace's gateway interface carries packets a moment before its rules take effect. A flow
+/// that begins then gets neither the DNAT of a published port nor the SNAT of the way out, so it is
+/// never answered.
+fn has_missed_gateway_nat(entry: &Entry, topology: &Topology, namespace: &LocalNamespace) -> bool {
+    let source = entry.original.source;
+    let destination = entry.original.destination;
+
+    let has_nat = entry.translated_destination().is_some() || entry.reply.destination != source;
+    if has_nat || entry.status & Field::SEEN_REPLY != 0 {
+        return false;
+    }
+
+    let is_for_published_port = namespace.workloads.iter().any(|workload| {
+        workload.has_published_ports()
+            && topology.gateway_addr(workload, IpVersion::of(destination)) == destination
+    });
+
+    let mut addresses = namespace.interfaces().flat_map(LocalInterface::ips);
+    let mut subnets = namespace.interfaces().flat_map(LocalInterface::subnets);
+    let is_outbound =
+        addresses.any(|own| own == source) && !subnets.any(|subnet| subnet.contains(&destination));
+
+    is_for_published_port || is_outbound
 }
 
 fn has_few_entries(table: &Conntrack) -> bool {

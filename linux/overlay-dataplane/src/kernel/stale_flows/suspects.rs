@@ -4,6 +4,7 @@
 //! |---|---|
 //! | a port or VIP loses a target | those with DNAT to that target |
 //! | a port or VIP gets its first target | those that began earlier, and so have no DNAT |
+//! | a namespace gets a workload or a port | those that began before its rules, and so have no NAT |
 //! | a host goes down | established connections to its workloads, too |
 //!
 //! Other changes, such as adding a host or another replica, make no entries stale.
