@@ -72,11 +72,17 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
             entries.retain(|entry| first_seen.get(&entry.id).copied().is_some_and(is_recent));
         }
 
+        let mut has_changed = false;
         for entry in &entries {
-            update(&attachments, entry, &servers).await;
+            has_changed |= update(&attachments, entry, &servers).await;
         }
         known_servers = servers;
         drop(entries); // they keep namespaces alive
+
+        // A busy data plane puts off an update that nobody waits for by up to two seconds, and the container is already running.
+        if has_changed {
+            attachments.network.data_plane.sync().await;
+        }
 
         let pause = if is_starting { FAST_POLL } else { SLOW_POLL };
         let _ = timeout(pause, tables.changed()).await;
@@ -101,9 +107,10 @@ pub(super) async fn restore(adopted: &mut Table) {
     }
 }
 
-async fn update(attachments: &Attachments, entry: &Entry, of_host: &[IpAddr]) {
+/// Passes the servers of an entry to the data plane. Returns whether they have changed.
+async fn update(attachments: &Attachments, entry: &Entry, of_host: &[IpAddr]) -> bool {
     let Some(found) = find(entry, &attachments.state(entry), of_host).await else {
-        return;
+        return false;
     };
     attachments.apply(|table| table.set_bridge_dns_servers(entry, found));
 
@@ -115,6 +122,7 @@ async fn update(attachments: &Attachments, entry: &Entry, of_host: &[IpAddr]) {
             .update(entry.id, entry.workload(&state))
             .await;
     }
+    true
 }
 
 /// Returns the servers of an entry, if they differ from those in its state.
