@@ -111,9 +111,14 @@ impl Week {
         assert_eq!(server.sh("cat /srv/finished"), "ran");
         server.eventually("swarm-bin doctor");
 
-        // Four tasks run with one shim each. The standalone container and its pause container have their own.
+        // Tasks share a shim with their pause containers, and no shim is left without a container. The exact
+        // number is not ours to decide: containerd starts a second shim if connecting to the first takes 100 ms.
         if self.engine == "docker" {
-            server.eventually("grep -s containerd-shim /proc/[0-9]*/comm | wc -l | grep -x 6");
+            server.eventually(
+                "for shim in $(pgrep -x containerd-shim); do pgrep --parent $shim; done
+                 shims=$(pgrep -cx containerd-shim)
+                 test $shims -lt $(DOCKER_HOST= docker ps -q | wc -l)",
+            );
         }
     }
 
