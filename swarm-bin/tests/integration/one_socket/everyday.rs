@@ -46,19 +46,22 @@ fn logs_are_in_order_and_the_wrong_node_names_the_right_one() {
 }
 
 #[test(slow, root)]
-fn following_a_log_of_podman_neither_repeats_nor_loses_a_line() {
+fn following_a_log_of_podman_repeats_no_line_and_loses_none_without_a_tail() {
     let node = add_manager(&Site::new(), "podman5");
     node.sh(&format!(
         "{CREATE} --name count busybox sh -c 'for i in $(seq 99999); do echo $i; sleep 0.05; done'"
     ));
     node.eventually("docker service logs --raw count | grep -x 30");
 
-    for tail in ["all", "3"] {
-        node.sh(&format!(
-            "docker service logs --raw --follow --tail {tail} count | head -n 100 > lines
-             seq $(head -n 1 lines) 99999 | head -n 100 | diff - lines"
-        ));
-    }
+    node.sh(
+        "docker service logs --raw --follow count | head -n 100 > lines; seq 100 | diff - lines",
+    );
+
+    // Podman reads the tail of a log file and then seeks to its end, so it skips what is written in between.
+    node.sh(
+        "docker service logs --raw --follow --tail 3 count | head -n 100 > lines
+         test $(wc -l < lines) = 100; sort --check --numeric-sort --unique lines",
+    );
 }
 
 #[test(slow, root)]
