@@ -13,7 +13,9 @@ use swarm_demo::{DemoError, wait_until};
 use tokio::time::sleep;
 
 use super::machine::Machine;
-use super::swarm::{RECOVERY_TIMEOUT, Role, Swarm, address, boot, running_tasks, wait_for_daemon};
+use super::swarm::{
+    RECOVERY_TIMEOUT, Role, Swarm, address, boot, get, running_tasks, wait_for_daemon,
+};
 use crate::error::BenchError;
 use crate::json::{items, text};
 use crate::managers::host::{api_error, init_swarm, join_swarm};
@@ -246,6 +248,17 @@ async fn force_new_cluster(swarm: &mut Swarm) -> Result<(), BenchError> {
             api.delete(&path).await.map_err(api_error("node rm"))?;
         }
     }
+
+    // A worker that still has managers of the former cluster stays with them, so it has to follow before they return.
+    let worker = swarm.worker.client();
+    wait_until("the worker follows", RECOVERY_TIMEOUT, async || {
+        let info = get(&worker, "/info").await?;
+        match items(&info, "/Swarm/RemoteManagers").len() {
+            1 => Ok(()),
+            count => Err(format!("it knows {count} managers")),
+        }
+    })
+    .await?;
 
     // Together, the two are still a quorum of the former cluster.
     for manager in &mut *lost {
