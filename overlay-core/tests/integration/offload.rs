@@ -81,6 +81,10 @@ proptest! {
 
     #[test]
     fn a_damaged_bit_is_detected(whole in frame(1usize..2000), bit: prop::sample::Index) {
+        // A partial checksum does not cover the payload, and one complete checksum in 65,536 has the same value.
+        let partial = Frame { checksum: ChecksumField::Partial, ..whole.clone() };
+        prop_assume!(whole.bytes() != partial.bytes());
+
         let mut bytes = whole.bytes();
         let bit = whole.header_len() * 8 + bit.index(whole.payload.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
