@@ -17,6 +17,7 @@ pub fn test(options: TokenStream, item: TokenStream) -> TokenStream {
         "::test_harness::inventory::submit! {{
             ::test_harness::Test::new(
                 concat!(module_path!(), \"::{name}\"),
+                file!(),
                 || ::test_harness::Termination::report({name}()),
             ){calls}
         }}"

@@ -6,9 +6,9 @@ use std::fs::File;
 use std::io::Write;
 use std::panic;
 use std::process::ExitCode;
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 
-use crate::panics::FIRST_PANIC;
+use crate::panics::{FIRST_PANIC, record_panics, recorded_panics};
 use crate::programs::require_program;
 use crate::registry::{Privileges, Test};
 use crate::times::Stopwatch;
@@ -19,6 +19,13 @@ pub fn cannot_run(reason: impl Display) -> ! {
     // The reason is not the payload, because a payload is lost if the test joins a thread.
     CANNOT_RUN.get_or_init(|| reason.to_string());
     panic::resume_unwind(Box::new(()))
+}
+
+/// Tells the runner that this test uses the kernel's network or other programs. It does so right away, because the
+/// test may hang and be killed.
+pub(crate) fn note_scenario() {
+    static NOTED: Once = Once::new();
+    NOTED.call_once(|| write_outcome(SCENARIO_PREFIX));
 }
 
 /// What the process does.
@@ -49,15 +56,21 @@ pub(crate) fn main(mode: Mode, name: &str, outcome_path: &str) -> ExitCode {
         .find(|test| test.name() == name)
         .expect("the parent has the same tests");
     // Open the files now. The test may change its user and its mounts.
-    let mut outcome_file = File::create(outcome_path).expect("the parent has created the file");
+    OUTCOME_FILE.get_or_init(|| File::create(outcome_path).expect("the parent has created it"));
     let stopwatch = Stopwatch::start();
+    record_panics();
 
     let result = panic::catch_unwind(|| {
         meet_requirements(test);
-        match mode {
+        let code = match mode {
             Mode::Run => (test.function)(),
             Mode::CheckRequirements => ExitCode::SUCCESS,
-        }
+        };
+        assert!(
+            FIRST_PANIC.get().is_none(),
+            "the code under test has panicked"
+        );
+        code
     });
     if mode == Mode::Run
         && let Some(stopwatch) = stopwatch
@@ -65,19 +78,23 @@ pub(crate) fn main(mode: Mode, name: &str, outcome_path: &str) -> ExitCode {
         stopwatch.record(test);
     }
 
-    let outcome = match (CANNOT_RUN.get(), result) {
-        (Some(reason), _) => format!("{CANNOT_RUN_PREFIX}{reason}"),
-        (None, Ok(code)) if code == ExitCode::SUCCESS => {
-            let panic = FIRST_PANIC.get();
-            assert_eq!(panic, None, "the code under test has panicked");
-            PASSED.to_owned()
+    match (CANNOT_RUN.get(), result) {
+        (Some(reason), _) => write_outcome(&format!("{CANNOT_RUN_PREFIX}{reason}")),
+        (None, Ok(code)) if code == ExitCode::SUCCESS => write_outcome(PASSED),
+        (None, Ok(_)) => return ExitCode::FAILURE,
+        (None, Err(_)) => {
+            write_outcome(&format!("{PANICKED_PREFIX}{}", recorded_panics()));
+            return ExitCode::FAILURE;
         }
-        (None, _) => return ExitCode::FAILURE,
-    };
-    outcome_file
-        .write_all(outcome.as_bytes())
-        .expect("write the outcome");
+    }
     ExitCode::SUCCESS
+}
+
+/// Does nothing under the standard harness, whose tests can use our helpers too.
+fn write_outcome(text: &str) {
+    if let Some(mut file) = OUTCOME_FILE.get() {
+        file.write_all(text.as_bytes()).expect("write the outcome");
+    }
 }
 
 fn meet_requirements(test: &Test) {
@@ -96,5 +113,9 @@ fn meet_requirements(test: &Test) {
 
 pub(crate) const PASSED: &str = "passed";
 pub(crate) const CANNOT_RUN_PREFIX: &str = "cannot run: ";
+pub(crate) const PANICKED_PREFIX: &str = "panicked: ";
+/// May precede any of the above.
+pub(crate) const SCENARIO_PREFIX: &str = "scenario\n";
 
+static OUTCOME_FILE: OnceLock<File> = OnceLock::new();
 static CANNOT_RUN: OnceLock<String> = OnceLock::new();

@@ -8,7 +8,7 @@ use std::process::{self, Command};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::child::cannot_run;
+use crate::child::{cannot_run, note_scenario};
 
 /// For `main`: if this check fails, the binary's tests that need namespaces cannot run.
 #[expect(clippy::print_stdout, reason = "the result for the runner")]
@@ -29,6 +29,8 @@ pub fn set_kernel_check<E: Display>(check: fn() -> Result<(), Vec<E>>) {
 
 /// Ends the test if the [kernel check](set_kernel_check) has failed. The options for namespaces imply this.
 pub fn require_kernel() {
+    note_scenario();
+
     let failure = env::var(VARIABLE).unwrap_or_default();
     if !failure.is_empty() {
         cannot_run(format!("this kernel cannot run the data plane: {failure}"));

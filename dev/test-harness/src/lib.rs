@@ -3,6 +3,7 @@
 
 mod child;
 mod corpus;
+mod failure;
 mod filters;
 mod kernel;
 #[cfg(target_os = "linux")]
@@ -11,6 +12,7 @@ mod panics;
 mod programs;
 mod registry;
 mod runner;
+mod second_try;
 mod times;
 mod wait;
 

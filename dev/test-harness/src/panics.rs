@@ -1,7 +1,7 @@
-//! Panics that do not reach the test's own thread, in this process or in another one.
+//! The panics of a test, including those that do not reach its own thread or happen in another process.
 
 use std::panic;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// Fails the test if the code under test panics on any thread, even if a runtime catches the panic.
 ///
@@ -36,4 +36,34 @@ pub fn assert_no_panic(program: &str, output: &str) {
     );
 }
 
+/// Collects the messages for [`recorded_panics`].
+pub(crate) fn record_panics() {
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |panic| {
+        let mut messages = MESSAGES.lock().unwrap_or_else(PoisonError::into_inner);
+        messages.truncate(1);
+        messages.push(excerpt(&panic.to_string()));
+        print(panic);
+    }));
+}
+
+/// The first panic and the last one. The last has ended the test, but it may only say that another thread has panicked.
+pub(crate) fn recorded_panics() -> String {
+    let messages = MESSAGES.lock().unwrap_or_else(PoisonError::into_inner);
+    messages.join("\n")
+}
+
+/// Shortens a message, because some contain a whole log.
+fn excerpt(message: &str) -> String {
+    let mut lines = Vec::new();
+    for line in message.lines().take(EXCERPT_LINES) {
+        lines.push(line.chars().take(EXCERPT_WIDTH).collect::<String>());
+    }
+    lines.join("\n")
+}
+
+const EXCERPT_LINES: usize = 12;
+const EXCERPT_WIDTH: usize = 400;
+
+static MESSAGES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 pub(crate) static FIRST_PANIC: OnceLock<String> = OnceLock::new();

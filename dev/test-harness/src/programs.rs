@@ -7,10 +7,12 @@ use std::{env, fs};
 
 use serde_json::Value;
 
-use crate::child::cannot_run;
+use crate::child::{cannot_run, note_scenario};
 
 /// Returns the path of an installed program, or ends the test with [`cannot_run`].
 pub fn require_program(name: &str) -> PathBuf {
+    note_scenario();
+
     let search_path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&search_path)
         .map(|dir| dir.join(name))

@@ -1,5 +1,6 @@
 //! The tests of this binary, as `#[test]` registers them.
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use std::time::Duration;
 #[derive(Debug)]
 pub struct Test {
     path: &'static str,
+    file: &'static str,
     pub(crate) function: fn() -> ExitCode,
     pub(crate) privileges: Privileges,
     pub(crate) programs: &'static [&'static str],
@@ -28,9 +30,10 @@ inventory::collect!(Test);
 
 #[expect(missing_docs, reason = "the README describes the options")]
 impl Test {
-    pub const fn new(path: &'static str, function: fn() -> ExitCode) -> Self {
+    pub const fn new(path: &'static str, file: &'static str, function: fn() -> ExitCode) -> Self {
         Self {
             path,
+            file,
             function,
             privileges: Privileges::Unchanged,
             programs: &[],
@@ -90,6 +93,18 @@ impl Test {
         self.path
             .split_once("::")
             .map_or(self.path, |(_, name)| name)
+    }
+
+    /// The name after that of the package, for lists that cover several binaries.
+    pub(crate) fn full_name(&self) -> String {
+        match std::env::var("CARGO_PKG_NAME") {
+            Ok(package) => format!("{package} {}", self.name()),
+            Err(_) => self.name().to_owned(),
+        }
+    }
+
+    pub(crate) fn is_unit_test(&self) -> bool {
+        Path::new(self.file).iter().any(|folder| folder == "src")
     }
 
     /// How long the test may take on an idle machine.

@@ -2,17 +2,18 @@
 
 use std::io::{self, Read, Seek};
 use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use std::{env, fs, thread};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use tempfile::NamedTempFile;
 
-use crate::child::{self, CANNOT_RUN_PREFIX, Mode, PASSED};
-use crate::filters;
+use crate::child::{self, CANNOT_RUN_PREFIX, Mode, PANICKED_PREFIX, PASSED, SCENARIO_PREFIX};
+use crate::failure::{Failure, list_entry};
 use crate::registry::Test;
 use crate::wait::{poll, scaled};
+use crate::{filters, second_try};
 
 /// Runs the tests of this binary. Takes the arguments of the standard harness.
 pub fn main() -> ExitCode {
@@ -40,13 +41,17 @@ pub fn main() -> ExitCode {
         .map(|test| trial(test, &args, has_filter))
         .collect();
     filters::apply(&filters, &trials, &mut args);
-    libtest_mimic::run(&args, trials).exit_code()
+    let conclusion = libtest_mimic::run(&args, trials);
+
+    // The output of a failed scenario can have thousands of lines, so the reasons are repeated below it.
+    print(&FAILURES.lock().unwrap_or_else(PoisonError::into_inner));
+    conclusion.exit_code()
 }
 
 enum Outcome {
-    Passed,
+    Passed { output: String },
     CannotRun { reason: String },
-    Failed { output: String },
+    Failed(Failure),
 }
 
 fn default_threads() -> usize {
@@ -76,7 +81,7 @@ fn trial(test: &'static Test, args: &Arguments, has_filter: bool) -> Trial {
     // nextest learns from the list which tests are ignored.
     let is_ignored = ignore_reason.is_some() || (args.list && is_listed_as_ignored(test));
     let captures = !args.nocapture;
-    Trial::ignorable_test(test.name(), move || report(run(test, captures)?))
+    Trial::ignorable_test(test.name(), move || report(test, run(test, captures)?))
         .with_kind(kind(test))
         .with_ignored_flag(is_ignored)
 }
@@ -104,29 +109,61 @@ fn is_listed_as_ignored(test: &Test) -> bool {
 }
 
 /// The only place that decides what happens to a test that cannot run.
-fn report(outcome: Outcome) -> Result<Completion, Failed> {
-    match outcome {
-        Outcome::Passed => Ok(Completion::Completed),
-        Outcome::Failed { output } => Err(output.into()),
+fn report(test: &Test, outcome: Outcome) -> Result<Completion, Failed> {
+    let fail = |reason: &str, output: &str| {
+        let mut failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.push_str(&list_entry("failed", test, reason));
+        Err(output.into())
+    };
+
+    let problem = match outcome {
+        Outcome::Passed { .. } => return Ok(Completion::Completed),
+        Outcome::Failed(failure) => return fail(&failure.reason, &failure.output),
         Outcome::CannotRun { reason } if is_set("CI") => {
-            Err(format!("cannot run, and CI is set: {reason}").into())
+            format!("cannot run, and CI is set: {reason}")
         }
         // nextest reads only the exit code, and would count the test as passed.
         Outcome::CannotRun { reason } if is_set("NEXTEST") => {
-            Err(format!("cannot run, and nextest cannot ignore a started test: {reason}").into())
+            format!("cannot run, and nextest cannot ignore a started test: {reason}")
         }
-        Outcome::CannotRun { reason } => Ok(Completion::ignored_with(reason)),
-    }
+        Outcome::CannotRun { reason } => return Ok(Completion::ignored_with(reason)),
+    };
+    fail(&problem, &problem)
 }
 
 fn run(test: &Test, captures: bool) -> io::Result<Outcome> {
-    if test.runs_alone {
-        let _exclusive = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
-        run_process(test, Mode::Run, captures)
+    let first = if test.runs_alone {
+        run_alone(test, captures)?
     } else {
         let _shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
-        run_process(test, Mode::Run, captures)
+        run_process(test, Mode::Run, captures)?
+    };
+    let failure = match first {
+        Outcome::Failed(failure) if second_try::claim(test, &failure)? => failure,
+        outcome @ (Outcome::Passed { .. } | Outcome::CannotRun { .. } | Outcome::Failed(_)) => {
+            return Ok(outcome);
+        }
+    };
+
+    // Such a failure is often a rare fault of the product, and the two outputs are all that there is to find it by.
+    // If the second try fails too, libtest-mimic prints its output.
+    let name = test.name();
+    print(&format!(
+        "\n---- {name}: the first try ----\n{}\n\n",
+        failure.output
+    ));
+    let second = run_alone(test, captures)?;
+    if let Outcome::Passed { output } = &second {
+        print(&format!(
+            "\n---- {name}: the second try, which passed ----\n{output}\n"
+        ));
     }
+    Ok(second)
+}
+
+fn run_alone(test: &Test, captures: bool) -> io::Result<Outcome> {
+    let _exclusive = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
+    run_process(test, Mode::Run, captures)
 }
 
 fn run_process(test: &Test, mode: Mode, captures: bool) -> io::Result<Outcome> {
@@ -135,6 +172,7 @@ fn run_process(test: &Test, mode: Mode, captures: bool) -> io::Result<Outcome> {
     command
         .args([mode.flag(), test.name()])
         .arg(outcome_file.path())
+        .env_remove(second_try::VARIABLE)
         .stdin(Stdio::null());
     crate::kernel::pass_result(&mut command);
 
@@ -152,24 +190,38 @@ fn run_process(test: &Test, mode: Mode, captures: bool) -> io::Result<Outcome> {
     let timeout = scaled(test.timeout());
     let status = wait_or_kill(command.spawn()?, timeout)?;
 
-    let outcome = fs::read_to_string(outcome_file.path())?;
+    let mut bytes = Vec::new();
+    output_file.rewind()?;
+    output_file.read_to_end(&mut bytes)?;
+    let output = String::from_utf8_lossy(&bytes).into_owned();
+
+    let written = fs::read_to_string(outcome_file.path())?;
+    let is_scenario = written.starts_with(SCENARIO_PREFIX) && !test.is_unit_test();
+    let outcome = written.trim_start_matches(SCENARIO_PREFIX);
     if let Some(reason) = outcome.strip_prefix(CANNOT_RUN_PREFIX) {
         let reason = reason.to_owned();
         return Ok(Outcome::CannotRun { reason });
     }
     if outcome == PASSED && status.is_some_and(|status| status.success()) {
-        return Ok(Outcome::Passed);
+        return Ok(Outcome::Passed { output });
     }
 
-    let mut bytes = Vec::new();
-    output_file.rewind()?;
-    output_file.read_to_end(&mut bytes)?;
-    let printed = String::from_utf8_lossy(&bytes);
-    let output = match status {
-        Some(status) => format!("{printed}\nthe process of the test ended with {status}"),
-        None => format!("{printed}\nthe test timed out after {timeout:?}"),
+    let end = match status {
+        Some(status) => format!("the process of the test ended with {status}"),
+        None => format!("the test timed out after {timeout:?}"),
     };
-    Ok(Outcome::Failed { output })
+
+    // A test that returns an error prints it last.
+    let reason = match (outcome.strip_prefix(PANICKED_PREFIX), output.lines().last()) {
+        (Some(panics), _) => panics.to_owned(),
+        (None, Some(line)) => format!("{end}; its last line was: {line}"),
+        (None, None) => end.clone(),
+    };
+    Ok(Outcome::Failed(Failure {
+        reason,
+        output: format!("{output}\n{end}"),
+        is_scenario,
+    }))
 }
 
 /// Returns `None` if the process had to be killed.
@@ -180,6 +232,11 @@ fn wait_or_kill(mut child: Child, timeout: Duration) -> io::Result<Option<ExitSt
         child.wait()?;
     }
     Ok(status)
+}
+
+#[expect(clippy::print_stdout, reason = "part of the report")]
+fn print(text: &str) {
+    print!("{text}");
 }
 
 fn is_set(variable: &str) -> bool {
@@ -195,3 +252,5 @@ const THREADS_PER_CORE: usize = 3;
 
 /// Held exclusively by a test that runs alone.
 static MACHINE: RwLock<()> = RwLock::new(());
+/// The list of the failed tests.
+static FAILURES: Mutex<String> = Mutex::new(String::new());

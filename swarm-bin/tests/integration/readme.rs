@@ -158,7 +158,7 @@ fn the_test_command_is_the_one_of_ci() {
         panic!("two blocks of commands")
     };
     let script = include_str!("../../../.ci/run");
-    assert!(script.lines().any(|line| line.starts_with(command)));
+    assert!(script.contains(&format!("\nlogged {}", command.trim())));
 }
 
 #[test(slow, root, programs("docker", "nsenter"))]
