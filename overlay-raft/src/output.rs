@@ -302,6 +302,8 @@ pub struct Status {
     pub applied: u64,
     /// The last index that is known to be committed.
     pub commit: u64,
+    /// The term of the entry at that index. Unlike `term`, it does not rise with an election that commits nothing.
+    pub commit_term: u64,
     /// All members with their contexts.
     pub members: BTreeMap<MemberId, Vec<u8>>,
     /// The voting members. A new member appears here once it has caught up.

@@ -411,6 +411,7 @@ impl Consensus {
             .peers
             .iter()
             .filter(|(_, peer)| self.is_leader() && peer.is_stalled);
+        let (commit, commit_term) = self.engine.raft.raft_log.commit_info();
 
         Status {
             id: self.config.id,
@@ -419,7 +420,8 @@ impl Consensus {
             role: self.role(),
             leader,
             applied: self.applied,
-            commit: self.engine.raft.raft_log.committed,
+            commit,
+            commit_term,
             members: members.clone(),
             voters: self.membership.voters().collect(),
             reachable: members

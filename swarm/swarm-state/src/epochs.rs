@@ -29,10 +29,10 @@ pub enum Takeover {
     Continued(LogPosition),
 }
 
-/// How far a Raft log goes.
+/// An entry of a Raft log.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LogPosition {
-    /// The term.
+    /// The term in which the entry was written. A manager's current term may be later without adding anything.
     pub term: u64,
     /// The index.
     pub index: u64,

@@ -153,7 +153,7 @@ impl World {
     fn raft_status(&self, node: NodeIndex) -> Option<(bool, LogPosition)> {
         let status = self.node(node).manager()?.raft().status();
         let committed = LogPosition {
-            term: status.term,
+            term: status.commit_term,
             index: status.commit,
         };
         Some((status.leader.is_some(), committed))

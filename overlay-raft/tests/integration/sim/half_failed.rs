@@ -34,6 +34,25 @@ fn a_leader_whose_disk_hangs_hands_over_and_keeps_answering() {
 }
 
 #[test]
+fn an_unfinished_election_raises_the_term_but_not_that_of_the_last_commit() {
+    let mut world = cluster(0, 3);
+    world.write_within(0, 200);
+    world.run(500);
+    let before = world.status(1);
+
+    // Without their disks, the others get as far as the pre-vote.
+    world.nodes[1].is_disk_blocked = true;
+    world.nodes[2].is_disk_blocked = true;
+    world.crash(0);
+    let candidate = |world: &World| (1..3).find(|member| world.status(*member).term > before.term);
+    assert!(world.run_until(5_000, |world| candidate(world).is_some()));
+
+    let during = world.status(candidate(&world).unwrap());
+    assert_eq!(during.commit, before.commit);
+    assert_eq!(during.commit_term, before.term);
+}
+
+#[test]
 fn a_leader_whose_state_machine_is_stuck_hands_over_and_is_not_elected_again() {
     for seed in 0..6 {
         let mut world = cluster(seed, 3);

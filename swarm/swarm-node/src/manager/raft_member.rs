@@ -269,11 +269,11 @@ impl ManagerCore {
         self.raft.fatal_error().is_none() && self.status().leader.is_some()
     }
 
-    /// What this manager knows to be committed.
+    /// The last entry that this manager knows to be committed.
     pub(crate) fn committed(&self) -> LogPosition {
         let status = self.status();
         LogPosition {
-            term: status.term,
+            term: status.commit_term,
             index: status.commit,
         }
     }

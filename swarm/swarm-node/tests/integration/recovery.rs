@@ -29,12 +29,8 @@ fn one_of_three_managers_continues_the_swarm_alone() {
     let settings = |state: &State| state.cluster().cloned();
     let mut before = cluster.read(2, settings).unwrap();
     let lost = [0, 1].map(|node| cluster.nodes[node].handle.local_status().node_id.unwrap());
-
-    // A lost manager reports a conflict if it has a later term or entry than the third one. So the leader goes last,
-    // which rules out an election, after a write whose quorum includes the third one.
-    cluster.crash_daemon(1);
-    cluster.create_network_at(2, "created-by-two");
     cluster.crash_daemon(0);
+    cluster.crash_daemon(1);
 
     assert_eq!(force(&cluster, 2), Ok(()));
     get(&cluster.client, port).expect("served by the same tasks");

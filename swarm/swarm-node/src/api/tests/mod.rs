@@ -1,6 +1,7 @@
 //! Who may say what on the manager port. These tests run real nodes, and are inside the crate because the
 //! table has to name the private message types.
 
+mod lost_managers;
 mod peer;
 mod table;
 
