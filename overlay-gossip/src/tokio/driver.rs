@@ -337,7 +337,9 @@ impl Driver {
         }
 
         // Spend at most a quarter of our time rereading whole tables.
-        self.next_snapshot = start + now().saturating_duration_since(start) * 4;
+        let end = now();
+        let pause = end.saturating_duration_since(start) * 3;
+        self.next_snapshot = end + pause.min(MAX_SNAPSHOT_PAUSE);
         tables
     }
 
@@ -374,4 +376,6 @@ async fn sleep_until(deadline: Option<Instant>) {
 
 const MAX_DATAGRAM_LEN: usize = 65_536;
 const MAX_DATAGRAMS_PER_TURN: usize = 64;
+/// A stall of the process looks like a very slow read, and must not freeze the tables that readers see.
+const MAX_SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(20);

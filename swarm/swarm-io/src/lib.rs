@@ -8,6 +8,7 @@
 //! | `block_in_place` | [`blocking`] | it panics in a `LocalSet` and in a current-thread runtime |
 //! | `std::fs` | [`files`] | a slow disk must not stall heartbeats, and a read error is not a missing file |
 //! | `sleep` in an endless loop | [`tick`], [`Pacer`] | an idle node should wake up rarely, and a busy one should batch its changes |
+//! | a multiple of a measured time | [`DutyCycle`] | one stall must not suspend a loop for hours |
 //! | `timeout` around a transfer | [`Progress`] | a slow link is not a dead one |
 //! | a warning in a retry loop | [`is_new_failure`] | a failure that lasts for weeks must not fill the disk |
 //! | `TcpStream::connect` | [`addresses`] | peers must see the address that a node advertises, whichever the routing table prefers |
@@ -41,7 +42,7 @@ pub use alarm::{Alarm, TaskFailure};
 pub use blocking::{blocking, blocking_in};
 pub use lock::{HeldRank, Lock, LockGuard, Rank};
 pub use own_thread::OwnThread;
-pub use pace::{Pacer, tick};
+pub use pace::{DutyCycle, Pacer, tick};
 pub use progress::Progress;
 pub use publisher::{Closed, Publisher, Subscriber};
 pub use repeats::is_new_failure;

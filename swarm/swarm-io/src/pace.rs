@@ -20,6 +20,42 @@ pub async fn tick(period: Duration) {
     sleep_until(earliest + Duration::from_nanos(rest.try_into().unwrap_or_default())).await;
 }
 
+/// Limits the share of time that a loop spends on work whose cost grows with the host or the swarm.
+///
+/// The work is timed by the wall clock, so a stall of the process or a paused VM looks like very expensive work. That is
+/// why the pause always has an upper limit.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// let cycle = swarm_io::DutyCycle {
+///     factor: 100,
+///     min_pause: Duration::from_secs(1),
+///     max_pause: Duration::from_secs(10),
+/// };
+/// assert_eq!(cycle.pause_after(Duration::from_millis(1)).as_secs(), 1);
+/// assert_eq!(cycle.pause_after(Duration::from_millis(30)).as_secs(), 3);
+/// assert_eq!(cycle.pause_after(Duration::from_secs(60)).as_secs(), 10);
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct DutyCycle {
+    /// How many times longer than the work the pause is, within the two limits.
+    pub factor: u32,
+    /// The pause after cheap work.
+    pub min_pause: Duration,
+    /// The longest time for which the loop may neglect its job. At least `min_pause`.
+    pub max_pause: Duration,
+}
+
+impl DutyCycle {
+    /// Returns how long to pause after work that took this long.
+    #[must_use]
+    pub fn pause_after(self, work: Duration) -> Duration {
+        work.saturating_mul(self.factor)
+            .clamp(self.min_pause, self.max_pause)
+    }
+}
+
 /// A token bucket for a loop that reacts to changes.
 ///
 /// The first few iterations run immediately, so an isolated change is not delayed. Under a steady

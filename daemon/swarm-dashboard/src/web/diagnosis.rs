@@ -133,9 +133,10 @@ fn link_row(node: &NodeDiagnosis, peers: &[Id]) -> Option<Vec<Option<LinkView>>>
 /// refresh less often.
 fn refresh_interval(nodes: usize) -> Duration {
     let links = u32::try_from(nodes.saturating_mul(nodes)).unwrap_or(u32::MAX);
-    MIN_INTERVAL + INTERVAL_PER_LINK * links
+    (MIN_INTERVAL + INTERVAL_PER_LINK * links).min(MAX_INTERVAL)
 }
 
 const MIN_INTERVAL: Duration = Duration::from_secs(3);
+const MAX_INTERVAL: Duration = Duration::from_secs(120);
 /// With 100 nodes, the interval is 13 s.
 const INTERVAL_PER_LINK: Duration = Duration::from_millis(1);

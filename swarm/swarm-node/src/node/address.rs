@@ -4,6 +4,7 @@
 use std::{io::ErrorKind, net::IpAddr, time::Duration};
 
 use overlay_linux::notifications::Notifications;
+use swarm_io::DutyCycle;
 use tokio::{io::unix::AsyncFd, net::UdpSocket, time::sleep};
 
 use super::advertise;
@@ -12,6 +13,12 @@ use crate::{clock, state_file::StateFile};
 /// Delay before each check, which gives a new address time to appear after the old one is removed. It must
 /// stay well below the 1.5 to 3 s after which peers declare this node dead.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Listing interfaces is slow on a host that has many, so it takes only about 10% of the time.
+const SEARCHES: DutyCycle = DutyCycle {
+    factor: 10,
+    min_pause: CHECK_INTERVAL,
+    max_pause: Duration::from_secs(2),
+};
 
 /// Returns when the host has a new address in place of a stored one.
 pub(super) async fn wait_for_new_address(stored: &StateFile) {
@@ -34,12 +41,11 @@ pub(super) async fn wait_for_new_address(stored: &StateFile) {
             continue;
         }
 
-        // Listing interfaces is slow on a host that has many, so back off to spend at most 10% of the time on it.
         let start = clock::instant();
         if let Ok(Some(_)) = advertise::replace_lost(stored).await {
             return;
         }
-        pause = CHECK_INTERVAL.max(clock::instant().duration_since(start) * 10);
+        pause = SEARCHES.pause_after(clock::instant() - start);
     }
 }
 

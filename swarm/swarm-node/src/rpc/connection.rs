@@ -323,8 +323,10 @@ async fn handshake(
         .map_err(|source| DialError::Connect { addr, source })?;
     set_tcp_options(&tcp).map_err(|source| DialError::Tls { addr, source })?;
 
-    // Connecting has taken one round trip. TLS needs another, or two more if a segment is lost.
-    let deadline = (started + timeout + (clock::instant() - started) * 3).into();
+    // Connecting has taken one round trip. TLS needs another, or two more if a segment is lost. A round trip above
+    // the timeout only shows that this process has stalled.
+    let round_trip = (clock::instant() - started).min(timeout);
+    let deadline = (clock::instant() + timeout + round_trip * 2).into();
     let stream = timeout_at(deadline, TlsConnector::from(config).connect(name, tcp))
         .await
         .map_err(|_| DialError::Stalled { addr })?

@@ -11,7 +11,7 @@ use std::{
 
 use nix::{errno::Errno, unistd::truncate};
 use swarm_io::files::{self, LoadError};
-use swarm_io::{Publisher, is_new_failure};
+use swarm_io::{DutyCycle, Publisher, is_new_failure};
 use swarm_state::{
     Assignment, AssignmentChanges, ListChanges, NodeId, Timestamp, worker::batch_interval,
 };
@@ -23,8 +23,11 @@ use super::{
 };
 use crate::clock;
 
-const MIN_PAUSE: Duration = Duration::from_millis(50);
-const MAX_PAUSE: Duration = Duration::from_secs(1);
+const WRITES: DutyCycle = DutyCycle {
+    factor: 50,
+    min_pause: Duration::from_millis(50),
+    max_pause: Duration::from_secs(1),
+};
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Loads the saved assignment, which the node runs on until it reaches a manager. One that was saved under a
@@ -55,7 +58,7 @@ pub(super) async fn run(
     // The first assignment may have arrived before this task started.
     assignments.mark_changed();
     let mut saved: Option<Arc<Assignment>> = None;
-    let mut pause = MIN_PAUSE;
+    let mut pause = WRITES.min_pause;
     loop {
         assignments.changed().await;
 
@@ -85,7 +88,7 @@ pub(super) async fn run(
 /// of the time.
 pub(super) fn pause_after(write: Duration, assignment: Option<&Assignment>) -> Duration {
     let for_swarm = batch_interval(assignment.map_or(0, |assignment| assignment.nodes.len())) * 4;
-    (write * 50).clamp(MIN_PAUSE, MAX_PAUSE).max(for_swarm)
+    WRITES.pause_after(write).max(for_swarm)
 }
 
 /// Saves the assignment, if there is one. Returns false on failure.

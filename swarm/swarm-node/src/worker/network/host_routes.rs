@@ -6,18 +6,26 @@ use std::{
     net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, health::Pace, host};
 use overlay_linux::notifications::Notifications;
-use swarm_io::{Publisher, blocking, files, tick};
+use swarm_io::{DutyCycle, Publisher, blocking, files, tick};
 use swarm_state::{Assignment, object::HostNetworks};
 
 use super::NodeNetwork;
 use crate::{
     clock,
     worker::{config::WorkerConfig, reports::ReportSenders},
+};
+
+/// Reading takes 1% of the time, unless the routing table is so large that a read takes over 80 ms.
+const READS: DutyCycle = DutyCycle {
+    factor: 100,
+    min_pause: Pace::LONG_ROUND,
+    max_pause: Duration::from_secs(8),
 };
 
 /// Reads the routes again after changes, until the worker stops.
@@ -45,8 +53,7 @@ pub(in crate::worker) async fn run(network: Arc<NodeNetwork>, reports: Arc<Repor
                 .then_some(servers);
         }
 
-        // Back off so that reading takes at most 1% of the time, even with a huge routing table.
-        tick(Pace::LONG_ROUND.max(start.elapsed() * 100)).await;
+        tick(READS.pause_after(start.elapsed())).await;
     }
 }
 
