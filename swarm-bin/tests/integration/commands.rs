@@ -471,11 +471,9 @@ fn swarm_bin_changes_and_removes_everything(cluster: &Cluster) {
             .contains(used.split(" by ").next().unwrap())
     );
     swarm_bin(0, "service rm web").expect_success();
-    wait_until("it is gone", TIMEOUT, || {
+    swarm_bin(0, "network rm helloNew").expect_success();
+    wait_until("its tasks are gone", TIMEOUT, || {
         cluster.task_processes().is_empty()
-    });
-    wait_until("the network is free", TIMEOUT, || {
-        swarm_bin(0, "network rm helloNew").succeeded
     });
     assert!(!docker("network ls").expect_success().contains("helloNew"));
 

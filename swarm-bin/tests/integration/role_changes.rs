@@ -27,13 +27,6 @@ fn changes_of_roles_need_no_pause_between_them() {
     wait_until("one manager is left", TIMEOUT, || !is_manager(&cluster, 1));
 
     // The last manager can go when its successor has joined the Raft group.
-    wait_until("the worker is ready", TIMEOUT, || {
-        run(format!(
-            "node inspect --format {{{{.Status.State}}}} {second}"
-        ))
-        .trim()
-            == "ready"
-    });
     run(format!("node promote {second}"));
     run(format!("node demote {third}"));
     wait_until("the managers have changed places", TIMEOUT, || {
