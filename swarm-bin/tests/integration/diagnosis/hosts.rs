@@ -169,7 +169,7 @@ fn disks_limits_and_clocks_are_named() {
 }
 
 #[test(
-    variant,
+    slow,
     root,
     programs("docker", "nsenter", "curl", "conntrack", "nft", "sysctl")
 )]

@@ -325,7 +325,7 @@ fn expect_faults_of_hosts_explained(cluster: &Cluster) {
 }
 
 #[test(
-    variant,
+    slow,
     programs(
         "docker",
         "nsenter",

@@ -6,7 +6,7 @@ use super::awkward::{EXPORT, EXPORT_BACK};
 use super::{Hosts, TIMEOUT, type_in};
 use crate::machine::{Machine, Site};
 
-#[test(variant, root, programs("ssh", "sshd", "/usr/bin/python3"))]
+#[test(slow, root, programs("ssh", "sshd", "/usr/bin/python3"))]
 fn the_export_of_dockers_swarm_names_each_obstacle() {
     let site = Site::new();
     let hosts = Hosts::new(&site);

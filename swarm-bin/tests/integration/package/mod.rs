@@ -8,7 +8,7 @@ use crate::common::CommandOutput;
 use crate::machine::{Machine, Site};
 
 #[test(
-    variant,
+    slow,
     root,
     programs(
         "dpkg",

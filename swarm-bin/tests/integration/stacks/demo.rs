@@ -47,7 +47,7 @@ fn an_ordinary_user_runs_nginx_in_the_demo_with_dockerd() {
     demo.expect_nothing_left();
 }
 
-#[test(variant, root)]
+#[test(slow, root)]
 fn a_killed_demo_leaves_no_container_in_podman() {
     let machine = start_machine(&Site::new(), "podman4");
     let demo = Demo::start(&machine, ROOT, "--bare --nodes 2");

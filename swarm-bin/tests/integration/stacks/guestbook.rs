@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::{STARTS_TIMEOUT, add_machines, create_swarm, expect_no_containers, wait_for_services};
 use crate::machine::{Machine, Site};
 
-#[test(variant, root)]
+#[test(slow, root)]
 fn the_example_runs_with_dockerd() {
     the_example_runs("docker");
 }

@@ -15,6 +15,7 @@ use std::{
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use serde_json::{Value, json};
+use swarm_node::unstable::InitRequest;
 use swarm_state::{NetworkId, Operation, ServiceId};
 use test_harness::wait_until;
 
@@ -40,7 +41,10 @@ struct Setup {
 impl Setup {
     /// `options` are the driver options of the network.
     fn new(options: &Value) -> Self {
-        let cluster = Cluster::with_workers(2);
+        Self::in_cluster(Cluster::with_workers(2), options)
+    }
+
+    fn in_cluster(cluster: Cluster, options: &Value) -> Self {
         let network = cluster.create_network(
             json!({"Name": "green", "Driver": "overlay", "EnableIPv6": true,
             "Options": options,
@@ -146,6 +150,32 @@ fn encrypted_network_cannot_be_read_between_the_nodes() {
             "{packets:?}"
         );
     }
+}
+
+#[test(slow, namespaces)]
+fn tunnels_use_the_data_path_port_of_the_swarm() {
+    for options in [json!({}), json!({"encrypted": ""})] {
+        let cluster = Cluster::new(3);
+        let request = InitRequest {
+            advertise_addr: "eth1".into(),
+            data_path_port: 9789,
+            ..InitRequest::default()
+        };
+        let init = cluster.nodes[0].handle.init_with(request);
+        cluster.run(0, init).unwrap();
+        cluster.join(1, false);
+        cluster.join(2, false);
+
+        let frames = capture(&Setup::in_cluster(cluster, &options));
+        let ports: BTreeSet<u16> = frames.iter().filter_map(|frame| udp_port(frame)).collect();
+        assert!(ports.contains(&9789) && !ports.contains(&4789), "{ports:?}");
+    }
+}
+
+/// The destination port of a frame with UDP over IPv4.
+fn udp_port(frame: &[u8]) -> Option<u16> {
+    let is_udp = frame[12..14] == [0x08, 0x00] && frame[23] == 17;
+    is_udp.then(|| u16::from_be_bytes([frame[36], frame[37]]))
 }
 
 /// The frames between the nodes during [`Setup::check`].
