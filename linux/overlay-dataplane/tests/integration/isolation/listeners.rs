@@ -22,7 +22,8 @@ use socket2::{Domain, Socket, Type};
 
 use super::{
     lab::{Lab, PORT},
-    offloads, packets,
+    offloads,
+    packets::{self, Hidden},
     senders::{Expectation, Means, Probe, SocketOptions},
 };
 
@@ -31,6 +32,8 @@ pub(super) struct Listeners {
     sockets: Vec<(u64, Socket)>,
     /// Tokens contain it, so that a late packet does not count in the next round.
     round: Cell<u8>,
+    /// Whether a task's probe has shown that this kernel does not let a sender choose where a checksum is written.
+    pub(super) kernel_moves_checksums: Cell<bool>,
 }
 
 /// The open sockets of the senders, by the inode of their namespace.
@@ -52,6 +55,7 @@ impl Listeners {
         Self {
             sockets,
             round: Cell::new(0),
+            kernel_moves_checksums: Cell::new(false),
         }
     }
 
@@ -124,6 +128,12 @@ impl Listeners {
                 }
 
                 let probe = &probes[index];
+                if has_kept_its_cover(probe, &self.token(index), &buffer[..len]) {
+                    self.kernel_moves_checksums
+                        .update(|is_known| is_known || probe.source == "task");
+                    continue;
+                }
+
                 let is_forged = probe.is_claim()
                     || from
                         .and_then(ip_of)
@@ -138,11 +148,7 @@ impl Listeners {
 impl Senders {
     /// Errors are ignored: a rule that drops a packet can make its sender fail.
     fn send(&mut self, lab: &Lab, probe: &Probe, token: &[u8], index: usize) {
-        let mut payload = token.to_vec();
-        if let Some((vni, mac, addr)) = probe.target.inner {
-            payload = packets::tunnelled(vni, mac, SocketAddr::new(addr, PORT), token);
-        }
-
+        let mut payload = payload(probe, token);
         let netns = &probe.netns;
         let id = u16::try_from(20_000 + index % 40_000).unwrap();
         match &probe.means {
@@ -188,6 +194,32 @@ impl Senders {
             }
         }
     }
+}
+
+fn payload(probe: &Probe, token: &[u8]) -> Vec<u8> {
+    match probe.target.inner {
+        Some((vni, mac, addr)) => packets::tunnelled(vni, mac, SocketAddr::new(addr, PORT), token),
+        None => token.to_vec(),
+    }
+}
+
+/// Whether this IPv4 packet still has the harmless port that its checksum was meant to replace, and so has missed its target.
+///
+/// That happens on the newest kernels, which move a misplaced checksum to where it belongs. The raw sockets receive it all
+/// the same, because they know no ports.
+fn has_kept_its_cover(probe: &Probe, token: &[u8], packet: &[u8]) -> bool {
+    let Means::Offloaded(_, frame, Hidden::Port) = &probe.means else {
+        return false;
+    };
+
+    // The packet is shorter than the payload if it has come out of a tunnel.
+    let payload = payload(probe, token);
+    let sent = frame.hide(Hidden::Port, &payload);
+    let port_of = |bytes: &[u8]| {
+        let udp = bytes.len().checked_sub(8 + payload.len())?;
+        Some([bytes[udp + 2], bytes[udp + 3]])
+    };
+    port_of(packet) == port_of(&sent)
 }
 
 fn namespaces(lab: &Lab) -> Vec<&NetNs> {

@@ -147,6 +147,12 @@ fn the_matrix_fails_without_any_one_chain() {
     let intact = (0..10).map(|_| observe()).find(|cells| *cells == observe());
     let intact = intact.expect("two rounds in a row agree");
 
+    // On some kernels, the attack that this chain is there for does not work anyway.
+    let mut unnecessary = Vec::new();
+    if listeners.kernel_moves_checksums.get() {
+        unnecessary.push("inet swarm-boundary disguised-tunnels");
+    }
+
     let chains = lab.filter_chains();
     assert!(chains.len() > 25, "{chains:?}");
     let mut not_missed = Vec::new();
@@ -174,7 +180,7 @@ fn the_matrix_fails_without_any_one_chain() {
         }
     }
 
-    assert_eq!(not_missed, Vec::<&String>::new());
+    assert_eq!(not_missed, unnecessary);
 
     // Packets can be lost while the neighbours that a disabled chain cut off are resolved again.
     let restored = (0..20).map(|_| observe()).find(|cells| *cells == intact);
