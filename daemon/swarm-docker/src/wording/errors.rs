@@ -104,7 +104,8 @@ impl Errors for Docker {
         format!(
             "{problem}; Docker's own swarm mode uses the same ports, and `docker -H \
              unix:///run/docker.sock info` shows whether it is active on this host. Save its \
-             services and secrets before you end it"
+             services and secrets before you end it. If it has already ended, restart Docker, \
+             which sometimes keeps the port"
         )
     }
 

@@ -142,8 +142,17 @@ impl Hosts {
                 "systemctl enable --now swarm-bin" => machine.start_daemon(),
                 "systemctl disable --now swarm-bin" => machine.stop("daemon", "TERM"),
                 _ => {
+                    if line.contains(" swarm init ") || line.contains(" swarm join ") {
+                        recover_the_gossip_port(machine, &line);
+                    }
                     output = type_in(machine, &line, 0);
                     assert!(command.matches(&output), "{command:?}");
+                }
+            }
+
+            if line.contains(" migrate import ") {
+                for machine in [&self.manager, &self.worker] {
+                    machine.sh(START_AFTER_RESTART);
                 }
             }
         }
@@ -267,6 +276,19 @@ fn a_resumed_import_withdraws_a_replica_without_a_host(manager: &Machine) {
     ));
 }
 
+/// If Docker has kept the port after leaving, `entry` has to fail with the guide's remedy, and that has to work.
+fn recover_the_gossip_port(machine: &Machine, entry: &str) {
+    if machine
+        .run("ss -lnup | grep -w 7946 | grep dockerd")
+        .succeeded
+    {
+        assert!(type_in(machine, entry, 1).contains("restart Docker"));
+        machine.sh("docker ps --format '{{.Names}}' > stopped-by-restart");
+        machine.stop("engine", "TERM");
+        machine.start_engine();
+    }
+}
+
 /// Kills several imports, each at a random moment after it has begun to change something.
 fn kill_imports(machine: &Machine, import: &str) {
     for _ in 0..6 {
@@ -296,6 +318,11 @@ fn type_in(machine: &Machine, line: &str, expected_status: u8) -> String {
 const GUIDE: &str = include_str!("../../../../docs/handbook/from-docker.md");
 const IMPORT: &str = "swarm-bin migrate import swarm.export";
 const IMPORT_BACK: &str = "swarm-bin -H unix:///run/docker.sock migrate import back.export";
+/// Only does something after [`recover_the_gossip_port`] has restarted Docker.
+const START_AFTER_RESTART: &str = "
+    touch stopped-by-restart
+    xargs -r docker -H unix:///run/swarm-bin.sock start < stopped-by-restart
+    rm stopped-by-restart";
 const PASSPHRASE: &str = "correct horse";
 const TASKS: &str = "docker stack ps -q shop | sort";
 const INVENTORY: &str = "(docker stack ps -q shop; docker service ls -q; docker secret ls -q; docker images -aq; docker ps -aq) | sort";
