@@ -52,7 +52,7 @@ fn each_data_plane_gets_its_rows() {
     assert_eq!(row(&ratios, "raw/tcp_bulk/vs_other")["unit"], "ratio");
 }
 
-#[test(variant, root)]
+#[test(slow, root)]
 fn the_mesh_is_measured_with_a_whole_swarm() {
     let report = report("mesh --services 3 --changes 1 --monitoring 1");
 
@@ -68,7 +68,7 @@ fn the_mesh_is_measured_with_a_whole_swarm() {
     }
 }
 
-#[test(variant, root, programs("ss"))]
+#[test(slow, root, programs("ss"))]
 fn the_store_is_measured_with_embedded_nodes() {
     let report = report(
         "store --rounds 1 --seconds 0.2 --clients 6 --nodes 4 --keys 100 --idle 2 --failovers 1 --workloads 2",
@@ -117,7 +117,7 @@ fn no_acknowledged_write_is_lost_in_a_fault() {
     assert_eq!(row(&report, "lost_writes")["max"], 0.0, "{report}");
 }
 
-#[test(variant, root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
+#[test(slow, root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
 fn a_trial_that_fails_is_counted_and_the_next_one_runs() {
     // With this `cp`, the clone has no disk.
     let [temp, programs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -161,7 +161,7 @@ fn no_request_fails_while_a_daemon_is_replaced() {
     );
 }
 
-#[test(variant, root, programs("iptables"))]
+#[test(slow, root, programs("iptables"))]
 fn the_cni_plugin_is_measured_beside_the_reference_plugins() {
     let reference = runtime_layer("base").join("usr/lib/cni");
     let report = report(&format!(
@@ -179,7 +179,7 @@ fn the_cni_plugin_is_measured_beside_the_reference_plugins() {
     assert_eq!(row(&report, "attach/memory")["must"], 100.0);
 }
 
-#[test(variant, root, programs("nsenter"))]
+#[test(slow, root, programs("nsenter"))]
 fn containers_are_measured_beside_dockers_swarm_mode() {
     for layer in ["base", "docker", "images"] {
         runtime_layer(layer);
@@ -199,7 +199,7 @@ fn containers_are_measured_beside_dockers_swarm_mode() {
     assert_eq!(row(&report, "update/failed")["max"], 0.0, "{report}");
 }
 
-#[test(variant, root, programs("nsenter", "strace"))]
+#[test(slow, root, programs("nsenter", "strace"))]
 fn idle_nodes_are_measured_beside_dockers_swarm_mode() {
     for layer in ["base", "docker", "docker-stable", "images"] {
         runtime_layer(layer);
