@@ -8,7 +8,7 @@ mode == "list" { mode = "" }
 # The standard harness, which also runs the documentation's examples, has only a section with each one's output.
 /^---- .* stdout ----$/ { mode = "section"; left = 12; print "failed: " substr($0, 6, length($0) - 17); next }
 mode == "section" && /^(failures:|stack backtrace:|note: run with)/ { mode = "" }
-mode == "section" && / panicked at / { left = 12 }
+mode == "section" && / panicked at |^Error: / { left = 12 }
 mode == "section" && NF > 0 && left-- > 0 { print "    " substr($0, 1, 400) }
 
 # A binary that has crashed lists nothing, but cargo names it.
