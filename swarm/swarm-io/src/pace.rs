@@ -43,7 +43,7 @@ pub struct DutyCycle {
     pub factor: u32,
     /// The pause after cheap work.
     pub min_pause: Duration,
-    /// The longest time for which the loop may neglect its job. At least `min_pause`.
+    /// The pause after very expensive work or a stall. At least `min_pause`.
     pub max_pause: Duration,
 }
 

@@ -63,7 +63,7 @@ async fn add_manager(dir: &Path, name: &str, manager: &Node) -> Node {
     node
 }
 
-/// Leaves the log of a stopped manager as a candidate's is before it has asked for votes.
+/// Makes a stopped manager's log look like that of a candidate that has not yet asked for votes.
 fn interrupt_an_election(data_dir: &Path) {
     let dir = raft_dir(data_dir);
     let mut log = DataKey::open(&dir, None).unwrap().open_log(&dir).unwrap();

@@ -1,5 +1,5 @@
 //! Who may say what on the manager port. These tests run real nodes, and are inside the crate because the
-//! table has to name the private message types.
+//! table has to name the private message types. `lost_managers` shares their helpers.
 
 mod lost_managers;
 mod peer;

@@ -21,7 +21,7 @@ use crate::{
     worker::{config::WorkerConfig, reports::ReportSenders},
 };
 
-/// Reading takes 1% of the time, unless the routing table is so large that a read takes over 80 ms.
+/// Reading takes at most 1% of the time, unless a read takes over 80 ms.
 const READS: DutyCycle = DutyCycle {
     factor: 100,
     min_pause: Pace::LONG_ROUND,
