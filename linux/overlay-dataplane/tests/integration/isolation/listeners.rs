@@ -205,7 +205,7 @@ fn payload(probe: &Probe, token: &[u8]) -> Vec<u8> {
 
 /// Whether this IPv4 packet still has the harmless port that its checksum was meant to replace, and so has missed its target.
 ///
-/// That happens on the newest kernels, which move a misplaced checksum to where it belongs. The raw sockets receive it all
+/// That happens on kernels that move a misplaced checksum to where it belongs. The raw sockets receive it all
 /// the same, because they know no ports.
 fn has_kept_its_cover(probe: &Probe, token: &[u8], packet: &[u8]) -> bool {
     let Means::Offloaded(_, frame, Hidden::Port) = &probe.means else {
