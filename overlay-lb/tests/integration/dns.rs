@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use overlay_lb::Protocol;
 use overlay_lb::swarm::dns::{
     Answer, Kind, Query, QueryError, Question, ResponseCode, TASK_TTL_S, VIP_TTL_S, answer,
+    answer_without_upstream,
 };
 use overlay_lb::swarm::{Endpoint, NamedPort, Phase, Service, View};
 
@@ -90,7 +91,7 @@ fn starting_tasks_find_each_other_by_a_name_of_their_own() {
 
     let both = addresses(&["10.0.1.101", "10.0.1.102"], TASK_TTL_S);
     assert_eq!(ask(&view, "all-tasks.db"), both);
-    assert_eq!(ask(&view, "all-tasks.web"), Answer::NxDomain);
+    assert_eq!(ask(&view, "all-tasks.web"), Answer::Forward);
 }
 
 #[test]
@@ -171,10 +172,13 @@ fn a_host_name_resolves_while_its_task_is_discoverable() {
     for name in ["mail.example.com", "mail.example.com.back"] {
         assert_eq!(ask(&view, name), addresses(&["10.0.1.102"], TASK_TTL_S));
     }
-    for name in ["mail", "node-3", "tasks.node-1"] {
-        assert_eq!(ask(&view, name), Answer::NxDomain, "{name}");
-    }
-    for name in ["www.example.com", "node-1.front"] {
+    for name in [
+        "mail",
+        "node-3",
+        "tasks.node-1",
+        "www.example.com",
+        "node-1.front",
+    ] {
         assert_eq!(ask(&view, name), Answer::Forward, "{name}");
     }
 }
@@ -228,7 +232,7 @@ fn a_service_without_a_task_resolves_to_its_empty_vip() {
     assert!(view.virtual_ip(vip).unwrap().slots.is_empty());
 
     view.remove_service("idle");
-    assert_eq!(ask(&view, "db"), Answer::NxDomain);
+    assert_eq!(ask(&view, "db"), Answer::Forward);
     assert!(view.virtual_ip(vip).is_none() && !view.contains_address(vip));
 }
 
@@ -308,14 +312,24 @@ fn a_container_without_service_has_names_too() {
 }
 
 #[test]
-fn the_other_family_and_other_kinds_are_nothing_at_once() {
+fn the_other_family_is_nothing_at_once_and_so_are_other_kinds_without_a_dot() {
     let view = View::new([task("web", 1)]);
+    let resolve = |question: Question<'_>| answer(&[&view], question);
+
     for name in ["web", "tasks.web", "web.1.x"] {
-        for kind in [Kind::Aaaa, Kind::Ptr, Kind::Other] {
+        assert_eq!(resolve(Question::new(name, Kind::Aaaa)), Answer::NoData);
+
+        for kind in [Kind::Ptr, Kind::Other] {
+            let question = Question::new(name, kind);
+            let expected = if name.contains('.') {
+                Answer::Forward
+            } else {
+                Answer::NoData
+            };
+            assert_eq!(resolve(question), expected, "{name} {kind:?}");
             assert_eq!(
-                answer(&[&view], Question::new(name, kind)),
-                Answer::NoData,
-                "{name} {kind:?}"
+                answer_without_upstream(question, resolve),
+                Some(Answer::NoData)
             );
         }
     }
@@ -334,10 +348,10 @@ fn each_family_is_answered_on_its_own() {
 }
 
 #[test]
-fn unknown_names_are_refused_or_passed_on() {
+fn unknown_names_are_passed_on() {
     let view = View::new([task("web", 1)]).named("backend");
-    assert_eq!(ask(&view, "wbe"), Answer::NxDomain);
-    assert_eq!(ask(&view, "tasks.wbe"), Answer::NxDomain);
+    assert_eq!(ask(&view, "wbe"), Answer::Forward);
+    assert_eq!(ask(&view, "tasks.wbe"), Answer::Forward);
     assert_eq!(ask(&view, "example.com"), Answer::Forward);
     assert_eq!(ask(&view, "web.example.com"), Answer::Forward);
     assert_eq!(ask(&view, "."), Answer::Forward);
@@ -349,7 +363,7 @@ fn nothing_is_seen_of_other_networks() {
         View::new([task("web", 1)]).named("front"),
         View::new([task("db", 1)]).named("back"),
     );
-    assert_eq!(ask(&front, "db"), Answer::NxDomain);
+    assert_eq!(ask(&front, "db"), Answer::Forward);
     assert_eq!(
         answer(&[&front, &back], Question::new("db", Kind::A)),
         addresses(&["10.0.1.2"], VIP_TTL_S)
@@ -418,7 +432,7 @@ fn names_of_the_internet_can_begin_with_tasks() {
     let view = View::new([]).named("shop");
     for (name, expected) in [
         ("tasks.googleapis.com", Answer::Forward),
-        ("tasks.web.shop", Answer::NxDomain),
+        ("tasks.org", Answer::Forward),
     ] {
         assert_eq!(answer(&[&view], Question::new(name, Kind::A)), expected);
     }

@@ -70,9 +70,9 @@ pub struct Workload {
     /// Upstream DNS servers for names outside the cluster. If empty, the servers from the
     /// [`Config`](crate::Config::dns_servers) are used.
     ///
-    /// A server can be anywhere the workload has a route to, including its own networks. If the
-    /// workload is itself on the list, all servers in its networks are skipped to avoid a
-    /// forwarding loop.
+    /// They are asked from inside the workload's namespace, so its routes, its firewall and its
+    /// `allow_to` apply, and a loopback address is its own. If the workload is itself on the list, all
+    /// servers in its networks are skipped to avoid a forwarding loop.
     pub dns_servers: Vec<IpAddr>,
     /// The DNS servers of the namespace's other networks, such as a container engine's bridge. Names that are not in
     /// the cluster are sent to them first, from inside the namespace, and then to [`dns_servers`](Self::dns_servers).

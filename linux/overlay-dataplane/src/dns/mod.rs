@@ -1,9 +1,8 @@
 //! The embedded DNS server in each workload's network namespace.
 //!
 //! The server resolves the [names](overlay_lb::swarm::dns) of services and workloads in the
-//! workload's networks, using the same endpoints as the load balancer. Other queries are raced
-//! across the upstream servers, and the first usable response wins. Cluster names are never
-//! forwarded, and queries from internal workloads never leave their networks.
+//! workload's networks, using the same endpoints as the load balancer. Other queries go to the
+//! upstream servers in their order. Queries from internal workloads never leave their networks.
 //!
 //! A namespace can also be in networks of a container engine, which has its own DNS server for them.
 //! That server is then asked first for every name that the cluster does not have.

@@ -6,10 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use overlay_linux::{
-    link::{LinkName, Netlink},
-    netns::NetNs,
-};
+use overlay_linux::netns::NetNs;
 use socket2::{Domain, Socket, Type};
 use tokio::task::spawn_blocking;
 
@@ -23,16 +20,12 @@ pub(crate) struct Upstream {
 }
 
 /// Where queries to an upstream server are sent from.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Origin {
     /// From the host's namespace.
     Host,
     /// From the workload's namespace, with this source address if it is given.
     Namespace(Option<IpAddr>),
-    /// From the workload's namespace if it has its own route to the server, such as a VPN. If the
-    /// route uses this gateway interface, the query would pass through the host anyway and is sent
-    /// from there.
-    ByRoute(LinkName),
 }
 
 impl Upstream {
@@ -55,37 +48,20 @@ impl Upstream {
 
     /// Opens a socket that is not connected yet.
     pub(super) async fn open(&self, netns: &Arc<NetNs>, udp: bool) -> io::Result<Socket> {
-        if self.origin != Origin::Host {
-            // A socket stays in the namespace in which it was created, so only the creation has
-            // to happen inside. Entering a namespace blocks.
-            let server = self.clone();
-            let netns = Arc::clone(netns);
-            let opened = spawn_blocking(move || netns.run(|| server.open_inside(udp)));
-            if let Some(socket) = opened.await??? {
-                return Ok(socket);
-            }
-        }
+        let Origin::Namespace(source) = self.origin else {
+            return self.socket(udp);
+        };
 
-        self.socket(udp)
-    }
+        // A socket stays in the namespace in which it was created, so only the creation has to happen
+        // inside. Entering a namespace blocks.
+        let server = self.clone();
+        let netns = Arc::clone(netns);
+        let socket = spawn_blocking(move || netns.run(|| server.socket(udp))).await???;
 
-    /// Runs in the workload's namespace. Returns `None` if the query should be sent from the host.
-    fn open_inside(&self, udp: bool) -> io::Result<Option<Socket>> {
-        let socket = self.socket(udp)?;
-        match &self.origin {
-            Origin::Host => return Ok(None),
-            Origin::Namespace(None) => {}
-            Origin::Namespace(Some(source)) => socket.bind(&SocketAddr::new(*source, 0).into())?,
-            Origin::ByRoute(gateway_interface) => {
-                let route = Netlink::open()?
-                    .route_to(self.addr.ip())
-                    .map_err(io::Error::other)?;
-                if route.is_none_or(|route| route.dev == *gateway_interface) {
-                    return Ok(None);
-                }
-            }
+        if let Some(source) = source {
+            socket.bind(&SocketAddr::new(source, 0).into())?;
         }
-        Ok(Some(socket))
+        Ok(socket)
     }
 
     fn socket(&self, udp: bool) -> io::Result<Socket> {

@@ -4,15 +4,12 @@ use std::{
     io::{self, IoSlice},
     net::{Shutdown, SocketAddr},
     os::fd::AsRawFd,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
 use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, recv, sendmmsg};
-use overlay_lb::swarm::dns::{Answer, Query, Question, ResponseCode};
+use overlay_lb::swarm::dns::{Answer, Query, Question, ResponseCode, answer_without_upstream};
 use overlay_linux::{
     keeper::{Kept, SocketKeeper},
     netns::NetNs,
@@ -49,8 +46,6 @@ pub(crate) type Resolver = dyn Fn(Question<'_>) -> Answer + Send + Sync;
 struct Server {
     resolver: Arc<Resolver>,
     upstreams: watch::Receiver<Arc<Upstreams>>,
-    /// Counts queries, to rotate the addresses in responses round-robin.
-    rotation: AtomicU64,
     forwarding: Semaphore,
     counters: Arc<QueryCounters>,
 }
@@ -83,7 +78,6 @@ pub(super) fn start(
     let server = Arc::new(Server {
         resolver,
         upstreams,
-        rotation: AtomicU64::new(0),
         forwarding: Semaphore::new(MAX_FORWARDED_QUERIES),
         counters: Arc::clone(counters),
     });
@@ -277,8 +271,7 @@ impl Server {
             }
         };
 
-        let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
-        let answer = (self.resolver)(query.question().with_rotation(rotation));
+        let answer = (self.resolver)(query.question().with_rotation(rand::random()));
 
         if answer == Answer::Forward || self.may_be_in_namespace(&query) {
             return Verdict::Forward(query);
@@ -286,13 +279,16 @@ impl Server {
         Verdict::Reply(self.reply(&query, &answer, udp))
     }
 
-    /// A name under which nothing runs in the cluster may belong to a container engine's network that the
-    /// namespace is also in.
+    /// A short name under which nothing runs in the cluster may belong to a container engine's network that the
+    /// namespace is also in. This is only about the names that we would not forward anyway.
     fn may_be_in_namespace(&self, query: &Query) -> bool {
         let has_namespace_servers = !self.upstreams.borrow().in_namespace.is_empty();
         let mut question = query.question();
         question.ignores_empty_vips = true;
-        has_namespace_servers && (self.resolver)(question) == Answer::NxDomain
+
+        has_namespace_servers
+            && (self.resolver)(query.question()) != Answer::Forward
+            && answer_without_upstream(question, &*self.resolver) == Some(Answer::NxDomain)
     }
 
     fn reply(&self, query: &Query, answer: &Answer, udp: bool) -> Vec<u8> {
@@ -327,11 +323,21 @@ impl Server {
         }
 
         let answer = upstreams.forward(query, packet, udp).await;
+        let code = answer.as_ref().and_then(|answer| query.code_in(answer));
+
+        // An upstream NXDOMAIN is passed on where it is true, because it says how long it may be cached.
+        if code != Some(ResponseCode::NoError)
+            && let Some(own) = answer_without_upstream(query.question(), &*self.resolver)
+            && !(own == Answer::NxDomain && code == Some(ResponseCode::NxDomain))
+        {
+            return self.reply(query, &own, udp);
+        }
+
         self.counters.count(
             if answer.is_none() && upstreams.external.current().is_empty() {
                 Outcome::NoUpstream
             } else {
-                Outcome::of_upstream(answer.as_ref().and_then(|answer| query.code_in(answer)))
+                Outcome::of_upstream(code)
             },
         );
         answer.unwrap_or_else(|| query.empty_reply(ResponseCode::ServFail))

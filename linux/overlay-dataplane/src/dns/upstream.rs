@@ -1,14 +1,21 @@
-//! Forwards queries to the upstream servers with staggered starts. The next server is tried after a
-//! short delay, or as soon as one fails, and the first usable response wins.
+//! Forwards queries to the upstream servers in their order. The next server is tried as soon as one
+//! fails, or after a head start.
+//!
+//! The servers are not equal: the first is often a company's, and the second a public fallback. So a
+//! later server cannot deny a name for as long as an earlier one may still answer.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::{
+    FutureExt,
+    stream::{FuturesUnordered, StreamExt},
+};
 use overlay_lb::swarm::dns::{Query, ResponseCode};
 use overlay_linux::netns::NetNs;
 use tokio::{
@@ -20,10 +27,13 @@ use tokio::{
 
 use super::origin::{Origin, Upstream};
 
-/// The head start that each server has over the next.
-const UPSTREAM_STAGGER: Duration = Duration::from_millis(100);
+/// The head start that each server has over the next. The third still gets a turn before the timeout.
+const UPSTREAM_STAGGER: Duration = Duration::from_millis(1500);
 /// The timeout for all servers together. Docker waits 4 s for each server in turn.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
+const MAX_UDP_RESPONSE_LEN: usize = 4096;
+/// The bit TC in the third byte of a DNS header.
+const TRUNCATED: u8 = 0x02;
 /// The search domain of Podman's bridges. Clients try each short name with it first.
 const PODMAN_DOMAIN: &str = ".dns.podman";
 
@@ -118,42 +128,49 @@ async fn ask(
     packet: &[u8],
     udp: bool,
 ) -> Option<Vec<u8>> {
-    let mut unasked = servers.iter();
+    let mut unasked = servers.iter().enumerate();
     let mut exchanges = FuturesUnordered::new();
+    let mut pending = BTreeSet::new();
 
-    let mut last_answer = None;
-    let _ = timeout(QUERY_TIMEOUT, async {
+    // The first NXDOMAIN with the position of its server, and the last error response.
+    let mut denial: Option<(usize, Vec<u8>)> = None;
+    let mut failure = None;
+
+    let answer = timeout(QUERY_TIMEOUT, async {
         loop {
             // Each round starts one more server. A round ends when the head start is over or an
             // exchange finishes, so a server that fails does not hold up the next.
-            exchanges.extend(
-                unasked
-                    .next()
-                    .map(|upstream| exchange(upstream, netns, packet, udp)),
-            );
-            let exchanged = tokio::select! {
-                exchanged = exchanges.next() => exchanged,
+            match &denial {
+                Some((denier, _)) if pending.range(..denier).next().is_none() => return None,
+                Some(_) => {}
+                None => exchanges.extend(unasked.next().map(|(position, upstream)| {
+                    pending.insert(position);
+                    exchange(upstream, netns, packet, udp).map(move |answer| (position, answer))
+                })),
+            }
+            let (position, exchanged) = tokio::select! {
+                exchanged = exchanges.next() => exchanged?,
                 () = sleep(UPSTREAM_STAGGER), if unasked.len() > 0 => continue,
             };
+            pending.remove(&position);
 
-            let answer = match exchanged {
-                Some(Ok(answer)) => answer,
-                Some(Err(_)) => continue,
-                None => return,
-            };
-            let Some(code) = query.code_in(&answer) else {
+            let Ok(answer) = exchanged else {
                 continue;
             };
-
-            last_answer = Some(answer);
-            if is_final(code) {
-                return;
+            match query.code_in(&answer) {
+                Some(ResponseCode::NxDomain) => {
+                    denial.get_or_insert((position, answer));
+                }
+                Some(code) if is_final(code) => return Some(answer),
+                Some(_) => failure = Some(answer),
+                None => {}
             }
         }
     })
     .await;
 
-    last_answer
+    let denial = denial.map(|(_, answer)| answer);
+    answer.ok().flatten().or(denial).or(failure)
 }
 
 /// Whether a response is conclusive. After `SERVFAIL` or `REFUSED`, another server may do better.
@@ -181,16 +198,26 @@ async fn exchange_udp(socket: UdpSocket, server: SocketAddr, packet: &[u8]) -> i
     socket.connect(server).await?;
     socket.send(packet).await?;
 
-    let mut buffer = vec![0; 4096];
+    let mut buffer = vec![0; MAX_UDP_RESPONSE_LEN];
     let len = socket.recv(&mut buffer).await?;
+
+    // The rest of a longer response is lost, so tell the client to ask again over TCP.
+    if let [_, _, flags, ..] = buffer.as_mut_slice()
+        && len == MAX_UDP_RESPONSE_LEN
+    {
+        *flags |= TRUNCATED;
+    }
     buffer.truncate(len);
     Ok(buffer)
 }
 
 async fn exchange_tcp(mut stream: TcpStream, packet: &[u8]) -> io::Result<Vec<u8>> {
     let len = u16::try_from(packet.len()).map_err(io::Error::other)?;
-    stream.write_u16(len).await?;
-    stream.write_all(packet).await?;
+
+    // Some servers expect the length and the message in one segment (RFC 7766 §8).
+    stream
+        .write_all(&[&len.to_be_bytes(), packet].concat())
+        .await?;
 
     let len = stream.read_u16().await?;
     let mut buffer = vec![0; usize::from(len)];

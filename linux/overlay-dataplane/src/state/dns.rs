@@ -1,19 +1,15 @@
 //! What the DNS server of each workload answers, and where it forwards the other queries.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use overlay_lb::swarm::{
     View,
-    dns::{Answer, Question, answer},
+    dns::{Answer, Question, answer, answer_without_upstream},
 };
 
 use super::{State, workloads::AttachedWorkload};
 use crate::{
-    HostAccess, LinkName, NetNs, NetworkKind, Service, Workload,
+    HostAccess, NetNs, NetworkKind, Service, Workload,
     dns::{DnsClient, Origin, SERVER_ADDR, ServerId, Upstream},
     kernel::tap,
 };
@@ -23,13 +19,13 @@ impl State {
     /// apply.
     pub(crate) fn dns_clients(&self) -> BTreeMap<ServerId, DnsClient> {
         let mut clients = BTreeMap::new();
-        for (&namespace, shared) in &self.namespaces {
+        for &namespace in self.namespaces.keys() {
             for (_, attached) in self.members(namespace) {
                 let addr = attached.workload.dns_addr;
                 let entry = clients.entry(ServerId { namespace, addr });
                 entry.or_insert_with(|| DnsClient {
                     netns: Arc::clone(&attached.netns),
-                    upstream_servers: self.upstream_servers(attached, &shared.gateway_interface),
+                    upstream_servers: self.upstream_servers(attached),
                     namespace_servers: self.namespace_dns_servers(attached),
                     own_addresses: self.own_addresses(namespace),
                 });
@@ -100,7 +96,8 @@ impl State {
                 .filter_map(|view| view.network())
                 .any(|network| network.eq_ignore_ascii_case(domain))
         {
-            return Answer::NxDomain;
+            let own = answer_without_upstream(question, |question| answer(&views, question));
+            return own.unwrap_or(Answer::NxDomain);
         }
         found
     }
@@ -132,11 +129,7 @@ impl State {
     }
 
     /// `None` if the workload uses the servers of the host.
-    fn upstream_servers(
-        &self,
-        attached: &AttachedWorkload,
-        gateway_interface: &LinkName,
-    ) -> Option<Vec<Upstream>> {
+    fn upstream_servers(&self, attached: &AttachedWorkload) -> Option<Vec<Upstream>> {
         // Routers never forward: their client may be the host's resolver, which would receive its
         // own query back.
         if is_router(attached) {
@@ -169,41 +162,24 @@ impl State {
                 continue;
             }
 
-            // Query overlay addresses from inside the namespace, because the host may have routes
-            // into networks that the workload must not reach. A virtual machine's router uses its
-            // own address as the source, or the replies would go to the guest.
-            if self.is_in_overlay(addr) {
-                let source = attached.tap.as_ref().map(|_| tap::router_addr(addr));
-                if !is_resolver {
-                    servers.push(Upstream::new(addr, Origin::Namespace(source)));
-                }
-                continue;
-            }
-
-            // An internal workload must not reach outside servers, not even through DNS.
-            if is_internal {
-                continue;
-            }
-
-            // A loopback address could mean a process in the namespace or the host's stub resolver,
-            // so try both. Stub resolvers rarely use `localhost` itself, which decides the order.
+            // Our own server would receive its queries back.
             let is_our_server = members
                 .clone()
                 .any(|member| addr == member.workload.dns_addr);
-            let origins = if attached.tap.is_some() || is_our_server {
-                vec![Origin::Host]
-            } else if addr == Ipv4Addr::LOCALHOST || addr == Ipv6Addr::LOCALHOST {
-                vec![Origin::Namespace(None), Origin::Host]
-            } else if addr.is_loopback() {
-                vec![Origin::Host, Origin::Namespace(None)]
+
+            // An internal workload must not reach outside servers, not even through DNS.
+            let is_usable = if self.is_in_overlay(addr) {
+                !is_resolver
             } else {
-                vec![Origin::ByRoute(gateway_interface.clone())]
+                !is_internal && !is_our_server
             };
-            servers.extend(
-                origins
-                    .into_iter()
-                    .map(|origin| Upstream::new(addr, origin)),
-            );
+
+            // Ask from inside the namespace, so that whatever stops the workload's own packets stops these
+            // too. A virtual machine's router uses its own address, or the replies would go to the guest.
+            if is_usable {
+                let source = attached.tap.as_ref().map(|_| tap::router_addr(addr));
+                servers.push(Upstream::new(addr, Origin::Namespace(source)));
+            }
         }
 
         // An internal workload keeps its list even if it is empty, because `None` would fall back to the host's

@@ -39,12 +39,10 @@ fn whatever_a_workload_can_reach_can_be_its_upstream_server() {
     let vpn = add_neighbour(&client, "vpn0");
     shell(&client, "ip addr add 10.8.0.2/24 dev vpn0");
     shell(&vpn, "ip addr add 10.8.0.1/24 dev vpn0");
-    shell(cluster.hosts[0].netns(), "ip link set lo up");
 
     serve_dns(&resolver, "0.0.0.0", 1);
     serve_dns(&vpn, "10.8.0.1", 2);
     serve_dns(&client, "127.0.0.1", 3);
-    serve_dns(cluster.hosts[0].netns(), "127.0.0.53", 4);
     serve_dns(&cluster.client, "192.0.2.99", 5);
 
     for (id, netns, upstream, expected) in [
@@ -52,10 +50,12 @@ fn whatever_a_workload_can_reach_can_be_its_upstream_server() {
         ("w11", &client, "10.8.0.1", 2),
         ("w11", &client, "10.0.1.100", 1),
         ("w11", &client, "127.0.0.1", 3),
-        ("w11", &client, "127.0.0.53", 4),
         ("w11", &client, "192.0.2.99", 5),
         ("w13", &internal, "10.0.2.12", 1),
         ("w14", guest.netns(), "10.0.1.12", 1),
+        ("w14", guest.netns(), "192.0.2.99", 5),
+        // Our own server is skipped, which leaves the host's.
+        ("w11", &client, "127.0.0.11", 5),
         // The resolver's own queries go to the host's server instead of coming back to it.
         ("w12", &resolver, "10.0.1.100", 5),
     ] {

@@ -10,9 +10,13 @@
 //! | any of these followed by `.NETWORK` | the same, restricted to that network |
 //! | `_http._tcp.SERVICE` (SRV) | the port named `http` and the names that serve it |
 //! | an address under `in-addr.arpa` or `ip6.arpa` (PTR) | its task or service, followed by `.NETWORK` |
-//! | a known name, but another record type | [`Answer::NoData`] |
-//! | an unknown single label (even after `tasks.`), or an unknown slot | [`Answer::NxDomain`] |
+//! | a known name, but another IP version; or a known single label, but another record type | [`Answer::NoData`] |
+//! | a service that has nothing under the name, such as an unknown slot | [`Answer::NxDomain`] |
 //! | anything else | [`Answer::Forward`] |
+//!
+//! An unknown single label is forwarded, because it may be a machine in the LAN. So are the other record
+//! types of a name with a dot, because an alias or a hostname may be a public domain. See
+//! [`answer_without_upstream`] for what to say if that leads nowhere.
 //!
 //! An alias works wherever `SERVICE` does. A task is discoverable in [`Phase::Discoverable`] and
 //! [`Phase::Ready`]. A [suspected](Endpoint::is_suspected) task is left out where a ready one can answer,
@@ -54,8 +58,8 @@ pub struct Question<'a> {
     pub kind: Kind,
     /// The client's stack, whose services take precedence.
     pub stack: Option<&'a str>,
-    /// How far to rotate the addresses. Pass a counter to spread out clients that always use the
-    /// first.
+    /// How far to rotate the addresses. Pass a random number to spread out clients that always use the
+    /// first. A counter would fall in step with clients that ask several questions at a time.
     pub rotation: u64,
     /// Whether to ignore VIPs that have no ready task, and names that have no address at the moment.
     /// This tells a caller with other sources of names whether those should take precedence.
@@ -151,7 +155,7 @@ impl<'a> Question<'a> {
 /// use overlay_lb::swarm::{View, dns::{Answer, Kind, Question, answer}};
 ///
 /// let empty = View::new([]);
-/// assert_eq!(answer(&[&empty], Question::new("web", Kind::A)), Answer::NxDomain);
+/// assert_eq!(answer(&[&empty], Question::new("nas", Kind::A)), Answer::Forward);
 /// assert_eq!(answer(&[&empty], Question::new("example.com.", Kind::A)), Answer::Forward);
 /// ```
 #[must_use]
@@ -168,7 +172,45 @@ pub fn answer(views: &[&View], question: Question<'_>) -> Answer {
     if let Some(srv_name) = parse_srv_name(&name) {
         return answer_srv(views, srv_name, question);
     }
+
+    let is_for_addresses = matches!(question.kind, Kind::A | Kind::Aaaa);
+    if !is_for_addresses && name.contains('.') {
+        return Answer::Forward;
+    }
     answer_addresses(views, &name, question)
+}
+
+/// The answer to a forwarded question, if there are no upstream servers or they do not know the name.
+/// `resolve` gives the [`answer`] to any question of the same client.
+///
+/// A name that the swarm has must never be denied, or a caching client would forget its addresses too.
+/// Returns `None` if only an upstream server can tell.
+///
+/// ```
+/// use overlay_lb::swarm::{View, dns::{Answer, Kind, Question, answer, answer_without_upstream}};
+///
+/// let empty = View::new([]);
+/// let fallback = |name| answer_without_upstream(Question::new(name, Kind::A), |question| answer(&[&empty], question));
+/// assert_eq!(fallback("nas"), Some(Answer::NxDomain));
+/// assert_eq!(fallback("example.com"), None);
+/// ```
+pub fn answer_without_upstream(
+    question: Question<'_>,
+    resolve: impl FnOnce(Question<'_>) -> Answer,
+) -> Option<Answer> {
+    let name = question.name.trim_end_matches('.');
+    let is_single_label = !name.is_empty() && !name.contains('.');
+
+    match resolve(Question {
+        kind: Kind::A,
+        ..question
+    }) {
+        Answer::Addresses { .. } | Answer::Name { .. } | Answer::Ports { .. } | Answer::NoData => {
+            Some(Answer::NoData)
+        }
+        Answer::NxDomain => Some(Answer::NxDomain),
+        Answer::Forward => is_single_label.then_some(Answer::NxDomain),
+    }
 }
 
 fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answer {
@@ -232,23 +274,9 @@ fn belongs_to_service(views: &[&View], name: &str) -> bool {
 
 /// Whether an unknown name is ours to deny, rather than one to forward upstream.
 fn is_local(views: &[&View], name: &str) -> bool {
-    let Some((first_label, service)) = name.split_once('.') else {
-        return !name.is_empty();
-    };
-
-    // `tasks.web` and `tasks.web.NETWORK` are local; `tasks.example.com` is not.
-    if ["tasks", "all-tasks"].contains(&first_label) {
-        return match service.split_once('.') {
-            Some((_, network)) => views.iter().any(|view| view.network() == Some(network)),
-            None => true,
-        };
-    }
-
-    let is_slot = first_label.bytes().all(|byte| byte.is_ascii_digit());
-    is_slot
-        && views
-            .iter()
-            .any(|view| view.with_service_name(service).next().is_some())
+    // An alias with a dot may be a public name, which should resolve upstream while it has no task.
+    let is_dotted_alias = name.contains('.') && views.iter().any(|view| view.has_service(name));
+    belongs_to_service(views, name) && !is_dotted_alias
 }
 
 /// Runs `find` in the client's own stack, falling back to all stacks.
@@ -322,7 +350,12 @@ fn answer_srv(views: &[&View], name: SrvName<'_>, question: Question<'_>) -> Ans
     }
 
     if targets.is_empty() || question.kind != Kind::Srv {
-        return Answer::NoData;
+        // The service may have a public domain as its alias, with records such as `_sip._tcp.example.com`.
+        return if targets.is_empty() && name.service.contains('.') {
+            Answer::Forward
+        } else {
+            Answer::NoData
+        };
     }
     Answer::Ports {
         targets: targets.into_iter().collect(),

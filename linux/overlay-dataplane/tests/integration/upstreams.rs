@@ -1,0 +1,206 @@
+//! Which queries are forwarded, from where, and whose answer counts.
+
+use std::{collections::BTreeSet, net::UdpSocket, sync::Arc, thread, time::Duration};
+
+use overlay_dataplane::{AccessPolicy, NetNs, NetworkKind, Service, Workload, dns::SERVER_ADDR};
+
+use crate::{
+    cluster::Cluster,
+    dns::{exchange, lookup, query},
+    programs::{ip, shell, udp_socket},
+};
+
+#[test(namespaces, programs("ip"))]
+fn the_first_server_counts_even_if_the_second_is_asked_and_denies_the_name() {
+    let (cluster, client) = cluster_with_client();
+    shell(&cluster.client, "ip addr add 192.0.2.98/24 dev eth1");
+    serve(
+        &cluster.client,
+        "192.0.2.98",
+        &["corp"],
+        Duration::from_secs(2),
+    );
+    serve(&cluster.client, "192.0.2.99", &["public"], Duration::ZERO);
+    change(&cluster, |workload| {
+        workload.dns_servers = vec![ip("192.0.2.98"), ip("192.0.2.99")];
+    });
+
+    assert_eq!(ask(&client, "corp.test", A), Reply::Forwarded);
+    assert_eq!(ask(&client, "public.test", A), Reply::Forwarded);
+    assert_eq!(ask(&client, "missing.test", A), Reply::NxDomain);
+}
+
+#[test(namespaces)]
+fn only_what_the_cluster_does_not_have_is_forwarded() {
+    let (cluster, client) = cluster_with_client();
+    cluster.add_network(2, |network| network.kind = NetworkKind::Internal);
+    let known = &["nas", "shop", "_sip", "tasks", "web"];
+    serve(&cluster.client, "192.0.2.99", known, Duration::ZERO);
+
+    let mut service = Service::new("web");
+    for network in ["1", "2"] {
+        let aliases = ["shop.example", "inner.example"].map(str::to_owned);
+        service.aliases.insert(network.into(), aliases.into());
+    }
+    cluster.update_all(|state| state.set_service("web", service.clone()));
+    cluster.add_workload(0, 12, &[1, 2], Some("web"));
+    let internal = cluster.add_workload(0, 13, &[2], None);
+
+    for (name, kind, expected, in_internal_network) in [
+        ("nas", A, Reply::Forwarded, Reply::NxDomain),
+        ("missing", A, Reply::NxDomain, Reply::NxDomain),
+        ("tasks.org", A, Reply::Forwarded, Reply::Failure),
+        ("shop.example", TXT, Reply::Forwarded, Reply::Empty),
+        (
+            "_sip._tcp.shop.example",
+            SRV,
+            Reply::Forwarded,
+            Reply::Failure,
+        ),
+        ("shop.example", AAAA, Reply::Empty, Reply::Empty),
+        ("web", TXT, Reply::Empty, Reply::Empty),
+        // The upstream server denies this name.
+        ("inner.example", TXT, Reply::Empty, Reply::Empty),
+    ] {
+        assert_eq!(ask(&client, name, kind), expected, "{name}, {kind}");
+        assert_eq!(
+            ask(&internal, name, kind),
+            in_internal_network,
+            "{name}, {kind}"
+        );
+    }
+}
+
+#[test(namespaces, programs("nft"))]
+fn the_firewall_and_the_policy_of_a_workload_apply_to_its_own_servers() {
+    let (cluster, client) = cluster_with_client();
+    serve(&cluster.client, "192.0.2.99", &["site"], Duration::ZERO);
+    let allow_to = |list: &str| {
+        let mut policy = AccessPolicy::default();
+        policy.allow_to = Some(list.parse().unwrap());
+        change(&cluster, |workload| workload.access = Some(policy.clone()));
+    };
+
+    // The host's servers are asked from the host.
+    allow_to("198.51.100.0/24");
+    assert_eq!(ask(&client, "site.test", A), Reply::Forwarded);
+
+    change(&cluster, |workload| {
+        workload.dns_servers = vec![ip("192.0.2.99")]
+    });
+    assert_eq!(ask(&client, "site.test", A), Reply::Failure);
+    allow_to("192.0.2.99");
+    assert_eq!(ask(&client, "site.test", A), Reply::Forwarded);
+
+    shell(
+        &client,
+        "nft 'table inet vpn { chain out { type filter hook output priority 0; oifname != lo drop; }; }'",
+    );
+    assert_eq!(ask(&client, "site.test", A), Reply::Failure);
+}
+
+#[test(namespaces)]
+fn a_response_that_is_too_long_to_pass_on_is_marked_as_truncated() {
+    let (cluster, client) = cluster_with_client();
+    let server = cluster
+        .client
+        .run(|| UdpSocket::bind("0.0.0.0:53"))
+        .unwrap()
+        .unwrap();
+    thread::spawn(move || {
+        let mut response = [0; 5000];
+        let (_, client) = server.recv_from(&mut response).unwrap();
+        response[2] |= 0x80;
+        server.send_to(&response, client).unwrap();
+    });
+
+    let socket = udp_socket(&client, SERVER_ADDR.into(), 53);
+    let response = exchange(&socket, &query(1, &["large", "test"]));
+    assert_eq!(response[2] & 0x02, 0x02);
+}
+
+/// musl asks for both at once. By chance, this fails once in 2^39 runs.
+#[test(namespaces)]
+fn a_client_that_also_asks_for_ipv6_addresses_gets_each_replica_first() {
+    let (cluster, client) = cluster_with_client();
+    cluster.update_all(|state| state.set_service("web", Service::new("web")));
+    cluster.add_workload(0, 12, &[1], Some("web"));
+    cluster.add_workload(0, 13, &[1], Some("web"));
+
+    let mut addresses = BTreeSet::new();
+    for _ in 0..40 {
+        addresses.insert(lookup(&client, "web"));
+        assert_eq!(ask(&client, "web", AAAA), Reply::Empty);
+    }
+    assert_eq!(Vec::from_iter(addresses), ["10.0.1.12", "10.0.1.13"]);
+}
+
+#[derive(Debug, Eq, PartialEq)]
+enum Reply {
+    Forwarded,
+    Empty,
+    NxDomain,
+    Failure,
+}
+
+/// The client is the workload `w11` in the network 1.
+fn cluster_with_client() -> (Cluster, Arc<NetNs>) {
+    let cluster = Cluster::new(1);
+    cluster.add_network(1, |_| {});
+    let client = cluster.add_workload(0, 11, &[1], None);
+    (cluster, client)
+}
+
+fn change(cluster: &Cluster, change: impl Fn(&mut Workload)) {
+    cluster.update_all(|state| {
+        let mut workload = state.workload("w11").unwrap().clone();
+        change(&mut workload);
+        state.set_workload("w11", workload).unwrap();
+    });
+}
+
+/// Serves the names with these first labels, and denies all others. An answer is the query and one more byte.
+fn serve(netns: &NetNs, addr: &str, labels: &'static [&str], delay: Duration) {
+    let socket = netns.run(|| UdpSocket::bind((addr, 53))).unwrap().unwrap();
+    thread::spawn(move || {
+        let mut buffer = [0; 512];
+        while let Ok((len, client)) = socket.recv_from(&mut buffer) {
+            let mut response = buffer[..len].to_vec();
+            let label = &buffer[13..][..usize::from(buffer[12])];
+
+            response[2] |= 0x80;
+            if labels.iter().any(|known| known.as_bytes() == label) {
+                response.push(FORWARDED);
+            } else {
+                response[3] = 3;
+            }
+
+            let socket = socket.try_clone().unwrap();
+            thread::spawn(move || {
+                thread::sleep(delay);
+                socket.send_to(&response, client).unwrap();
+            });
+        }
+    });
+}
+
+fn ask(netns: &NetNs, name: &str, kind: u8) -> Reply {
+    let mut packet = query(1, &Vec::from_iter(name.split('.')));
+    let kind_at = packet.len() - 3;
+    packet[kind_at] = kind;
+
+    let response = exchange(&udp_socket(netns, SERVER_ADDR.into(), 53), &packet);
+    match (response[3] & 0xf, response[7]) {
+        (0, 0) if response.last() == Some(&FORWARDED) => Reply::Forwarded,
+        (0, 0) => Reply::Empty,
+        (2, _) => Reply::Failure,
+        (3, _) => Reply::NxDomain,
+        _ => panic!("{name}: {response:?}"),
+    }
+}
+
+const FORWARDED: u8 = 0xff;
+const A: u8 = 1;
+const TXT: u8 = 16;
+const AAAA: u8 = 28;
+const SRV: u8 = 33;
