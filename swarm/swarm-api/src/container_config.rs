@@ -58,6 +58,7 @@ api_objects! {
         uts_mode: String = "UTSMode",
         userns_mode: String = "UsernsMode",
         group_add: Vec<String> = "GroupAdd",
+        privileged: bool = "Privileged",
         cap_add: Vec<String> = "CapAdd",
         cap_drop: Vec<String> = "CapDrop",
         security_opt: Vec<String> = "SecurityOpt",

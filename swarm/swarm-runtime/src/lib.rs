@@ -55,7 +55,7 @@ pub use catalog::{Catalog, Program};
 pub use cleanup::remove_task_files;
 pub use engine::{
     EngineChoice, EngineConfig, EngineRuntime, EtcDir, HeldNamespace, InitialNetwork, check_spec,
-    network_holder_name, remove_default_route, requested_mount_source,
+    enable_default_forwarding, network_holder_name, remove_default_route, requested_mount_source,
 };
 pub use functions::FunctionRuntime;
 #[doc(no_inline)]

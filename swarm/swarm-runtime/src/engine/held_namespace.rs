@@ -21,7 +21,7 @@ use super::{
     pause,
     pause_process::NETNS_SOCKET,
     shared::Shared,
-    start::{set_default_sysctls, set_sysctl},
+    sysctls,
 };
 use crate::{
     launch::LaunchSpec,
@@ -165,8 +165,8 @@ impl HeldNamespace {
         let held = pause::netns(&memory).await;
         if let Some(held) = held.map_err(system_error("network namespace"))? {
             blocking(move || {
-                set_default_sysctls(&held);
-                disable_forwarding(&held);
+                sysctls::set_defaults(&held);
+                sysctls::disable_forwarding(&held);
             })
             .await;
         }
@@ -262,14 +262,6 @@ pub(super) fn delete_default_route(netns: &NetNs, gateway: IpAddr) -> io::Result
         }
     }
     Ok(())
-}
-
-/// Turns off the forwarding that a new namespace inherits from the host, which would make the
-/// container route between a bridge and an overlay network. The container's own `--sysctl` is
-/// applied later and still wins.
-pub(super) fn disable_forwarding(netns: &NetNs) {
-    set_sysctl(netns, "ipv4/ip_forward", "0");
-    set_sysctl(netns, "ipv6/conf/all/forwarding", "0");
 }
 
 async fn connect(socket: &Path) -> Result<Engine, RuntimeError> {

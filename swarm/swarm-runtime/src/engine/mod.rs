@@ -43,6 +43,7 @@ mod slow_requests;
 mod start;
 mod supervisor;
 mod sweep;
+mod sysctls;
 mod task;
 mod task_namespace;
 #[cfg(test)]
@@ -56,3 +57,4 @@ pub use own_mounts::{EtcDir, requested_mount_source};
 pub use pause::network_holder_name;
 pub use runtime::EngineRuntime;
 pub(crate) use sweep::remove_containers;
+pub use sysctls::enable_default_forwarding;

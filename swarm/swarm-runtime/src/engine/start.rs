@@ -21,7 +21,7 @@ use super::{
     settings::save_labels,
     shared::{Shared, save_socket},
     slow_requests::{create_container, perform},
-    supervisor, sweep,
+    supervisor, sweep, sysctls,
     task::{State, Task},
 };
 use crate::{
@@ -235,7 +235,14 @@ impl Starter {
 
         if !launch.host_network {
             let netns = Arc::clone(&self.netns);
-            blocking(move || set_default_sysctls(&netns)).await;
+            let forwards = sysctls::forwards_by_default(&body.host_config);
+            blocking(move || {
+                sysctls::set_defaults(&netns);
+                if forwards {
+                    sysctls::enable_forwarding(&netns);
+                }
+            })
+            .await;
         }
 
         // Under Docker, a container inherits the pause container's hostname, which defaults to the
@@ -290,26 +297,6 @@ impl Starter {
             sources
         })
         .await
-    }
-}
-
-/// Lets unprivileged users bind low ports and ping, as Docker does in the namespaces that it
-/// creates itself.
-pub(super) fn set_default_sysctls(netns: &NetNs) {
-    set_sysctl(netns, "ipv4/ip_unprivileged_port_start", "0");
-    set_sysctl(netns, "ipv4/ping_group_range", "0 2147483647");
-}
-
-/// Logs a failure, unless the kernel lacks the setting or a user namespace lacks the groups that it names.
-pub(super) fn set_sysctl(netns: &NetNs, setting: &str, value: &str) {
-    let written = netns.run(|| fs::write(format!("/proc/sys/net/{setting}"), value));
-    if let Err(error) = written.flatten()
-        && !matches!(
-            error.kind(),
-            io::ErrorKind::NotFound | io::ErrorKind::InvalidInput
-        )
-    {
-        tracing::warn!(setting, %error, "cannot set a sysctl of a container");
     }
 }
 

@@ -12,10 +12,10 @@ use swarm_io::blocking;
 
 use super::{
     discovery::Engine,
-    held_namespace::{HeldNamespace, delete_default_route, disable_forwarding},
+    held_namespace::{HeldNamespace, delete_default_route},
     networks, pause,
     shared::{Shared, lock, save_socket},
-    sweep,
+    sweep, sysctls,
 };
 use crate::{
     launch::{LaunchSpec, NetworkDefinition},
@@ -194,7 +194,7 @@ async fn describe(
     }
 
     let finished = blocking(move || -> io::Result<TaskNamespace> {
-        disable_forwarding(&namespace.netns);
+        sysctls::disable_forwarding(&namespace.netns);
         for gateway in dead_ends {
             delete_default_route(&namespace.netns, gateway)?;
         }

@@ -66,13 +66,6 @@ fn review_for_us(service: &Service, report: &mut Report) {
     }
 
     let task = &service.spec.task_template;
-    let may_route = task.container_spec.as_ref().is_some_and(|container| {
-        !container.sysctls.contains_key("net.ipv4.ip_forward")
-            && container
-                .capability_add
-                .iter()
-                .any(|name| name.ends_with("NET_ADMIN") || name == "ALL")
-    });
     for (applies, detail) in [
         (
             uses_routing_mesh(service),
@@ -85,10 +78,6 @@ fn review_for_us(service: &Service, report: &mut Report) {
         (
             task.networks.is_empty() && !uses_routing_mesh(service),
             "will not reach the containers on the default bridge directly",
-        ),
-        (
-            may_route && !service.spec.uses_host_network(),
-            "will not forward packets without --sysctl net.ipv4.ip_forward=1",
         ),
         (
             service

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use axum::http::StatusCode;
 use swarm_api::{ContainerConfig, ContainerDetails, sha256_hex};
 use swarm_io::files::{discard, with};
-use swarm_node::{AttachOptions, AttachmentStatus, HostPort};
+use swarm_node::{AttachOptions, AttachmentStatus, HostPort, runtime::enable_default_forwarding};
 
 use super::observe::{Snapshot, inode};
 use super::plan::{Attached, Namespace};
-use super::{aliases, default_route, engine_networks, files, policy, ports};
+use super::{aliases, default_route, engine_networks, files, pause, policy, ports};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record, Request, cannot_write};
 use crate::api::error::ApiError;
@@ -116,11 +116,18 @@ pub(super) async fn attach(
         shared.dns_servers.clone_from(&defaults.servers);
     }
 
+    // Once a running container is connected, its sysctls are its own.
+    let is_new = record.has_pause() && (!details.state.running || of(app, record).is_empty());
+
     // A network that fails does not keep the container from resolving names in the others.
     let mut attached = Vec::new();
     let result = attach_all(app, record, seen, &shared, &mut attached).await;
     if result.is_err() && attached.is_empty() {
         return result;
+    }
+    if is_new {
+        let enabled = enable_default_forwarding(namespace, &details.host_config).await;
+        enabled.map_err(|error| pause::failed(&error))?;
     }
     if record.has_pause() {
         files::write_own(&dir, record, seen, &attached, &engine_dns, &defaults).await?;

@@ -83,7 +83,7 @@ pub(super) async fn namespace(pause: &HeldNamespace) -> Result<Option<PathBuf>, 
     }
 }
 
-fn failed(error: &impl std::error::Error) -> ApiError {
+pub(super) fn failed(error: &impl std::error::Error) -> ApiError {
     let text = format!("cannot prepare the network namespace of the container: {error}");
     ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, text)
 }
