@@ -2,7 +2,7 @@
 //!
 //! **This module is exempt from semver** and may change in any release.
 
-pub use overlay_dataplane::{DataPlaneStats, Traffic};
+pub use overlay_dataplane::{DataPlaneStats, Traffic, health::check_mesh_ports};
 pub use swarm_state::{
     NetworkId, NodeId, RequestError, RequestErrorKind, ServiceId, TaskId,
     spec::{NodeRole, Protocol},

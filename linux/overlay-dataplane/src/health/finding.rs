@@ -49,6 +49,8 @@ pub enum Cause {
     LossyTunnel,
     /// The host's firewall drops traffic of the cluster.
     HostFirewall,
+    /// The host's firewall closes published ports for local workloads, but not for those of other hosts.
+    OpenMeshPorts,
     /// The firewall that the host loads at boot contains the data plane's tables, and will not load.
     SavedFirewall,
     /// The host does not route the packets of a device.

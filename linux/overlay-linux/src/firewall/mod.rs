@@ -146,6 +146,28 @@ impl Firewall {
             .find_map(|table| table.find_drop(hook, packet))
     }
 
+    /// The rule that drops `packet` at this hook, at least for some destination ports, while nothing does the
+    /// same to `other`. This shows where a firewall treats two similar packets differently, even behind
+    /// conditions that cannot be evaluated.
+    #[must_use]
+    pub fn find_drop_that_spares(
+        &self,
+        hook: &Hook,
+        packet: &Packet,
+        other: &Packet,
+    ) -> Option<Blocker> {
+        let find_exclusive = |packet, other| {
+            self.tables
+                .iter()
+                .find_map(|table| table.find_exclusive_drop(hook, packet, other))
+        };
+
+        if self.find_drop(hook, other).is_some() || find_exclusive(other, packet).is_some() {
+            return None;
+        }
+        find_exclusive(packet, other).or_else(|| self.find_drop(hook, packet))
+    }
+
     /// The first rule that may accept, drop, mark or change only some of a VXLAN tunnel's packets, for example by
     /// their length, content, source port or rate. `packet` must have both addresses.
     #[must_use]

@@ -64,6 +64,55 @@ enum Outcome<'t> {
     Dropped { chain: &'t str, position: usize },
 }
 
+/// The state of [`Table::find_exclusive_drop`] below one base chain.
+struct DropSearch<'t> {
+    table: &'t Table,
+    packet: &'t Packet,
+    other: &'t Packet,
+    /// Whether each chain may drop the packet.
+    visited: BTreeMap<&'t str, bool>,
+    /// The chain and position of the rule.
+    found: Option<(&'t str, usize)>,
+}
+
+impl<'t> DropSearch<'t> {
+    /// Returns whether the chain may drop the packet.
+    fn visit(&mut self, chain: &'t str, depth: usize) -> bool {
+        if let Some(may_drop) = self.visited.get(chain) {
+            return *may_drop;
+        }
+        if depth > MAX_DEPTH {
+            return false;
+        }
+
+        let mut may_drop = false;
+        for rule in self.table.chains.get(chain).into_iter().flatten() {
+            let applies = rule.applies_at_some_port(self.packet);
+            if applies == Some(false) {
+                continue;
+            }
+
+            let (drops, ends_chain) = match &rule.verdict {
+                Verdict::Mangle => (false, false),
+                Verdict::Accept | Verdict::Return => (false, true),
+                Verdict::Drop => (true, true),
+                Verdict::Goto(next) => (self.visit(next, depth + 1), true),
+                Verdict::Jump(next) => (self.visit(next, depth + 1), false),
+            };
+            may_drop |= drops;
+            if drops && rule.applies_at_some_port(self.other) == Some(false) {
+                self.found.get_or_insert((chain, rule.position));
+            }
+            if ends_chain && applies.is_some() {
+                break;
+            }
+        }
+
+        self.visited.insert(chain, may_drop);
+        may_drop
+    }
+}
+
 impl Table {
     pub(super) fn find_drop(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {
         if ![Family::Inet, table_family(packet.version)].contains(&self.key.family) {
@@ -84,6 +133,37 @@ impl Table {
             });
         }
         None
+    }
+
+    /// The first rule that may drop `packet`, directly or in another chain, and never applies to `other`.
+    pub(super) fn find_exclusive_drop(
+        &self,
+        hook: &Hook,
+        packet: &Packet,
+        other: &Packet,
+    ) -> Option<Blocker> {
+        if ![Family::Inet, table_family(packet.version)].contains(&self.key.family) {
+            return None;
+        }
+
+        self.base_chains_at(hook).find_map(|base| {
+            let mut search = DropSearch {
+                table: self,
+                packet,
+                other,
+                visited: BTreeMap::new(),
+                found: None,
+            };
+            search.visit(&base.name, 0);
+
+            let (chain, position) = search.found?;
+            Some(Blocker {
+                tool: self.tool,
+                table: self.name_for_tool(),
+                base_chain: base.name.clone(),
+                rule: Some((chain.to_owned(), position)),
+            })
+        })
     }
 
     pub(super) fn find_selective_rule(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {
@@ -208,9 +288,21 @@ impl Table {
 impl Rule {
     /// Returns `None` if the result depends on an unknown condition.
     fn applies_to(&self, packet: &Packet) -> Option<bool> {
+        self.combine(|condition| condition.holds_for(packet))
+    }
+
+    /// The same, but as if the packet's destination port were unknown.
+    fn applies_at_some_port(&self, packet: &Packet) -> Option<bool> {
+        self.combine(|condition| {
+            let holds = condition.holds_for(packet);
+            holds.filter(|_| !condition.is_on_destination_port())
+        })
+    }
+
+    fn combine(&self, holds: impl Fn(&Condition) -> Option<bool>) -> Option<bool> {
         let mut applies = Some(true);
         for condition in &self.conditions {
-            match condition.holds_for(packet) {
+            match holds(condition) {
                 Some(true) => {}
                 Some(false) => return Some(false),
                 None => applies = None,
@@ -245,6 +337,16 @@ impl Condition {
             Self::InRanges { field, .. } | Self::DependsOn(field) => packet.load(*field).is_none(),
             Self::Unknown => false,
         }
+    }
+
+    const fn is_on_destination_port(&self) -> bool {
+        matches!(
+            self,
+            Self::InRanges {
+                field: Field::Transport { offset: 2, len: 2 },
+                ..
+            }
+        )
     }
 
     fn holds_for(&self, packet: &Packet) -> Option<bool> {

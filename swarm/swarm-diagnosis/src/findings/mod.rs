@@ -99,6 +99,8 @@ pub enum Cause {
     NearlyFullDisk,
     /// The host's firewall drops traffic of the swarm.
     HostFirewall,
+    /// The host's firewall closes published ports for local tasks, but not for those of other nodes.
+    OpenMeshPorts,
     /// The firewall that the host loads at boot contains the swarm's tables, and will not load.
     SavedFirewall,
     /// The host does not route the packets of a device.
@@ -143,6 +145,7 @@ pub(crate) fn from_data_plane(finding: overlay_dataplane::Finding) -> Finding {
         DataPlaneCause::SmallPathMtu => Cause::SmallPathMtu,
         DataPlaneCause::LossyTunnel => Cause::LossyTunnel,
         DataPlaneCause::HostFirewall => Cause::HostFirewall,
+        DataPlaneCause::OpenMeshPorts => Cause::OpenMeshPorts,
         DataPlaneCause::SavedFirewall => Cause::SavedFirewall,
         DataPlaneCause::ForwardingDisabled => Cause::ForwardingDisabled,
         DataPlaneCause::FullConntrack => Cause::FullConntrack,

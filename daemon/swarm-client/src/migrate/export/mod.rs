@@ -88,6 +88,7 @@ impl ExportArgs {
         hosts::check_images(&swarm, &snapshot, &mut report).await?;
         if swarm.is_docker {
             hosts::check_for_us(&swarm, &snapshot, &data_paths, &mut report).await?;
+            hosts::check_firewalls(&swarm, host, &snapshot, &mut report);
             rehearsal::for_us(scratch, &snapshot, &mut report).await?;
         } else {
             hosts::check_for_docker(&swarm, &mut report).await?;

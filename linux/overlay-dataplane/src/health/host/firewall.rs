@@ -171,15 +171,20 @@ fn find_forward_drop(firewall: &Firewall, packets: &[Packet]) -> Option<Blocker>
         .find_map(|packet| firewall.find_drop(&Hook::Forward, packet))
 }
 
-/// Requests to a published port and their replies, for a task on another node and for a local one.
-fn published_packets(uplink: &Device, version: IpVersion) -> [Packet; 4] {
-    let to_mesh = Packet {
+/// The first packet from an outside client to a task on another node.
+pub(super) fn request_to_mesh(uplink: &Device, version: IpVersion) -> Packet {
+    Packet {
         input: Some(uplink.clone()),
         output: Some(Device::named(INGRESS_DEVICE)),
         source: Some(remote_host(version)),
         has_dnat: true,
         ..Packet::new(version, Transport::Tcp, REMOTE_PORT)
-    };
+    }
+}
+
+/// Requests to a published port and their replies, for a task on another node and for a local one.
+fn published_packets(uplink: &Device, version: IpVersion) -> [Packet; 4] {
+    let to_mesh = request_to_mesh(uplink, version);
     let from_mesh = to_mesh.reply();
 
     // Packets for a workload leave through its own link, and its packets arrive on the bridge.
@@ -212,7 +217,7 @@ fn outbound_packets(uplink: &Device, version: IpVersion) -> [Packet; 2] {
 }
 
 /// A host outside of the swarm, with an address that is reserved for documentation.
-fn remote_host(version: IpVersion) -> IpAddr {
+pub(super) fn remote_host(version: IpVersion) -> IpAddr {
     match version {
         IpVersion::V4 => Ipv4Addr::new(198, 51, 100, 1).into(),
         IpVersion::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
@@ -339,7 +344,7 @@ const FORWARDED_DEVICES: &str = "swarm-gateway swarm-ingress vg.+";
 
 /// Stands in for the gateway link of any workload.
 const WORKLOAD_LINK: &str = "vg.00000000";
-const SAVE: &str = "and add the same to the firewall's saved configuration";
+pub(super) const SAVE: &str = "and add the same to the firewall's saved configuration";
 
 /// An arbitrary port that no rule is likely to single out.
 const REMOTE_PORT: u16 = 49_153;

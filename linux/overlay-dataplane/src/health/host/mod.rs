@@ -3,6 +3,7 @@
 mod firewall;
 mod kernel_tables;
 mod open_files;
+mod private_ranges;
 mod saved_firewall;
 
 use std::{collections::BTreeMap, fs, io};
@@ -19,7 +20,10 @@ use self::{
     saved_firewall::SavedFirewall,
 };
 use super::cluster_view::ClusterView;
-use crate::{Cause, Finding, HostId, WorkloadId, model::topology::Topology};
+use crate::{
+    Cause, Finding, HostId, WorkloadId,
+    model::{gateway::GatewayBridge, topology::Topology},
+};
 
 /// Runs the checks in rounds, and holds what one round needs from the previous one.
 #[derive(Debug)]
@@ -89,12 +93,7 @@ impl HostChecks {
                 problems.dropped_flows = firewall::dropped_flows(&firewall, topology, &uplinks);
 
                 let uplink = Device::named(device);
-                let ipv4 = firewall::examine_forwarded(&firewall, &uplink, IpVersion::V4);
-                findings.extend(ipv4);
-                if topology.underlay.profile().has_ipv6_address {
-                    let ipv6 = firewall::examine_forwarded(&firewall, &uplink, IpVersion::V6);
-                    findings.extend(ipv6);
-                }
+                findings.extend(examine_forward_chains(&firewall, &uplink, topology));
             }
             // Reading fails while another program is changing the rules. Carry the previous results over, so that an
             // existing finding does not appear to be resolved.
@@ -104,7 +103,9 @@ impl HostChecks {
                     self.previous
                         .findings
                         .iter()
-                        .filter(|finding| finding.cause == Cause::HostFirewall)
+                        .filter(|finding| {
+                            matches!(finding.cause, Cause::HostFirewall | Cause::OpenMeshPorts)
+                        })
                         .cloned(),
                 );
             }
@@ -172,6 +173,54 @@ pub fn check_forwarding(uplink: &str, version: IpVersion) -> io::Result<Option<F
     let rules = Firewall::read()?;
     let of_rules = firewall::examine_forwarded(&rules, &Device::named(uplink), version);
     Ok(of_rules.or_else(|| examine_sysctl(uplink)))
+}
+
+/// Checks whether the firewall of the calling thread's namespace would leave ports of the routing mesh open
+/// that it closes for local containers, if the gateway bridge had Docker's usual subnet.
+///
+/// This is for a host that is about to join a cluster. Afterwards,
+/// [`DataPlane::findings`](crate::DataPlane::findings) reports the same.
+///
+/// # Errors
+///
+/// The process lacks `CAP_NET_ADMIN`, or the firewall is being changed.
+pub fn check_mesh_ports() -> io::Result<Option<Finding>> {
+    let rules = Firewall::read()?;
+    let route = Netlink::open()?.route_to(firewall::remote_host(IpVersion::V4));
+    let route = route.map_err(io::Error::other)?;
+
+    let uplink = Device::named(route.as_ref().map_or("", |route| route.dev.as_str()));
+    let gateway = GatewayBridge {
+        address: GatewayBridge::DEFAULT_ADDRESS,
+        ipv6: false,
+    };
+    Ok(private_ranges::examine(
+        &rules,
+        &uplink,
+        gateway,
+        IpVersion::V4,
+    ))
+}
+
+fn examine_forward_chains(rules: &Firewall, uplink: &Device, topology: &Topology) -> Vec<Finding> {
+    let mut versions = vec![IpVersion::V4];
+    if topology.underlay.profile().has_ipv6_address {
+        versions.push(IpVersion::V6);
+    }
+
+    let mut findings = Vec::new();
+    for version in versions {
+        findings.extend(firewall::examine_forwarded(rules, uplink, version));
+        if topology.ingress.is_some() && topology.mesh_peers(version).next().is_some() {
+            findings.extend(private_ranges::examine(
+                rules,
+                uplink,
+                topology.gateway,
+                version,
+            ));
+        }
+    }
+    findings
 }
 
 /// Finds the uplinks by looking up the routes to an arbitrary peer. If there is no peer, both default to the interface

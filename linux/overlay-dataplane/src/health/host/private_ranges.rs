@@ -1,0 +1,81 @@
+//! Firewalls that close published ports by the private addresses of containers, as ufw-docker does.
+//!
+//! Their rules match a connection to a local workload. For a workload on another host, the forward chains
+//! see a mesh address instead, so the port is open although the administrator has tested it.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
+use overlay_linux::{
+    firewall::{Blocker, Device, Firewall, Packet, Tool, Transport},
+    link::IpVersion,
+    nft::Hook,
+};
+
+use super::firewall::{SAVE, request_to_mesh};
+use crate::{
+    Cause, Finding,
+    kernel::routing_mesh::{mesh_addr, mesh_network},
+    model::gateway::GatewayBridge,
+};
+
+/// Returns a finding if the firewall keeps a public client from the gateway's subnet, but not from the mesh.
+pub(super) fn examine(
+    firewall: &Firewall,
+    uplink: &Device,
+    gateway: GatewayBridge,
+    version: IpVersion,
+) -> Option<Finding> {
+    let workload = gateway.address.hosts().nth(1)?;
+    let local = gateway.interface(workload, version).addr();
+    let remote = mesh_addr(SOME_HOST, SOME_WORKLOAD, version);
+
+    let blocker = [Transport::Tcp, Transport::Udp]
+        .into_iter()
+        .find_map(|transport| {
+            let request_to = |addr: IpAddr| Packet {
+                destination: Some(addr),
+                transport,
+                ..request_to_mesh(uplink, version)
+            };
+            firewall.find_drop_that_spares(&Hook::Forward, &request_to(local), &request_to(remote))
+        })?;
+
+    let range = mesh_network(version);
+    let problem = format!(
+        "this host's firewall closes published ports by the private addresses of containers, with {blocker}, \
+         but they stay open for tasks on other nodes, which have addresses in {range} there"
+    );
+    let remedy = format!(
+        "Repeat that rule for {range}. To close all ports, run \"{}\", {SAVE}",
+        missing_rule(&blocker, range)
+    );
+    Some(Finding::new(Cause::OpenMeshPorts, problem, remedy).about(range.to_string()))
+}
+
+/// The command that inserts the rule just before `blocker`, so that the exceptions ahead of it still apply.
+fn missing_rule(blocker: &Blocker, range: IpNet) -> String {
+    let Blocker { tool, table, .. } = blocker;
+    let (chain, position) = match &blocker.rule {
+        Some((chain, position)) => (chain, *position),
+        None => (&blocker.base_chain, 1),
+    };
+
+    if *tool == Tool::Nft {
+        let family = if range.addr().is_ipv4() { "ip" } else { "ip6" };
+        let index = position - 1;
+        return format!(
+            "nft insert rule {table} {chain} index {index} {family} daddr {range} ct state new drop"
+        );
+    }
+
+    let rule = format!("-I {chain} {position} -d {range} -m conntrack --ctstate NEW -j DROP");
+    match table.as_str() {
+        "filter" => format!("{tool} {rule}"),
+        _ => format!("{tool} -t {table} {rule}"),
+    }
+}
+
+/// Any two addresses of an ingress network would do.
+const SOME_HOST: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
+const SOME_WORKLOAD: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 9);
