@@ -94,7 +94,7 @@ fn survive_the_last_overlay(node: &Machine, outside: &Machine) {
     // A container that is in no network at all has no way in or out.
     node.sh("docker network disconnect lan-a proxy");
     let devices = node.sh("docker exec proxy cat /proc/net/dev");
-    assert!(!devices.contains("gw0"), "{devices}");
+    assert!(!devices.contains("eth99"), "{devices}");
 }
 
 /// A client of an echo server, which reads from a FIFO.

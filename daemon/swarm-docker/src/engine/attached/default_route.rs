@@ -122,7 +122,10 @@ fn is_default(route: &Route) -> bool {
 }
 
 fn is_ours(route: &Route) -> bool {
-    route.dev.as_ref().is_some_and(|dev| dev.as_str() == "gw0")
+    route
+        .dev
+        .as_ref()
+        .is_some_and(|dev| dev.as_str() == "eth99")
 }
 
 const fn is_copy(table: u32) -> bool {

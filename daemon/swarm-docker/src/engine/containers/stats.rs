@@ -72,7 +72,7 @@ fn parse(table: &str) -> Map<String, Value> {
     let mut interfaces = Map::new();
     for (name, numbers) in table.lines().filter_map(|line| line.split_once(':')) {
         let name = name.trim();
-        if !name.starts_with("eth") && !name.starts_with("gw") {
+        if !name.starts_with("eth") {
             continue;
         }
 

@@ -47,7 +47,7 @@ pub struct AttachOptions {
     #[serde(default)]
     pub owner: Option<String>,
     /// The interface name inside the namespace. Defaults to the first unused name of the form `ethN`. The
-    /// node also adds `gw0`, which carries traffic to destinations outside the swarm.
+    /// node also adds `eth99`, which carries traffic to destinations outside the swarm.
     #[serde(default)]
     pub interface: Option<String>,
     /// Up to 64 additional DNS names.
@@ -77,7 +77,7 @@ pub struct AttachOptions {
     pub runtime_holds_ports: bool,
     /// Set this on all attachments of a namespace whose networks change while it is in use.
     ///
-    /// Connections to the outside and to shared host ports then use the address of `gw0` instead of the first
+    /// Connections to the outside and to shared host ports then use the address of `eth99` instead of the first
     /// overlay address, so they last until the final attachment is detached. Attaching again with other host
     /// ports or DNS servers updates the attachment instead of replacing it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

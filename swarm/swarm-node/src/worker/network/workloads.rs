@@ -314,6 +314,7 @@ pub(super) fn port_limit(port: &HostPort) -> Option<PublishOn> {
     Some(limit)
 }
 
-/// The name of an attachment's gateway interface. It is not `ethN` because a runtime may ask for that name
-/// later, and it sorts after `eth0` because Nomad registers the address of the first interface by name.
-pub(in crate::worker) const GATEWAY_INTERFACE: &str = "gw0";
+/// The name of an attachment's gateway interface. It begins with `eth` because the kill switches of VPN
+/// clients match `eth+`. No runtime counts that far, and it sorts after `eth0`, which matters because Nomad
+/// registers the address of the first interface by name.
+pub(in crate::worker) const GATEWAY_INTERFACE: &str = "eth99";

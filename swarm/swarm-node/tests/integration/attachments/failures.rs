@@ -234,5 +234,5 @@ fn an_attach_that_a_crash_has_interrupted_can_be_repeated() {
     cluster.restart_daemon(1);
 
     assert_ne!(cluster.attach(1, options).mtu, 0);
-    assert_eq!(db.links(), set(["eth0", "gw0"]));
+    assert_eq!(db.links(), set(["eth0", "eth99"]));
 }

@@ -85,9 +85,7 @@ impl Container {
         let names = interfaces
             .iter()
             .map(|interface| interface.name.to_string());
-        names
-            .filter(|name| name.starts_with("eth") || name == "gw0")
-            .collect()
+        names.filter(|name| name.starts_with("eth")).collect()
     }
 
     fn resolve(&self, name: &str) -> Option<IpAddr> {

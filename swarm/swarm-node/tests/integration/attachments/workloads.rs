@@ -67,7 +67,7 @@ fn an_attachment_is_found_by_its_names_as_soon_as_its_client_is_attached() {
     let options = server.options("app").alias("postgres").address(address);
     let db = cluster.attach(1, options.clone());
     assert_eq!(db.addresses[0].to_string(), "10.30.0.50/24");
-    assert_eq!(server.links(), set(["eth0", "gw0"]));
+    assert_eq!(server.links(), set(["eth0", "eth99"]));
     assert_eq!(cluster.attach(1, options).status(), db.status());
 
     let client = Container::new("client");
@@ -111,12 +111,12 @@ fn a_namespace_gains_and_loses_networks_while_it_runs() {
     assert_eq!(proxy.resolve("db"), None);
 
     let second = cluster.attach(0, proxy.options("back"));
-    assert_eq!(proxy.links(), set(["eth0", "eth1", "gw0"]));
+    assert_eq!(proxy.links(), set(["eth0", "eth1", "eth99"]));
     assert_ne!(first.dns_server, second.dns_server);
     proxy.wait_for("db", "db");
 
     cluster.detach(0, "proxy", "app");
-    assert_eq!(proxy.links(), set(["eth1", "gw0"]));
+    assert_eq!(proxy.links(), set(["eth1", "eth99"]));
     let db_addr = db.resolve("db").unwrap();
     assert!(ask(&proxy.netns, (db_addr, 80).into()).is_ok());
 
