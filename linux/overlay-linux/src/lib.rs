@@ -63,6 +63,7 @@ pub mod fast_path;
 pub mod firewall;
 pub mod ipsec;
 pub mod keeper;
+mod kernel_version;
 pub mod link;
 pub mod mount;
 mod netlink;

@@ -1,6 +1,6 @@
 //! The loaded programs, and typed access to their maps.
 
-use std::{collections::BTreeMap, fs, io, net::IpAddr};
+use std::{collections::BTreeMap, io, net::IpAddr};
 
 use nix::errno::Errno;
 
@@ -9,7 +9,7 @@ use super::{
     object::{Object, Program},
     sys::{Loaded, Map},
 };
-use crate::link::IpVersion;
+use crate::{kernel_version, link::IpVersion};
 
 /// One instance of the programs and their maps. Attached programs keep working after it is dropped.
 #[derive(Debug)]
@@ -239,11 +239,7 @@ fn read_traffic(map: &Map, slot: &[u8; 4]) -> io::Result<Traffic> {
 
 /// Before Linux 6.7, a packet that skips the veth pair is missing from the workload's interface counters.
 fn counts_redirected_packets() -> bool {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let numbers = release
-        .split(['.', '-'])
-        .map_while(|part| part.trim().parse::<u32>().ok());
-    numbers.ge([6, 7])
+    kernel_version::is_at_least(6, 7)
 }
 
 // Other versions read these maps when they take over. The settings must always start with `is_active`,

@@ -21,10 +21,14 @@ pub enum Feature {
     ScatterGather,
     /// Sending the chains of packets that GRO builds. Without it, the kernel splits them first.
     FragList,
-    /// Segmenting large TCP and UDP packets.
-    Segmentation,
+    /// Segmenting large TCP packets.
+    TcpSegmentation,
+    /// Segmenting the large packets of `UDP_SEGMENT`.
+    UdpSegmentation,
     /// Segmenting the lists of `rx-gro-list`, in which each packet keeps its own headers.
     ListSegmentation,
+    /// Every other kind of segmentation that the kernel knows, such as that of tunnels and of SCTP.
+    OtherSegmentation,
 }
 
 impl Feature {
@@ -56,7 +60,7 @@ impl Feature {
             let [mut mask, mut values] = [0, 0];
             for (bit, name) in names.iter().enumerate() {
                 for (feature, is_on) in features {
-                    if feature.names().contains(&name.as_str()) {
+                    if Self::named(name) == Some(*feature) {
                         mask |= 1 << bit;
                         values |= u32::from(*is_on) << bit;
                     }
@@ -74,21 +78,23 @@ impl Feature {
         }
     }
 
-    const fn names(self) -> &'static [&'static str] {
-        match self {
-            Self::Checksum => &["tx-checksum-ip-generic"],
-            Self::SctpChecksum => &["tx-checksum-sctp"],
-            Self::ScatterGather => &["tx-scatter-gather"],
-            Self::FragList => &["tx-scatter-gather-fraglist"],
-            Self::Segmentation => &[
-                "tx-tcp-segmentation",
-                "tx-tcp-ecn-segmentation",
-                "tx-tcp-mangleid-segmentation",
-                "tx-tcp6-segmentation",
-                "tx-udp-segmentation",
-            ],
-            Self::ListSegmentation => &["tx-gso-list"],
-        }
+    fn named(name: &str) -> Option<Self> {
+        Some(match name {
+            "tx-checksum-ip-generic" => Self::Checksum,
+            "tx-checksum-sctp" => Self::SctpChecksum,
+            "tx-scatter-gather" => Self::ScatterGather,
+            "tx-scatter-gather-fraglist" => Self::FragList,
+            "tx-tcp-segmentation"
+            | "tx-tcp-ecn-segmentation"
+            | "tx-tcp-mangleid-segmentation"
+            | "tx-tcp6-segmentation" => Self::TcpSegmentation,
+            "tx-udp-segmentation" => Self::UdpSegmentation,
+            "tx-gso-list" => Self::ListSegmentation,
+            // This is the kernel's own segmentation, which stands in for the offloads.
+            "tx-generic-segmentation" => return None,
+            _ if name.ends_with("-segmentation") => Self::OtherSegmentation,
+            _ => return None,
+        })
     }
 }
 

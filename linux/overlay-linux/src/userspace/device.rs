@@ -5,7 +5,8 @@ use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 
 use super::sys;
-use crate::link::{LinkName, Netlink};
+use crate::kernel_version;
+use crate::link::{Feature, LinkName, Netlink};
 
 /// A TAP device: an interface whose frames this process reads and writes. Needs access to
 /// `/dev/net/tun`.
@@ -76,6 +77,25 @@ impl PacketSocket {
             interface_index,
             big_tcp: false,
         })
+    }
+
+    /// Makes a link in the calling thread's namespace send only frames that a packet socket can read. Call
+    /// this for the other end of the veth pair on which the socket is open.
+    ///
+    /// The socket describes unfinished work in a `virtio_net_hdr`, which only covers the Internet
+    /// checksum and the segmentation of plain TCP, and of UDP since Linux 6.2. A frame with any other
+    /// offload would be lost or damaged, so the sender's kernel has to do that work.
+    ///
+    /// # Errors
+    /// As for [`Feature::set`].
+    pub fn limit_offloads_of_sender(link: &LinkName) -> io::Result<()> {
+        let features = [
+            (Feature::UdpSegmentation, kernel_version::is_at_least(6, 2)),
+            (Feature::ListSegmentation, false),
+            (Feature::OtherSegmentation, false),
+            (Feature::SctpChecksum, false),
+        ];
+        Feature::set(link, &features)
     }
 
     /// Passes TCP over IPv4 to the task in packets of up to 256 KiB instead of 64 KiB, which

@@ -158,24 +158,26 @@ impl Port {
         let header_len = frame.headers.len();
         let len = header_len + frame.payload.iter().map(|range| range.len).sum::<usize>();
         let is_big_tcp = self.big_tcp_pause == Some(0) && len > u16::MAX.into();
-        if written.is_err() && is_big_tcp {
-            let payload = frame.payload.to_vec();
-            self.send_without_big_tcp(storage, &payload, header_len);
-            return;
-        }
-
-        let packets = frame.payload.len();
         let is_udp = frame
             .offload
             .segmentation
             .is_some_and(|segmentation| segmentation.kind == SegmentKind::Udp);
-        self.record_write(written, packets);
 
-        // Kernels before 6.2 reject UDP super-frames, so stop building them.
-        if written == Err(Errno::EINVAL) && is_udp {
-            self.coalesces_udp = false;
-            self.reset_coalescer();
+        // A BIG TCP packet needs contiguous pages, which the kernel may not have, and kernels before 6.2 reject
+        // UDP super-frames.
+        if written.is_err() && is_big_tcp || written == Err(Errno::EINVAL) && is_udp {
+            let payload = frame.payload.to_vec();
+            if is_udp {
+                self.coalesces_udp = false;
+            } else {
+                self.big_tcp_pause = Some(BIG_TCP_PAUSE);
+            }
+            self.send_again(storage, &payload, header_len);
+            return;
         }
+
+        let packets = frame.payload.len();
+        self.record_write(written, packets);
 
         // Count down the pause, and enable BIG TCP again when it is over.
         if let Some(pause @ 1..) = &mut self.big_tcp_pause {
@@ -186,10 +188,8 @@ impl Port {
         }
     }
 
-    /// Resends a rejected BIG TCP packet in smaller pieces. Such a packet needs contiguous pages,
-    /// which the kernel may not have.
-    fn send_without_big_tcp(&mut self, storage: &[u8], payload: &[BufferRange], header_len: usize) {
-        self.big_tcp_pause = Some(BIG_TCP_PAUSE);
+    /// Resends the packets of a rejected frame, after the kind of coalescing that built it was turned off.
+    fn send_again(&mut self, storage: &[u8], payload: &[BufferRange], header_len: usize) {
         self.reset_coalescer();
 
         // In the storage, each payload still follows the headers of its own frame.

@@ -102,7 +102,8 @@ const GSO_LANE_FEATURES: &[(Feature, bool)] = &[
     (Feature::Checksum, true),
     (Feature::ScatterGather, true),
     (Feature::FragList, true),
-    (Feature::Segmentation, true),
+    (Feature::TcpSegmentation, true),
+    (Feature::UdpSegmentation, true),
     (Feature::ListSegmentation, false),
 ];
 

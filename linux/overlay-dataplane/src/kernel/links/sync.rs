@@ -1,8 +1,8 @@
 //! Applies the desired links, incrementally where possible.
 
-use overlay_linux::link::{self, Change, Desired, Feature, Link, LinkError, LinkKind, Netlink, Op};
+use overlay_linux::link::{self, Change, Desired, Link, LinkError, Netlink, Op};
 
-use super::{gateway, overlays::add_remote_endpoints};
+use super::{gateway, offloads, overlays::add_remote_endpoints};
 use crate::{
     DataPlaneFailure, FailedObject, Report,
     kernel::{
@@ -126,7 +126,7 @@ impl HostLinks {
             outcome.failed.extend(deletion.failed);
         }
 
-        split_chains_before_encapsulation(&outcome);
+        offloads::adjust(&outcome);
 
         report.changes += outcome.done.len();
         failures.extend(failures_of(outcome, &state.topology));
@@ -191,19 +191,6 @@ fn update(
     netlink
         .update(&ownership(), &from, &to)
         .filter(link::Report::is_ok)
-}
-
-/// GRO builds its largest packets as chains of buffers, and the routing mesh forwards them into a tunnel. If the
-/// uplink is a bridge, the kernel then segments them twice, and gets the outer UDP checksums wrong.
-fn split_chains_before_encapsulation(outcome: &link::Report) {
-    for op in &outcome.done {
-        if let Change::CreateLink { name, link, .. } = &op.change
-            && matches!(link.kind, LinkKind::Vxlan(_))
-            && let Err(error) = Feature::FragList.disable(name)
-        {
-            tracing::warn!(link = %name, %error, "cannot turn off tx-scatter-gather-fraglist");
-        }
-    }
 }
 
 fn is_gateway_name_taken(outcome: &link::Report) -> bool {
