@@ -52,7 +52,8 @@ impl State {
     }
 
     /// Removes a workload's endpoint from a network. Its UDP flows move to other members of the
-    /// service, while established TCP connections are left alone.
+    /// service. TCP connections through VIPs and published ports are reset when they are next used, so
+    /// let the endpoint [drain](crate::Phase::Draining) until its workload has ended.
     pub fn remove_endpoint(
         &mut self,
         workload: impl Into<WorkloadId>,

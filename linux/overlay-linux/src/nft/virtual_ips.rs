@@ -7,6 +7,7 @@
 //!                                                           or: ct mark set jhash saddr mod SLOTS
 //!   servers    virtual IP . slot   → server                 some slots are empty
 //!   refused    virtual IP                                   those with no server
+//!   removed    former virtual IP
 //! ```
 //!
 //! For round robin, the `rewrite` chain advances through the slots until it finds a server. The
@@ -14,7 +15,10 @@
 //! number of servers. Each VIP has its own counter, because with a shared one a client that
 //! alternates between two services would reach only half of their servers.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+};
 
 use super::expression::Expression;
 use super::field::{Field, WritableField};
@@ -30,6 +34,9 @@ pub enum VipServers {
     /// The server of each slot. A hash of the client's address selects the slot, and is the same in
     /// all namespaces. `overlay-lb` computes such tables.
     ByClientAddress(Vec<IpAddr>),
+    /// The address is no longer a virtual IP, so new connections are left alone. A TCP connection
+    /// that conntrack does not know is reset, because no server is left that could do that.
+    Removed,
 }
 
 impl From<Vec<IpAddr>> for VipServers {
@@ -44,8 +51,11 @@ impl Ruleset {
     /// round robin.
     ///
     /// Because DNAT happens on the client's side, servers see the client's real address. The tables
-    /// are called `name`. Servers of the wrong IP version are ignored, and the rules may overwrite the
+    /// are called `name`, and also serve the packets that the namespace forwards. Servers of the wrong IP version are ignored, and the rules may overwrite the
     /// conntrack mark of the connections that they handle.
+    ///
+    /// Without a server, TCP is reset. UDP goes to a closed port, so that only a connected socket gets an error.
+    /// The namespace's own DNAT rules take precedence, if they have the standard priority.
     ///
     /// Existing connections keep their server. A UDP client that keeps sending stays with a removed
     /// server until its [conntrack entry](crate::conntrack) is deleted.
@@ -134,12 +144,17 @@ fn add_sets(table: &mut Table, address: Type) {
         .set("balanced", Set::keys([address]))
         .set("counters", Set::verdicts([address]))
         .set("servers", Set::map([address, Type::Mark], [address]))
-        .set("refused", Set::keys([address]));
+        .set("refused", Set::keys([address]))
+        .set("removed", Set::keys([address]));
 }
 
 fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: VipServers) {
     let is_hashed = matches!(servers, VipServers::ByClientAddress(_));
-    let (VipServers::RoundRobin(mut servers) | VipServers::ByClientAddress(mut servers)) = servers;
+    let (VipServers::RoundRobin(mut servers) | VipServers::ByClientAddress(mut servers)) = servers
+    else {
+        insert(table, "removed", vip.into(), ElementData::Nothing);
+        return;
+    };
     servers.retain(|server| server.is_ipv4() == vip.is_ipv4());
 
     // Round robin rounds the number of slots up. That number is part of a rule, and replacing the
@@ -213,7 +228,7 @@ fn add_base_chains(table: &mut Table, destination: Field) {
     // These two cases are frequent, and would have the longest search.
     let is_no_vip = Rule::new().unless_in_set(destination, "vips");
     let has_no_choice = Rule::new().unless_in_set(destination, "balanced");
-    let mut rewrite = Chain::base(BaseChain::nat(Hook::Output, -100))
+    let mut rewrite = Chain::base(BaseChain::nat(Hook::Output, AFTER_OWN_DNAT))
         .rule(is_no_vip.verdict(Verdict::Accept))
         .rule(has_no_choice.then(to_first_slot.clone()));
 
@@ -226,14 +241,59 @@ fn add_base_chains(table: &mut Table, destination: Field) {
     // Connections on other CPUs advance the same counter, so every attempt can miss. Fall back to
     // slot 0, which is filled whenever there is a server.
     rewrite.rules.push(Rule::new().then(to_first_slot));
+    table.chain(
+        "rewrite-forwarded",
+        Chain {
+            base: Some(BaseChain::nat(Hook::Prerouting, AFTER_OWN_DNAT)),
+            rules: rewrite.rules.clone(),
+        },
+    );
     table.chain("rewrite", rewrite);
 
-    // As a NAT chain, this sees only the first packet of a connection, and only if no other chain has
-    // translated it.
-    let reject = Rule::new()
-        .when_in_set(destination, "refused")
-        .then(Statement::Reject(Reject::PortUnreachable));
-    let refuse = Chain::base(BaseChain::nat(Hook::Output, 0)).rule(reject);
+    add_refusals(table, destination);
+}
+
+/// The NAT chains see only the first packet of a connection, and only if no other chain has
+/// translated it.
+fn add_refusals(table: &mut Table, destination: Field) {
+    let has_no_server = Rule::new().when_in_set(destination, "refused");
+
+    // A rejection in the output hook would make `sendto` fail, which a sender of metrics or logs does not
+    // expect. No socket can have port 0, so the kernel answers with an ordinary ICMP error instead.
+    let loopback = if destination == Field::IpDestination {
+        IpAddr::from(Ipv4Addr::LOCALHOST)
+    } else {
+        IpAddr::from(Ipv6Addr::LOCALHOST)
+    };
+    let closed_port = NatTarget::socket(SocketAddr::new(loopback, 0));
+    let datagram = has_no_server
+        .clone()
+        .when(Field::L4Protocol, UDP)
+        .then(Statement::DestinationNat(closed_port));
+    table.chain(
+        "to-closed-port",
+        Chain::base(BaseChain::nat(Hook::Output, -10)).rule(datagram),
+    );
+
+    // An established connection would only take an ICMP error as a hint.
+    let is_left_over = Rule::new()
+        .when_in_set(destination, "removed")
+        .when_any_bit(Field::CtState, Field::NEW)
+        .when(Expression::from(Field::TcpFlags).masked(Field::SYN), 0_u32);
+    let reset = Statement::Reject(Reject::TcpReset);
+    let refuse = Chain::base(BaseChain::nat(Hook::Output, 0))
+        .rule(is_left_over.then(reset.clone()))
+        .rule(has_no_server.clone().then(reset))
+        .rule(has_no_server.then(Statement::Reject(Reject::PortUnreachable)));
+
+    // DNAT has to precede routing, whereas only packets that are really forwarded may be refused.
+    table.chain(
+        "refuse-forwarded",
+        Chain {
+            base: Some(BaseChain::filter(Hook::Forward, 0)),
+            rules: refuse.rules.clone(),
+        },
+    );
     table.chain("refuse", refuse);
 }
 
@@ -252,6 +312,9 @@ fn insert(table: &mut Table, set: &str, key: Value, data: ElementData) {
     }
 }
 
+/// iptables translates destinations at -100.
+const AFTER_OWN_DNAT: i32 = -95;
+const UDP: u8 = 17;
 /// Any constant would do.
 const HASH_SEED: u32 = 0x5eed;
 /// The minimum number of slots per virtual IP, and the number that a connection tries.

@@ -45,6 +45,20 @@ pub(crate) fn mesh_addr(host: Ipv4Addr, workload: Ipv4Addr, version: IpVersion) 
     )
 }
 
+/// The reverse of [`mesh_addr`]: the workload's ingress address. `None` if `addr` is not a mesh address.
+pub(crate) fn workload_of_mesh_addr(host: Ipv4Addr, addr: IpAddr) -> Option<Ipv4Addr> {
+    let low_bits = match addr {
+        IpAddr::V4(addr) => addr.to_bits(),
+        IpAddr::V6(addr) => {
+            let [.., a, b, c, d] = addr.octets();
+            u32::from_be_bytes([a, b, c, d])
+        }
+    };
+
+    let is_in_mesh = mesh_network(IpVersion::of(addr)).contains(&addr);
+    is_in_mesh.then(|| Ipv4Addr::from_bits(host.to_bits() ^ low_bits))
+}
+
 /// The MAC address to which other hosts send a workload's requests, given that of its ingress endpoint.
 ///
 /// It depends on the workload's id, so a host with outdated tables cannot reach whoever has inherited
@@ -130,6 +144,7 @@ mod tests {
                 for workload in addresses.into_iter().filter(|address| *address != host) {
                     let mesh = mesh_addr(host, workload, version);
                     assert!(mesh_network(version).contains(&mesh), "{mesh}");
+                    assert_eq!(workload_of_mesh_addr(host, mesh), Some(workload));
 
                     let next_hop = bits(mesh) ^ bits(reply_key(workload, version));
                     assert_eq!(next_hop, bits(host_addr(host, version)));

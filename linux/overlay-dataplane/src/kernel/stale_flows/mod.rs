@@ -2,8 +2,9 @@
 //!
 //! Every UDP datagram and every retransmitted SYN refreshes its conntrack entry, so such a flow
 //! would stay pinned to a dead backend indefinitely. Established TCP connections are left to close
-//! normally, unless the backend's host is down. Deleting their entry then sends the next packet to
-//! another workload, which resets the connection.
+//! normally for as long as their backend exists, even if it is draining. Once it has ended or its host is
+//! down, its FIN may be lost. Deleting the entry then sends the next packet to another workload, or to a
+//! rule, which resets the connection.
 //!
 //! The kernel keeps one table for all namespaces and every search walks all of it, so we search
 //! only after a change that can make entries stale, and only in the affected ports and namespaces

@@ -1,10 +1,6 @@
 //! Reads the conntrack table, and deletes the stale entries in it.
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    mem,
-    net::IpAddr,
-};
+use std::{collections::HashSet, mem};
 
 use overlay_linux::{
     conntrack::{Conntrack, ConntrackError, Entry},
@@ -14,7 +10,7 @@ use overlay_linux::{
 
 use super::{
     suspects::Suspects,
-    targets::{PortTargets, endpoints_on_down_hosts, targets_on_down_hosts},
+    targets::{EndedTargets, PortTargets},
 };
 use crate::{
     PortKey, Protocol,
@@ -68,18 +64,18 @@ impl Search {
         suspects: &Suspects,
     ) -> Vec<String> {
         self.overdue = mem::take(&mut self.unanswered);
+        let ended = EndedTargets::new(state);
 
         let mut errors = Vec::new();
-        if let Err(error) = ignore_unsupported(self.delete_in_host(state, suspects)) {
+        if let Err(error) = ignore_unsupported(self.delete_in_host(state, suspects, &ended)) {
             errors.push(error.to_string());
         }
 
-        let lost = endpoints_on_down_hosts(state, state.tables.remote.values());
         for inode in &suspects.namespaces {
             let Some(namespace) = state.topology.namespaces.get(inode) else {
                 continue;
             };
-            let deleted = self.delete_in_namespace(state, namespace, &lost);
+            let deleted = self.delete_in_namespace(state, namespace, &ended);
             if let Err(error) = ignore_unsupported(deleted) {
                 errors.push(format!("{:?}: {error}", namespace.netns));
             }
@@ -96,17 +92,17 @@ impl Search {
         &mut self,
         state: &DesiredState,
         suspects: &Suspects,
+        ended: &EndedTargets<'_>,
     ) -> Result<(), ConntrackError> {
         if !suspects.any_port && suspects.ports.is_empty() {
             return Ok(());
         }
 
         let targets = PortTargets::new(state);
-        let lost = targets_on_down_hosts(state);
         let mut must_delete = |entry: &Entry| {
-            self.must_delete(entry, &lost, || {
-                is_stale_in_host(entry, &state.topology, &targets)
-            })
+            let target = entry.translated_destination();
+            target.is_some_and(|to| ended.has_published(to.ip()))
+                || self.must_delete(entry, || is_stale_in_host(entry, &state.topology, &targets))
         };
 
         // Let the kernel filter by port where that pays off: copying an entry to user space costs
@@ -128,7 +124,7 @@ impl Search {
         &mut self,
         state: &DesiredState,
         namespace: &LocalNamespace,
-        lost: &BTreeSet<IpAddr>,
+        ended: &EndedTargets<'_>,
     ) -> Result<(), ConntrackError> {
         // A search walks the entries of all namespaces, but counting those of one is cheap.
         let table = Conntrack::open_in(&namespace.netns)?;
@@ -137,31 +133,25 @@ impl Search {
         }
 
         let deleted = table.delete_matching(|entry| {
-            self.must_delete(entry, lost, || {
-                is_stale_at_vip(entry, state, namespace)
-                    || has_missed_gateway_nat(entry, &state.topology, namespace)
-            })
+            let target = entry.translated_destination();
+            target.is_some_and(|to| ended.has_backend(namespace, to.ip()))
+                || self.must_delete(entry, || {
+                    is_stale_at_vip(entry, state, namespace)
+                        || has_missed_gateway_nat(entry, &state.topology, namespace)
+                })
         });
         deleted.map(drop)
     }
 
-    /// Whether an entry is stale and would never time out. `lost` are the DNAT targets on hosts
-    /// that are down.
-    fn must_delete(
-        &mut self,
-        entry: &Entry,
-        lost: &BTreeSet<IpAddr>,
-        is_stale: impl FnOnce() -> bool,
-    ) -> bool {
-        let target = entry.translated_destination();
-        let is_lost = target.is_some_and(|to| lost.contains(&to.ip()));
+    /// Whether an entry whose target still exists is stale, and would never time out.
+    fn must_delete(&mut self, entry: &Entry, is_stale: impl FnOnce() -> bool) -> bool {
         let is_tcp = entry.protocol == Protocol::Tcp.number();
-        if !is_tcp || is_lost || self.overdue.contains(entry) {
+        if !is_tcp || self.overdue.contains(entry) {
             return is_stale();
         }
 
-        // What remains is TCP to a host that is up. An established connection is left to close by
-        // itself, and an unanswered one has until the next search to receive its reply.
+        // An established connection is left to close normally, and an unanswered one has until the next
+        // search to receive its reply.
         if entry.status & Field::SEEN_REPLY == 0 && is_stale() {
             self.unanswered.insert(*entry);
         }

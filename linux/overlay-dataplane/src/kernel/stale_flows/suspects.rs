@@ -5,7 +5,7 @@
 //! | a port or VIP loses a target | those with DNAT to that target |
 //! | a port or VIP gets its first target | those that began earlier, and so have no DNAT |
 //! | a namespace gets a workload or a port | those that began before its rules, and so have no NAT |
-//! | a host goes down | established connections to its workloads, too |
+//! | a workload ends, or its host goes down | established connections to it, too |
 //!
 //! Other changes, such as adding a host or another replica, make no entries stale.
 
@@ -47,6 +47,7 @@ impl Suspects {
             Some(before) if !has_lost_endpoints(before, after) => {
                 self.add_changed_ports(before, after);
                 self.add_changed_namespaces(before, after);
+                self.add_ended_workloads(before, after);
             }
             Some(_) | None => {
                 self.any_port = true;
@@ -92,6 +93,41 @@ impl Suspects {
                 ) {
                     self.ports.insert((port, version));
                 }
+            }
+        }
+    }
+
+    /// A draining workload has left the tables of ports and VIPs long before it ends, so they do not tell
+    /// which entries lead to it.
+    fn add_ended_workloads(&mut self, before: &DesiredState, after: &DesiredState) {
+        let mut networks = BTreeSet::new();
+        for (network, old) in &before.tables.remote {
+            let new = after.tables.remote_of(network);
+            let changed = old.changed_keys(&new);
+            if changed.into_iter().any(|key| new.get(key).is_none()) {
+                networks.insert(network);
+            }
+        }
+
+        if before.topology != after.topology {
+            for (id, workload) in &before.topology.workloads {
+                if !after.topology.workloads.contains_key(id) {
+                    self.any_port |= workload.has_published_ports();
+                    let interfaces = workload.interfaces.iter();
+                    networks.extend(interfaces.map(|interface| &interface.network));
+                }
+            }
+        }
+        if networks.is_empty() {
+            return;
+        }
+
+        let ingress = after.topology.ingress.as_ref();
+        self.any_port |= ingress.is_some_and(|ingress| networks.contains(&ingress.id));
+        for (inode, namespace) in &after.topology.namespaces {
+            let mut interfaces = namespace.interfaces();
+            if interfaces.any(|interface| networks.contains(&interface.network)) {
+                self.namespaces.insert(*inode);
             }
         }
     }

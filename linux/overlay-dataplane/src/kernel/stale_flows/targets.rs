@@ -8,11 +8,11 @@ use std::{
 use overlay_linux::link::IpVersion;
 
 use crate::{
-    PortKey,
-    kernel::routing_mesh::{self, Destinations, mesh_addr},
+    NetworkId, PortKey,
+    kernel::routing_mesh::{self, Destinations, workload_of_mesh_addr},
     model::{
-        tables::{Ports, RemoteEndpoints},
-        topology::DesiredState,
+        tables::{self, Ports, RemoteEndpoints},
+        topology::{DesiredState, LocalInterface, LocalNamespace},
     },
 };
 
@@ -72,20 +72,69 @@ impl<'s> PortTargets<'s> {
     }
 }
 
-/// The mesh addresses of the workloads on hosts that are down.
-pub(super) fn targets_on_down_hosts(state: &DesiredState) -> BTreeSet<IpAddr> {
-    let Some(ingress) = &state.topology.ingress else {
-        return BTreeSet::new();
-    };
+/// Tells which DNAT targets have ended, so that nobody is left to close their connections.
+pub(super) struct EndedTargets<'s> {
+    state: &'s DesiredState,
+    on_down_hosts: BTreeSet<IpAddr>,
+    /// The gateway addresses of the local workloads, and their addresses in overlay networks.
+    local: BTreeSet<IpAddr>,
+}
 
-    let mut targets = BTreeSet::new();
-    for addr in endpoints_on_down_hosts(state, state.tables.remote.get(&ingress.id)) {
-        if let IpAddr::V4(addr) = addr {
-            targets.insert(mesh_addr(ingress.address, addr, IpVersion::V4));
-            targets.insert(mesh_addr(ingress.address, addr, IpVersion::V6));
+impl<'s> EndedTargets<'s> {
+    pub(super) fn new(state: &'s DesiredState) -> Self {
+        let topology = &state.topology;
+
+        let mut local = BTreeSet::new();
+        for workload in topology.workloads.values() {
+            for version in [IpVersion::V4, IpVersion::V6] {
+                local.insert(topology.gateway_addr(workload, version));
+            }
+            local.extend(workload.interfaces.iter().flat_map(LocalInterface::ips));
+        }
+
+        Self {
+            state,
+            on_down_hosts: endpoints_on_down_hosts(state, state.tables.remote.values()),
+            local,
         }
     }
-    targets
+
+    /// Whether `target` is a gateway address or a mesh address whose workload has ended.
+    pub(super) fn has_published(&self, target: IpAddr) -> bool {
+        let topology = &self.state.topology;
+        if topology
+            .gateway
+            .own(IpVersion::of(target))
+            .contains(&target)
+        {
+            return !self.local.contains(&target);
+        }
+
+        topology.ingress.as_ref().is_some_and(|ingress| {
+            workload_of_mesh_addr(ingress.address, target)
+                .is_some_and(|workload| !self.is_remote(&ingress.id, workload.into()))
+        })
+    }
+
+    /// Whether a namespace's VIP rules may have translated to `target`, and its workload has ended.
+    pub(super) fn has_backend(&self, namespace: &LocalNamespace, target: IpAddr) -> bool {
+        let mut networks = namespace
+            .interfaces()
+            .filter(|interface| interface.subnets().any(|subnet| subnet.contains(&target)))
+            .map(|interface| &interface.network)
+            .peekable();
+
+        networks.peek().is_some()
+            && !self.local.contains(&target)
+            && networks.all(|network| !self.is_remote(network, target))
+    }
+
+    /// Whether the address belongs to an endpoint on another host that is up.
+    fn is_remote(&self, network: &NetworkId, addr: IpAddr) -> bool {
+        let remote = self.state.tables.remote.get(network);
+        remote.is_some_and(|remote| tables::remote_with_ip(remote, addr).next().is_some())
+            && !self.on_down_hosts.contains(&addr)
+    }
 }
 
 /// The addresses of the endpoints of these networks on hosts that are down.
