@@ -75,13 +75,6 @@ impl Zone {
     }
 }
 
-/// Whether firewalld filters this network namespace, with or without a lock.
-pub(super) fn is_present() -> bool {
-    Nft::open()
-        .and_then(|mut nft| nft.has_firewalld())
-        .unwrap_or(false)
-}
-
 /// Takes the devices out of the zone that [`Zone::join`] uses.
 pub(crate) fn leave_zone() -> Result<(), ZoneError> {
     let zoned = Nft::open()?.firewalld_interfaces()?.unwrap_or_default();

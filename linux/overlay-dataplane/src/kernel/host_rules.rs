@@ -10,7 +10,7 @@ use crate::{
         boundary::{self, Finisher, RemoteAddresses, SourceGuards},
         firewalld,
         link_indexes::LinkIndexes,
-        masquerade, namespace,
+        masquerade,
         routing_mesh::{self, Destinations},
         steering, switch, tunnel_traffic,
     },
@@ -210,9 +210,6 @@ impl HostRules {
             .tables
             .iter()
             .any(|table| table.name == routing_mesh::TABLE);
-
-        // The sysctl exists only after the first rule has loaded conntrack.
-        namespace::shorten_time_wait_timeout();
 
         // Our own tables are in place even if this fails, so remember the failure and report it
         // with every pass instead of failing this one.

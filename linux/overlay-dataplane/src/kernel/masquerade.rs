@@ -1,4 +1,8 @@
-//! Masquerades traffic from workloads to networks outside the cluster.
+//! Masquerades traffic from workloads to networks outside the cluster, and local clients of published ports.
+//!
+//! The first NAT chain that translates a connection decides. On the way out, that must be the
+//! administrator's. On the way to a workload it must be ours, because a rule for "everything from
+//! 172.18.0.0/16" is not meant for that, and in Docker would not apply.
 
 use overlay_linux::{
     link::IpVersion,
@@ -9,7 +13,7 @@ use crate::{
     kernel::routing_mesh::{LOOPBACK_CLIENT, port_key},
     model::{
         ip_fields::IpFields,
-        link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
+        link_names::{GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE},
         topology::Topology,
     },
 };
@@ -18,13 +22,18 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
     for &ip in topology.gateway.ip_versions() {
         ruleset
             .table(ip.table(TABLE))
-            .chain("masquerade", chain(topology, ip));
+            .chain("masquerade-local", local_clients(topology, ip))
+            .chain("masquerade", way_out());
     }
 }
 
-fn chain(topology: &Topology, ip: IpFields) -> Chain {
+fn way_out() -> Chain {
     let from_workload = Rule::new().when(Field::IifName, GATEWAY_BRIDGE);
+    Chain::base(BaseChain::nat(Hook::Postrouting, STANDARD_PRIORITY + 10))
+        .rule(from_workload.then(Statement::Masquerade))
+}
 
+fn local_clients(topology: &Topology, ip: IpFields) -> Chain {
     // `curl 127.0.0.1:8080` needs a source address that a workload can reply to.
     let from_loopback = Rule::new()
         .when_any_bit(Field::CtStatus, Field::DNAT)
@@ -38,9 +47,15 @@ fn chain(topology: &Topology, ip: IpFields) -> Chain {
         IpVersion::V6 => Statement::SourceNat(NatTarget::address(LOOPBACK_CLIENT)),
     };
 
-    let mut chain = Chain::base(BaseChain::nat(Hook::Postrouting, 100))
-        .rule(from_workload.then(Statement::Masquerade))
+    let mut chain = Chain::base(BaseChain::nat(Hook::Postrouting, STANDARD_PRIORITY - 10))
         .rule(from_loopback.then(snat));
+
+    for to_workload in [GATEWAY_LINKS, INGRESS_DEVICE] {
+        let from_workload = Rule::new()
+            .when(Field::IifName, GATEWAY_BRIDGE)
+            .when(Field::OifName, to_workload);
+        chain.rules.push(from_workload.then(Statement::Masquerade));
+    }
 
     // The workload's host checks `publish_from` again, and would not know that we have exempted a process.
     let restricted: Vec<_> = topology
@@ -61,3 +76,5 @@ fn chain(topology: &Topology, ip: IpFields) -> Chain {
 }
 
 const TABLE: &str = "swarm-gateway";
+/// The priority of the SNAT rules of iptables.
+const STANDARD_PRIORITY: i32 = 100;

@@ -10,13 +10,12 @@ use std::{
 use ipnet::IpNet;
 use overlay_core::Vni;
 use overlay_linux::{
-    link::{Desired, Interface, Link, LinkError, Netlink, Route, Vxlan},
+    link::{Desired, Interface, IpVersion, Link, LinkError, Netlink, Route, Vxlan},
     netns::NetNs,
 };
 
 use crate::{
     kernel::{
-        firewalld,
         host::{external_interfaces, is_external, is_own_link, networks_of_others},
         netlink,
         routing_mesh::uplinks,
@@ -55,6 +54,8 @@ impl Underlay {
 
         let mut routes = netlink.routes_of_all_tables()?;
         let in_use = networks_of_others(&interfaces, &routes, &[]);
+        let is_ipv6_only = !has_default_route(&routes, IpVersion::V4)
+            && (addr.is_ipv6() || has_default_route(&routes, IpVersion::V6));
 
         // The remaining uses of the routes are for telling uplinks apart, which takes at least two interfaces.
         if devices.len() < 2 {
@@ -97,7 +98,7 @@ impl Underlay {
             kernel_vxlan,
             gro_port: None,
             ipv6: HostIpv6::read(&interfaces),
-            has_firewalld: firewalld::is_present(),
+            is_ipv6_only,
         })
     }
 }
@@ -125,9 +126,21 @@ impl HostIpv6 {
     }
 }
 
+/// A VPN's pair of /1 routes counts too.
+fn has_default_route(routes: &[Route], version: IpVersion) -> bool {
+    routes
+        .iter()
+        .any(|route| route.dest.prefix_len() <= 1 && IpVersion::of(route.dest.addr()) == version)
+}
+
 /// Whether the kernel supports IPv6, even if it is disabled.
 pub(crate) fn supports_ipv6() -> bool {
     Path::new("/proc/sys/net/ipv6/conf/all").exists()
+}
+
+/// Whether the kernel supports IPsec policies. Some kernels hide this in a user namespace.
+pub(crate) fn supports_ipsec() -> bool {
+    Path::new("/proc/sys/net/core/xfrm_acq_expires").exists()
 }
 
 /// Whether the kernel supports VXLAN devices. Creates one in a new namespace to find out.

@@ -35,7 +35,7 @@ fn a_foreign_default_route_stays_and_ours_follows_when_it_is_gone() {
     expect("bridge 10.88.0.2", || ask(&netns, ip("192.0.2.99"), 80));
     expect_ports(&cluster, 11, "web");
     let local = udp_socket(cluster.hosts[0].netns(), ip("127.0.0.1"), 9011);
-    expect("web 192.0.2.10", || ask_udp(&local));
+    expect("web 172.18.0.1", || ask_udp(&local));
 
     shell(&netns, "ip link del eth0");
     expect("outside 192.0.2.10", || ask(&netns, ip("192.0.2.99"), 80));

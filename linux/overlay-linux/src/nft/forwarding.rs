@@ -77,17 +77,6 @@ impl Nft {
         })
     }
 
-    /// Whether firewalld has a table in this network namespace.
-    ///
-    /// # Errors
-    /// The ruleset cannot be read.
-    pub fn has_firewalld(&mut self) -> Result<bool, NftError> {
-        Ok(self
-            .table_names()?
-            .foreign
-            .contains(&TableKey::inet(FIREWALLD)))
-    }
-
     /// The interfaces that firewalld has assigned to zones, without the wildcard at the end of a name.
     ///
     /// Returns `None` unless firewalld runs in this network namespace and has locked its table, in

@@ -113,4 +113,5 @@ fn is_only_on_loopback(publish_on: &PublishOn) -> bool {
 
 const LIMITED: &str = "limited";
 const KEPT: &str = "kept";
-const BEFORE_DNAT: i32 = -110;
+/// A connection that the administrator's own DNAT rules have taken does not get this far.
+const BEFORE_DNAT: i32 = routing_mesh::DNAT_PRIORITY - 1;

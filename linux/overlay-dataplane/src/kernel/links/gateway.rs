@@ -1,7 +1,7 @@
 //! The gateway bridge with its routes and sysctls.
 
 use overlay_core::MacAddr;
-use overlay_linux::link::{Change, Desired, IpVersion, Link, Op, Route, Rule};
+use overlay_linux::link::{Change, Desired, Link, Op, Route, Rule};
 
 use super::{accept_replies, ignore_router_advertisements, set_ipv6};
 use crate::kernel::routing_mesh::uplinks;
@@ -35,35 +35,30 @@ pub(super) fn add_bridge(desired: &mut Desired, topology: &Topology) {
     add_sysctls(desired, topology);
 }
 
-/// Lets IPv6 packets of workloads pass firewalld's strict reverse-path filter, which no zone is exempt from.
+/// Lets the packets of workloads pass a strict reverse path filter, as the firewalls of NixOS and firewalld have.
 ///
 /// They arrive on the bridge, whereas the routes to workloads point at their veths. The filter looks a route
 /// up as if the host were sending, so such lookups get a table that points at the bridge. Forwarded packets
-/// still take the veths. Call this after the routes to exposed networks have been added.
-pub(super) fn add_reverse_paths(desired: &mut Desired, topology: &Topology) {
-    if !topology.underlay.has_firewalld || !topology.gateway.ipv6 {
-        return;
+/// still take the veths.
+pub(super) fn add_reverse_paths(
+    desired: &mut Desired,
+    topology: &Topology,
+    to_workloads: &[Route],
+) {
+    for route in to_workloads {
+        desired.routes.insert(Route {
+            table: REVERSE_PATHS,
+            dev: Some(name(GATEWAY_BRIDGE)),
+            ..route.clone()
+        });
     }
 
-    let subnet = topology.gateway.own(IpVersion::V6).trunc();
-    let mut routes = vec![Route::on_link(subnet, name(GATEWAY_BRIDGE))];
-    for route in &desired.routes {
-        if route.via.is_some_and(|router| subnet.contains(&router)) {
-            routes.push(Route {
-                dev: Some(name(GATEWAY_BRIDGE)),
-                onlink: false,
-                ..route.clone()
-            });
-        }
+    for ip in topology.gateway.ip_versions() {
+        desired.rules.insert(Rule {
+            iif: Some(name("lo")),
+            ..Rule::new(ip.version, uplinks::RULE_PREFERENCE, REVERSE_PATHS)
+        });
     }
-
-    for route in routes {
-        desired.routes.insert(route.in_table(REVERSE_PATHS));
-    }
-    desired.rules.insert(Rule {
-        iif: Some(name("lo")),
-        ..Rule::new(IpVersion::V6, uplinks::RULE_PREFERENCE, REVERSE_PATHS)
-    });
 }
 
 fn add_sysctls(desired: &mut Desired, topology: &Topology) {

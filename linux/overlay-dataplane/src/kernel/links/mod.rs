@@ -3,12 +3,13 @@
 mod finisher;
 mod gateway;
 mod ingress;
+mod offloads;
 mod overlays;
 mod sync;
 mod workloads;
 
 use overlay_core::mtu;
-use overlay_linux::link::Desired;
+use overlay_linux::link::{Desired, Route};
 
 pub(crate) use self::sync::{HostLinks, LinkSync};
 use crate::{
@@ -21,7 +22,6 @@ fn desired(topology: &Topology) -> Desired {
     let mut desired = Desired::default();
     gateway::add_bridge(&mut desired, topology);
     finisher::add_lanes(&mut desired, topology);
-    uplinks::add_routes(&mut desired, topology);
 
     if let Some(network) = &topology.ingress {
         ingress::add_device(&mut desired, topology, network);
@@ -40,9 +40,21 @@ fn desired(topology: &Topology) -> Desired {
         }
     }
     host_access::add_routes(&mut desired, topology);
-    gateway::add_reverse_paths(&mut desired, topology);
+
+    let to_workloads = routes_to_workloads(&desired);
+    gateway::add_reverse_paths(&mut desired, topology, &to_workloads);
+    uplinks::add_routes(&mut desired, topology, &to_workloads);
 
     desired
+}
+
+/// The routes through the ports of the gateway bridge.
+fn routes_to_workloads(desired: &Desired) -> Vec<Route> {
+    let through_port = desired.routes.iter().filter(|route| {
+        let link = route.dev.as_ref().and_then(|dev| desired.links.get(dev));
+        link.is_some_and(|link| link.master.is_some())
+    });
+    through_port.cloned().collect()
 }
 
 /// Lets a device receive replies from workloads that serve published ports.

@@ -2,7 +2,8 @@
 //! the first packet of a connection; conntrack applies the same DNAT to the rest.
 
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, Rule, Set, Table, Type, Value, Verdict,
+    BaseChain, Chain, Expression, Field, Hook, Reject, Rule, Set, Statement, Table, Type, Value,
+    Verdict,
 };
 
 use super::{port_maps, uplinks};
@@ -32,21 +33,28 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
 
     // If a port has no ready workload, drop rather than reject: the client retransmits after a
     // drop, but would give up after a reset.
-    let is_unserved = Rule::new()
-        .when_in_set(port_maps::protocol_and_port(), port_maps::PORTS)
-        .verdict(Verdict::Drop);
+    let to_port = Rule::new().when_in_set(port_maps::protocol_and_port(), port_maps::PORTS);
+    let is_unserved = to_port.clone().verdict(Verdict::Drop);
 
-    let mut incoming = Chain::base(BaseChain::nat(Hook::Prerouting, -100))
+    // A segment from the middle of a connection was meant for a workload that has ended.
+    let is_left_over = to_port
+        .when(Expression::from(Field::TcpFlags).masked(Field::SYN), 0_u32)
+        .then(Statement::Reject(Reject::TcpReset));
+
+    let mut incoming = Chain::base(BaseChain::nat(Hook::Prerouting, DNAT_PRIORITY))
         .rule(is_for_others.clone())
         .rule(is_for_loopback)
         .rule(is_kept.clone());
     incoming.rules.extend(uplinks::mark_connections(topology));
-    incoming.rules.extend([dnat.clone(), is_unserved.clone()]);
+    incoming
+        .rules
+        .extend([dnat.clone(), is_left_over.clone(), is_unserved.clone()]);
 
-    let mut local_output = Chain::base(BaseChain::nat(Hook::Output, -100))
+    let mut local_output = Chain::base(BaseChain::nat(Hook::Output, DNAT_PRIORITY))
         .rule(is_for_others)
         .rule(is_kept)
-        .rule(dnat);
+        .rule(dnat)
+        .rule(is_left_over);
 
     // For local clients we normally leave the drop to the placeholder socket, because one on output
     // makes a UDP `send` fail. A contested port has another program's socket in its place.
@@ -77,3 +85,5 @@ pub(crate) fn kept_ports(topology: &Topology, ip: IpFields) -> Set {
 
 /// The name of the set of [`kept_ports`].
 pub(super) const KEPT: &str = "kept";
+/// After the priority of iptables, -100, so that the administrator's own DNAT rules win.
+pub(crate) const DNAT_PRIORITY: i32 = -90;

@@ -51,9 +51,9 @@ use overlay_linux::nft::Ruleset;
 pub(crate) use self::{
     addresses::{
         LOOPBACK_CLIENT, MESH_PREFIX, host_addr, ipv4_of, is_usable_ingress, masqueraded_clients,
-        mesh_addr, mesh_network, neighbour_addr, request_mac,
+        mesh_addr, mesh_network, neighbour_addr, request_mac, workload_of_mesh_addr,
     },
-    entry::kept_ports,
+    entry::{DNAT_PRIORITY, kept_ports},
     port_maps::{Destinations, key as port_key},
     served_ports::ServedPorts,
 };

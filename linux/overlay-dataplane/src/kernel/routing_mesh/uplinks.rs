@@ -56,7 +56,7 @@ pub const fn uplink_mark(interface_index: u32) -> u32 {
     *TABLES.start() | (interface_index & !MASK)
 }
 
-/// The best default route of each IP version through an interface, and the routes to its subnets.
+/// The best route to each destination through an interface.
 fn routes_for_replies(interface: &Interface, routes: &[Route], table: u32) -> Vec<Route> {
     let mut by_destination = BTreeMap::new();
 
@@ -64,14 +64,6 @@ fn routes_for_replies(interface: &Interface, routes: &[Route], table: u32) -> Ve
         .iter()
         .filter(|route| route.dev.as_ref() == Some(&interface.name))
     {
-        let is_own_subnet = interface
-            .addresses
-            .iter()
-            .any(|address| address.trunc() == route.dest);
-        if route.dest.prefix_len() > 0 && !is_own_subnet {
-            continue;
-        }
-
         // Routes are sorted by metric, so the first one for a destination is the best.
         by_destination.entry(route.dest).or_insert_with(|| Route {
             table,
@@ -85,8 +77,14 @@ fn routes_for_replies(interface: &Interface, routes: &[Route], table: u32) -> Ve
 }
 
 /// Adds the routing tables and their policy rules.
-pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology) {
+pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology, to_workloads: &[Route]) {
     for uplink in topology.underlay.uplinks.values() {
+        // Requests get the mark too if another program restores the marks of connections, as `wg-quick` does.
+        let to_workloads = to_workloads.iter().cloned();
+        desired
+            .routes
+            .extend(to_workloads.map(|route| route.in_table(uplink.mark)));
+
         for route in &uplink.routes {
             let version = IpVersion::of(route.dest.addr());
             let rule = link::Rule::new(version, RULE_PREFERENCE, uplink.mark);
@@ -97,17 +95,18 @@ pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology) {
     }
 }
 
-/// The rules that mark new connections to published ports.
+/// The rules that mark new connections to published ports, unless the administrator's rules have.
 pub(super) fn mark_connections(topology: &Topology) -> impl Iterator<Item = Rule> {
     topology.underlay.uplinks.iter().map(|(name, uplink)| {
         Rule::new()
             .when(Field::IifName, name.as_str())
             .when_in_set(port_maps::protocol_and_port(), port_maps::PORTS)
+            .when(Field::CtMark, 0_u32)
             .set(WritableField::CtMark, uplink.mark)
     })
 }
 
-/// Adds the chain that copies a connection's uplink mark to its replies.
+/// Adds the chain that copies a connection's uplink mark to those of its replies that have no mark.
 pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
     if topology.underlay.uplinks.is_empty() {
         return;
@@ -119,8 +118,9 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
             *TABLES.start(),
         )
         .when(Field::CtDirection, Field::REPLY)
+        .when(Field::Mark, 0_u32)
         .set(WritableField::Mark, Field::CtMark);
-    let chain = Chain::base(BaseChain::filter(Hook::Prerouting, -150)).rule(mark_reply);
+    let chain = Chain::base(BaseChain::filter(Hook::Prerouting, AFTER_MANGLE)).rule(mark_reply);
     table.chain("mark-replies", chain);
 }
 
@@ -130,3 +130,5 @@ pub(crate) const TABLES: RangeInclusive<u32> = 0x5a00_0000..=0x5aff_ffff;
 const MASK: u32 = 0xff00_0000;
 /// The preference of the policy rules.
 pub(crate) const RULE_PREFERENCE: u32 = 147;
+/// The table `mangle` of iptables has the priority -150.
+const AFTER_MANGLE: i32 = -140;

@@ -1,0 +1,282 @@
+//! The administrator's rules, routes and sysctls work as they would without a data plane.
+
+use std::{sync::Arc, time::Duration};
+
+use overlay_dataplane::{Cause, NetNs, Protocol, PublishOn, Service, health::check_mesh_ports};
+use test_harness::wait_until;
+
+use crate::{
+    cluster::Cluster,
+    programs::{add_neighbour, ask, ask_udp, connect, expect, ip, serve, shell, udp_socket},
+};
+
+/// Of two chains with the same priority the newer one runs first, so these are older than ours.
+#[test(namespaces, programs("ip", "nft"))]
+fn the_nat_rules_of_the_host_come_first() {
+    let cluster = Cluster::with_prepared_hosts(1, |_, host| {
+        shell(host.netns(), "ip addr add 192.0.2.200/24 dev eth1");
+        shell(host.netns(), OWN_NAT);
+    });
+    let host = cluster.hosts[0].netns();
+    let machine = add_link(host, "vm0", "192.168.122");
+    shell(host, "echo 1 > /proc/sys/net/ipv4/ip_forward");
+    serve(&machine, "vm");
+    serve(&cluster.client, "outside");
+
+    let workload = publish(&cluster, 0);
+    expect("outside 192.0.2.200", || {
+        ask(&workload, ip("192.0.2.99"), 80)
+    });
+    expect("web 192.0.2.99", || {
+        ask(&cluster.client, ip("192.0.2.10"), 8080)
+    });
+    expect("vm 192.0.2.99", || {
+        ask(&cluster.client, ip("192.0.2.200"), 8080)
+    });
+    expect("vm 192.0.2.10", || ask(host, ip("192.0.2.200"), 8080));
+
+    // The SNAT rule is not meant for the way to a published port.
+    let neighbour = cluster.add_workload(0, 12, &[], None);
+    expect("web 172.18.0.1", || ask(&neighbour, ip("192.0.2.10"), 8080));
+
+    // Nor is a limit of that port meant for the machine.
+    let mut limited = service();
+    let mut publish_on = PublishOn::default();
+    publish_on.interfaces.insert("lo".to_owned());
+    limited.publish_on = Some(publish_on);
+    cluster.update_all(|state| state.set_service("web", limited.clone()));
+    assert_eq!(ask(&cluster.client, ip("192.0.2.10"), 8080), None);
+    expect("vm 192.0.2.99", || {
+        ask(&cluster.client, ip("192.0.2.200"), 8080)
+    });
+}
+
+#[test(namespaces, programs("ip", "nft"))]
+fn local_clients_arrive_from_the_gateway_address() {
+    let cluster = Cluster::new(1);
+    let host = cluster.hosts[0].netns();
+    publish(&cluster, 0);
+    let workload = cluster.add_workload(0, 12, &[], None);
+
+    // An engine masquerades its containers with a rule of its own.
+    let container = add_link(host, "docker0", "172.17.0");
+    shell(
+        host,
+        "nft 'table ip engine { chain out {
+            type nat hook postrouting priority srcnat; ip saddr 172.17.0.0/16 masquerade
+        }; }'",
+    );
+
+    expect("web 172.18.0.1", || ask(host, ip("127.0.0.1"), 8080));
+    for client in [&workload, &container] {
+        expect("web 172.18.0.1", || ask(client, cluster.addr(0), 8080));
+    }
+}
+
+#[test(namespaces, programs("ip", "nft"))]
+fn a_second_uplink_keeps_static_routes_and_the_marks_of_others() {
+    let mut cluster = Cluster::new(1);
+    let host = Arc::clone(cluster.hosts[0].netns());
+    publish(&cluster, 0);
+
+    // The client is also the router to a branch office. Nothing answers at the default routers.
+    let _wifi = add_link(&host, "wlan0", "192.168.7");
+    shell(&cluster.client, "ip addr add 10.50.0.5/32 dev lo");
+    shell(
+        &cluster.client,
+        "ip route add 192.0.2.10 dev eth1 src 10.50.0.5",
+    );
+    shell(
+        &host,
+        "ip route add default via 192.0.2.1
+         ip route add default via 192.168.7.2 metric 600
+         ip route add 10.50.0.0/16 via 192.0.2.99",
+    );
+    cluster.restart_plane(0);
+    assert!(shell(&host, "ip rule").contains("fwmark"));
+    expect("web 10.50.0.5", || {
+        ask(&cluster.client, cluster.addr(0), 8080)
+    });
+
+    // wg-quick copies the mark of a connection to all of its datagrams.
+    shell(
+        &host,
+        &mangle("vpn", "meta l4proto udp meta mark set ct mark"),
+    );
+    let socket = udp_socket(&cluster.client, cluster.addr(0), 8080);
+    for _ in 0..3 {
+        expect("web 10.50.0.5", || ask_udp(&socket));
+    }
+
+    shell(&host, &mangle("marks", "tcp dport 8080 ct mark set 7"));
+    shell(
+        &host,
+        "nft 'table ip filter { chain forward {
+            type filter hook forward priority 0; meta l4proto tcp ct mark != 7 drop
+        }; }'",
+    );
+    expect("web 10.50.0.5", || {
+        ask(&cluster.client, cluster.addr(0), 8080)
+    });
+}
+
+#[test(namespaces, programs("nft"))]
+fn workloads_pass_a_strict_reverse_path_filter() {
+    let cluster = Cluster::new(2);
+    let host = cluster.hosts[0].netns();
+    let workload = publish(&cluster, 0);
+    serve(host, "host");
+    serve(&cluster.client, "outside");
+    for host in &cluster.hosts {
+        shell(
+            host.netns(),
+            "nft 'table inet strict { chain pre {
+                type filter hook prerouting priority -140
+                icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
+                fib saddr . iif oif missing drop
+            }; }'",
+        );
+    }
+
+    expect("outside 192.0.2.10", || {
+        ask(&workload, ip("192.0.2.99"), 80)
+    });
+    expect("host 172.18.0.2", || ask(&workload, cluster.addr(0), 80));
+    expect("web 172.18.0.1", || ask(host, ip("127.0.0.1"), 8080));
+    for (addr, client) in [
+        ("192.0.2.10", "192.0.2.99"),
+        ("192.0.2.11", "192.0.2.99"),
+        ("fd99::10", "fd99::99"),
+        ("fd99::11", "fd99::99"),
+    ] {
+        expect(&format!("web {client}"), || {
+            ask(&cluster.client, ip(addr), 8080)
+        });
+    }
+}
+
+#[test(namespaces)]
+fn the_conntrack_settings_of_the_host_are_left_alone() {
+    let cluster = Cluster::new(1);
+    publish(&cluster, 0);
+
+    let script =
+        "grep . /proc/sys/net/netfilter/nf_conntrack_*timeout* /proc/sys/net/netfilter/*liberal";
+    let fresh = NetNs::create().unwrap();
+    assert_eq!(
+        shell(cluster.hosts[0].netns(), script),
+        shell(&fresh, script)
+    );
+}
+
+#[test(slow, namespaces, programs("ip", "iptables-nft"))]
+fn rules_like_those_of_ufw_docker_are_reported_with_a_rule_that_closes_the_port() {
+    let cluster = Cluster::new(2);
+    publish(&cluster, 1);
+    let host = cluster.hosts[0].netns();
+    shell(host, UFW_DOCKER);
+    expect("web 192.0.2.99", || {
+        ask(&cluster.client, cluster.addr(0), 8080)
+    });
+
+    let find = || {
+        let findings = cluster.planes[0].findings();
+        findings
+            .into_iter()
+            .find(|finding| finding.cause == Cause::OpenMeshPorts)
+    };
+    wait_until("the rules are reported", TIMEOUT, || find().is_some());
+
+    shell(host, command_in(&find().unwrap().remedy));
+    assert!(connect(&cluster.client, cluster.addr(0), 8080).is_err());
+    wait_until("the finding ends", TIMEOUT, || find().is_none());
+}
+
+#[test(namespaces, programs("iptables-nft", "nft"))]
+fn only_firewalls_that_miss_the_mesh_are_reported_before_a_host_joins() {
+    let nft = |rules: &str| {
+        format!(
+            "nft 'table inet own {{ chain forward {{ type filter hook forward priority 0; {rules}; }}; }}'"
+        )
+    };
+
+    for (script, misses_mesh) in [
+        (UFW_DOCKER.to_owned(), true),
+        (nft("ip daddr 172.16.0.0/12 tcp dport 5432 drop"), true),
+        (
+            nft("meta length 77 accept; ip daddr 172.16.0.0/12 drop"),
+            true,
+        ),
+        (nft("ip daddr 169.254.169.254 drop"), false),
+        (nft("tcp dport 5432 drop"), false),
+        (nft("ct state new drop"), false),
+    ] {
+        let host = NetNs::create().unwrap();
+        let check = || host.run(check_mesh_ports).unwrap().unwrap();
+        shell(&host, &script);
+        assert_eq!(check().is_some(), misses_mesh, "{script}");
+
+        if let Some(finding) = check() {
+            shell(&host, command_in(&finding.remedy));
+            assert_eq!(check(), None, "{script}");
+        }
+    }
+}
+
+fn service() -> Service {
+    Service::new("web")
+        .with_port(Protocol::Tcp, 8080, 80)
+        .with_port(Protocol::Udp, 8080, 80)
+}
+
+/// Starts the only workload of [`service`].
+fn publish(cluster: &Cluster, host: usize) -> Arc<NetNs> {
+    cluster.add_network(1, |_| {});
+    cluster.update_all(|state| state.set_service("web", service()));
+    let workload = cluster.add_workload(host, 11, &[0, 1], Some("web"));
+    serve(&workload, "web");
+    workload
+}
+
+/// Returns a machine with the address `PREFIX.2`, whose default router is the host at `PREFIX.1`.
+fn add_link(host: &NetNs, device: &str, prefix: &str) -> Arc<NetNs> {
+    let machine = add_neighbour(host, device);
+    shell(host, &format!("ip addr add {prefix}.1/24 dev {device}"));
+    shell(
+        &machine,
+        &format!("ip addr add {prefix}.2/24 dev {device}; ip route add default via {prefix}.1"),
+    );
+    machine
+}
+
+fn mangle(table: &str, rule: &str) -> String {
+    format!(
+        "nft 'table ip {table} {{ chain pre {{ type filter hook prerouting priority mangle; {rule}; }}; }}'"
+    )
+}
+
+fn command_in(remedy: &str) -> &str {
+    remedy.split('"').nth(1).unwrap()
+}
+
+const OWN_NAT: &str = "nft 'table ip own {
+    chain in { type nat hook prerouting priority -100; ip daddr 192.0.2.200 tcp dport 8080 dnat to 192.168.122.2:80; }
+    chain local { type nat hook output priority -100; ip daddr 192.0.2.200 tcp dport 8080 dnat to 192.168.122.2:80; }
+    chain out { type nat hook postrouting priority 100; ip saddr 172.18.0.0/16 snat to 192.0.2.200; }
+}'";
+
+/// The shape of ufw-docker's rules: exceptions first, and then a chain that logs and drops.
+const UFW_DOCKER: &str = "
+    add='iptables-nft -A'
+    iptables-nft -N DOCKER-USER; iptables-nft -N deny
+    $add FORWARD -j DOCKER-USER
+    $add deny -m limit --limit 3/min
+    $add deny -j DROP
+    for range in 10.0.0.0/8 172.16.0.0/12 192.168.0.0/16; do $add DOCKER-USER -s $range -j RETURN; done
+    for range in 10.0.0.0/8 172.16.0.0/12 192.168.0.0/16; do
+        $add DOCKER-USER -d $range -p tcp --syn -j deny
+        $add DOCKER-USER -d $range -p udp --dport 0:32767 -j deny
+    done
+    $add DOCKER-USER -j RETURN";
+
+const TIMEOUT: Duration = Duration::from_secs(60);
