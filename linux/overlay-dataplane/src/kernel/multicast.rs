@@ -37,12 +37,21 @@ pub(crate) fn routes(namespace: &LocalNamespace) -> Vec<Route> {
         routes.push(Route::on_link(LIMITED_BROADCAST, device.clone()));
     }
 
-    // The kernel's routes to `ff00::/8` are in the local table, which comes before the main one.
     if let Some(device) = first_interface(namespace, IpVersion::V6) {
-        routes.push(Route::on_link(IPV6_GROUPS, device.clone()).in_table(Route::LOCAL));
+        routes.push(Route::on_link(IPV6_GROUPS, device.clone()).in_table(table_for(IPV6_GROUPS)));
     }
 
     routes
+}
+
+/// The table that a route to this destination belongs in. The kernel's routes to `ff00::/8` are in the
+/// local table, which comes before the main one.
+pub(crate) fn table_for(dest: IpNet) -> u32 {
+    if dest == IPV6_GROUPS {
+        Route::LOCAL
+    } else {
+        Route::MAIN
+    }
 }
 
 /// The first overlay interface with an address of this IP version.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     net::{IpAddr, Ipv4Addr},
 };
 
@@ -14,7 +14,7 @@ use overlay_linux::{
 
 use crate::{
     MacAddr,
-    kernel::{netlink, other_networks::OtherNetworks, workload_routes},
+    kernel::{netlink, other_networks::OtherNetworks, workload_routes, workload_sysctls},
     model::link_names,
 };
 
@@ -53,11 +53,11 @@ impl Inventory {
             }
             inventory.own_links.insert(interface.name.clone());
 
-            // Our gateway device is the one with a /32 address in the gateway subnet. Its name is configurable, so we
+            // Our gateway device is the one with addresses in the gateway subnet. Its name is configurable, so we
             // cannot go by that.
             for address in &interface.addresses {
                 if let IpNet::V4(address) = address
-                    && address.prefix_len() == 32
+                    && [gateway.prefix_len(), 32].contains(&address.prefix_len())
                     && gateway.contains(address)
                 {
                     inventory.gateway_interface = Some(interface.name.clone());
@@ -105,32 +105,14 @@ impl Inventory {
 /// Prepares the namespace of a workload for its first interface.
 pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {
     netns.run(|| {
-        shorten_time_wait_timeout();
-
-        // A new namespace inherits the host's sysctls, which could make the workload route between
-        // its networks and expose its loopback services. Leave a namespace that is already
-        // connected alone, because there the values are the workload's own choice.
-        if !inventory.is_connected {
-            for setting in INHERITED_SETTINGS {
-                // A kernel without IPv6 lacks some of them.
-                if let Err(error) = fs::write(format!("/proc/sys/net/{setting}"), "0")
-                    && error.kind() != io::ErrorKind::NotFound
-                {
-                    tracing::warn!(setting, %error, "cannot turn off a sysctl of a workload");
-                }
+        // If a previous data plane has connected the namespace, its sysctls are now the workload's.
+        if inventory.own_links.is_empty() {
+            // The same goes for the inherited ones once any network is connected.
+            if !inventory.is_connected {
+                workload_sysctls::reset_inherited();
             }
+            workload_sysctls::set_common();
         }
-
-        // The host drops an ARP request whose sender address belongs to another interface.
-        let _ = fs::write("/proc/sys/net/ipv4/conf/all/arp_announce", "2");
-
-        // Another workload could hijack traffic with router advertisements, so ignore them on new
-        // interfaces. Errors are expected: the file is missing without IPv6, and /proc may be
-        // read-only.
-        let _ = fs::write("/proc/sys/net/ipv6/conf/default/accept_ra", "0");
-
-        // Docker disables IPv6 by default in its namespaces and enables it per interface.
-        let _ = fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "0");
 
         // The DNS server listens on the loopback device.
         Netlink::open()?
@@ -138,21 +120,3 @@ pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {
             .map_err(io::Error::other)
     })?
 }
-
-/// Makes conntrack expire closed TCP connections in this thread's namespace after 10 s instead of
-/// 120 s. At 10,000 connections per second that leaves 100,000 such entries, plus at most as many
-/// awaiting collection, which fits the default table size of 262,144.
-pub(crate) fn shorten_time_wait_timeout() {
-    // Best effort: without this, the table fills up at about 2,000 connections per second.
-    let _ = fs::write(
-        "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_time_wait",
-        "10",
-    );
-}
-
-const INHERITED_SETTINGS: [&str; 4] = [
-    "ipv4/ip_forward",
-    "ipv4/conf/all/route_localnet",
-    "ipv4/conf/default/route_localnet",
-    "ipv6/conf/all/forwarding",
-];

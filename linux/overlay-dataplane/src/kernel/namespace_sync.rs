@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    net::IpAddr,
 };
 
 use overlay_linux::{
@@ -13,7 +12,10 @@ use overlay_linux::{
 
 use crate::{
     DataPlaneFailure, FailedObject, NetNs, Report, WorkloadId,
-    kernel::{other_networks::OtherNetworks, workload_routes, workload_rules::WorkloadRules},
+    kernel::{
+        other_networks::OtherNetworks, reply_sources::ReplySources, workload_routes,
+        workload_rules::WorkloadRules,
+    },
     model::{
         gateway::GatewayBridge,
         open_files::OpenFileLimit,
@@ -43,7 +45,7 @@ struct AppliedNamespace {
     routes: Option<Result<(), DataPlaneFailure>>,
     /// The namespace's version at the last check, taken before its routes were read.
     checked: Option<NamespaceVersion>,
-    default_sources: Vec<IpAddr>,
+    reply_sources: ReplySources,
     other_networks: OtherNetworks,
     /// `None` if the rules have to be read.
     rules: Option<WorkloadRules>,
@@ -185,7 +187,7 @@ impl Namespaces {
             }
 
             // An error will recur later in this pass and be reported against the workload then.
-            if let Err(error) = rules.protect(desired, namespace, &applied.default_sources) {
+            if let Err(error) = rules.protect(desired, namespace, &applied.reply_sources) {
                 tracing::debug!(%error, "cannot apply the rules ahead of the links");
             }
         }
@@ -252,7 +254,7 @@ impl Namespaces {
             inputs: Inputs::new(namespace, topology),
             routes: None,
             checked: None,
-            default_sources: Vec::new(),
+            reply_sources: ReplySources::default(),
             other_networks: OtherNetworks::default(),
             rules: None,
         })
@@ -308,8 +310,8 @@ impl AppliedNamespace {
                 self.other_networks = synced.other_networks;
 
                 // The rules for published ports are generated from these addresses.
-                if self.default_sources != synced.default_sources {
-                    self.default_sources = synced.default_sources;
+                if self.reply_sources != synced.reply_sources {
+                    self.reply_sources = synced.reply_sources;
                     self.forget_rules();
                 }
                 Ok(())
@@ -324,7 +326,7 @@ impl AppliedNamespace {
         let namespace = &self.inputs.namespace;
         let mut rules = self.rules.take().unwrap_or_default();
 
-        let changes = rules.sync(desired, namespace, &self.default_sources)?;
+        let changes = rules.sync(desired, namespace, &self.reply_sources)?;
         self.rules = Some(rules);
         Ok(changes)
     }

@@ -13,8 +13,8 @@
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    path::Path,
+    io,
+    net::{IpAddr, Ipv4Addr},
 };
 
 use ipnet::IpNet;
@@ -26,11 +26,14 @@ use crate::{
     kernel::{
         host_access, multicast, netlink,
         other_networks::OtherNetworks,
+        reply_sources::ReplySources,
         routing_mesh::{delivery, mesh_network},
+        workload_sysctls,
     },
     model::{
+        gateway::GatewayIpv6,
         link_names,
-        topology::{LocalNamespace, LocalWorkload, Topology},
+        topology::{LocalInterface, LocalNamespace, LocalWorkload, Topology},
     },
 };
 
@@ -38,9 +41,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct SyncedRoutes {
     pub(crate) changes: usize,
-    /// The source addresses of the current default routes, which need not be ours. Only filled in
-    /// if the namespace has published ports.
-    pub(crate) default_sources: Vec<IpAddr>,
+    /// Only filled in if the namespace has published ports.
+    pub(crate) reply_sources: ReplySources,
     pub(crate) other_networks: OtherNetworks,
 }
 
@@ -74,8 +76,14 @@ pub(crate) fn sync(
     let has_new_link = records.first().is_some_and(|first| {
         same_destination(&present, first).is_none_or(|record| record.dev != first.dev)
     });
-    let routes = initial_routes(topology, namespace);
-    let withdrawals = withdrawals(&routes, &present);
+    let without_ipv6 = WithoutIpv6::read(&netlink, namespace)?;
+    let mut routes = initial_routes(topology, namespace, &present);
+    routes.retain(|route| without_ipv6.allows(route));
+    let mut withdrawals = withdrawals(&routes, &present);
+    withdrawals.extend(gateway_subnet_route(topology, namespace, &present));
+
+    // This comes first, because the routes record that it was done.
+    set_new_sysctls(topology, namespace, &present).map_err(netlink::open_error)?;
 
     // Errors from these steps are returned only at the end, so that they do not keep our own tables from being
     // updated.
@@ -83,26 +91,23 @@ pub(crate) fn sync(
     let given = give_routes(&netlink, routes, &present, has_new_link);
     let withdrawn = count_changes(netlink.apply(&withdrawals));
 
-    let mut default_sources = Vec::new();
+    let mut reply_sources = ReplySources::default();
     if namespace.has_published_ports() {
         let own_rules = netlink.rules_of_others()?;
         delivery::add_routes(&mut desired, topology, namespace, &own_rules);
+        desired.routes.retain(|route| without_ipv6.allows(route));
+        desired
+            .neighbours
+            .retain(|key, _| key.ip.is_ipv4() || !without_ipv6.devices.contains(&key.dev));
 
-        default_sources.extend(
-            topology
-                .gateway
-                .ip_versions()
-                .iter()
-                .filter_map(|ip| default_source(&netlink, ip.version)),
-        );
+        reply_sources = ReplySources::read(&netlink, namespace, &present);
     }
-    add_neighbour_probes(&mut desired, topology, namespace);
     host_access::add_sysctls(&mut desired, namespace);
     let owned = reconcile(&netlink, &desired)?;
 
     Ok(SyncedRoutes {
         changes: restored? + given? + withdrawn? + owned,
-        default_sources,
+        reply_sources,
         other_networks: other_networks(namespace, &present)?,
     })
 }
@@ -114,18 +119,20 @@ fn other_networks(
 ) -> Result<OtherNetworks, LinkError> {
     let are_all_ours = routes
         .iter()
-        .filter_map(|route| route.dev.as_ref())
-        .all(|device| {
-            device.as_str() == "lo"
-                || *device == namespace.gateway_interface
-                || namespace
-                    .interfaces()
-                    .any(|interface| interface.name == *device)
-        });
+        .all(|route| !is_through_other_device(namespace, route));
     if are_all_ours {
         return Ok(OtherNetworks::default());
     }
     OtherNetworks::read(&namespace.netns).map_err(netlink::open_error)
+}
+
+fn is_through_other_device(namespace: &LocalNamespace, route: &Route) -> bool {
+    route.dev.as_ref().is_some_and(|device| {
+        let mut interfaces = namespace.interfaces();
+        device.as_str() != "lo"
+            && *device != namespace.gateway_interface
+            && interfaces.all(|interface| interface.name != *device)
+    })
 }
 
 /// Deletes our tables and policy rules. The remaining routes disappear with their links.
@@ -160,28 +167,86 @@ fn address_record(workload: &LocalWorkload) -> Option<Route> {
     })
 }
 
-/// Makes address resolution outlast a restart of the user-space data plane, which answers ARP and
-/// neighbour discovery. By default the kernel gives up after three seconds and fails the waiting
-/// connections.
-fn add_neighbour_probes(desired: &mut Desired, topology: &Topology, namespace: &LocalNamespace) {
-    let links = namespace
+/// Sets the sysctls for whatever the namespace did not have at the last pass, going by its `present` routes.
+fn set_new_sysctls(
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    present: &[Route],
+) -> io::Result<()> {
+    let mut tables = present.iter().map(|route| route.table);
+    let had_ports = tables.clone().any(|table| table == delivery::LOCAL_MARK);
+    let had_mesh =
+        tables.any(|table| table != delivery::LOCAL_MARK && delivery::TABLES.contains(&table));
+
+    // The router of a virtual machine is all ours, so its sysctls are repaired.
+    let is_router = namespace.first_workload().tap.is_some();
+    let gains_ports = namespace.has_published_ports() && (is_router || !had_ports);
+    let gains_mesh = namespace.mesh_endpoints().next().is_some() && (is_router || !had_mesh);
+
+    let in_user_space: Vec<_> = namespace
         .workloads
         .iter()
-        .flat_map(|workload| topology.interfaces(workload));
-    for link in links.filter(|link| link.network.is_in_user_space()) {
-        // Linux 5.x hides these settings in a user namespace.
-        if !Path::new("/proc/sys/net/ipv4/neigh/lo/mcast_solicit").exists() {
-            return;
+        .flat_map(|workload| topology.interfaces(workload))
+        .filter(|link| link.network.is_in_user_space())
+        .collect();
+
+    // Entering the namespace takes a thread.
+    if !gains_ports && !gains_mesh && in_user_space.is_empty() {
+        return Ok(());
+    }
+    namespace.netns.run(|| {
+        if gains_ports {
+            workload_sysctls::set_for_published_ports(&namespace.gateway_interface);
+        }
+        if gains_mesh {
+            workload_sysctls::set_for_routing_mesh();
+        }
+        for link in in_user_space {
+            for addr in link.interface.ips() {
+                workload_sysctls::set_for_user_space(&link.interface.name, IpVersion::of(addr));
+            }
+        }
+    })
+}
+
+/// The devices that lack the IPv6 addresses that we meant to give them, because the workload has turned IPv6 off.
+#[derive(Default)]
+struct WithoutIpv6 {
+    devices: BTreeSet<LinkName>,
+    /// The IPv6 addresses of the other devices.
+    addresses: BTreeSet<IpAddr>,
+}
+
+impl WithoutIpv6 {
+    fn read(netlink: &Netlink, namespace: &LocalNamespace) -> Result<Self, LinkError> {
+        let mut found = Self::default();
+        let mut addresses = namespace.interfaces().flat_map(LocalInterface::ips);
+        if namespace.ipv6 == GatewayIpv6::Off && addresses.all(|addr| addr.is_ipv4()) {
+            return Ok(found);
         }
 
-        for address in &link.interface.addresses {
-            let version = match address {
-                IpNet::V4(_) => "ipv4",
-                IpNet::V6(_) => "ipv6",
-            };
-            let name = format!("net/{version}/neigh/{}/mcast_solicit", link.interface.name);
-            netlink::set_sysctl(desired, &name, NEIGHBOUR_PROBES);
+        for interface in netlink.interfaces()? {
+            let ipv6 = interface
+                .addresses
+                .iter()
+                .map(IpNet::addr)
+                .filter(IpAddr::is_ipv6);
+            if ipv6.clone().next().is_none() {
+                found.devices.insert(interface.name);
+            }
+            found.addresses.extend(ipv6);
         }
+        Ok(found)
+    }
+
+    /// Whether the kernel would accept the route.
+    fn allows(&self, route: &Route) -> bool {
+        let has_device = route
+            .dev
+            .as_ref()
+            .is_none_or(|dev| !self.devices.contains(dev));
+        let has_source = route.src.is_none_or(|src| self.addresses.contains(&src));
+        route.dest.addr().is_ipv4() || has_device && has_source
     }
 }
 
@@ -216,19 +281,22 @@ fn count_changes(outcome: link::Report) -> Result<usize, LinkError> {
     }
 }
 
-/// The source address of packets to a host on the internet; `None` if there is no route.
-fn default_source(netlink: &Netlink, version: IpVersion) -> Option<IpAddr> {
-    // Documentation addresses (RFC 5737, RFC 3849) should match nothing but the default route.
-    let anywhere = match version {
-        IpVersion::V4 => Ipv4Addr::new(203, 0, 113, 254).into(),
-        IpVersion::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1).into(),
-    };
-    netlink.route_to(anywhere).ok()??.src
-}
+/// The routes with which a namespace starts, given those that are `present`.
+fn initial_routes(
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    present: &[Route],
+) -> Vec<Route> {
+    // Multicast and broadcast follow the default route of another network, such as a macvlan for the
+    // discovery of devices. A pair of /1 routes is the usual way to override a default route.
+    let has_other_default = present
+        .iter()
+        .any(|route| route.dest.prefix_len() <= 1 && is_through_other_device(namespace, route));
+    let mut routes = Vec::new();
+    if !has_other_default {
+        routes = multicast::routes(namespace);
+    }
 
-/// The routes with which a namespace starts.
-fn initial_routes(topology: &Topology, namespace: &LocalNamespace) -> Vec<Route> {
-    let mut routes = multicast::routes(namespace);
     for interface in namespace.interfaces() {
         routes.extend(
             interface
@@ -243,7 +311,7 @@ fn initial_routes(topology: &Topology, namespace: &LocalNamespace) -> Vec<Route>
     }
 
     let interface = &namespace.gateway_interface;
-    for ip in topology.gateway.ip_versions() {
+    for ip in namespace.ip_versions() {
         let gateway = topology.gateway.own(ip.version).addr();
         let to_gateway = Route::on_link(IpNet::from(gateway), interface.clone());
         let default = Route::default_via(gateway).onlink(interface.clone());
@@ -252,9 +320,37 @@ fn initial_routes(topology: &Topology, namespace: &LocalNamespace) -> Vec<Route>
         // by a route lookup find that one, and UDP servers reply from the address that they were
         // contacted on.
         let src = Some(topology.source_addr(namespace, ip.version));
-        routes.extend([to_gateway, default].map(|route| Route { src, ..route }));
+        routes.push(Route { src, ..to_gateway });
+        if namespace.has_default_route(ip.version) {
+            routes.push(Route { src, ..default });
+        }
+
+        // VPN clients such as gluetun build their firewall from the routes, and only admit a packet on an interface
+        // that has a route to its destination. The local table comes first, so these carry no traffic.
+        for addr in published_addresses(topology, namespace, ip.version) {
+            routes.push(Route::on_link(addr.into(), interface.clone()));
+        }
     }
     routes
+}
+
+/// The addresses at which connections to published ports arrive through the gateway interface.
+fn published_addresses(
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    version: IpVersion,
+) -> BTreeSet<IpAddr> {
+    let mut addresses = BTreeSet::new();
+    for workload in &namespace.workloads {
+        if workload.has_published_ports() && workload.tap.is_none() {
+            addresses.insert(topology.first_addr(workload, version));
+            addresses.insert(topology.source_addr(namespace, version));
+        }
+    }
+
+    // The kernel adds such a route with each IPv6 address, through the interface that has it.
+    addresses.retain(|addr| addr.is_ipv4() || !topology.gateway.own(version).contains(addr));
+    addresses
 }
 
 /// If the namespace is a virtual machine's router, puts back its subnet routes and those of `routes`
@@ -265,11 +361,7 @@ fn restore_router(
     routes: &[Route],
     present: &[Route],
 ) -> Result<usize, LinkError> {
-    if namespace
-        .workloads
-        .iter()
-        .all(|workload| workload.tap.is_none())
-    {
+    if namespace.first_workload().tap.is_none() {
         return Ok(0);
     }
 
@@ -323,24 +415,42 @@ fn give_routes(
     Ok(count)
 }
 
-/// The operations that remove routes to subnets that a network no longer has. All other routes
-/// disappear with their link or source address.
+/// The operations that remove the routes that we have installed and no longer want.
 fn withdrawals(routes: &[Route], present: &[Route]) -> Vec<Op> {
     let mut withdrawn = Vec::new();
     for copy in present.iter().filter(|route| route.table == GIVEN_ROUTES) {
-        let is_to_subnet = copy.src.is_none() && copy.via.is_none();
-        if !is_to_subnet || routes.iter().any(|route| route.dest == copy.dest) {
+        if routes.iter().any(|route| route.dest == copy.dest) {
             continue;
         }
 
         // If the workload has replaced the route, the deletion matches nothing and is harmless.
-        withdrawn.extend([copy.clone().in_table(Route::MAIN), copy.clone()]);
+        withdrawn.extend([
+            copy.clone().in_table(multicast::table_for(copy.dest)),
+            copy.clone(),
+        ]);
     }
 
     withdrawn
         .into_iter()
         .map(|route| Op::new(Change::DeleteRoute { route }))
         .collect()
+}
+
+/// The operation that deletes the kernel's route to the gateway's subnet, if there is one. Only the gateway
+/// can be reached through it, and it would shadow real hosts in the same range.
+fn gateway_subnet_route(
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    present: &[Route],
+) -> Option<Op> {
+    let subnet = topology.gateway.own(IpVersion::V4);
+    let route = Route {
+        src: Some(namespace.bridge_addr.into()),
+        ..Route::on_link(subnet, namespace.gateway_interface.clone())
+    };
+    present
+        .contains(&route)
+        .then(|| Op::new(Change::DeleteRoute { route }))
 }
 
 fn same_destination<'a>(all: &'a [Route], route: &Route) -> Option<&'a Route> {
@@ -352,8 +462,6 @@ fn has_same_path(one: &Route, other: &Route) -> bool {
     one.dev == other.dev && one.via == other.via && one.src == other.src
 }
 
-/// The number of solicitations, sent one second apart, before resolution fails.
-const NEIGHBOUR_PROBES: &str = "10";
 /// The table that records who owns each gateway address. It is the first of the tables that we
 /// reconcile.
 const ADDRESS_OWNERS: u32 = *delivery::TABLES.start() - 1;

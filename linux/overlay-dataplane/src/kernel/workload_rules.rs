@@ -1,25 +1,27 @@
 //! The nf_tables rules in a workload's namespace, updated incrementally where possible.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeSet, net::IpAddr};
 
-use overlay_lb::swarm::{ServicePolicy, VirtualIp};
 use overlay_linux::{
     link::LinkName,
     netns::NetNs,
     nft::{
         BaseChain, Chain, Field, Hook, NatTarget, Nft, NftError, Reject, Rule, Ruleset, Statement,
-        Table, TableKey, Verdict, VipServers,
+        Table, TableKey, Verdict,
     },
 };
 
 use crate::{
     dns,
-    kernel::{boundary, host::link_index, host_access, routing_mesh::delivery},
+    kernel::{
+        boundary, host::link_index, host_access, reply_sources::ReplySources,
+        routing_mesh::delivery, tap, underlay, workload_vips::NamespaceVips,
+    },
     model::{
         ip_fields::IpFields,
         link_names::{gateway_link_name, overlay_link_name},
-        tables::{Members, VirtualIps},
-        topology::{DesiredState, LocalNamespace, Topology},
+        tables::Members,
+        topology::{DesiredState, LocalInterface, LocalNamespace, Topology},
     },
 };
 
@@ -30,13 +32,14 @@ pub(crate) struct WorkloadRules {
     nft: Option<Nft>,
     /// `None` if the kernel has to be read.
     applied: Option<Elements>,
+    /// Those of the last [`sync`](Self::sync). Unlike `applied`, they are never forgotten.
+    last_vips: NamespaceVips,
 }
 
 /// The part of the rules that is derived from endpoints.
 #[derive(Debug)]
 struct Elements {
-    /// The VIPs of each network.
-    vips: Vec<VirtualIps>,
+    vips: NamespaceVips,
     /// The possible clients of each protected interface.
     members: Vec<Members>,
     /// The possible destinations of each confined interface.
@@ -44,9 +47,9 @@ struct Elements {
 }
 
 impl Elements {
-    fn new(state: &DesiredState, namespace: &LocalNamespace) -> Self {
+    fn new(state: &DesiredState, namespace: &LocalNamespace, last_vips: &NamespaceVips) -> Self {
         Self {
-            vips: state.vips_of(namespace).cloned().collect(),
+            vips: NamespaceVips::new(state, namespace, last_vips),
             members: namespace
                 .protected_interfaces()
                 .map(|protected| state.members_of(protected.interface))
@@ -91,18 +94,19 @@ impl WorkloadRules {
         &mut self,
         state: &DesiredState,
         namespace: &LocalNamespace,
-        default_sources: &[IpAddr],
+        reply_sources: &ReplySources,
     ) -> Result<usize, NftError> {
-        let desired = Elements::new(state, namespace);
+        let desired = Elements::new(state, namespace, &self.last_vips);
 
         let changes = match self.update(namespace, &desired) {
             Some(changes) => changes,
             None => {
-                let rules = ruleset(&state.topology, namespace, &desired, default_sources);
+                let rules = ruleset(&state.topology, namespace, &desired, reply_sources);
                 self.socket(&namespace.netns)?.reconcile(&rules)?.ops.len()
             }
         };
 
+        self.last_vips = desired.vips.clone();
         self.applied = Some(desired);
         Ok(changes)
     }
@@ -118,7 +122,7 @@ impl WorkloadRules {
         &mut self,
         state: &DesiredState,
         namespace: &LocalNamespace,
-        default_sources: &[IpAddr],
+        reply_sources: &ReplySources,
     ) -> Result<(), NftError> {
         if !namespace
             .protected_interfaces()
@@ -127,8 +131,8 @@ impl WorkloadRules {
             return Ok(());
         }
 
-        let elements = Elements::new(state, namespace);
-        let mut rules = ruleset(&state.topology, namespace, &elements, default_sources);
+        let elements = Elements::new(state, namespace, &self.last_vips);
+        let mut rules = ruleset(&state.topology, namespace, &elements, reply_sources);
 
         // A netdev chain needs its device, so it has to wait until the link exists.
         if is_missing(&gateway_link_name(&namespace.netns)) {
@@ -145,24 +149,13 @@ impl WorkloadRules {
     fn update(&mut self, namespace: &LocalNamespace, desired: &Elements) -> Option<usize> {
         // Taking the cache means that any failure from here on leads to a full comparison.
         let applied = self.applied.take()?;
-        if applied.vips.len() != desired.vips.len() {
-            return None;
-        }
-
-        let mut changed = Vec::new();
-        for (old, new) in applied.vips.iter().zip(&desired.vips) {
-            changed.extend(old.changed_keys(new));
-        }
-
-        // The first VIP of an IP version creates a table, which an update cannot do.
-        if !changed.is_empty() && ip_versions(&applied.vips) != ip_versions(&desired.vips) {
-            return None;
-        }
+        let changed = applied.vips.changes(&desired.vips)?;
 
         // Build two partial rulesets with only the changed entries, so that the cost depends on the
         // size of the change rather than on the number of services.
-        let mut from = entries(&applied.vips, &changed);
-        let mut to = entries(&desired.vips, &changed);
+        let mut from =
+            Ruleset::virtual_ip_entries(TABLE, &applied.vips.select(changed.iter().copied()));
+        let mut to = Ruleset::virtual_ip_entries(TABLE, &desired.vips.select(changed));
         let members = applied.members.iter().zip(&desired.members);
         for (interface, (old, new)) in namespace.protected_interfaces().zip(members) {
             boundary::add_client_elements(&mut from, interface, old, new);
@@ -203,17 +196,9 @@ fn ruleset(
     topology: &Topology,
     namespace: &LocalNamespace,
     elements: &Elements,
-    default_sources: &[IpAddr],
+    reply_sources: &ReplySources,
 ) -> Ruleset {
-    let mut vips = BTreeMap::new();
-    for (vip, backends) in elements.vips.iter().flat_map(VirtualIps::iter) {
-        vips.insert(*vip, servers(backends));
-    }
-
-    let mut rules = Ruleset::virtual_ips(TABLE, &vips);
-    for table in rules.tables.values_mut() {
-        serve_forwarded_packets(table);
-    }
+    let mut rules = Ruleset::virtual_ips(TABLE, &elements.vips.all());
 
     // Reversed so that the first workload wins when several share a DNS server.
     let workloads = namespace.workloads.iter().rev();
@@ -228,11 +213,13 @@ fn ruleset(
     );
 
     if namespace.is_on_gateway_bridge() {
-        for &ip in topology.gateway.ip_versions() {
+        for &ip in namespace.ip_versions() {
             let table = rules.table(ip.table(GATEWAY_TABLE));
             add_gateway_chains(table, topology, namespace, ip);
             if namespace.has_published_ports() {
-                delivery::add_chains(table, topology, namespace, ip, default_sources);
+                delivery::add_chains(table, topology, namespace, ip, reply_sources);
+            } else {
+                delivery::add_chain_for_host(table, topology, namespace, ip);
             }
             if namespace.routers().next().is_some() {
                 host_access::add_chains(table, topology, namespace, ip);
@@ -255,30 +242,9 @@ fn ruleset(
     rules
 }
 
-/// Copies the output chains to the forwarding path, so that VIPs also work for traffic that the
-/// workload forwards as a router or VPN gateway.
-fn serve_forwarded_packets(table: &mut Table) {
-    let mut copies = Vec::new();
-    for (name, chain) in &table.chains {
-        let Some(base) = chain.base.as_ref().filter(|base| base.hook == Hook::Output) else {
-            continue;
-        };
-
-        // DNAT has to precede routing, whereas only packets that are really forwarded may be refused.
-        let mut copy = chain.clone();
-        copy.base = Some(if base.priority < 0 {
-            BaseChain::nat(Hook::Prerouting, base.priority)
-        } else {
-            BaseChain::filter(Hook::Forward, base.priority)
-        });
-        copies.push((format!("{name}-forwarded"), copy));
-    }
-    table.chains.extend(copies);
-}
-
 /// SNATs outbound connections to the namespace's address on the bridge, the only one that the host
-/// knows. Their original source is the workload's first address, or anything at all if they are
-/// forwarded.
+/// knows. Their original source is one of the workload's overlay addresses, or anything at all if they
+/// are forwarded.
 fn add_gateway_chains(
     table: &mut Table,
     topology: &Topology,
@@ -293,6 +259,20 @@ fn add_gateway_chains(
         .interface(namespace.bridge_addr, ip.version);
     let source = NatTarget::address(on_bridge.addr());
     let mut snat = Chain::base(BaseChain::nat(Hook::Postrouting, 100));
+
+    // With another source, the packet would no longer match its policy, and leave without encryption.
+    if underlay::supports_ipsec() {
+        let encrypted = Rule::new().when(Field::RouteHasIpsec, 1_u8);
+        snat.rules.push(encrypted.verdict(Verdict::Accept));
+    }
+
+    // A program that is bound to the address of a VPN must not get out when the tunnel's routes are gone.
+    let mut from_foreign_address = Rule::new().when(Field::Iif, 0_u32);
+    for addr in own_addresses(topology, namespace, ip) {
+        from_foreign_address = from_foreign_address.unless(ip.source, addr);
+    }
+    snat.rules
+        .push(from_foreign_address.verdict(Verdict::Accept));
 
     // Translating what the namespace forwards from an internal network would give that network a
     // way out. The workload can still masquerade it with a rule of its own.
@@ -320,40 +300,24 @@ fn add_gateway_chains(
     }
 }
 
-/// The part of [`ruleset`] that belongs to some VIPs.
-fn entries(networks: &[VirtualIps], selected: &[&IpAddr]) -> Ruleset {
-    let mut vips = BTreeMap::new();
-    for &vip in selected {
-        // If several networks have the same VIP, the last one wins, as in `ruleset`.
-        if let Some(backends) = networks.iter().rev().find_map(|network| network.get(vip)) {
-            vips.insert(*vip, servers(backends));
-        }
+/// The addresses that we have given a namespace.
+fn own_addresses(
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    ip: IpFields,
+) -> BTreeSet<IpAddr> {
+    let mut addresses: BTreeSet<_> = namespace
+        .interfaces()
+        .flat_map(LocalInterface::ips)
+        .collect();
+    for workload in &namespace.workloads {
+        let on_bridge = topology.gateway_addr(workload, ip.version);
+        addresses.insert(on_bridge);
+        addresses.extend(workload.tap.as_ref().map(|_| tap::router_addr(on_bridge)));
     }
-    Ruleset::virtual_ip_entries(TABLE, &vips)
-}
 
-fn servers(vip: &VirtualIp) -> VipServers {
-    match vip.policy {
-        ServicePolicy::PerConnection | ServicePolicy::PreferLocal => {
-            VipServers::RoundRobin(vip.slots.clone())
-        }
-        ServicePolicy::ClientAddress => VipServers::ByClientAddress(vip.slots.clone()),
-    }
-}
-
-/// Whether there are any IPv4 VIPs and any IPv6 VIPs. IPv4 sorts first, so checking both ends is
-/// enough.
-fn ip_versions(networks: &[VirtualIps]) -> [bool; 2] {
-    [
-        networks
-            .iter()
-            .filter_map(|vips| vips.keys().next())
-            .any(IpAddr::is_ipv4),
-        networks
-            .iter()
-            .filter_map(|vips| vips.keys().next_back())
-            .any(IpAddr::is_ipv6),
-    ]
+    addresses.retain(|addr| ip.matches(*addr));
+    addresses
 }
 
 const TABLE: &str = "swarm-vips";

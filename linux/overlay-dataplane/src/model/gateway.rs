@@ -20,6 +20,18 @@ pub(crate) struct GatewayBridge {
     pub(crate) ipv6: bool,
 }
 
+/// How much IPv6 a namespace has on the gateway bridge. Each gets no more than it needs, because IPv6
+/// changes how programs behave: they leave from an address that no allowlist has, and glibc sorts the
+/// IPv4 addresses of a name as soon as there is an IPv6 address.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum GatewayIpv6 {
+    Off,
+    /// An address, at which published TCP ports serve IPv6 clients.
+    Inbound,
+    /// A default route as well.
+    Outbound,
+}
+
 impl GatewayBridge {
     /// The same as Docker's.
     pub(crate) const DEFAULT_ADDRESS: Ipv4Net =

@@ -14,7 +14,8 @@ use crate::{
     AccessPolicy, AllowList, Host, HostAccess, HostId, Keyring, LinkName, MacAddr, NetNs,
     NetworkId, Peer, PortKey, PublishOn, PublishedPort, Vni, WorkloadId, WorkloadSettings,
     model::{
-        gateway::GatewayBridge,
+        gateway::{GatewayBridge, GatewayIpv6},
+        ip_fields::IpFields,
         tables::{Members, Tables, VirtualIps},
         underlay::Underlay,
     },
@@ -150,6 +151,7 @@ pub(crate) struct LocalNamespace {
     /// The source address of outbound connections on the gateway bridge. It may also be a
     /// workload's address.
     pub(crate) bridge_addr: Ipv4Addr,
+    pub(crate) ipv6: GatewayIpv6,
     /// Never empty. Ordered by precedence for DNS lookups and source addresses.
     pub(crate) workloads: Vec<Arc<LocalWorkload>>,
 }
@@ -402,8 +404,7 @@ impl Topology {
             .filter(|namespace| namespace.is_on_gateway_bridge())
         {
             for workload in &namespace.workloads {
-                let addresses = self
-                    .gateway
+                let addresses = namespace
                     .ip_versions()
                     .iter()
                     .map(|ip| self.gateway_addr(workload, ip.version));
@@ -439,10 +440,12 @@ impl Topology {
 
         let mut gateways = Vec::new();
         if !workload.is_internal {
+            let namespace = self.namespaces.get(&workload.netns.inode())?;
             gateways.extend(
-                self.gateway
+                namespace
                     .ip_versions()
                     .iter()
+                    .filter(|ip| namespace.has_default_route(ip.version))
                     .map(|ip| self.gateway.own(ip.version).addr()),
             );
         }
@@ -518,6 +521,23 @@ impl LocalNamespace {
         self.workloads
             .iter()
             .flat_map(|workload| &workload.interfaces)
+    }
+
+    pub(crate) fn first_workload(&self) -> &LocalWorkload {
+        self.workloads.first().expect("a namespace has a workload")
+    }
+
+    /// The IP versions in which its gateway interface has an address.
+    pub(crate) const fn ip_versions(&self) -> &'static [IpFields] {
+        match self.ipv6 {
+            GatewayIpv6::Off => &[IpFields::V4],
+            GatewayIpv6::Inbound | GatewayIpv6::Outbound => &[IpFields::V4, IpFields::V6],
+        }
+    }
+
+    /// Whether it gets a default route through the gateway.
+    pub(crate) fn has_default_route(&self, version: IpVersion) -> bool {
+        version == IpVersion::V4 || self.ipv6 == GatewayIpv6::Outbound
     }
 
     /// The interfaces of the workloads that have an `allow_from` policy, once for each mode.
@@ -630,6 +650,7 @@ impl LocalNamespace {
 
         self.gateway_interface == earlier.gateway_interface
             && self.bridge_addr == earlier.bridge_addr
+            && self.ipv6 <= earlier.ipv6
             && self
                 .workloads
                 .iter()

@@ -45,7 +45,8 @@ pub(crate) struct Underlay {
     /// From the configuration.
     pub(crate) gro_port: Option<GroPort>,
     pub(crate) ipv6: HostIpv6,
-    pub(crate) has_firewalld: bool,
+    /// Whether IPv6 is the host's only way to other networks.
+    pub(crate) is_ipv6_only: bool,
     /// Identifies the loaded `br_netfilter`, if the host has both that module and a bridge that is not ours.
     pub(crate) bridge_netfilter: Option<u64>,
 }
@@ -79,7 +80,7 @@ pub(crate) enum HostIpv6 {
 pub(crate) struct Uplink {
     /// The mark of its connections, which is also the number of its table.
     pub(crate) mark: u32,
-    /// Its default routes and those to its subnets, in that table.
+    /// The routes through it, in that table.
     pub(crate) routes: Vec<Route>,
 }
 

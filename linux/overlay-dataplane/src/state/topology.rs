@@ -10,10 +10,11 @@ use overlay_core::{mtu, seal::Session};
 
 use super::{State, workloads::AttachedWorkload};
 use crate::{
-    Forwarding, Network, NetworkKind, Peer, PortKey, PublishOn, PublishedPort, WorkloadId,
+    Forwarding, HostAccess, Network, NetworkKind, Peer, PortKey, Protocol, PublishOn,
+    PublishedPort, WorkloadId,
     kernel::routing_mesh,
     model::{
-        gateway::GatewayBridge,
+        gateway::{GatewayBridge, GatewayIpv6},
         topology::{
             DataPlaneKind, IngressEndpoint, IngressNetwork, LocalInterface, LocalNamespace,
             LocalWorkload, Mode, OverlayNetwork, Topology,
@@ -59,13 +60,13 @@ impl State {
                 address: self.gateway.address(),
                 ipv6: self.serves_ipv6(&underlay),
             },
+            namespaces: self.local_namespaces(&workloads, &underlay),
             underlay,
             vxlan_port: self.vxlan_port,
             control_ports: self.control_ports.clone(),
             peers,
             ingress,
             overlays,
-            namespaces: self.local_namespaces(&workloads),
             workloads,
             publish_on: self.limited_ports(),
             port_access: self.port_access(Mode::Enforce),
@@ -130,7 +131,10 @@ impl State {
     fn local_namespaces(
         &self,
         all: &BTreeMap<WorkloadId, Arc<LocalWorkload>>,
+        underlay: &Underlay,
     ) -> BTreeMap<u64, LocalNamespace> {
+        let serves_ipv6 = self.serves_ipv6(underlay);
+
         let mut namespaces = BTreeMap::new();
         for (&inode, shared) in &self.namespaces {
             let members = self.members(inode).filter_map(|(id, _)| all.get(id));
@@ -139,15 +143,53 @@ impl State {
                 continue;
             };
 
+            let ipv6 = workloads
+                .iter()
+                .filter(|_| serves_ipv6)
+                .map(|workload| self.needed_ipv6(workload, underlay))
+                .max();
             let namespace = LocalNamespace {
                 netns: Arc::clone(&first.netns),
                 gateway_interface: shared.gateway_interface.clone(),
                 bridge_addr: shared.bridge_addr,
+                ipv6: ipv6.unwrap_or(GatewayIpv6::Off),
                 workloads,
             };
             namespaces.insert(inode, namespace);
         }
         namespaces
+    }
+
+    fn needed_ipv6(&self, workload: &LocalWorkload, underlay: &Underlay) -> GatewayIpv6 {
+        let is_router = workload.host_access == HostAccess::Networks;
+        let is_in_ipv6_network = workload
+            .interfaces
+            .iter()
+            .filter(|interface| !interface.is_internal || is_router)
+            .any(|interface| interface.ips().any(|addr| addr.is_ipv6()));
+
+        if is_in_ipv6_network || underlay.is_ipv6_only || self.publishes_more_than_tcp(workload) {
+            GatewayIpv6::Outbound
+        } else if workload.has_published_ports() {
+            GatewayIpv6::Inbound
+        } else {
+            GatewayIpv6::Off
+        }
+    }
+
+    /// Only TCP remembers the route of a request. Other sockets look for a route to the client in the main
+    /// table, before our rules can direct the reply.
+    fn publishes_more_than_tcp(&self, workload: &LocalWorkload) -> bool {
+        let is_not_tcp = |port: &PublishedPort| port.protocol != Protocol::Tcp;
+
+        // A workload that does not name its service may serve any port of the mesh.
+        let service = self
+            .workload(&workload.id)
+            .and_then(|described| self.service_of(described));
+        let in_mesh = workload.ingress.is_some()
+            && service.is_none_or(|service| service.ports.iter().any(is_not_tcp));
+
+        in_mesh || workload.host_ports.iter().any(is_not_tcp)
     }
 
     fn local_workload(&self, id: &WorkloadId, attached: &AttachedWorkload) -> LocalWorkload {

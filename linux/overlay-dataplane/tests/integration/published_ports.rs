@@ -135,7 +135,11 @@ fn programs_and_workloads_of_a_host_reach_a_port_at_all_its_addresses() {
         "fd99::11",
         "172.18.0.1",
     ] {
-        cases.extend([&server, &workloads[0], &workloads[1]].map(|from| (from, addr)));
+        // Only the server has a way out over IPv6, because it publishes a UDP port.
+        cases.push((&server, addr));
+        if ip(addr).is_ipv4() {
+            cases.extend(workloads.iter().map(|from| (from, addr)));
+        }
         cases.extend(cluster.hosts.iter().map(|host| (host.netns(), addr)));
     }
     for addr in ["127.0.0.1", "127.0.0.2", "::1"] {

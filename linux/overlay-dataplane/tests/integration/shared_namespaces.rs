@@ -38,7 +38,7 @@ fn workloads_come_and_go_without_disturbing_the_others() {
         let before = links(&netns);
 
         attach(&cluster, 11, &attachment(&netns, 11, 1, "eth0"));
-        assert_eq!(link_names(&netns), ["lo", "net.b", "gw0", "eth0"]);
+        assert_eq!(link_names(&netns), ["lo", "net.b", "eth0", "gw0"]);
         expect("peer fd00:1::11", || ask(&netns, ip("fd00:1::21"), 80));
         expect_first(&netns, 1, 11);
         assert!(

@@ -7,8 +7,9 @@ use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{
-    BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoMacVlan, InfoPortData, InfoVxlan,
-    LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, MacVlanMode,
+    AfSpecInet6, AfSpecUnspec, BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoMacVlan,
+    InfoPortData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage,
+    MacVlanMode,
 };
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
@@ -22,7 +23,7 @@ use overlay_core::{MacAddr, Vni};
 
 use super::group::LinkGroup;
 use super::name::LinkName;
-use super::observed::{ObservedKind, ObservedVxlan};
+use super::observed::{Ipv6State, ObservedKind, ObservedVxlan};
 use super::route::{IpVersion, Mark, Route, Rule, all_addresses};
 
 /// The value of the first attribute that matches a pattern.
@@ -51,6 +52,7 @@ pub(super) struct RawLink {
     pub(super) mtu: u32,
     pub(super) gso_max_size: u32,
     pub(super) up: bool,
+    pub(super) ipv6: Ipv6State,
     pub(super) master: Option<u32>,
     pub(super) isolated: bool,
     /// The index of the other end of a veth pair, or of the lower device of a macvlan, in its
@@ -97,6 +99,7 @@ pub(super) fn link(message: &LinkMessage) -> Option<RawLink> {
         gso_max_size: first!(attributes, LinkAttribute::GsoMaxSize(size) => Some(*size))
             .unwrap_or_default(),
         up: message.header.flags.contains(LinkFlags::Up),
+        ipv6: disable_ipv6(attributes).map_or(Ipv6State::On, Ipv6State::from_disable_ipv6),
         master: first!(attributes, LinkAttribute::Controller(index) => Some(*index)),
         isolated:
             first!(info, LinkInfo::PortData(InfoPortData::BridgePort(options)) => Some(options))
@@ -106,6 +109,12 @@ pub(super) fn link(message: &LinkMessage) -> Option<RawLink> {
         bridge_mode: matches!(data, Some(InfoData::MacVlan(options))
             if options.contains(&InfoMacVlan::Mode(MacVlanMode::Bridge))),
     })
+}
+
+fn disable_ipv6(attributes: &[LinkAttribute]) -> Option<i32> {
+    let families = first!(attributes, LinkAttribute::AfSpecUnspec(families) => Some(families))?;
+    let ipv6 = first!(families, AfSpecUnspec::Inet6(ipv6) => Some(ipv6))?;
+    first!(ipv6, AfSpecInet6::DevConf(sysctls) => Some(sysctls.disable_ipv6))
 }
 
 /// Whether a bridge has STP, multicast snooping and the `br_netfilter` calls all turned off.

@@ -102,19 +102,32 @@ pub struct Macvlan {
 /// A link in another network namespace, either a veth peer or a macvlan. It is always brought up.
 ///
 /// New veth peers of one namespace are created in the order of their keys in
-/// [`Desired::links`](super::Desired::links). Programs list them in that order.
+/// [`Desired::links`](super::Desired::links), starting with those that have an [`index`](Self::index).
+/// `SIOCGIFCONF` lists them in that order, whereas netlink lists them by index.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NetnsLink {
     /// The namespace that the link lives in.
     pub netns: Arc<NetNs>,
     /// The link's name in that namespace, such as `eth0`.
     pub name: LinkName,
+    /// The interface index of a new veth peer, if it is free. The kernel chooses one otherwise, and
+    /// an existing link keeps the one that it has.
+    pub index: Option<u32>,
     /// The MAC address, or `None` to leave it as it is. A new link then gets a random one.
     pub mac: Option<MacAddr>,
     /// The MTU in bytes, or `None` to leave it as it is.
     pub mtu: Option<u32>,
+    /// Whether a program in the namespace may lower the MTU of a veth peer. Its value then lasts until
+    /// the MTU of the pair's other end changes.
+    pub may_lower_mtu: bool,
     /// The largest GSO packet in bytes, or `None` to leave it as it is.
     pub gso_max_size: Option<u32>,
+    /// Whether IPv6 is off, without even a link-local address, unless `addresses` has an IPv6 address.
+    /// Such a link also ignores router advertisements.
+    ///
+    /// A program in the namespace can overrule this with the sysctl `disable_ipv6`. If it turns IPv6
+    /// off, the IPv6 addresses are left out.
+    pub has_ipv6_on_demand: bool,
     /// The addresses, with prefix lengths. Addresses that we added earlier are deleted when no
     /// longer listed, while those added by others are left alone.
     pub addresses: BTreeSet<IpNet>,
@@ -267,9 +280,12 @@ impl NetnsLink {
         Self {
             netns,
             name,
+            index: None,
             mac: None,
             mtu: None,
+            may_lower_mtu: false,
             gso_max_size: None,
+            has_ipv6_on_demand: false,
             addresses: BTreeSet::new(),
             routes: BTreeSet::new(),
         }

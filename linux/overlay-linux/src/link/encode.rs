@@ -95,6 +95,33 @@ pub(super) fn new_link(name: &LinkName, link: &Link, group: LinkGroup) -> Option
     Some(message)
 }
 
+/// Like [`new_link`], but for the namespace of a veth pair's other end, which comes first in the request.
+/// `home` is the namespace of `link`. Returns `None` unless the other end has an index.
+pub(super) fn new_veth_with_index(
+    name: &LinkName,
+    link: &Link,
+    group: LinkGroup,
+    home: &NetNs,
+) -> Option<LinkMessage> {
+    let LinkKind::Veth(other_end) = &link.kind else {
+        return None;
+    };
+    let index = other_end.index?;
+
+    let mut peer = link_with(name, LinkAttribute::Group(group.into()));
+    put_settings(&mut peer, link.mac, link.mtu, link.gso_max_size);
+    peer.attributes
+        .push(LinkAttribute::NetNsFd(home.as_fd().as_raw_fd()));
+
+    let mut message = netns_link(other_end, group);
+    message.header.index = index;
+    message.attributes.push(LinkAttribute::LinkInfo(vec![
+        LinkInfo::Kind(InfoKind::Veth),
+        LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
+    ]));
+    Some(message)
+}
+
 /// A request to create a macvlan, initially down and without addresses, on the device with index
 /// `lower`.
 pub(super) fn new_macvlan(lower: u32, macvlan: &Macvlan, group: LinkGroup) -> LinkMessage {

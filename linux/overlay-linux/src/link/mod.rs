@@ -21,6 +21,7 @@ mod features;
 mod group;
 mod handle;
 mod interface;
+mod ipv6;
 mod learned;
 mod lookup;
 mod name;
@@ -32,6 +33,7 @@ mod plan;
 mod proxy;
 mod query;
 mod route;
+mod settings;
 mod steps;
 mod sysctl;
 
@@ -47,7 +49,8 @@ pub use interface::Interface;
 pub use lookup::{ResolvedRoute, RouteDecision, RouteQuery};
 pub use name::{LinkName, LinkNameError};
 pub use observed::{
-    Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan, OrphanMacvlan,
+    Ipv6State, Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan,
+    OrphanMacvlan,
 };
 pub use op::{Change, Op};
 pub use overlay_core::MacAddr;

@@ -126,6 +126,19 @@ pub struct ObservedNetnsLink {
     pub addresses: BTreeSet<IpNet>,
     /// Whether the link is administratively up.
     pub up: bool,
+    /// Whether IPv6 is enabled.
+    pub ipv6: Ipv6State,
     /// The routes through this link that have our protocol number.
     pub routes: BTreeSet<Route>,
+}
+
+/// Whether a link has IPv6, according to its sysctl `disable_ipv6`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Ipv6State {
+    /// Nobody has turned it off.
+    On,
+    /// It is off because the link only has it [on demand](super::NetnsLink::has_ipv6_on_demand).
+    OffUntilNeeded,
+    /// Another program has turned it off.
+    Off,
 }

@@ -45,6 +45,8 @@ pub enum Change {
     SetMtu { name: LinkName, mtu: u32 },
     /// Sets the size of the largest GSO packet in bytes.
     SetGsoMaxSize { name: LinkName, size: u32 },
+    /// Turns IPv6 on or off for a link that has it [on demand](super::NetnsLink::has_ipv6_on_demand).
+    SetIpv6 { name: LinkName, is_on: bool },
     /// Adds the link to a bridge or, with `None`, removes it from its bridge.
     SetMaster {
         name: LinkName,
@@ -112,6 +114,7 @@ impl Op {
             Change::SetMac { name, .. }
             | Change::SetMtu { name, .. }
             | Change::SetGsoMaxSize { name, .. }
+            | Change::SetIpv6 { name, .. }
             | Change::SetMaster { name, .. }
             | Change::SetIsolated { name, .. }
             | Change::SetStickyMac { name, .. }
@@ -178,6 +181,10 @@ impl fmt::Display for Change {
             Self::SetMtu { name, mtu } => write!(f, "link {name:?}: set MTU {mtu}"),
             Self::SetGsoMaxSize { name, size } => {
                 write!(f, "link {name:?}: set gso_max_size {size}")
+            }
+            Self::SetIpv6 { name, is_on } => {
+                let state = if *is_on { "on" } else { "off" };
+                write!(f, "link {name:?}: turn IPv6 {state}")
             }
             Self::SetMaster {
                 name,

@@ -11,11 +11,13 @@ use super::compare::{
 use super::desired::{Desired, FdbEntry};
 use super::device::{Link, LinkKind, Macvlan, NetnsLink};
 use super::group::LinkGroup;
+use super::ipv6;
 use super::name::LinkName;
 use super::observed::{Observed, ObservedKind, ObservedLink, ObservedNetnsLink};
 use super::op::{Change, Op};
 use super::ownership::Ownership;
 use super::route::Route;
+use super::settings::Settings;
 use crate::netns::NetNs;
 
 /// Computes the steps that turn the observed state into the desired one.
@@ -112,6 +114,7 @@ enum Stage {
     DeleteConflicting,
     /// Bridges and VXLAN devices, which other links need.
     CreateBase,
+    CreateWithIndex,
     CreateLink,
     Settings,
     /// After `Settings`: a device has IPv6 sysctls only while its MTU is large enough for IPv6.
@@ -138,106 +141,6 @@ struct Plan {
     /// The group of the owned links.
     group: LinkGroup,
     steps: Vec<(Stage, Op)>,
-}
-
-/// The settings that links of this and of other namespaces have in common.
-struct Settings<'a> {
-    mac: Option<MacAddr>,
-    mtu: Option<u32>,
-    gso_max_size: Option<u32>,
-    addresses: &'a BTreeSet<IpNet>,
-    up: bool,
-}
-
-impl<'a> Settings<'a> {
-    fn desired(link: &'a Link) -> Self {
-        let Link {
-            mac,
-            mtu,
-            gso_max_size,
-            ref addresses,
-            up,
-            ..
-        } = *link;
-        Self {
-            mac,
-            mtu,
-            gso_max_size,
-            addresses,
-            up,
-        }
-    }
-
-    fn desired_in_netns(link: &'a NetnsLink) -> Self {
-        let NetnsLink {
-            mac,
-            mtu,
-            gso_max_size,
-            ref addresses,
-            ..
-        } = *link;
-        Self {
-            mac,
-            mtu,
-            gso_max_size,
-            addresses,
-            up: true,
-        }
-    }
-
-    fn observed(link: &'a ObservedLink) -> Self {
-        let ObservedLink {
-            mac,
-            mtu,
-            gso_max_size,
-            ref addresses,
-            up,
-            ..
-        } = *link;
-        Self {
-            mac,
-            mtu: Some(mtu),
-            gso_max_size: Some(gso_max_size),
-            addresses,
-            up,
-        }
-    }
-
-    fn observed_in_netns(link: &'a ObservedNetnsLink) -> Self {
-        let ObservedNetnsLink {
-            mac,
-            mtu,
-            gso_max_size,
-            ref addresses,
-            up,
-            ..
-        } = *link;
-        Self {
-            mac,
-            mtu: Some(mtu),
-            gso_max_size: Some(gso_max_size),
-            addresses,
-            up,
-        }
-    }
-
-    /// The settings of a link that was just created for these desired ones.
-    const fn created(&self) -> Settings<'static> {
-        Settings {
-            mac: self.mac,
-            mtu: self.mtu,
-            gso_max_size: self.gso_max_size,
-            ..Self::NONE
-        }
-    }
-
-    const NONE: Settings<'static> = Settings {
-        mac: None,
-        mtu: None,
-        gso_max_size: None,
-        addresses: &BTreeSet::new(),
-        up: false,
-    };
 }
 
 impl Plan {
@@ -324,6 +227,7 @@ impl Plan {
             let stage = match desired.kind {
                 LinkKind::Bridge | LinkKind::Vxlan(_) => Stage::CreateBase,
                 LinkKind::Macvlan(_) => Stage::CreateMacvlan,
+                LinkKind::Veth(NetnsLink { index: Some(_), .. }) => Stage::CreateWithIndex,
                 LinkKind::Veth(_) | LinkKind::Existing => Stage::CreateLink,
             };
             let change = Change::CreateLink {
@@ -362,12 +266,21 @@ impl Plan {
         }
 
         if let LinkKind::Veth(other_end) = &desired.kind {
-            self.netns_link(netns_link(observed), other_end);
+            // If our end already has its MTU, a smaller one at the other end was set from inside.
+            let present = netns_link(observed);
+            let own_mtu = present.map(|link| link.mtu).filter(|mtu| {
+                other_end.may_lower_mtu && before.mtu == after.mtu && Some(*mtu) < other_end.mtu
+            });
+            let other_end = NetnsLink {
+                mtu: own_mtu.or(other_end.mtu),
+                ..other_end.clone()
+            };
+            self.netns_link(present, &other_end);
         }
     }
 
     /// Changes the addresses of the other end of a veth pair. `None` if more than those differs, or
-    /// if routes may depend on them.
+    /// if routes or the link's use of IPv6 may depend on them.
     fn addresses_of_other_end(&mut self, from: &Link, to: &Link) -> Option<()> {
         let (LinkKind::Veth(before), LinkKind::Veth(after)) = (&from.kind, &to.kind) else {
             return None;
@@ -378,7 +291,9 @@ impl Plan {
             addresses: after.addresses.clone(),
             ..before.clone()
         });
-        if changed != *to || !after.routes.is_empty() {
+        let switches_ipv6 = after.has_ipv6_on_demand
+            && ipv6::has_address(&before.addresses) != ipv6::has_address(&after.addresses);
+        if changed != *to || !after.routes.is_empty() || switches_ipv6 {
             return None;
         }
 
@@ -423,9 +338,16 @@ impl Plan {
         let netns = Some(&desired.netns);
         let name = &desired.name;
 
-        let after = Settings::desired_in_netns(desired);
+        let after = Settings {
+            addresses: &ipv6::usable_addresses(observed, desired),
+            ..Settings::desired_in_netns(desired)
+        };
         let before = observed.map_or_else(|| after.created(), Settings::observed_in_netns);
         self.settings(netns, name, &before, &after);
+        if let Some(is_on) = ipv6::switch(observed, desired) {
+            let name = name.clone();
+            self.push(Stage::NetnsSettings, netns, Change::SetIpv6 { name, is_on });
+        }
         self.delete_addresses(netns, name, before.addresses, after.addresses);
 
         let routes = desired.routes.iter().map(|route| Route {

@@ -16,6 +16,7 @@ use super::encode;
 use super::error::LinkError;
 use super::group::LinkGroup;
 use super::handle::Netlink;
+use super::ipv6;
 use super::name::LinkName;
 use super::observed::ObservedKind;
 use super::op::{Change, Op};
@@ -43,6 +44,18 @@ impl<'a> Steps<'a> {
                 .map_err(|error| LinkError::new(op.to_string(), None, error));
         }
 
+        if let Change::SetIpv6 { name, is_on } = &op.change {
+            return ipv6::set(self.netlink.netns(), name, *is_on)
+                .map_err(|error| LinkError::new(op.to_string(), None, error));
+        }
+
+        // If this fails, most likely because the index is taken, the usual request follows.
+        if let Change::CreateLink { name, link, group } = &op.change
+            && self.create_with_index(name, link, *group).is_some()
+        {
+            return Ok(());
+        }
+
         // Forget the cached index, because a later step may recreate the link under the same name.
         if let Change::DeleteLink { name, group } = &op.change {
             self.indexes.remove(name);
@@ -65,6 +78,18 @@ impl<'a> Steps<'a> {
             }
             Err(error) => self.handle_error(op, error),
         }
+    }
+
+    /// Creates a veth pair whose other end asks for an index. `None` if nothing was created.
+    ///
+    /// The kernel only heeds the index of a request's first link. Older kernels also look for that index in
+    /// the requesting namespace, so the request has to come from the other end's.
+    fn create_with_index(&self, name: &LinkName, link: &Link, group: LinkGroup) -> Option<()> {
+        let message = encode::new_veth_with_index(name, link, group, self.netlink.netns())?;
+        let other = self.netlink.other(&link.in_other_namespace()?.netns).ok()?;
+
+        let created = other.request(&Message::NewLink(message), NLM_F_CREATE | NLM_F_EXCL);
+        created.ok().map(drop)
     }
 
     /// Works around a failed step where possible, and otherwise returns an explanatory error.
@@ -172,7 +197,9 @@ impl<'a> Steps<'a> {
             }
             Change::AddRule { rule } => Message::NewRule(encode::new_rule(rule)),
             Change::DeleteRule { rule } => Message::DelRule(encode::rule(rule)),
-            Change::DeleteLink { .. } | Change::SetSysctl { .. } => return Ok(None),
+            Change::DeleteLink { .. } | Change::SetIpv6 { .. } | Change::SetSysctl { .. } => {
+                return Ok(None);
+            }
         };
         Ok(Some(message))
     }
@@ -338,6 +365,7 @@ fn flags(change: &Change) -> u16 {
         | Change::SetMac { .. }
         | Change::SetMtu { .. }
         | Change::SetGsoMaxSize { .. }
+        | Change::SetIpv6 { .. }
         | Change::SetMaster { .. }
         | Change::SetIsolated { .. }
         | Change::SetBridgeOptions { .. }
@@ -368,6 +396,7 @@ fn is_applied_already(change: &Change, errno: Errno) -> bool {
         | Change::SetMac { .. }
         | Change::SetMtu { .. }
         | Change::SetGsoMaxSize { .. }
+        | Change::SetIpv6 { .. }
         | Change::SetMaster { .. }
         | Change::SetIsolated { .. }
         | Change::SetBridgeOptions { .. }

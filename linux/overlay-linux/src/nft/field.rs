@@ -78,6 +78,8 @@ pub enum Field {
     /// The index of the incoming device if the route back to the packet's source uses it, else 0.
     /// This is a strict reverse path check, and works only at the prerouting hook.
     ReversePath,
+    /// 1 if an IPsec policy is going to encrypt the packet, otherwise 0. Requires `CONFIG_XFRM`.
+    RouteHasIpsec,
     /// 1 if the packet's socket has `IP_TRANSPARENT`, which takes `CAP_NET_ADMIN` or `CAP_NET_RAW`
     /// to set. The rule does not match if there is no socket. Requires `CONFIG_NFT_SOCKET`.
     SocketTransparent,
@@ -183,7 +185,7 @@ impl Field {
             Self::IpVersionAndLength | Self::VxlanFlags => Type::Byte,
             Self::VxlanReserved | Self::VxlanVni => Type::Vni,
             Self::RouteOfDestination | Self::RouteOfSource => Type::RouteType,
-            Self::SocketWildcard | Self::SocketTransparent => Type::Boolean,
+            Self::RouteHasIpsec | Self::SocketWildcard | Self::SocketTransparent => Type::Boolean,
             Self::CtState => Type::CtState,
             Self::CtDirection => Type::CtDirection,
             Self::CtStatus => Type::CtStatus,

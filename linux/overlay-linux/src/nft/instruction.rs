@@ -70,6 +70,12 @@ pub(super) fn ct_set(key: u32, source: u32) -> Instruction {
     })
 }
 
+pub(super) fn route(key: u32, dest: u32) -> Instruction {
+    plain("rt", |a| {
+        a.put_u32(NFTA_RT_KEY, key).put_u32(NFTA_RT_DREG, dest);
+    })
+}
+
 pub(super) fn socket(key: u32, dest: u32) -> Instruction {
     plain("socket", |a| {
         a.put_u32(NFTA_SOCKET_KEY, key)

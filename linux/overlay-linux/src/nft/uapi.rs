@@ -289,6 +289,10 @@ pub(crate) const NFTA_DUP_SREG_DEV: u16 = 2;
 
 pub(crate) const NFTA_GEN_ID: u16 = 1;
 
+pub(crate) const NFTA_RT_DREG: u16 = 1;
+pub(crate) const NFTA_RT_KEY: u16 = 2;
+pub(crate) const NFT_RT_XFRM: u32 = 4;
+
 pub(crate) const NFTA_SOCKET_KEY: u16 = 1;
 pub(crate) const NFTA_SOCKET_DREG: u16 = 2;
 pub(crate) const NFT_SOCKET_TRANSPARENT: u32 = 0;

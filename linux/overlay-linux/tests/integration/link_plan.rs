@@ -374,6 +374,7 @@ fn create(state: &mut Observed, name: LinkName, link: &Link) -> Result<(), &'sta
 
 fn new_link(peer: &NetnsLink) -> ObservedNetnsLink {
     ObservedNetnsLink {
+        ipv6: overlay_linux::link::Ipv6State::On,
         netns: peer.netns.clone(),
         name: peer.name.clone(),
         mac: peer.mac,

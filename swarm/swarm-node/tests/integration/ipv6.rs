@@ -256,7 +256,7 @@ fn published_ports_work_over_ipv6_and_keep_the_client_address() {
     check_node_failure(&mut cluster, service);
 }
 
-/// Programs and tasks of each node reach the published port at both nodes.
+/// Programs and tasks of each node reach the published port at both nodes. These tasks have no IPv6.
 fn check_clients_on_nodes(cluster: &Cluster) {
     let client = cluster.create_service(json!({
         "Name": "client", "TaskTemplate": {"ContainerSpec": {"Image": "huyinghuan/helloworld:latest"}},
@@ -267,7 +267,8 @@ fn check_clients_on_nodes(cluster: &Cluster) {
     for node in &cluster.nodes {
         for addr in [node.addr, node.addr6] {
             let to = SocketAddr::new(addr, 8080);
-            for from in cluster.nodes.iter().map(|node| &*node.netns).chain(&tasks) {
+            let tasks = tasks.iter().filter(|_| addr.is_ipv4());
+            for from in cluster.nodes.iter().map(|node| &*node.netns).chain(tasks) {
                 let is_answered = || get_within(from, to, Duration::from_secs(1)).is_ok();
                 wait_until(&format!("{to} answers"), TIMEOUT, is_answered);
                 for _ in 0..8 {

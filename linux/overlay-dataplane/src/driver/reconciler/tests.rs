@@ -9,12 +9,12 @@ use std::{
 };
 
 use overlay_core::seal::Session;
-use overlay_linux::link::{Change, Netlink, Op, Route};
+use overlay_linux::link::{Change, NeighbourKey, Netlink, Op, Route};
 use test_harness::wait_until;
 
 use super::*;
 use crate::{
-    Endpoint, Host, Phase, Protocol, PublishedPort, State, Workload,
+    Endpoint, Host, Interface, Phase, State, Workload,
     driver::check::{create_netns, create_uplink, example_interfaces, example_state, host_addr},
     model::{link_names::gateway_link_name, underlay::Underlay},
 };
@@ -121,28 +121,33 @@ fn the_default_route_of_a_workload_is_restored_with_the_link_of_its_source() {
     assert_eq!(netlink.routes().unwrap().len(), before);
 }
 
-/// Only a namespace whose turn it is gets back a sysctl, because the kernel announces no change.
+/// Only a namespace whose turn it is gets back a neighbour, because we are not notified of those.
 #[test(namespaces)]
 fn a_check_reads_the_changed_namespaces_and_some_others_in_turn() {
     let mut host = TestHost::new();
     let mut namespaces = Vec::new();
-    for number in 0..31 {
+    for number in 20..51 {
         let netns = create_netns().unwrap();
         netns.run(|| fs::write(IPV6_DAD, "0")).unwrap().unwrap();
 
-        let mut workload = Workload::new(Arc::clone(&netns), []);
-        let port = PublishedPort::new(Protocol::Tcp, 7000 + number, 80);
-        workload.host_ports.push(port);
+        let in_mesh = Interface::new("0", [10, 0, 0, number].into());
+        let workload = Workload::new(Arc::clone(&netns), [in_mesh]);
         host.state
             .set_workload(number.to_string(), workload)
             .unwrap();
         namespaces.push(netns);
     }
+    host.sync();
 
     // New links cause notifications for some time.
     wait_until("a check skips namespaces", Duration::from_secs(60), || {
-        for netns in &namespaces {
-            netns.run(|| fs::write(SYSCTL, "0")).unwrap().unwrap();
+        for (number, netns) in (20..).zip(&namespaces) {
+            let key = NeighbourKey {
+                dev: "eth0".parse().unwrap(),
+                ip: [0, 0, 0, number].into(),
+            };
+            let damage = [Op::new(Change::DeleteNeighbour { key })];
+            assert!(Netlink::open_in(netns).unwrap().apply(&damage).is_ok());
         }
         let first = host.compare().changes;
         first <= 16 && first + host.compare().changes == namespaces.len()
@@ -368,5 +373,4 @@ impl TestHost {
     }
 }
 
-const SYSCTL: &str = "/proc/sys/net/ipv4/tcp_fwmark_accept";
 const IPV6_DAD: &str = "/proc/sys/net/ipv6/conf/default/accept_dad";

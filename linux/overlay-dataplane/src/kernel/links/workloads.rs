@@ -1,14 +1,17 @@
 //! The interfaces of the workloads.
 
+use std::sync::Arc;
+
 use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::{
-    link::{Desired, Link, NeighbourKey, NetnsLink, Route},
+    link::{Desired, IpVersion, Link, NeighbourKey, NetnsLink, Route},
     userspace::GSO_MAX_SIZE,
 };
 
-use super::{ignore_router_advertisements, set_sysctl};
+use super::ignore_router_advertisements;
 use crate::{
+    LinkName,
     kernel::routing_mesh::neighbour_addr,
     model::{
         link_names::{GATEWAY_BRIDGE, gateway_link_name, name, overlay_link_name},
@@ -25,7 +28,7 @@ pub(super) fn add_overlay_links(
 ) {
     for link in topology.interfaces(workload) {
         let mtu = topology.mtu_of(link.network);
-        let mut inner = NetnsLink::new(workload.netns.clone(), link.interface.name.clone())
+        let mut inner = inner_end(workload, &link.interface.name)
             .with_mac(link.interface.mac)
             .with_mtu(mtu);
         inner.addresses.extend(&link.interface.addresses);
@@ -54,15 +57,25 @@ pub(super) fn add_gateway_link(
     let device = gateway_link_name(&namespace.netns);
     let mac = MacAddr::from_ipv4(namespace.bridge_addr);
     let mtu = topology.underlay.mtu;
-    let mut inner = NetnsLink::new(namespace.netns.clone(), namespace.gateway_interface.clone())
+    let mut inner = inner_end(namespace.first_workload(), &namespace.gateway_interface)
         .with_mac(mac)
         .with_mtu(mtu);
 
-    for ip in topology.gateway.ip_versions() {
+    // Programs take their own address from the interface with the lowest index or, like Java, from the
+    // newest one. This index is high, and makes the link the first to be created.
+    inner.index = Some(GATEWAY_INTERFACE_INDEX);
+
+    for ip in namespace.ip_versions() {
         for addr in namespace.bridge_addresses() {
-            // Neither side has a route to the whole subnet, so real hosts in it stay reachable.
-            let addr = topology.gateway.interface(addr, ip.version).addr();
-            inner.addresses.insert(IpNet::from(addr));
+            // Servers that trust "the local subnet" need the real prefix length to recognise clients on the
+            // host. Only the address that lasts as long as the link has it, because the kernel would delete
+            // the others of its subnet along with it.
+            let on_bridge = topology.gateway.interface(addr, ip.version);
+            let has_prefix = ip.version == IpVersion::V4 && addr == namespace.bridge_addr;
+            let addr = on_bridge.addr();
+            inner
+                .addresses
+                .insert(if has_prefix { on_bridge } else { addr.into() });
 
             // Route through the veth rather than the bridge. Otherwise `br_netfilter` would bridge
             // a workload's connection to a port published on its own host, and port isolation would
@@ -70,10 +83,13 @@ pub(super) fn add_gateway_link(
             desired
                 .routes
                 .insert(Route::on_link(IpNet::from(addr), device.clone()));
-            let dev = device.clone();
-            desired
-                .neighbours
-                .insert(NeighbourKey { dev, ip: addr }, mac);
+
+            // The host's own packets take the bridge.
+            for dev in [device.clone(), name(GATEWAY_BRIDGE)] {
+                desired
+                    .neighbours
+                    .insert(NeighbourKey { dev, ip: addr }, mac);
+            }
         }
 
         for endpoint in namespace.mesh_endpoints() {
@@ -85,25 +101,33 @@ pub(super) fn add_gateway_link(
         }
     }
 
-    // Connections from 127.0.0.1 leave through this link.
-    if namespace.has_published_ports() {
-        set_sysctl(
-            desired,
-            &format!("net/ipv4/conf/{device}/route_localnet"),
-            "1",
-        );
-    }
-
     // Isolate the bridge port, so that workloads can reach each other only through overlay networks.
     let mut outer = Link::veth(inner)
         .with_mtu(mtu)
         .with_master(name(GATEWAY_BRIDGE))
         .isolated();
 
+    // Masquerading takes the address of the outgoing link. Without one, local clients of a published port
+    // would arrive from the host's first address, which is often public.
+    if namespace.has_published_ports() {
+        let gateway = topology.gateway.own(IpVersion::V4).addr();
+        outer.addresses.insert(IpNet::from(gateway));
+    }
+
     // The bridge cannot learn this, because the workload's frames reach it through the finisher.
     outer.sticky_mac = Some(mac);
     desired.links.insert(device.clone(), outer);
     ignore_router_advertisements(desired, topology, device.as_str());
+}
+
+/// An interface that leaves IPv6 and a smaller MTU up to the workload.
+fn inner_end(workload: &LocalWorkload, name: &LinkName) -> NetnsLink {
+    NetnsLink {
+        // The router of a virtual machine is all ours.
+        may_lower_mtu: workload.tap.is_none(),
+        has_ipv6_on_demand: true,
+        ..NetnsLink::new(Arc::clone(&workload.netns), name.clone())
+    }
 }
 
 /// Puts the tunnel MTU on an interface's IPv4 routes. This keeps IPv4 working when the interface's
@@ -126,3 +150,6 @@ fn limit_ipv4_routes(link: &mut NetnsLink, topology: &Topology, overlay: Overlay
         }
     }
 }
+
+/// Below 256, because older kernels list interfaces by the last byte of their index.
+const GATEWAY_INTERFACE_INDEX: u32 = 100;

@@ -24,6 +24,7 @@ use overlay_linux::{
 use super::{addresses::host_part, forwarding::FOR_THIS_HOST, mesh_network, neighbour_addr};
 use crate::{
     Protocol,
+    kernel::reply_sources::ReplySources,
     model::{
         ip_fields::IpFields,
         topology::{IngressEndpoint, LocalInterface, LocalNamespace, Topology},
@@ -43,20 +44,17 @@ pub(crate) fn accept_frames(namespace: &LocalNamespace) -> Option<Chain> {
     (!chain.rules.is_empty()).then_some(chain)
 }
 
-/// Adds the chains for one IP version. `default_sources` are the source addresses of the
-/// namespace's current default routes, which need not be ours.
+/// Adds the chains for one IP version.
 pub(crate) fn add_chains(
     table: &mut Table,
     topology: &Topology,
     namespace: &LocalNamespace,
     ip: IpFields,
-    default_sources: &[IpAddr],
+    reply_sources: &ReplySources,
 ) {
     let source_addr = topology.source_addr(namespace, ip.version);
-    let default_source = default_sources
-        .iter()
-        .copied()
-        .find(|source| ip.matches(*source))
+    let default_source = reply_sources
+        .of_default_route(ip.version)
         .unwrap_or(source_addr);
 
     // Bracket the workload's own NAT rules, such as a sidecar's REDIRECT, which run at priority
@@ -64,7 +62,7 @@ pub(crate) fn add_chains(
     // that theirs wins.
     let mut published = Chain::base(BaseChain::nat(Hook::Prerouting, -110));
     let mut dnat = Chain::base(BaseChain::nat(Hook::Prerouting, -90));
-    dnat.rules = to_wildcard_sockets(topology, namespace, ip, default_source);
+    dnat.rules = to_wildcard_sockets(topology, namespace, ip, reply_sources);
     if namespace.uses_gateway_addr() {
         let to_wildcard = when_marked(Rule::new())
             .when(Field::L4Protocol, Protocol::Tcp.number())
@@ -73,6 +71,11 @@ pub(crate) fn add_chains(
     }
 
     let mut own_addresses = BTreeSet::from([source_addr, default_source]);
+    own_addresses.extend(
+        reply_sources
+            .exceptions(ip.version)
+            .map(|(_, source)| source),
+    );
     for workload in &namespace.workloads {
         let first_addr = topology.first_addr(workload, ip.version);
         let gateway_addr = topology.gateway_addr(workload, ip.version);
@@ -116,27 +119,52 @@ pub(crate) fn add_chains(
     }
 }
 
-/// DNAT rules for UDP servers bound to the wildcard address. Such a server replies from the source
-/// address of its route to the client, so requests must be delivered to that address, even if it is
-/// not the workload's own, or conntrack would not recognize the reply.
+/// Adds the chain for a namespace without published ports, which only the host reaches through the gateway.
+/// Its UDP servers need [the same help](ReplySources) as those of published ports.
+pub(crate) fn add_chain_for_host(
+    table: &mut Table,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    ip: IpFields,
+) {
+    let source_addr = topology.source_addr(namespace, ip.version);
+    let to_wildcard = Rule::new()
+        .when(Field::IifName, namespace.gateway_interface.as_str())
+        .when_in_network(ip.destination, topology.gateway.own(ip.version))
+        .when(Field::L4Protocol, Protocol::Udp.number())
+        .when(Field::SocketWildcard, 1_u8);
+
+    let chain = Chain::base(BaseChain::nat(Hook::Prerouting, -90));
+    table.chain("dnat", chain.rule(dnat_to(to_wildcard, source_addr)));
+}
+
+/// DNAT rules that deliver to UDP servers bound to the wildcard address at the source of their replies.
 fn to_wildcard_sockets(
     topology: &Topology,
     namespace: &LocalNamespace,
     ip: IpFields,
-    default_source: IpAddr,
+    reply_sources: &ReplySources,
 ) -> Vec<Rule> {
     let source_addr = topology.source_addr(namespace, ip.version);
+    let default_source = reply_sources
+        .of_default_route(ip.version)
+        .unwrap_or(source_addr);
     let to_wildcard = when_marked(Rule::new())
         .when(Field::L4Protocol, Protocol::Udp.number())
         .when(Field::SocketWildcard, 1_u8);
 
-    let mut rules = Vec::new();
-    if default_source != source_addr {
+    // The routes of our own links come first, because they are the most specific as a rule.
+    let mut exceptions: Vec<_> = reply_sources.exceptions(ip.version).collect();
+    if default_source != source_addr || !exceptions.is_empty() {
         let gateway = IpNet::from(topology.gateway.own(ip.version).addr());
-        for clients in subnets(namespace, ip).chain([gateway]) {
-            let on_our_links = to_wildcard.clone().when_in_network(ip.source, clients);
-            rules.push(dnat_to(on_our_links, source_addr));
-        }
+        let on_our_links = subnets(namespace, ip).chain([gateway]);
+        exceptions.splice(..0, on_our_links.map(|clients| (clients, source_addr)));
+    }
+
+    let mut rules = Vec::new();
+    for (clients, source) in exceptions {
+        let from_clients = to_wildcard.clone().when_in_network(ip.source, clients);
+        rules.push(dnat_to(from_clients, source));
     }
 
     let has_other_target = namespace.workloads.iter().any(|workload| {
@@ -225,7 +253,7 @@ const fn mark_of(endpoint: IngressEndpoint) -> u32 {
     FIRST_MESH_MARK | host_part(endpoint.address)
 }
 
-/// Adds the routing tables for replies, their policy rules, and the sysctls. `own_rules` are the
+/// Adds the routing tables for replies, and their policy rules. `own_rules` are the
 /// policy rules that the workload has added.
 pub(crate) fn add_routes(
     desired: &mut Desired,
@@ -235,7 +263,7 @@ pub(crate) fn add_routes(
 ) {
     let interface = &namespace.gateway_interface;
 
-    for ip in topology.gateway.ip_versions() {
+    for ip in namespace.ip_versions() {
         let mut next_hops = vec![(LOCAL_MARK, topology.gateway.own(ip.version).addr())];
         for endpoint in namespace.mesh_endpoints() {
             let key = NeighbourKey {
@@ -259,28 +287,6 @@ pub(crate) fn add_routes(
             desired.rules.insert(rule.with_mark(mark, u32::MAX));
         }
     }
-
-    // An accepted socket inherits the mark of the SYN, so it uses that route from the start.
-    set_sysctl(desired, "net.ipv4.tcp_fwmark_accept", "1");
-
-    // Reflect the mark so that ICMP errors update the path MTU in the reply table.
-    set_sysctl(desired, "net.ipv4.fwmark_reflect", "1");
-    if topology.gateway.ipv6 {
-        set_sysctl(desired, "net.ipv6.fwmark_reflect", "1");
-    }
-
-    // Let the reverse-path filter use the mark, because the main table may reach a client through a
-    // different interface or not at all.
-    let filter_by_mark = format!("net/ipv4/conf/{interface}/src_valid_mark");
-    set_sysctl(desired, &filter_by_mark, "1");
-
-    // A proxy may soon reuse a source port through a different host, and a socket in TIME_WAIT
-    // would ignore that SYN, so disable TIME_WAIT. As a side effect, a closed socket in FIN_WAIT2
-    // would be reset immediately unless its timeout exceeds 60 s.
-    if namespace.mesh_endpoints().next().is_some() {
-        set_sysctl(desired, "net.ipv4.tcp_max_tw_buckets", "0");
-        set_sysctl(desired, "net.ipv4.tcp_fin_timeout", "120");
-    }
 }
 
 /// Picks a preference that puts our rule ahead of the workload's. A fixed value would not do,
@@ -298,12 +304,8 @@ fn rule_preference(own_rules: &[link::Rule]) -> u32 {
     preference
 }
 
-fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
-    desired.sysctls.insert(key.to_owned(), value.to_owned());
-}
-
 /// The mark for connections that entered at this host. The VIP rules use smaller values.
-const LOCAL_MARK: u32 = 0x5a00_0000;
+pub(crate) const LOCAL_MARK: u32 = 0x5a00_0000;
 /// The marks of connections from other hosts have these 8 upper bits.
 const FIRST_MESH_MARK: u32 = 0x5b00_0000;
 /// The bits that all these marks have in common.

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     DataPlaneFailure, FailedObject, Report, WorkloadId,
-    kernel::{host::link_index, namespace},
+    kernel::{host::link_index, workload_sysctls},
     model::{
         link_names::{GUEST_LINK, name},
         topology::{DesiredState, LocalWorkload, OverlayNetwork, Topology},
@@ -235,7 +235,7 @@ fn configure(
         .reconcile(&rules::ruleset(guest, indexes, senders))?
         .ops
         .len();
-    namespace::shorten_time_wait_timeout();
+    workload_sysctls::set_common();
 
     let netlink = Netlink::open()?;
     let outcome = netlink.reconcile(&routing::ownership(), &routing::desired(guest))?;

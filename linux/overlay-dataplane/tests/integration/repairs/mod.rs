@@ -41,7 +41,7 @@ fn everything_in_the_router_of_a_virtual_machine_is_repaired() {
     // These only follow from forwarding, or have no effect while it is on.
     let is_foreign = |item: &str| {
         is_unused_forwarding(item, &["/guest/", "/eth0/", "ipv4/conf/eth1/"])
-            || contains_any(item, &["accept_ra", "accept_redirects"])
+            || contains_any(item, &["accept_ra", "accept_redirects", "disable_ipv6"])
     };
     damage_each(&router, is_foreign, || assert_connected(&cluster, &client));
 }
@@ -97,20 +97,11 @@ fn is_of_host(item: &str) -> bool {
         )
 }
 
-/// A workload may change its ordinary routes, and the sysctls for which we only set initial values.
-/// This one has no IPv6 address on `eth0`.
+/// A workload may change its ordinary routes and its sysctls, and lower its MTU.
 fn is_left_to_workload(item: &str) -> bool {
     (item.contains(" route ") && !item.contains(" table "))
-        || contains_any(
-            item,
-            &[
-                "ff00::/9",
-                "ff00::/8 dev eth0",
-                "arp_announce",
-                "accept_ra",
-                "time_wait",
-            ],
-        )
+        || item.starts_with("echo ")
+        || contains_any(item, &["ff00::/9", " mtu 1200"])
 }
 
 /// The kernel copies `forwarding` to every device, but it only matters where routed packets arrive.

@@ -272,6 +272,7 @@ impl OtherNamespace {
             gso_max_size,
             addresses,
             up,
+            ipv6: raw.ipv6,
             routes: routes.cloned().collect(),
         }
     }

@@ -74,6 +74,7 @@ impl Protocol {
             | Field::RouteOfDestination
             | Field::RouteOfSource
             | Field::ReversePath
+            | Field::RouteHasIpsec
             | Field::SocketTransparent
             | Field::SocketWildcard
             | Field::CtState
@@ -181,6 +182,7 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::ReversePath => {
             instruction::fib(NFT_FIB_RESULT_OIF, NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF, dest)
         }
+        Field::RouteHasIpsec => instruction::route(NFT_RT_XFRM, dest),
         Field::SocketTransparent => instruction::socket(NFT_SOCKET_TRANSPARENT, dest),
         Field::SocketWildcard => instruction::socket(NFT_SOCKET_WILDCARD, dest),
         Field::CtState => instruction::ct(NFT_CT_STATE, dest),
