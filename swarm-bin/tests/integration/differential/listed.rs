@@ -4,9 +4,11 @@
 //! option such as `--network host` limits the keys after it to the services that have this option, and
 //! `--attachable` limits them to standalone containers.
 //! The keys after `newer Docker` do not apply to Docker 20.10.
+//! Those that begin with `ipvs.` belong to the test of VIPs and the routing mesh.
 
 use std::fs;
 
+use super::Suite;
 use super::scenarios::NO_OPTIONS;
 use crate::machine::docker_layer;
 
@@ -16,13 +18,14 @@ struct Entry {
     pattern: String,
     /// Empty if the entry applies to all services.
     option: String,
-    /// Whether this engine has to show the difference. Each key is verified with one engine.
+    /// Whether this engine has to show the difference. Each key of the general suite is verified with
+    /// one engine.
     is_expected: bool,
     is_found: bool,
 }
 
 impl ListedDifferences {
-    pub fn from_handbook() -> Self {
+    pub fn from_handbook(suite: Suite) -> Self {
         let page = fs::read_to_string(PAGE).unwrap();
         let engine = docker_layer();
         let mut entries = Vec::new();
@@ -45,11 +48,11 @@ impl ListedDifferences {
                     shown_by = "docker-stable";
                 } else if word.starts_with("--") || word == NO_OPTIONS {
                     option = word;
-                } else {
+                } else if word.starts_with("ipvs.") == (suite == Suite::Ipvs) {
                     entries.push(Entry {
                         pattern: word.to_owned(),
                         option: option.to_owned(),
-                        is_expected: engine == shown_by,
+                        is_expected: engine == shown_by || suite == Suite::Ipvs,
                         is_found: false,
                     });
                 }

@@ -7,9 +7,10 @@
 //!   options.txt ───────────┘                 └─▶ our swarm ──────▶ observations ─┘
 //! ```
 //!
-//! Docker's load balancer needs IPVS, which the kernel may lack, so no traffic is sent to VIPs or
-//! published ports.
+//! Docker's load balancer needs IPVS, which the kernel may lack, so only one test sends traffic to VIPs
+//! and the routing mesh. `.ci/full` runs it in a virtual machine.
 
+mod applications;
 mod listed;
 mod observations;
 mod scenarios;
@@ -17,6 +18,7 @@ mod standalone;
 mod swarm;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
@@ -29,9 +31,10 @@ use self::swarm::{PEER, Service, Swarm};
 
 #[test(slow, root, programs("curl", "python3"))]
 fn the_handbook_lists_exactly_the_differences_from_docker() {
-    let mut comparison = Comparison::start();
+    let mut comparison = Comparison::start(Suite::General);
     comparison.run_packed();
     comparison.run_standalone();
+    comparison.run_applications();
     comparison.finish();
 }
 
@@ -41,7 +44,7 @@ fn single_options_and_random_combinations_show_no_other_differences() {
     let seed = env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("SEED={seed}");
 
-    let mut comparison = Comparison::start();
+    let mut comparison = Comparison::start(Suite::General);
     comparison.run_packed();
 
     let mut scenarios = comparison.samples.combined(30, seed);
@@ -50,7 +53,30 @@ fn single_options_and_random_combinations_show_no_other_differences() {
         comparison.run(batch);
     }
     comparison.run_standalone();
+    comparison.run_applications();
     comparison.finish();
+}
+
+#[test(root, programs("curl", "python3"))]
+#[ignore = "needs IPVS; `.ci/full kernels` runs it in a virtual machine"]
+fn vips_and_the_mesh_differ_from_ipvs_only_as_listed() {
+    assert!(
+        Path::new("/proc/net/ip_vs").exists(),
+        "Docker's load balancer needs IPVS, which is not loaded; see `dev/scripts/kernels --ipvs`"
+    );
+
+    let mut comparison = Comparison::start(Suite::Ipvs);
+    comparison.run_load_balancing();
+    comparison.finish();
+}
+
+/// A part of the handbook's keys, which one test verifies.
+#[derive(Clone, Copy, PartialEq)]
+enum Suite {
+    /// Everything that Docker can do on any kernel.
+    General,
+    /// VIPs and the routing mesh.
+    Ipvs,
 }
 
 struct Comparison {
@@ -64,11 +90,13 @@ struct Comparison {
     accepted: BTreeMap<String, String>,
     /// The same for the other differences.
     unlisted: BTreeMap<String, String>,
+    /// A report of each experience in our swarm that was not the expected one.
+    unexpected: String,
 }
 
 impl Comparison {
-    fn start() -> Self {
-        let swarms = [Swarm::of_docker(), Swarm::of_ours()];
+    fn start(suite: Suite) -> Self {
+        let swarms = [Swarm::of_docker(suite), Swarm::of_ours(suite)];
         for swarm in &swarms {
             swarm.wait_for_tasks(PEER);
             swarm.record_events();
@@ -79,11 +107,12 @@ impl Comparison {
         Self {
             samples: Samples::for_help(&swarms[0].machine.sh(help)),
             swarms,
-            listed: ListedDifferences::from_handbook(),
+            listed: ListedDifferences::from_handbook(suite),
             services: 0,
             observations: 0,
             accepted: BTreeMap::new(),
             unlisted: BTreeMap::new(),
+            unexpected: String::new(),
         }
     }
 
@@ -109,6 +138,35 @@ impl Comparison {
             self.compare(&subject, &options, |swarm| {
                 swarm.observe_standalone(container)
             });
+        }
+    }
+
+    fn run_applications(&mut self) {
+        for swarm in &self.swarms {
+            swarm.start_applications();
+        }
+        self.compare_experience(applications::EXPECTED, Swarm::observe_applications);
+    }
+
+    fn run_load_balancing(&mut self) {
+        for swarm in &self.swarms {
+            swarm.start_load_balancing();
+        }
+        self.compare_experience(
+            applications::EXPECTED_WITH_IPVS,
+            Swarm::observe_load_balancing,
+        );
+    }
+
+    /// Compares what applications experience in the two swarms, and ours with the expected lines.
+    fn compare_experience(&mut self, lines: &str, observe: fn(&mut Swarm) -> Observations) {
+        let [docker, ours] = self.compare("applications", "", observe);
+        println!("Applications in Docker's swarm:\n{docker}In ours:\n{ours}");
+
+        let mut expected = Observations::default();
+        expected.add_lines("", lines);
+        if ours != expected {
+            self.unexpected += &format!("Expected:\n{expected}Observed:\n{ours}");
         }
     }
 
@@ -198,14 +256,15 @@ impl Comparison {
 
     /// Records the differences between two observations. Both swarms update DNS and the API
     /// asynchronously, so a difference that is not listed only counts if it persists.
+    /// Returns the last observations, Docker's and ours.
     fn compare(
         &mut self,
         subject: &str,
         options: &str,
         observe: impl Fn(&mut Swarm) -> Observations,
-    ) {
+    ) -> [Observations; 2] {
         let deadline = Instant::now() + scaled(SETTLE_TIMEOUT);
-        let differences = loop {
+        let (differences, observations) = loop {
             // Once the test is bound to fail, waiting would only delay the report.
             let is_last_attempt = Instant::now() > deadline || !self.unlisted.is_empty();
             let [docker, ours] = self.swarms.each_mut().map(&observe);
@@ -220,7 +279,7 @@ impl Comparison {
                 }
                 _ => {
                     self.observations += docker.count();
-                    break differences;
+                    break (differences, [docker, ours]);
                 }
             }
             thread::sleep(Duration::from_secs(1));
@@ -236,6 +295,7 @@ impl Comparison {
             let example = format!("{difference} ({subject})\n");
             findings.entry(difference.key).or_insert(example);
         }
+        observations
     }
 
     fn finish(self) {
@@ -256,6 +316,11 @@ impl Comparison {
             "docs/handbook/differences.md is out of date.\n\n\
              Fix these differences, or add their keys to a row with the reason:\n{unlisted}\n\
              Remove these keys, which no longer differ:\n{obsolete}"
+        );
+        assert!(
+            self.unexpected.is_empty(),
+            "applications in our swarm do not experience what they should.\n{}",
+            self.unexpected
         );
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// Values by key, such as `container.Config.User` or `etc.hosts.localhost`. The order of values is
 /// not compared.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub struct Observations(BTreeMap<String, BTreeSet<String>>);
 
 /// A key whose values differ.
@@ -29,9 +29,9 @@ impl Observations {
         values.insert(value.trim().to_owned());
     }
 
-    /// Adds the output of `probe.sh`.
+    /// Adds lines of `KEY VALUE`, such as the output of `probe.sh`.
     pub fn add_lines(&mut self, prefix: &str, lines: &str) {
-        for line in lines.lines() {
+        for line in lines.lines().map(str::trim_start) {
             let (key, value) = line.split_once(' ').unwrap_or((line, ""));
             self.add(&format!("{prefix}{key}"), value);
         }
@@ -98,6 +98,15 @@ impl Observations {
 
     pub fn count(&self) -> usize {
         self.0.len()
+    }
+}
+
+impl fmt::Display for Observations {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (key, values) in &self.0 {
+            writeln!(f, "  {key}: {values:?}")?;
+        }
+        Ok(())
     }
 }
 

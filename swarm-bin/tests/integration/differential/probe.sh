@@ -37,7 +37,7 @@ files() {
 }
 
 network() {
-    for name in core/somaxconn ipv4/ip_forward ipv4/ip_unprivileged_port_start ipv4/ping_group_range ipv4/ip_local_port_range \
+    for name in core/somaxconn ipv4/ip_unprivileged_port_start ipv4/ping_group_range ipv4/ip_local_port_range \
         ipv4/tcp_keepalive_time ipv4/conf/all/rp_filter ipv6/conf/all/disable_ipv6 ipv6/conf/lo/disable_ipv6; do
         echo "sysctl.$name" $(cat /proc/sys/net/$name)
     done

@@ -5,6 +5,8 @@ cd /run/image/files
 install -m 755 /root/probe.sh probe
 printf 'root:x:0:0::/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\n' > etc/passwd
 printf 'root:x:0:\napp:x:1000:\nstaff:x:50:\nusers:x:100:app\n' > etc/group
+# A task that mounts the machine's /usr can run its programs.
+ln -s usr/lib usr/lib64 .
 tar -c . | /usr/bin/docker -H unix:///run/docker.sock import -c 'CMD ["/probe", "main"]' -c 'ENV PATH=/bin FROM_IMAGE=yes' \
     -c 'EXPOSE 8080' -c 'LABEL from=image' -c 'VOLUME /mnt/image' - probe
 cd

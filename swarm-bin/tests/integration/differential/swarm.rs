@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 use test_harness::wait_until;
 
+use super::Suite;
 use super::observations::{Observations, Placeholders};
 use super::scenarios::Scenario;
 use crate::machine::{Machine, Site, engine_api_version};
@@ -12,6 +13,8 @@ use crate::machine::{Machine, Site, engine_api_version};
 /// Each swarm has its own site, so both have the same host name and address.
 pub struct Swarm {
     pub machine: Machine,
+    /// A machine in the same LAN that is not in the swarm.
+    pub outside: Machine,
     socket: &'static str,
     pub placeholders: Placeholders,
 }
@@ -25,20 +28,21 @@ pub struct Service {
 
 impl Swarm {
     /// The swarm mode of dockerd.
-    pub fn of_docker() -> Self {
-        Self::create(start_machine(), "/run/docker.sock")
+    pub fn of_docker(suite: Suite) -> Self {
+        Self::create(start_machines(suite), "/run/docker.sock")
     }
 
     /// Our daemon, with the same dockerd as its engine.
-    pub fn of_ours() -> Self {
-        let machine = start_machine();
+    pub fn of_ours(suite: Suite) -> Self {
+        let [machine, outside] = start_machines(suite);
         machine.start_daemon();
-        Self::create(machine, "/run/swarm-bin.sock")
+        Self::create([machine, outside], "/run/swarm-bin.sock")
     }
 
-    fn create(machine: Machine, socket: &'static str) -> Self {
+    fn create([machine, outside]: [Machine; 2], socket: &'static str) -> Self {
         let swarm = Self {
             machine,
+            outside,
             socket,
             placeholders: Placeholders::default(),
         };
@@ -340,6 +344,15 @@ impl Swarm {
         (service, tasks)
     }
 
+    /// The IDs of the running containers of a service.
+    pub fn containers(&self, service: &str) -> Vec<String> {
+        self.tasks(service)
+            .iter()
+            .filter(|task| task["Status"]["State"] == "running")
+            .map(|task| container_id(task).to_owned())
+            .collect()
+    }
+
     fn tasks(&self, service: &str) -> Vec<Value> {
         self.list("/tasks", "service", service)
     }
@@ -368,16 +381,23 @@ impl Swarm {
         self.machine.run(&self.with_client(script)).expect_success();
     }
 
-    fn with_client(&self, script: &str) -> String {
+    pub fn with_client(&self, script: &str) -> String {
         let socket = self.socket;
         let version = engine_api_version();
         format!("export DOCKER_HOST=unix://{socket} DOCKER_API_VERSION={version}\n{script}")
     }
 }
 
-/// A machine with dockerd, the newest `docker` command, and two DNS servers outside of the swarm.
-fn start_machine() -> Machine {
-    let machine = Site::new().add_machine("node", &["clients", "docker"]);
+/// A machine with dockerd, the newest `docker` command and two DNS servers outside of the swarm, and a
+/// bare machine beside it.
+fn start_machines(suite: Suite) -> [Machine; 2] {
+    let site = Site::new();
+    let machine = site.add_machine("node", &["clients", "docker"]);
+    let outside = site.add_machine("outside", &[]);
+    for machine in [&machine, &outside] {
+        machine.write("/root/application.py", include_str!("application.py"));
+    }
+
     machine.write("/root/upstream.py", include_str!("upstream.py"));
     machine.sh("printf 'search host.example\\noptions attempts:3\\n' >> /etc/resolv.conf");
     for address in ["192.168.99.253", "192.168.99.254"] {
@@ -388,8 +408,15 @@ fn start_machine() -> Machine {
         ));
     }
 
+    // dockerd would give its own containerd only 15 s to start, which is too little in an emulated machine.
+    if suite == Suite::Ipvs {
+        machine.write("/root/containerd.toml", CONTAINERD_CONFIG);
+        machine.start("containerd", "containerd --config containerd.toml");
+        machine.eventually("test -S /run/containerd/containerd.sock");
+    }
+
     machine.start_engine();
-    machine
+    [machine, outside]
 }
 
 /// The addresses of a task, each with the name of its network.
@@ -428,5 +455,6 @@ fn sorted_lines(text: &str) -> String {
 /// A service that resolves the names of the others. It is only in the network `front`.
 pub const PEER: &str = "peer";
 
-const CREATE: &str = "docker service create --detach --no-resolve-image";
+pub const CREATE: &str = "docker service create --detach --no-resolve-image";
+const CONTAINERD_CONFIG: &str = "version = 2\ndisabled_plugins = ['io.containerd.grpc.v1.cri']\n";
 const TIMEOUT: Duration = Duration::from_secs(180);
