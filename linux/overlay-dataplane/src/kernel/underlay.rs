@@ -10,6 +10,7 @@ use std::{
 use ipnet::IpNet;
 use overlay_core::Vni;
 use overlay_linux::{
+    firewall::Firewall,
     link::{Desired, Interface, IpVersion, Link, LinkError, Netlink, Route, Vxlan},
     netns::NetNs,
 };
@@ -98,6 +99,9 @@ impl Underlay {
             kernel_vxlan,
             gro_port: None,
             ipv6: HostIpv6::read(&interfaces),
+            // Reading fails while the rules are being changed. Needless reverse paths only cost some speed.
+            reverse_path_filters: Firewall::reverse_path_filters()
+                .unwrap_or_else(|_| vec![IpVersion::V4, IpVersion::V6]),
             is_ipv6_only,
         })
     }

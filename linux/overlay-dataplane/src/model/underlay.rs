@@ -45,6 +45,8 @@ pub(crate) struct Underlay {
     /// From the configuration.
     pub(crate) gro_port: Option<GroPort>,
     pub(crate) ipv6: HostIpv6,
+    /// The IP versions for which the firewall has a reverse path filter.
+    pub(crate) reverse_path_filters: Vec<IpVersion>,
     /// Whether IPv6 is the host's only way to other networks.
     pub(crate) is_ipv6_only: bool,
     /// Identifies the loaded `br_netfilter`, if the host has both that module and a bridge that is not ours.

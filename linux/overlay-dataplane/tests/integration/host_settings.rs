@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use overlay_dataplane::{Cause, NetNs, Protocol, PublishOn, Service, health::check_mesh_ports};
+use overlay_linux::{firewall::Firewall, link::IpVersion};
 use test_harness::wait_until;
 
 use crate::{
@@ -120,12 +121,17 @@ fn a_second_uplink_keeps_static_routes_and_the_marks_of_others() {
     });
 }
 
-#[test(namespaces, programs("nft"))]
+#[test(namespaces, programs("ip", "nft"))]
 fn workloads_pass_a_strict_reverse_path_filter() {
     let cluster = Cluster::new(2);
     let host = cluster.hosts[0].netns();
     let workload = publish(&cluster, 0);
     serve(host, "host");
+    assert_eq!(
+        shell(host, "ip rule | wc -l"),
+        "3\n",
+        "a policy rule slows the host down"
+    );
     serve(&cluster.client, "outside");
     for host in &cluster.hosts {
         shell(
@@ -152,6 +158,34 @@ fn workloads_pass_a_strict_reverse_path_filter() {
         expect(&format!("web {client}"), || {
             ask(&cluster.client, ip(addr), 8080)
         });
+    }
+}
+
+#[test(namespaces, programs("iptables-nft", "nft"))]
+fn each_kind_of_reverse_path_filter_is_recognised() {
+    use IpVersion::{V4, V6};
+
+    let nft = |rule: &str| {
+        format!(
+            "nft 'table inet own {{ chain pre {{ type filter hook prerouting priority 0; {rule}; }}; }}'"
+        )
+    };
+    for (script, expected) in [
+        (
+            "iptables-nft -t raw -A PREROUTING -m rpfilter -j RETURN".to_owned(),
+            &[V4][..],
+        ),
+        (nft("fib saddr . mark . iif oif exists accept"), &[V4, V6]),
+        (
+            nft("meta nfproto ipv6 fib saddr . iif oif missing drop"),
+            &[V6],
+        ),
+        (nft("fib saddr type local accept"), &[]),
+    ] {
+        let host = NetNs::create().unwrap();
+        shell(&host, &script);
+        let found = host.run(Firewall::reverse_path_filters).unwrap().unwrap();
+        assert_eq!(found, expected, "{script}");
     }
 }
 

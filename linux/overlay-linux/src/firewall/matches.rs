@@ -20,6 +20,7 @@ pub(crate) fn conditions(name: &str, revision: u32, data: &[u8]) -> Vec<Conditio
         ("multiport", 1) => multiport(data),
         ("state", 0) => data.get(..4).map(|bits| any_bit(Field::State, bits, false)),
         ("conntrack", 2 | 3) => conntrack(data),
+        ("rpfilter", _) => Some(vec![Condition::ReversePath]),
         _ => None,
     };
     known.unwrap_or_else(|| vec![Condition::Unknown])

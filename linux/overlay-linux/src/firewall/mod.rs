@@ -92,10 +92,33 @@ impl Firewall {
     /// # Errors
     /// The process lacks `CAP_NET_ADMIN`, or the rules changed while they were being read.
     pub fn read() -> io::Result<Self> {
+        Self::read_selected(|_| true)
+    }
+
+    /// The IP versions for which the firewall of the calling thread's namespace has a reverse path filter:
+    /// `-m rpfilter`, or `fib saddr … oif`. This is cheaper than [`read`](Self::read), because it skips
+    /// the sets of all other rules.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    pub fn reverse_path_filters() -> io::Result<Vec<IpVersion>> {
+        let Self { tables } = Self::read_selected(nf_tables::may_check_reverse_path)?;
+
+        let mut versions = vec![IpVersion::V4, IpVersion::V6];
+        versions.retain(|version| {
+            tables
+                .iter()
+                .any(|table| table.checks_reverse_path(*version))
+        });
+        Ok(versions)
+    }
+
+    fn read_selected(is_wanted: fn(&[u8]) -> bool) -> io::Result<Self> {
         let mut nft = Nft::open().map_err(io::Error::other)?;
         let mut tables = nft.firewall_tables().map_err(io::Error::other)?;
         for table in &mut tables {
-            table.chains = nft.firewall_rules(&table.key).map_err(io::Error::other)?;
+            let rules = nft.firewall_rules(&table.key, is_wanted);
+            table.chains = rules.map_err(io::Error::other)?;
         }
         Self::with_legacy_tables(tables, u32::MAX)
     }

@@ -86,10 +86,11 @@ impl Nft {
         Ok(devices)
     }
 
-    /// The rules of a table, by chain.
+    /// The rules of a table, by chain. Only those that `is_wanted` selects by their attributes are decoded.
     pub(super) fn firewall_rules(
         &mut self,
         key: &TableKey,
+        is_wanted: fn(&[u8]) -> bool,
     ) -> Result<BTreeMap<String, Vec<Rule>>, NftError> {
         let mut chains: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
         let mut positions: BTreeMap<String, usize> = BTreeMap::new();
@@ -97,6 +98,9 @@ impl Nft {
             let chain = find_str(&rule, NFTA_RULE_CHAIN).unwrap_or_default();
             let position = positions.entry(chain.clone()).or_default();
             *position += 1;
+            if !is_wanted(&rule) {
+                continue;
+            }
 
             let decoder = Decoder {
                 nft: self,
@@ -139,6 +143,25 @@ impl Nft {
         )?;
         Ok(objects)
     }
+}
+
+/// Whether a rule has an instruction that can check the reverse path.
+pub(super) fn may_check_reverse_path(rule: &[u8]) -> bool {
+    let instructions = find(rule, NFTA_RULE_EXPRESSIONS).unwrap_or_default();
+    attributes(instructions).any(|(_, instruction)| {
+        let data = find(instruction, NFTA_EXPR_DATA).unwrap_or_default();
+        match find_str(instruction, NFTA_EXPR_NAME).as_deref() {
+            Some("fib") => is_reverse_path(data),
+            Some("match") => find_str(data, NFTA_MATCH_NAME).as_deref() == Some("rpfilter"),
+            Some(_) | None => false,
+        }
+    })
+}
+
+/// Whether a `fib` instruction asks for the device of the route to the source.
+fn is_reverse_path(fib: &[u8]) -> bool {
+    find_u32(fib, NFTA_FIB_FLAGS).is_some_and(|flags| flags & NFTA_FIB_F_SADDR != 0)
+        && find_u32(fib, NFTA_FIB_RESULT) != Some(NFT_FIB_RESULT_ADDRTYPE)
 }
 
 impl Decoder<'_> {
@@ -369,6 +392,7 @@ fn unknown_condition(instruction: &str, data: &[u8]) -> Condition {
     match instruction {
         "hash" | "inner" | "limit" | "numgen" | "payload" | "quota" => Condition::PerPacket,
         "meta" if matches!(key, Some(NFT_META_LEN | NFT_META_PRANDOM)) => Condition::PerPacket,
+        "fib" if is_reverse_path(data) => Condition::ReversePath,
         _ => Condition::Unknown,
     }
 }

@@ -5,7 +5,7 @@ use std::{
     ops::{Bound, Range, RangeBounds},
 };
 
-use super::{Blocker, Packet, Tool, packet::Field};
+use super::{Blocker, Packet, Tool, Transport, packet::Field};
 use crate::{
     link::{IpVersion, Vxlan},
     nft::{Family, Hook, TableKey, foreign_verdict::Verdict},
@@ -50,6 +50,8 @@ pub(crate) enum Condition {
     DependsOn(Field),
     /// Unknown, and different for the packets between two hosts, such as a length or a rate limit.
     PerPacket,
+    /// Unknown, and decided by the route back to the packet's source.
+    ReversePath,
 }
 
 /// Values are compared byte by byte, as in the kernel.
@@ -231,6 +233,27 @@ impl Table {
         None
     }
 
+    /// Whether a rule may look at the reverse path of packets of this IP version.
+    pub(super) fn checks_reverse_path(&self, version: IpVersion) -> bool {
+        let packet = Packet::new(version, Transport::Tcp, 0);
+        let is_for_other_version = |condition: &Condition| {
+            matches!(
+                condition,
+                Condition::InRanges {
+                    field: Field::Family,
+                    ..
+                }
+            ) && condition.holds_for(&packet) == Some(false)
+        };
+
+        [Family::Inet, table_family(version)].contains(&self.key.family)
+            && self.chains.values().flatten().any(|rule| {
+                let mut conditions = rule.conditions.iter();
+                !conditions.clone().any(is_for_other_version)
+                    && conditions.any(|condition| matches!(condition, Condition::ReversePath))
+            })
+    }
+
     pub(super) fn base_chains_at(&self, hook: &Hook) -> impl Iterator<Item = &BaseChain> {
         let hook = hook.number(Family::Inet);
         self.base_chains
@@ -335,7 +358,7 @@ impl Condition {
             Self::DependsOn(Field::Network { offset: 0, len: 2 }) => false,
             Self::DependsOn(Field::Transport { offset: 0, .. }) | Self::PerPacket => true,
             Self::InRanges { field, .. } | Self::DependsOn(field) => packet.load(*field).is_none(),
-            Self::Unknown => false,
+            Self::Unknown | Self::ReversePath => false,
         }
     }
 

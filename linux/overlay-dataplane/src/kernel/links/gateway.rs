@@ -1,7 +1,7 @@
 //! The gateway bridge with its routes and sysctls.
 
 use overlay_core::MacAddr;
-use overlay_linux::link::{Change, Desired, Link, Op, Route, Rule};
+use overlay_linux::link::{Change, Desired, Link, NeighbourKey, Op, Route, Rule};
 
 use super::{accept_replies, ignore_router_advertisements, set_ipv6};
 use crate::kernel::routing_mesh::uplinks;
@@ -40,24 +40,45 @@ pub(super) fn add_bridge(desired: &mut Desired, topology: &Topology) {
 /// They arrive on the bridge, whereas the routes to workloads point at their veths. The filter looks a route
 /// up as if the host were sending, so such lookups get a table that points at the bridge. Forwarded packets
 /// still take the veths.
+///
+/// This is only done where there is such a filter, because the first policy rule makes every route lookup of
+/// the host more expensive, which costs about 5 % of its packet rate.
 pub(super) fn add_reverse_paths(
     desired: &mut Desired,
     topology: &Topology,
     to_workloads: &[Route],
 ) {
-    for route in to_workloads {
-        desired.routes.insert(Route {
-            table: REVERSE_PATHS,
-            dev: Some(name(GATEWAY_BRIDGE)),
-            ..route.clone()
-        });
-    }
-
     for ip in topology.gateway.ip_versions() {
+        if !topology.underlay.reverse_path_filters.contains(&ip.version) {
+            continue;
+        }
+
+        let routes = to_workloads
+            .iter()
+            .filter(|route| ip.matches(route.dest.addr()));
+        for route in routes {
+            desired.routes.insert(Route {
+                table: REVERSE_PATHS,
+                dev: Some(name(GATEWAY_BRIDGE)),
+                ..route.clone()
+            });
+        }
         desired.rules.insert(Rule {
             iif: Some(name("lo")),
             ..Rule::new(ip.version, uplinks::RULE_PREFERENCE, REVERSE_PATHS)
         });
+
+        // The host's own packets follow those routes, and should not have to ask all workloads for an address.
+        for namespace in topology.namespaces.values() {
+            for addr in namespace.bridge_addresses() {
+                let key = NeighbourKey {
+                    dev: name(GATEWAY_BRIDGE),
+                    ip: topology.gateway.interface(addr, ip.version).addr(),
+                };
+                let mac = MacAddr::from_ipv4(namespace.bridge_addr);
+                desired.neighbours.insert(key, mac);
+            }
+        }
     }
 }
 

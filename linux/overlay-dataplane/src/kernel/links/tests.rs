@@ -126,6 +126,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         host: "host".into(),
         host_netns: Arc::new(NetNs::current().unwrap()),
         underlay: Underlay {
+            reverse_path_filters: Vec::new(),
             is_ipv6_only: false,
             bridge_netfilter: None,
             networks: Vec::new(),

@@ -9,7 +9,7 @@ use overlay_linux::{
     userspace::GSO_MAX_SIZE,
 };
 
-use super::ignore_router_advertisements;
+use super::{ignore_router_advertisements, set_sysctl};
 use crate::{
     LinkName,
     kernel::routing_mesh::neighbour_addr,
@@ -80,16 +80,14 @@ pub(super) fn add_gateway_link(
             // Route through the veth rather than the bridge. Otherwise `br_netfilter` would bridge
             // a workload's connection to a port published on its own host, and port isolation would
             // drop it.
+            desired.routes.insert(Route {
+                src: Some(topology.gateway.own(ip.version).addr()),
+                ..Route::on_link(IpNet::from(addr), device.clone())
+            });
+            let dev = device.clone();
             desired
-                .routes
-                .insert(Route::on_link(IpNet::from(addr), device.clone()));
-
-            // The host's own packets take the bridge.
-            for dev in [device.clone(), name(GATEWAY_BRIDGE)] {
-                desired
-                    .neighbours
-                    .insert(NeighbourKey { dev, ip: addr }, mac);
-            }
+                .neighbours
+                .insert(NeighbourKey { dev, ip: addr }, mac);
         }
 
         for endpoint in namespace.mesh_endpoints() {
@@ -107,11 +105,15 @@ pub(super) fn add_gateway_link(
         .with_master(name(GATEWAY_BRIDGE))
         .isolated();
 
-    // Masquerading takes the address of the outgoing link. Without one, local clients of a published port
-    // would arrive from the host's first address, which is often public.
     if namespace.has_published_ports() {
+        // Masquerading takes the address of the outgoing link. Without one, local clients would arrive from the
+        // host's first address, which is often public.
         let gateway = topology.gateway.own(IpVersion::V4).addr();
         outer.addresses.insert(IpNet::from(gateway));
+
+        // Connections from 127.0.0.1 leave through this link.
+        let route_localnet = format!("net/ipv4/conf/{device}/route_localnet");
+        set_sysctl(desired, &route_localnet, "1");
     }
 
     // The bridge cannot learn this, because the workload's frames reach it through the finisher.
