@@ -134,7 +134,8 @@ impl Search {
 
         let deleted = table.delete_matching(|entry| {
             let target = entry.translated_destination();
-            target.is_some_and(|to| ended.has_backend(namespace, to.ip()))
+            target
+                .is_some_and(|to| ended.has_backend(namespace, entry.original.destination, to.ip()))
                 || self.must_delete(entry, || {
                     is_stale_at_vip(entry, state, namespace)
                         || has_missed_gateway_nat(entry, &state.topology, namespace)

@@ -102,12 +102,17 @@ impl<'s> EndedTargets<'s> {
     /// Whether `target` is a gateway address or a mesh address whose workload has ended.
     pub(super) fn has_published(&self, target: IpAddr) -> bool {
         let topology = &self.state.topology;
-        if topology
-            .gateway
-            .own(IpVersion::of(target))
-            .contains(&target)
-        {
-            return !self.local.contains(&target);
+        let subnet = topology.gateway.own(IpVersion::of(target));
+        if subnet.contains(&target) {
+            // Other programs' rules lead to the gateway's own address, as `REDIRECT` does, or to real hosts
+            // in the same range.
+            let is_of_others = target == subnet.addr()
+                || topology
+                    .underlay
+                    .networks
+                    .iter()
+                    .any(|net| net.contains(&target));
+            return !is_of_others && !self.local.contains(&target);
         }
 
         topology.ingress.as_ref().is_some_and(|ingress| {
@@ -116,15 +121,25 @@ impl<'s> EndedTargets<'s> {
         })
     }
 
-    /// Whether a namespace's VIP rules may have translated to `target`, and its workload has ended.
-    pub(super) fn has_backend(&self, namespace: &LocalNamespace, target: IpAddr) -> bool {
+    /// Whether a namespace's rules may have translated `vip` to `target`, and its workload has ended. The VIP
+    /// may have been removed, so any address of the network counts that is not the namespace's own.
+    pub(super) fn has_backend(
+        &self,
+        namespace: &LocalNamespace,
+        vip: IpAddr,
+        target: IpAddr,
+    ) -> bool {
+        let has = |interface: &LocalInterface, addr| {
+            interface.subnets().any(|subnet| subnet.contains(&addr))
+        };
         let mut networks = namespace
             .interfaces()
-            .filter(|interface| interface.subnets().any(|subnet| subnet.contains(&target)))
+            .filter(|interface| has(interface, vip) && has(interface, target))
             .map(|interface| &interface.network)
             .peekable();
 
         networks.peek().is_some()
+            && !self.local.contains(&vip)
             && !self.local.contains(&target)
             && networks.all(|network| !self.is_remote(network, target))
     }
