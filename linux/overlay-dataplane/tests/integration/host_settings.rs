@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use overlay_dataplane::{Cause, NetNs, Protocol, PublishOn, Service, health::check_mesh_ports};
-use overlay_linux::{firewall::Firewall, link::IpVersion};
+use overlay_linux::{conntrack::Conntrack, firewall::Firewall, link::IpVersion};
 use test_harness::wait_until;
 
 use crate::{
@@ -50,6 +50,38 @@ fn the_nat_rules_of_the_host_come_first() {
     expect("vm 192.0.2.99", || {
         ask(&cluster.client, ip("192.0.2.200"), 8080)
     });
+}
+
+#[test(namespaces, programs("nft"))]
+fn a_redirected_connection_outlasts_the_end_of_another_workload() {
+    let cluster = Cluster::new(1);
+    let host = cluster.hosts[0].netns();
+    publish(&cluster, 0);
+    let client = cluster.add_workload(0, 12, &[], None);
+    serve(host, "proxy");
+    shell(
+        host,
+        "nft 'table ip proxy { chain pre { type nat hook prerouting priority dstnat; tcp dport 81 redirect to 80; }; }'",
+    );
+    let _redirected = connect(&client, ip("192.0.2.99"), 81).unwrap();
+    let _published = connect(&cluster.client, cluster.addr(0), 8080).unwrap();
+
+    cluster.update_all(|state| {
+        state.remove_endpoint("w11", "ingress");
+        state.remove_workload("w11");
+    });
+
+    let has_entry = |port| {
+        let entries = host
+            .run(|| Conntrack::open()?.entries(IpVersion::V4))
+            .unwrap()
+            .unwrap();
+        entries
+            .iter()
+            .any(|entry| entry.original.destination_port == port)
+    };
+    wait_until("conntrack has been searched", TIMEOUT, || !has_entry(8080));
+    assert!(has_entry(81));
 }
 
 #[test(namespaces, programs("ip", "nft"))]
@@ -208,10 +240,12 @@ fn rules_like_those_of_ufw_docker_are_reported_with_a_rule_that_closes_the_port(
     let cluster = Cluster::new(2);
     publish(&cluster, 1);
     let host = cluster.hosts[0].netns();
-    shell(host, UFW_DOCKER);
-    expect("web 192.0.2.99", || {
-        ask(&cluster.client, cluster.addr(0), 8080)
-    });
+
+    // The rules only apply to the public interface, which does not lead to the other host.
+    let client = add_link(host, "public", "203.0.113");
+    shell(host, "ip route add default via 203.0.113.2");
+    shell(host, &UFW_DOCKER.replace("FORWARD", "FORWARD -i public"));
+    expect("web 203.0.113.2", || ask(&client, ip("203.0.113.1"), 8080));
 
     let find = || {
         let findings = cluster.planes[0].findings();
@@ -222,7 +256,7 @@ fn rules_like_those_of_ufw_docker_are_reported_with_a_rule_that_closes_the_port(
     wait_until("the rules are reported", TIMEOUT, || find().is_some());
 
     shell(host, command_in(&find().unwrap().remedy));
-    assert!(connect(&cluster.client, cluster.addr(0), 8080).is_err());
+    assert!(connect(&client, ip("203.0.113.1"), 8080).is_err());
     wait_until("the finding ends", TIMEOUT, || find().is_none());
 }
 
@@ -236,6 +270,9 @@ fn only_firewalls_that_miss_the_mesh_are_reported_before_a_host_joins() {
 
     for (script, misses_mesh) in [
         (UFW_DOCKER.to_owned(), true),
+        (format!("{UFW_DOCKER}; iptables-nft -P FORWARD DROP"), true),
+        ("iptables-nft -P FORWARD DROP".to_owned(), false),
+        (NAMED_SET.to_owned(), true),
         (nft("ip daddr 172.16.0.0/12 tcp dport 5432 drop"), true),
         (
             nft("meta length 77 accept; ip daddr 172.16.0.0/12 drop"),
@@ -312,5 +349,10 @@ const UFW_DOCKER: &str = "
         $add DOCKER-USER -d $range -p udp --dport 0:32767 -j deny
     done
     $add DOCKER-USER -j RETURN";
+
+const NAMED_SET: &str = "nft 'table ip own {
+    set private { type ipv4_addr; flags interval; elements = { 10.0.0.0/8, 172.16.0.0/12 }; }
+    chain forward { type filter hook forward priority 0; ip daddr @private ct state new drop; }
+}'";
 
 const TIMEOUT: Duration = Duration::from_secs(60);

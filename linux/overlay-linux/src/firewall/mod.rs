@@ -169,7 +169,7 @@ impl Firewall {
             .find_map(|table| table.find_drop(hook, packet))
     }
 
-    /// The rule that drops `packet` at this hook, at least for some destination ports, while nothing does the
+    /// The rule that drops `packet` at this hook, at least for some destination ports, while no rule does the
     /// same to `other`. This shows where a firewall treats two similar packets differently, even behind
     /// conditions that cannot be evaluated.
     #[must_use]
@@ -185,10 +185,17 @@ impl Firewall {
                 .find_map(|table| table.find_exclusive_drop(hook, packet, other))
         };
 
-        if self.find_drop(hook, other).is_some() || find_exclusive(other, packet).is_some() {
+        let of_other = self.find_drop(hook, other);
+        let has_own_rule = of_other
+            .as_ref()
+            .is_some_and(|blocker| blocker.rule.is_some());
+        if has_own_rule || find_exclusive(other, packet).is_some() {
             return None;
         }
-        find_exclusive(packet, other).or_else(|| self.find_drop(hook, packet))
+
+        // An earlier rule may also let `other` leave the chain before a general one.
+        let general = || self.find_drop(hook, packet).filter(|_| of_other.is_none());
+        find_exclusive(packet, other).or_else(general)
     }
 
     /// The first rule that may accept, drop, mark or change only some of a VXLAN tunnel's packets, for example by

@@ -275,10 +275,10 @@ impl Decoder<'_> {
         let loaded = self.register(data, NFTA_LOOKUP_SREG)?;
         let set = find_str(data, NFTA_LOOKUP_SET)?;
 
-        // A named set of addresses can be a block list with millions of elements, so treat it as unknown. Anonymous
-        // sets, whose names start with `__`, are written inline in a rule.
+        // A named set of addresses can be a block list with millions of elements, which is treated as unknown.
+        // Anonymous sets, whose names start with `__`, are written inline in a rule.
         let is_address = matches!(loaded.field, Field::Network { len: 4.., .. });
-        if is_address && !set.starts_with("__") {
+        if is_address && !set.starts_with("__") && !self.is_small(&set) {
             return None;
         }
         let elements = self.elements(&set, loaded.mask.len())?;
@@ -303,12 +303,27 @@ impl Decoder<'_> {
         Some(())
     }
 
-    /// Returns `None` if the keys have a different length, as concatenations do.
-    fn elements(&mut self, set: &str, key_len: usize) -> Option<Vec<Element>> {
+    fn is_small(&self, set: &str) -> bool {
+        let family = self.table.family.number();
+        Nft::is_list_short(
+            NFT_MSG_GETSETELEM,
+            family,
+            &self.filter_for(set),
+            MAX_NAMED_SET_LEN,
+        )
+    }
+
+    fn filter_for(&self, set: &str) -> Attributes {
         let mut filter = Attributes::default();
         filter
             .put_str(NFTA_SET_ELEM_LIST_TABLE, &self.table.name)
             .put_str(NFTA_SET_ELEM_LIST_SET, set);
+        filter
+    }
+
+    /// Returns `None` if the keys have a different length, as concatenations do.
+    fn elements(&mut self, set: &str, key_len: usize) -> Option<Vec<Element>> {
+        let filter = self.filter_for(set);
 
         let mut listed = Vec::new();
         let family = self.table.family.number();
@@ -475,3 +490,6 @@ fn load(instruction: &str, data: &[u8]) -> Option<(u32, Field, usize)> {
 fn value(data: &[u8], attribute: u16) -> Option<&[u8]> {
     find(find(data, attribute)?, NFTA_DATA_VALUE)
 }
+
+/// In bytes of its netlink form, which is enough for about a hundred ranges.
+const MAX_NAMED_SET_LEN: usize = 4096;

@@ -95,6 +95,31 @@ impl Socket {
         }
     }
 
+    /// Whether a dump has at most `max_len` bytes. This uses the socket up, because it does not read the rest.
+    pub(crate) fn is_list_short(
+        mut self,
+        kind: u16,
+        body: &[&[u8]],
+        max_len: usize,
+    ) -> io::Result<bool> {
+        let mut request = Vec::new();
+        put_request(&mut request, kind, NLM_F_DUMP, self.next_sequence(), body)
+            .ok_or(io::ErrorKind::InvalidInput)?;
+        self.send(&request)?;
+
+        let mut len = 0;
+        let mut datagram = Vec::new();
+        while len <= max_len {
+            self.receive(&mut datagram, 0)?;
+            len += datagram.len();
+            if messages(&datagram).any(|message| [NLMSG_DONE, NLMSG_ERROR].contains(&message.kind))
+            {
+                return Ok(len <= max_len);
+            }
+        }
+        Ok(false)
+    }
+
     /// Sends a request and reads the whole reply. Returns the error code in a dump's `NLMSG_DONE`,
     /// if any.
     fn exchange(

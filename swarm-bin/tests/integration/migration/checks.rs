@@ -101,6 +101,8 @@ const STEPS_WITH_DATA_PATHS: &str = "\
     node02# … swarm join --advertise-addr 192.168.99.2 --data-path-addr 10.77.0.202";
 
 const WITH_BOTH_HOSTS: &str = "\
+    node/node01: … -d 0.0.0.0/8
+    swarm: … whether the firewall of node02 closes
     node/node02: … default runtime
     node/node02: … authorization plugins
     network/private: … will get another subnet
@@ -119,7 +121,6 @@ const WITH_BOTH_HOSTS: &str = "\
     service/web: … real addresses of its clients
     service/web: … eth0 is another one
     service/router: … default bridge
-    service/router: … will not forward packets
     service/router: … mounts docker.sock itself
     service/hello: … name of a built-in server
     service/failed: … will start again

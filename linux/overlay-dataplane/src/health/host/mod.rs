@@ -186,10 +186,7 @@ pub fn check_forwarding(uplink: &str, version: IpVersion) -> io::Result<Option<F
 /// The process lacks `CAP_NET_ADMIN`, or the firewall is being changed.
 pub fn check_mesh_ports() -> io::Result<Option<Finding>> {
     let rules = Firewall::read()?;
-    let route = Netlink::open()?.route_to(firewall::remote_host(IpVersion::V4));
-    let route = route.map_err(io::Error::other)?;
-
-    let uplink = Device::named(route.as_ref().map_or("", |route| route.dev.as_str()));
+    let uplink = public_device(IpVersion::V4).unwrap_or_else(|| Device::named("none"));
     let gateway = GatewayBridge {
         address: GatewayBridge::DEFAULT_ADDRESS,
         ipv6: false,
@@ -211,16 +208,31 @@ fn examine_forward_chains(rules: &Firewall, uplink: &Device, topology: &Topology
     let mut findings = Vec::new();
     for version in versions {
         findings.extend(firewall::examine_forwarded(rules, uplink, version));
-        if topology.ingress.is_some() && topology.mesh_peers(version).next().is_some() {
-            findings.extend(private_ranges::examine(
-                rules,
-                uplink,
-                topology.gateway,
-                version,
-            ));
+        if topology.ingress.is_none() || topology.mesh_peers(version).next().is_none() {
+            continue;
         }
+
+        // The other hosts are often on a private interface, whereas such rules name the public one.
+        let other_uplinks = topology.underlay.uplinks.keys();
+        let mut devices = public_device(version)
+            .into_iter()
+            .chain([uplink.clone()])
+            .chain(other_uplinks.map(|name| Device::named(name)));
+        findings.extend(
+            devices.find_map(|device| {
+                private_ranges::examine(rules, &device, topology.gateway, version)
+            }),
+        );
     }
     findings
+}
+
+/// The device of the default route.
+fn public_device(version: IpVersion) -> Option<Device> {
+    let route = Netlink::open()
+        .ok()?
+        .route_to(firewall::remote_host(version));
+    Some(Device::named(route.ok()??.dev.as_str()))
 }
 
 /// Finds the uplinks by looking up the routes to an arbitrary peer. If there is no peer, both default to the interface
