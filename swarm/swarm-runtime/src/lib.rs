@@ -55,7 +55,7 @@ pub use catalog::{Catalog, Program};
 pub use cleanup::remove_task_files;
 pub use engine::{
     EngineChoice, EngineConfig, EngineRuntime, EtcDir, HeldNamespace, InitialNetwork, check_spec,
-    enable_default_forwarding, network_holder_name, remove_default_route, requested_mount_source,
+    network_holder_name, remove_default_route, requested_mount_source, restore_forwarding,
 };
 pub use functions::FunctionRuntime;
 #[doc(no_inline)]

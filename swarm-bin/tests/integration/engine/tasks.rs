@@ -28,9 +28,9 @@ fn the_network_is_ready_when_the_program_starts(layer: &str) {
     let addresses = host.output("on-host", "--network host busybox ip address");
     assert!(addresses.contains("192.168.99.1/24"), "{addresses}");
 
-    let script = "ip address add 10.9.9.9/32 dev lo && echo added";
+    let script = "ip address add 10.9.9.9/32 dev lo && cat /proc/sys/net/ipv4/ip_forward";
     let admin = format!("--cap-add NET_ADMIN busybox sh -c '{script}'");
-    assert_eq!(host.output("admin", &admin), "added");
+    assert_eq!(host.output("admin", &admin), "1");
 
     host.sh("docker service rm web client on-host admin");
     host.expect_nothing_left();

@@ -58,6 +58,10 @@ fn both_networks(engine: &str) -> Machine {
         node.sh(&format!("docker exec web sh -c '{sysctls}'")),
         "0 0"
     );
+    for (options, expected) in [("", "1 0"), ("--sysctl net.ipv4.ip_forward=0", "0 0")] {
+        let vpn = format!("docker run --rm --network app --cap-add NET_ADMIN {options} busybox");
+        assert_eq!(node.sh(&format!("{vpn} sh -c '{sysctls}'")), expected);
+    }
     let members = "docker network inspect local -f '{{range .Containers}}{{println .Name}}{{end}}'";
     assert_eq!(node.sh(&format!("{members} | sort | xargs")), "db web");
 

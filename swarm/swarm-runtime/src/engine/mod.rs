@@ -57,4 +57,4 @@ pub use own_mounts::{EtcDir, requested_mount_source};
 pub use pause::network_holder_name;
 pub use runtime::EngineRuntime;
 pub(crate) use sweep::remove_containers;
-pub use sysctls::enable_default_forwarding;
+pub use sysctls::restore_forwarding;

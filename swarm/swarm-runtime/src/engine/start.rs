@@ -235,7 +235,7 @@ impl Starter {
 
         if !launch.host_network {
             let netns = Arc::clone(&self.netns);
-            let forwards = sysctls::forwards_by_default(&body.host_config);
+            let forwards = sysctls::forwards(&body.host_config);
             blocking(move || {
                 sysctls::set_defaults(&netns);
                 if forwards {

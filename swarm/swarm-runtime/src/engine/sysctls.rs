@@ -22,15 +22,15 @@ pub(super) fn disable_forwarding(netns: &NetNs) {
     set(netns, "ipv6/conf/all/forwarding", "0");
 }
 
-/// Turns on IPv4 forwarding in the network namespace at `path`, if the container has `NET_ADMIN` and no sysctl
-/// of its own for that. Call this after connecting the namespace, which turns forwarding off.
+/// Turns on IPv4 forwarding in the network namespace at `path`, if the container's sysctls ask for it, or if it has
+/// `NET_ADMIN` and they are silent. Call this after connecting the namespace, which turns forwarding off.
 ///
 /// The images of VPN servers rely on inheriting it from the host, and cannot write to `/proc/sys`.
 ///
 /// # Errors
 /// The namespace cannot be opened.
-pub async fn enable_default_forwarding(path: &Path, config: &HostConfig) -> io::Result<()> {
-    if !forwards_by_default(config) {
+pub async fn restore_forwarding(path: &Path, config: &HostConfig) -> io::Result<()> {
+    if !forwards(config) {
         return Ok(());
     }
     let path = path.to_owned();
@@ -41,16 +41,16 @@ pub(super) fn enable_forwarding(netns: &NetNs) {
     set(netns, IP_FORWARD, "1");
 }
 
-pub(super) fn forwards_by_default(config: &HostConfig) -> bool {
+pub(super) fn forwards(config: &HostConfig) -> bool {
     // As in Docker, adding a capability by name beats dropping it, and dropping it beats adding all.
     let has_net_admin = config.privileged
         || contains(&config.cap_add, "NET_ADMIN")
         || contains(&config.cap_add, "ALL") && !contains(&config.cap_drop, "NET_ADMIN");
 
-    let has_own_setting = ["net.ipv4.ip_forward", "net.ipv4.conf.all.forwarding"]
+    let own_setting = ["net.ipv4.ip_forward", "net.ipv4.conf.all.forwarding"]
         .iter()
-        .any(|name| config.sysctls.contains_key(*name));
-    has_net_admin && !has_own_setting
+        .find_map(|name| config.sysctls.get(*name));
+    own_setting.map_or(has_net_admin, |value| value.trim() != "0")
 }
 
 fn contains(capabilities: &[String], wanted: &str) -> bool {
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_net_admin_without_a_sysctl_forwards_by_default() {
+    fn a_container_forwards_with_net_admin_unless_a_sysctl_decides() {
         for (config, expected) in [
             (json!({}), false),
             (json!({"CapAdd": ["NET_RAW"]}), false),
@@ -94,13 +94,14 @@ mod tests {
             (json!({"CapAdd": ["ALL"]}), true),
             (json!({"CapAdd": ["ALL"], "CapDrop": ["NET_ADMIN"]}), false),
             (json!({"Privileged": true}), true),
+            (json!({"Sysctls": {"net.ipv4.ip_forward": "1"}}), true),
             (
                 json!({"Privileged": true, "Sysctls": {"net.ipv4.ip_forward": "0"}}),
                 false,
             ),
         ] {
             let parsed = serde_json::from_value(config.clone()).unwrap();
-            assert_eq!(forwards_by_default(&parsed), expected, "{config}");
+            assert_eq!(forwards(&parsed), expected, "{config}");
         }
     }
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use axum::http::StatusCode;
 use swarm_api::{ContainerConfig, ContainerDetails, sha256_hex};
 use swarm_io::files::{discard, with};
-use swarm_node::{AttachOptions, AttachmentStatus, HostPort, runtime::enable_default_forwarding};
+use swarm_node::{AttachOptions, AttachmentStatus, HostPort, runtime::restore_forwarding};
 
 use super::observe::{Snapshot, inode};
 use super::plan::{Attached, Namespace};
@@ -126,7 +126,7 @@ pub(super) async fn attach(
         return result;
     }
     if is_new {
-        let enabled = enable_default_forwarding(namespace, &details.host_config).await;
+        let enabled = restore_forwarding(namespace, &details.host_config).await;
         enabled.map_err(|error| pause::failed(&error))?;
     }
     if record.has_pause() {
