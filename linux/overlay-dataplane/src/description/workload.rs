@@ -83,7 +83,7 @@ pub struct Workload {
     /// machine and `false` for a namespace.
     ///
     /// No workload can use an address of another endpoint in its network. One that is not guarded
-    /// may use any other address, as a router or the holder of a floating address must. Both checks
+    /// may use any other address, as a router must. Both checks
     /// run outside the workload's namespace, so `CAP_NET_ADMIN` does not get around them.
     pub is_guarded: bool,
     /// What host processes can reach through this workload. A virtual machine must keep the default.

@@ -77,7 +77,7 @@ fn review_for_us(service: &Service, report: &mut Report) {
         ),
         (
             task.networks.is_empty() && !uses_routing_mesh(service),
-            "will not reach the containers on the default bridge directly",
+            "will not reach the containers on the default bridge directly, not even as name servers",
         ),
         (
             service

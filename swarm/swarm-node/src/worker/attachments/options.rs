@@ -95,7 +95,7 @@ pub struct AttachOptions {
     /// for a namespace.
     ///
     /// A workload can never use another endpoint's address, but without the guard it can use unassigned ones,
-    /// which routers and floating IPs need. The guard is enforced outside the workload, so `CAP_NET_ADMIN`
+    /// which a router needs. The guard is enforced outside the workload, so `CAP_NET_ADMIN`
     /// cannot bypass it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guarded: Option<bool>,
