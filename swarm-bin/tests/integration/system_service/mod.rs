@@ -138,11 +138,8 @@ fn systemd_sees_readiness_hangs_and_log_priorities() {
 fn processes_and_containers_follow_the_dns_servers_of_the_host_and_stop_with_it() {
     let host = Site::new().add_machine("host", &["docker"]);
     prepare(&host);
-    for number in 1..=3 {
-        host.start(
-            &format!("dns{number}"),
-            &format!("{WORKLOAD} dns 127.0.1.{number}"),
-        );
+    for addr in ["127.0.1.1", "127.0.1.2", "127.0.1.3", "192.168.99.1"] {
+        host.start(&format!("dns-{addr}"), &format!("{WORKLOAD} dns {addr}"));
     }
     host.sh("echo nameserver 127.0.1.1 > /etc/resolv.conf; echo old > /etc/setting");
     host.start_engine();
@@ -156,11 +153,11 @@ fn processes_and_containers_follow_the_dns_servers_of_the_host_and_stop_with_it(
         ("host-container", "--network host busybox"),
         (
             "own",
-            "--network app --dns 127.0.1.1 host:///usr/bin/busybox",
+            "--network app --dns 192.168.99.1 host:///usr/bin/busybox",
         ),
         (
             "host-own",
-            "--network host --dns 127.0.1.1 host:///usr/bin/busybox",
+            "--network host --dns 192.168.99.1 host:///usr/bin/busybox",
         ),
     ];
     for (name, options) in services {
@@ -184,7 +181,7 @@ fn processes_and_containers_follow_the_dns_servers_of_the_host_and_stop_with_it(
         host.sh(&format!("cd /etc; {change}; cp hosts new; mv new hosts"));
         for (name, pid) in &tasks {
             let expected = if name.ends_with("own") {
-                "127.0.1.1"
+                "192.168.99.1"
             } else {
                 server
             };

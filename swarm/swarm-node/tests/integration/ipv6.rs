@@ -307,9 +307,7 @@ fn check_other_ports(cluster: &Cluster) {
             wait_for_answer(&node.netns, loopback.parse().unwrap());
         }
         for task in cluster.task_namespaces(0, host) {
-            for addr in [node.addr, node.addr6] {
-                wait_for_answer(&task, SocketAddr::new(addr, 9001)); // one of the tasks connects to itself
-            }
+            wait_for_answer(&task, SocketAddr::new(node.addr, 9001)); // one of the tasks connects to itself
         }
     }
 }

@@ -15,7 +15,8 @@ use crate::{
 fn a_host_routes_for_others_only_after_someone_else_has_turned_forwarding_on() {
     let mut cluster = Cluster::new(1);
     let _inner = add_inner_network(&cluster);
-    let workload = cluster.add_workload(0, 11, &[], None);
+    cluster.add_dual_stack_network(1, Kind::Kernel);
+    let workload = cluster.add_dual_stack_workload(0, 11, &[1]);
     expect("inner 198.51.100.1", || {
         ask(&workload, ip("198.51.100.2"), 80)
     });
