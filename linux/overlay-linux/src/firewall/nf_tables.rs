@@ -305,7 +305,7 @@ impl Decoder<'_> {
 
     fn is_small(&self, set: &str) -> bool {
         let family = self.table.family.number();
-        Nft::is_list_short(
+        Nft::list_fits(
             NFT_MSG_GETSETELEM,
             family,
             &self.filter_for(set),

@@ -96,7 +96,7 @@ impl Socket {
     }
 
     /// Whether a dump has at most `max_len` bytes. This uses the socket up, because it does not read the rest.
-    pub(crate) fn is_list_short(
+    pub(crate) fn list_fits(
         mut self,
         kind: u16,
         body: &[&[u8]],

@@ -461,18 +461,13 @@ impl Nft {
 
     /// Whether a [`list`](Self::list) in the calling thread's namespace would have at most `max_len` bytes. The
     /// cost does not depend on its real length.
-    pub(crate) fn is_list_short(
-        kind: u16,
-        family: u8,
-        filter: &Attributes,
-        max_len: usize,
-    ) -> bool {
+    pub(crate) fn list_fits(kind: u16, family: u8, filter: &Attributes, max_len: usize) -> bool {
         let (Ok(Self { socket, .. }), Some(filter)) = (Self::open(), filter.finish()) else {
             return false;
         };
 
         let body = [&netfilter_header(family, 0), filter];
-        let is_short = socket.is_list_short((SUBSYSTEM << 8) | kind, &body, max_len);
+        let is_short = socket.list_fits((SUBSYSTEM << 8) | kind, &body, max_len);
         is_short.unwrap_or(false)
     }
 }

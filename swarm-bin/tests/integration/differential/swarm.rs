@@ -388,7 +388,7 @@ impl Swarm {
     }
 }
 
-/// A machine with dockerd, the newest `docker` command and two DNS servers outside of the swarm, and a
+/// A machine with dockerd, the newest `docker` command and two DNS servers outside the swarm, and a
 /// bare machine beside it.
 fn start_machines(suite: Suite) -> [Machine; 2] {
     let site = Site::new();
