@@ -1,11 +1,12 @@
 //! Forwards queries to the upstream servers in their order. The next server is tried as soon as one
 //! fails, or after a head start.
 //!
-//! The servers are not equal: the first is often a company's, and the second a public fallback. So a
-//! later server cannot deny a name for as long as an earlier one may still answer.
+//! The servers are not equal: the first is often a company's, and the second a public fallback, which denies
+//! the company's names or has other addresses for them. So the response of a later server only counts
+//! once all earlier ones have failed or timed out.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -32,7 +33,7 @@ const UPSTREAM_STAGGER: Duration = Duration::from_millis(1500);
 /// The timeout for all servers together. Docker waits 4 s for each server in turn.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_UDP_RESPONSE_LEN: usize = 4096;
-/// The bit TC in the third byte of a DNS header.
+/// The TC bit, in the third byte of a DNS header.
 const TRUNCATED: u8 = 0x02;
 /// The search domain of Podman's bridges. Clients try each short name with it first.
 const PODMAN_DOMAIN: &str = ".dns.podman";
@@ -121,6 +122,7 @@ fn may_be_external(query: &Query, answer: &[u8]) -> bool {
     query.code_in(answer) == Some(ResponseCode::NxDomain) && !name.ends_with(PODMAN_DOMAIN)
 }
 
+/// Returns the conclusive response of the earliest server that has one, or else the last error response.
 async fn ask(
     servers: &[Upstream],
     netns: &Arc<NetNs>,
@@ -131,26 +133,29 @@ async fn ask(
     let mut unasked = servers.iter().enumerate();
     let mut exchanges = FuturesUnordered::new();
     let mut pending = BTreeSet::new();
-
-    // The first NXDOMAIN with the position of its server, and the last error response.
-    let mut denial: Option<(usize, Vec<u8>)> = None;
+    let mut conclusive = BTreeMap::new();
     let mut failure = None;
 
-    let answer = timeout(QUERY_TIMEOUT, async {
+    let _ = timeout(QUERY_TIMEOUT, async {
         loop {
-            // Each round starts one more server. A round ends when the head start is over or an
-            // exchange finishes, so a server that fails does not hold up the next.
-            match &denial {
-                Some((denier, _)) if pending.range(..denier).next().is_none() => return None,
-                Some(_) => {}
-                None => exchanges.extend(unasked.next().map(|(position, upstream)| {
-                    pending.insert(position);
-                    exchange(upstream, netns, packet, udp).map(move |answer| (position, answer))
-                })),
+            // Each round starts one more server, until there is a response to fall back on. A round ends
+            // when the head start is over or an exchange finishes, so a failure does not hold up the next.
+            if let Some(best) = conclusive.keys().next() {
+                if pending.first().is_none_or(|waiting| waiting > best) {
+                    return;
+                }
+            } else if let Some((position, upstream)) = unasked.next() {
+                pending.insert(position);
+                let exchanged = exchange(upstream, netns, packet, udp);
+                exchanges.push(exchanged.map(move |answer| (position, answer)));
             }
-            let (position, exchanged) = tokio::select! {
-                exchanged = exchanges.next() => exchanged?,
+
+            let finished = tokio::select! {
+                finished = exchanges.next() => finished,
                 () = sleep(UPSTREAM_STAGGER), if unasked.len() > 0 => continue,
+            };
+            let Some((position, exchanged)) = finished else {
+                return;
             };
             pending.remove(&position);
 
@@ -158,10 +163,9 @@ async fn ask(
                 continue;
             };
             match query.code_in(&answer) {
-                Some(ResponseCode::NxDomain) => {
-                    denial.get_or_insert((position, answer));
+                Some(code) if is_final(code) => {
+                    conclusive.insert(position, answer);
                 }
-                Some(code) if is_final(code) => return Some(answer),
                 Some(_) => failure = Some(answer),
                 None => {}
             }
@@ -169,8 +173,7 @@ async fn ask(
     })
     .await;
 
-    let denial = denial.map(|(_, answer)| answer);
-    answer.ok().flatten().or(denial).or(failure)
+    conclusive.into_values().next().or(failure)
 }
 
 /// Whether a response is conclusive. After `SERVFAIL` or `REFUSED`, another server may do better.

@@ -6,12 +6,12 @@ use overlay_dataplane::{AccessPolicy, NetNs, NetworkKind, Service, Workload, dns
 
 use crate::{
     cluster::Cluster,
-    dns::{exchange, lookup, query},
-    programs::{ip, shell, udp_socket},
+    dns::{exchange, lookup, query, try_exchange},
+    programs::{answer_timeout, ip, shell, udp_socket},
 };
 
 #[test(namespaces, programs("ip"))]
-fn the_first_server_counts_even_if_the_second_is_asked_and_denies_the_name() {
+fn the_first_server_counts_whatever_a_quicker_second_one_says() {
     let (cluster, client) = cluster_with_client();
     shell(&cluster.client, "ip addr add 192.0.2.98/24 dev eth1");
     serve(
@@ -26,8 +26,21 @@ fn the_first_server_counts_even_if_the_second_is_asked_and_denies_the_name() {
     });
 
     assert_eq!(ask(&client, "corp.test", A), Reply::Forwarded);
+    assert_eq!(ask(&client, "public.test", A), Reply::NxDomain);
+}
+
+#[test(namespaces, programs("ip"))]
+fn the_second_server_counts_if_the_first_is_silent() {
+    let (cluster, client) = cluster_with_client();
+    shell(&cluster.client, "ip addr add 192.0.2.98/24 dev eth1");
+    let silent = cluster.client.run(|| UdpSocket::bind("192.0.2.98:53"));
+    let _silent = silent.unwrap().unwrap();
+    serve(&cluster.client, "192.0.2.99", &["public"], Duration::ZERO);
+    change(&cluster, |workload| {
+        workload.dns_servers = vec![ip("192.0.2.98"), ip("192.0.2.99")];
+    });
+
     assert_eq!(ask(&client, "public.test", A), Reply::Forwarded);
-    assert_eq!(ask(&client, "missing.test", A), Reply::NxDomain);
 }
 
 #[test(namespaces)]
@@ -189,7 +202,11 @@ fn ask(netns: &NetNs, name: &str, kind: u8) -> Reply {
     let kind_at = packet.len() - 3;
     packet[kind_at] = kind;
 
-    let response = exchange(&udp_socket(netns, SERVER_ADDR.into(), 53), &packet);
+    // A silent upstream server takes up most of the usual timeout.
+    let socket = udp_socket(netns, SERVER_ADDR.into(), 53);
+    socket.set_read_timeout(Some(2 * answer_timeout())).unwrap();
+
+    let response = try_exchange(&socket, &packet).expect("no response");
     match (response[3] & 0xf, response[7]) {
         (0, 0) if response.last() == Some(&FORWARDED) => Reply::Forwarded,
         (0, 0) => Reply::Empty,
