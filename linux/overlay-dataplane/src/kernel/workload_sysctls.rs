@@ -2,7 +2,7 @@
 //!
 //! They belong to the workload, like its main routing table. So we write each only once, when the need for
 //! it arises, and only if it still has the kernel's default. A user's `--sysctl` thus wins whether the
-//! runtime applies it before or after we connect the namespace.
+//! runtime applies it before or after we connect the namespace, unless it came first and merely repeats the default.
 //!
 //! All functions act on the calling thread's namespace.
 

@@ -133,8 +133,6 @@ impl State {
         all: &BTreeMap<WorkloadId, Arc<LocalWorkload>>,
         underlay: &Underlay,
     ) -> BTreeMap<u64, LocalNamespace> {
-        let serves_ipv6 = self.serves_ipv6(underlay);
-
         let mut namespaces = BTreeMap::new();
         for (&inode, shared) in &self.namespaces {
             let members = self.members(inode).filter_map(|(id, _)| all.get(id));
@@ -145,7 +143,6 @@ impl State {
 
             let ipv6 = workloads
                 .iter()
-                .filter(|_| serves_ipv6)
                 .map(|workload| self.needed_ipv6(workload, underlay))
                 .max();
             let namespace = LocalNamespace {
@@ -161,6 +158,10 @@ impl State {
     }
 
     fn needed_ipv6(&self, workload: &LocalWorkload, underlay: &Underlay) -> GatewayIpv6 {
+        if !self.serves_ipv6(underlay) {
+            return GatewayIpv6::Off;
+        }
+
         let is_router = workload.host_access == HostAccess::Networks;
         let is_in_ipv6_network = workload
             .interfaces

@@ -193,9 +193,13 @@ impl Firewall {
             return None;
         }
 
-        // An earlier rule may also let `other` leave the chain before a general one.
-        let general = || self.find_drop(hook, packet).filter(|_| of_other.is_none());
-        find_exclusive(packet, other).or_else(general)
+        let exclusive = find_exclusive(packet, other);
+        if exclusive.is_some() || of_other.is_some() {
+            return exclusive;
+        }
+
+        // An earlier rule may also let `other` leave the chain before it reaches a general drop.
+        self.find_drop(hook, packet)
     }
 
     /// The first rule that may accept, drop, mark or change only some of a VXLAN tunnel's packets, for example by

@@ -317,8 +317,11 @@ impl Rule {
     /// The same, but as if the packet's destination port were unknown.
     fn applies_at_some_port(&self, packet: &Packet) -> Option<bool> {
         self.combine(|condition| {
-            let holds = condition.holds_for(packet);
-            holds.filter(|_| !condition.is_on_destination_port())
+            if condition.is_on_destination_port() {
+                None
+            } else {
+                condition.holds_for(packet)
+            }
         })
     }
 

@@ -82,7 +82,7 @@ impl<'a> Steps<'a> {
 
     /// Creates a veth pair whose other end asks for an index. `None` if nothing was created.
     ///
-    /// The kernel only heeds the index of a request's first link. Older kernels also look for that index in
+    /// The kernel only honours the index of a request's first link. Older kernels also look for that index in
     /// the requesting namespace, so the request has to come from the other end's.
     fn create_with_index(&self, name: &LinkName, link: &Link, group: LinkGroup) -> Option<()> {
         let message = encode::new_veth_with_index(name, link, group, self.netlink.netns())?;

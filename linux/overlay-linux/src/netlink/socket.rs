@@ -95,7 +95,7 @@ impl Socket {
         }
     }
 
-    /// Whether a dump has at most `max_len` bytes. This uses the socket up, because it does not read the rest.
+    /// Whether a dump has at most `max_len` bytes. This consumes the socket, because the rest is left unread.
     pub(crate) fn list_fits(
         mut self,
         kind: u16,

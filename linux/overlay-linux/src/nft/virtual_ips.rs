@@ -51,8 +51,8 @@ impl Ruleset {
     /// round robin.
     ///
     /// Because DNAT happens on the client's side, servers see the client's real address. The tables
-    /// are called `name`, and also serve the packets that the namespace forwards. Servers of the wrong IP version are ignored, and the rules may overwrite the
-    /// conntrack mark of the connections that they handle.
+    /// are called `name`, and also serve the packets that the namespace forwards. Servers of the wrong
+    /// IP version are ignored, and the rules may overwrite the conntrack mark of the connections that they handle.
     ///
     /// Without a server, TCP is reset. UDP goes to a closed port, so that only a connected socket gets an error.
     /// The namespace's own DNAT rules take precedence, if they have the standard priority.

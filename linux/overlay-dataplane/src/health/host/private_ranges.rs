@@ -19,7 +19,7 @@ use crate::{
     model::gateway::GatewayBridge,
 };
 
-/// Returns a finding if the firewall keeps a public client from the gateway's subnet, but not from the mesh.
+/// Returns a finding if the firewall blocks a public client's packets to the gateway's subnet, but not to the mesh.
 pub(super) fn examine(
     firewall: &Firewall,
     uplink: &Device,

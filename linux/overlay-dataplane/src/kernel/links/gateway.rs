@@ -42,7 +42,7 @@ pub(super) fn add_bridge(desired: &mut Desired, topology: &Topology) {
 /// still take the veths.
 ///
 /// This is only done where there is such a filter, because the first policy rule makes every route lookup of
-/// the host more expensive, which costs about 5 % of its packet rate.
+/// the host more expensive.
 pub(super) fn add_reverse_paths(
     desired: &mut Desired,
     topology: &Topology,

@@ -153,7 +153,7 @@ fn to_wildcard_sockets(
         .when(Field::L4Protocol, Protocol::Udp.number())
         .when(Field::SocketWildcard, 1_u8);
 
-    // The routes of our own links come first, because they are the most specific as a rule.
+    // The routes of our own links come first, because they are normally the most specific.
     let mut exceptions: Vec<_> = reply_sources.exceptions(ip.version).collect();
     if default_source != source_addr || !exceptions.is_empty() {
         let gateway = IpNet::from(topology.gateway.own(ip.version).addr());

@@ -101,7 +101,7 @@ impl Search {
         let targets = PortTargets::new(state);
         let mut must_delete = |entry: &Entry| {
             let target = entry.translated_destination();
-            target.is_some_and(|to| ended.has_published(to.ip()))
+            target.is_some_and(|to| ended.contains_port_target(to.ip()))
                 || self.must_delete(entry, || is_stale_in_host(entry, &state.topology, &targets))
         };
 
@@ -134,12 +134,12 @@ impl Search {
 
         let deleted = table.delete_matching(|entry| {
             let target = entry.translated_destination();
-            target
-                .is_some_and(|to| ended.has_backend(namespace, entry.original.destination, to.ip()))
-                || self.must_delete(entry, || {
-                    is_stale_at_vip(entry, state, namespace)
-                        || has_missed_gateway_nat(entry, &state.topology, namespace)
-                })
+            target.is_some_and(|to| {
+                ended.contains_backend(namespace, entry.original.destination, to.ip())
+            }) || self.must_delete(entry, || {
+                is_stale_at_vip(entry, state, namespace)
+                    || has_missed_gateway_nat(entry, &state.topology, namespace)
+            })
         });
         deleted.map(drop)
     }

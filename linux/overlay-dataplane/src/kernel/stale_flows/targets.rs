@@ -100,19 +100,19 @@ impl<'s> EndedTargets<'s> {
     }
 
     /// Whether `target` is a gateway address or a mesh address whose workload has ended.
-    pub(super) fn has_published(&self, target: IpAddr) -> bool {
+    pub(super) fn contains_port_target(&self, target: IpAddr) -> bool {
         let topology = &self.state.topology;
         let subnet = topology.gateway.own(IpVersion::of(target));
         if subnet.contains(&target) {
             // Other programs' rules lead to the gateway's own address, as `REDIRECT` does, or to real hosts
             // in the same range.
-            let is_of_others = target == subnet.addr()
+            let is_foreign = target == subnet.addr()
                 || topology
                     .underlay
                     .networks
                     .iter()
                     .any(|net| net.contains(&target));
-            return !is_of_others && !self.local.contains(&target);
+            return !is_foreign && !self.local.contains(&target);
         }
 
         topology.ingress.as_ref().is_some_and(|ingress| {
@@ -123,18 +123,15 @@ impl<'s> EndedTargets<'s> {
 
     /// Whether a namespace's rules may have translated `vip` to `target`, and its workload has ended. The VIP
     /// may have been removed, so any address of the network counts that is not the namespace's own.
-    pub(super) fn has_backend(
+    pub(super) fn contains_backend(
         &self,
         namespace: &LocalNamespace,
         vip: IpAddr,
         target: IpAddr,
     ) -> bool {
-        let has = |interface: &LocalInterface, addr| {
-            interface.subnets().any(|subnet| subnet.contains(&addr))
-        };
         let mut networks = namespace
             .interfaces()
-            .filter(|interface| has(interface, vip) && has(interface, target))
+            .filter(|interface| is_on_link(interface, vip) && is_on_link(interface, target))
             .map(|interface| &interface.network)
             .peekable();
 
@@ -150,6 +147,10 @@ impl<'s> EndedTargets<'s> {
         remote.is_some_and(|remote| tables::remote_with_ip(remote, addr).next().is_some())
             && !self.on_down_hosts.contains(&addr)
     }
+}
+
+fn is_on_link(interface: &LocalInterface, addr: IpAddr) -> bool {
+    interface.subnets().any(|subnet| subnet.contains(&addr))
 }
 
 /// The addresses of the endpoints of these networks on hosts that are down.
