@@ -66,7 +66,7 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
             update_state,
             Some(UpdateState::Paused | UpdateState::RollbackPaused)
         );
-        if is_paused || last_progress.elapsed() > timeout(&found) {
+        if is_paused || last_progress.elapsed() > timeout(&found, &progress) {
             // A task's error says more than the status of the update.
             let update = found.update_status.unwrap_or_default();
             let reason = [progress.error.as_str(), &update.message]
@@ -85,9 +85,14 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
 }
 
 /// Returns how long to wait without progress, allowing for the service's own update delays.
-fn timeout(service: &ServiceView) -> Duration {
+fn timeout(service: &ServiceView, progress: &Progress) -> Duration {
+    let limit = if progress.has_starting_task {
+        STARTING_TIMEOUT
+    } else {
+        PROGRESS_TIMEOUT
+    };
     let config = service.spec.update_config.clone().unwrap_or_default();
-    PROGRESS_TIMEOUT + config.delay.duration() + config.monitor.unwrap_or_default().duration()
+    limit + config.delay.duration() + config.monitor.unwrap_or_default().duration()
 }
 
 #[derive(Debug, Eq, PartialEq)]
@@ -95,6 +100,7 @@ struct Progress {
     /// The number of running tasks or, for a job, completed ones.
     running: usize,
     has_working_job: bool,
+    has_starting_task: bool,
     desired: usize,
     /// The last error of a task.
     error: String,
@@ -155,6 +161,9 @@ impl Progress {
                 && tasks
                     .iter()
                     .any(|task| task.status.state == TaskState::Running),
+            has_starting_task: tasks
+                .iter()
+                .any(|task| task.status.state == TaskState::Starting),
             desired,
             error: escape::single_line(error.unwrap_or_default()),
         }
@@ -180,8 +189,9 @@ fn is_available(node: &NodeView) -> bool {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Longer than the 60 s after which a task with a closed port fails an update.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(70);
+/// Longer than the ten minutes after which a task with a closed port fails an update.
+const STARTING_TIMEOUT: Duration = Duration::from_secs(610);
 
 #[cfg(test)]
 mod tests {
@@ -203,6 +213,7 @@ mod tests {
             Progress {
                 running: 1,
                 has_working_job: false,
+                has_starting_task: false,
                 desired: 2,
                 error: "No such image: x".into(),
                 notes: BTreeSet::new(),

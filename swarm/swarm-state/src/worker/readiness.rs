@@ -11,9 +11,9 @@
 //! If the service's update monitor period is longer, it replaces each of these timeouts.
 //!
 //! After the timeout the task is considered running anyway, with one exception that protects a service
-//! from a broken version. During an update, a task that lacks a port from the first row keeps waiting
-//! and becomes overdue, which fails the update. The exception does not apply if the task is healthy or
-//! may be a standby, or if the update has no other task to keep and no rollback to make.
+//! from a broken version. During an update, a task that lacks a port from the first row keeps waiting.
+//! After ten minutes it becomes overdue, which fails the update. The exception does not apply if the task is
+//! healthy or may be a standby, or if the update has no other task to keep and no rollback to make.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -61,6 +61,7 @@ impl Listeners {
         } else {
             since + PUBLISHED_PORT_TIMEOUT.max(monitor)
         };
+        let overdue_at = since + OVERDUE_TIMEOUT.max(monitor);
         let alone_end = since + UNUSED_PORT_TIMEOUT;
 
         // The next three cases are the rows of the table in the module documentation. If no earlier task has
@@ -77,7 +78,9 @@ impl Listeners {
                     .copied()
                     .collect();
             }
-            if now >= published_end {
+            if must_listen && now < overdue_at {
+                verdict.next_change = Some(overdue_at);
+            } else if must_listen {
                 verdict.overdue.clone_from(&verdict.missing);
             }
         } else if now < unused_end {
@@ -98,7 +101,8 @@ impl Listeners {
         verdict.may_serve_ports = verdict.missing.is_empty() || (is_alone && now >= alone_end);
 
         let ends = [alone_end, unused_end, unpublished_end, published_end];
-        verdict.next_change = ends.into_iter().filter(|end| *end > now).min();
+        let later_ends = ends.into_iter().filter(|end| *end > now);
+        verdict.next_change = later_ends.chain(verdict.next_change).min();
         verdict
     }
 
@@ -146,5 +150,7 @@ fn published_ports(assigned: &AssignedTask) -> BTreeSet<TaskPort> {
 const UNUSED_PORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a published port that has answered before.
 const PUBLISHED_PORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A failed update may stop the task, so this has to be enough for a database migration in its entrypoint.
+const OVERDUE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The monitor time comes from users, and must not overflow an [`Instant`].
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);

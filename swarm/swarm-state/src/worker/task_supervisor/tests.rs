@@ -99,7 +99,7 @@ fn a_port_that_the_kernel_selects_may_have_another_number() {
 #[test]
 fn a_task_whose_published_port_stays_closed_is_overdue_but_may_still_listen() {
     let mut run = Run::successor(&[80], true);
-    assert_eq!(run.time_until("Overdue"), Duration::from_secs(60));
+    assert_eq!(run.time_until("Overdue"), Duration::from_secs(600));
     assert_eq!(run.supervisor.poll_timeout(), None);
 
     run.listen(&[80]);
