@@ -69,8 +69,8 @@ pub use process::{ProcessRuntime, container_id as process_container_id};
 pub use status::EngineStatus;
 pub use swarm_state::object::ExitCause;
 pub use task_runtime::{
-    AdoptedTask, ExecOutput, PreparedTask, RunningTask, RuntimeError, TaskExit, TaskNamespace,
-    TaskRuntime,
+    AdoptedTask, ExecOutput, ImageHold, PreparedTask, RunningTask, RuntimeError, TaskExit,
+    TaskNamespace, TaskRuntime,
 };
 
 #[cfg(doctest)]

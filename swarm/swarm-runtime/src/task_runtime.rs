@@ -29,6 +29,21 @@ pub struct PreparedTask {
     pub is_container: bool,
 }
 
+/// The result of [`TaskRuntime::hold_images`]. Dropping it releases the images.
+#[derive(Debug, Default)]
+pub struct ImageHold {
+    _guard: Option<Box<dyn fmt::Debug + Send + Sync>>,
+}
+
+impl ImageHold {
+    /// Wraps a value whose destructor releases the images.
+    pub fn new(guard: impl fmt::Debug + Send + Sync + 'static) -> Self {
+        Self {
+            _guard: Some(Box::new(guard)),
+        }
+    }
+}
+
 /// The result of [`TaskRuntime::create_namespace`].
 #[derive(Debug)]
 #[non_exhaustive]
@@ -260,6 +275,15 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         _progress: &'a (dyn Fn(String) + Sync),
     ) -> BoxFuture<'a, Result<PreparedTask, RuntimeError>> {
         ready(Ok(PreparedTask::default())).boxed()
+    }
+
+    /// Keeps the images of a prepared task from being pruned. The node calls this if the task has to wait for
+    /// its turn, and drops the result once the task has started or ended.
+    fn hold_images<'a>(
+        &'a self,
+        _launch: &'a LaunchSpec,
+    ) -> BoxFuture<'a, Result<ImageHold, RuntimeError>> {
+        ready(Ok(ImageHold::default())).boxed()
     }
 
     /// Creates the namespace of a task with [`LaunchSpec::engine_networks`], and connects it to them. The node

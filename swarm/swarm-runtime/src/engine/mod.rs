@@ -15,6 +15,7 @@
 //! written before a container is created, and deleted before it is removed. A directory whose
 //! files cannot be read still protects its containers, see [`recovery`].
 
+mod anonymous_volumes;
 mod config;
 mod container_logs;
 mod create_request;
@@ -22,6 +23,7 @@ mod credentials;
 mod discovery;
 mod exec;
 mod held_namespace;
+mod image_hold;
 mod images;
 mod interruption;
 mod lifecycle;
@@ -46,6 +48,7 @@ mod sweep;
 mod sysctls;
 mod task;
 mod task_namespace;
+mod temporary;
 #[cfg(test)]
 mod tests;
 

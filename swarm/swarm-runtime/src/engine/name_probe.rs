@@ -6,9 +6,7 @@
 //! engine. The result is cached until the engine restarts or reloads its configuration.
 
 use std::{
-    fs,
-    hash::{BuildHasher, RandomState},
-    io,
+    fs, io,
     net::IpAddr,
     sync::{Arc, atomic::Ordering},
 };
@@ -20,8 +18,9 @@ use super::{
     discovery::Engine,
     memory_dir::MemoryDir,
     pause,
-    shared::{CachedNames, Shared, lock},
+    shared::{CachedNames, Shared},
     slow_requests::perform,
+    temporary::Temporary,
 };
 use crate::{
     name_defaults::NameDefaults,
@@ -59,20 +58,6 @@ pub(super) async fn name_defaults(
     Ok(defaults)
 }
 
-/// Cleans up after a probe, even if its caller was cancelled.
-struct Cleanup<'a> {
-    shared: &'a Shared,
-    key: &'a str,
-}
-
-impl Drop for Cleanup<'_> {
-    fn drop(&mut self) {
-        self.shared.memory_dir(self.key).remove();
-        lock(&self.shared.starting).remove(self.key);
-        self.shared.request_sweep();
-    }
-}
-
 async fn probe(shared: &Arc<Shared>, engine: &Engine) -> Result<NameDefaults, RuntimeError> {
     // Podman adds the gateway's name automatically, but Docker has to be asked. A dockerd without a default
     // bridge rejects `host-gateway`, so we retry without it.
@@ -91,10 +76,8 @@ async fn run(
     engine: &Engine,
     extra_hosts: Vec<String>,
 ) -> Result<NameDefaults, RuntimeError> {
-    // With a random name in place of a task ID, a probe never has to wait for the removal of an earlier one.
-    let key = &format!("probe{:x}", RandomState::new().hash_one(()));
-    lock(&shared.starting).insert(key.clone());
-    let _cleanup = Cleanup { shared, key };
+    let container = Temporary::new(shared, "probe");
+    let key = container.key();
     let memory = shared.memory_dir(key);
     memory.create(&[]).map_err(system_error(PROBE))?;
 

@@ -68,6 +68,49 @@ impl EtcDir {
     }
 }
 
+/// The symlink through which a task's container mounts its secrets, configs and API socket. Its methods block.
+///
+/// The [`MemoryDir`] with these files is deleted when the task ends. But `docker cp` mounts everything again, and
+/// fails if a source is missing, so the link then leads to empty files with the same names.
+#[derive(Debug)]
+pub(super) struct MemoryLink {
+    task_dir: PathBuf,
+}
+
+impl MemoryLink {
+    pub(super) fn new(task_dir: &Path) -> Self {
+        Self {
+            task_dir: task_dir.to_owned(),
+        }
+    }
+
+    /// The path by which the container mounts a file of the directory.
+    pub(super) fn source(&self, name: &str) -> PathBuf {
+        self.task_dir.join(Self::LINK).join(name)
+    }
+
+    /// Also creates the empty files, because a reboot leaves nothing that would tell their names.
+    pub(super) fn create(&self, memory: &MemoryDir, file_count: usize) -> io::Result<()> {
+        let empty = self.task_dir.join(Self::EMPTY_DIR);
+        fs::create_dir(&empty)?;
+
+        let names = (0..file_count).map(MemoryDir::file_name);
+        for name in names.chain([API_SOCKET.to_owned()]) {
+            fs::File::create(empty.join(name))?;
+        }
+        symlink(memory.path(), self.task_dir.join(Self::LINK))
+    }
+
+    pub(super) fn point_to_empty_files(&self) -> io::Result<()> {
+        let link = self.task_dir.join(Self::LINK);
+        swarm_io::files::sync::remove(&link)?;
+        symlink(Self::EMPTY_DIR, link)
+    }
+
+    const LINK: &str = "memory";
+    const EMPTY_DIR: &str = "empty";
+}
+
 /// Maps a mount `source` reported by the engine back to the source that the service specified.
 /// Returns `None` for secrets, configs and the files in `/etc`, which Docker does not list as
 /// mounts.
@@ -76,12 +119,9 @@ impl EtcDir {
 #[must_use]
 pub fn requested_mount_source<'a>(node: &str, task: &str, source: &'a str) -> Option<&'a str> {
     let path = Path::new(source);
-    let memory = MemoryDir::new(node, task);
-    if path == memory.path().join(API_SOCKET) {
+    let task_dir = Path::new(node).join(ROOT_DIR).join(task);
+    if path == MemoryLink::new(&task_dir).source(API_SOCKET) {
         return Some("/var/run/docker.sock");
     }
-
-    let task_dir = Path::new(node).join(ROOT_DIR).join(task);
-    let is_own = path.starts_with(memory.path()) || path.starts_with(task_dir);
-    (!is_own).then_some(source)
+    (!path.starts_with(task_dir)).then_some(source)
 }

@@ -20,7 +20,7 @@ use super::{
     container_logs,
     create_request::mounts,
     discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
-    exec,
+    exec, image_hold,
     images::{ImageRequest, Images},
     monitor, name_probe, networks, options,
     own_mounts::EtcDir,
@@ -38,8 +38,8 @@ use crate::{
     process::ProcessRuntime,
     status::EngineStatus,
     task_runtime::{
-        AdoptedTask, ExecOutput, PreparedTask, RunningTask, RuntimeError, TaskExit, TaskNamespace,
-        TaskRuntime, engine_error,
+        AdoptedTask, ExecOutput, ImageHold, PreparedTask, RunningTask, RuntimeError, TaskExit,
+        TaskNamespace, TaskRuntime, engine_error,
     },
 };
 
@@ -251,6 +251,27 @@ impl TaskRuntime for EngineRuntime {
             }
             .boxed(),
         }
+    }
+
+    fn hold_images<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+    ) -> BoxFuture<'a, Result<ImageHold, RuntimeError>> {
+        async move {
+            let Some(images) = lock(&self.prepared).get(&launch.task).cloned() else {
+                return Ok(ImageHold::default());
+            };
+
+            self.recover().await?;
+            let client = self.shared.require_engine().await?.client;
+            let mut containers = Vec::new();
+            for image in &images {
+                let held = image_hold::hold(&self.shared, &client, image).await;
+                containers.push(held.map_err(engine_error("create the container"))?);
+            }
+            Ok(ImageHold::new(containers))
+        }
+        .boxed()
     }
 
     fn create_namespace<'a>(

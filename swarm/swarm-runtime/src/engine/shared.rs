@@ -51,7 +51,8 @@ pub(super) struct Shared {
     pub(super) settings_generation: AtomicU64,
     /// Held while [networks](super::networks) are being created, joined or removed.
     pub(super) networks: tokio::sync::Mutex<()>,
-    /// What a sweep must spare although it has no [`Task`]: probes, and new [namespaces](super::task_namespace).
+    /// What a sweep must spare although it has no [`Task`]: [temporary](super::temporary) containers, and new
+    /// [namespaces](super::task_namespace).
     pub(super) starting: Mutex<BTreeSet<String>>,
     /// Every task that has been started and not yet removed.
     tasks: Mutex<BTreeMap<String, Arc<Task>>>,

@@ -16,7 +16,7 @@ use super::{
     create_request::{CreateRequest, fixed_hostname},
     discovery::Engine,
     options::check_spec,
-    own_mounts::EtcDir,
+    own_mounts::{EtcDir, MemoryLink},
     pause,
     settings::save_labels,
     shared::{Shared, save_socket},
@@ -97,7 +97,8 @@ fn create_files(task: &Task, launch: &LaunchSpec) -> Result<(), RuntimeError> {
         .dir
         .remove()
         .and_then(|()| task.dir.create(launch))
-        .and_then(|()| move_etc_files(task.dir.path()));
+        .and_then(|()| move_etc_files(task.dir.path()))
+        .and_then(|()| MemoryLink::new(task.dir.path()).create(&task.memory, launch.files.len()));
     created.map_err(system_error("task directory"))?;
 
     // Docker creates missing mount sources, so a late start of a discarded container may have left a directory.

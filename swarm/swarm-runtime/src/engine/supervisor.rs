@@ -11,7 +11,7 @@ use super::{
     discovery::Engine,
     interruption::is_interrupted,
     lifecycle::{Observed, Step, next_step},
-    own_mounts::EtcDir,
+    own_mounts::{EtcDir, MemoryLink},
     pause,
     shared::Shared,
     sweep,
@@ -35,7 +35,10 @@ pub(super) async fn finish(shared: &Shared, task: &Task, exit: Option<TaskExit>)
     let cleaned_up = task.dir.access(move |dir| {
         // These fail harmlessly if the task has already been removed.
         let _ = match exit {
-            Some(exit) => dir.save_exit(exit),
+            Some(exit) => {
+                let _ = MemoryLink::new(dir.path()).point_to_empty_files();
+                dir.save_exit(exit)
+            }
             None => EtcDir::new(dir.path()).fence(),
         };
         memory.remove();

@@ -22,6 +22,7 @@ use tokio::{
 };
 
 use super::{
+    anonymous_volumes,
     config::EngineConfig,
     discovery::{Engine, EngineChoice, PING_TIMEOUT},
     memory_dir::MemoryDir,
@@ -256,18 +257,9 @@ async fn clean_up(client: Client, permits: &Semaphore, mut chores: Vec<(Chore, S
     let mut is_done = true;
     chores.sort();
     for (chore, id) in chores {
-        // Omit `v` so that volumes are kept, including anonymous ones.
-        let request = if chore == Chore::Kill {
-            client.post(&format!("/containers/{id}/kill"))
-        } else {
-            client
-                .delete(&format!("/containers/{id}"))
-                .query("force", 1)
-        };
-
         // A request that hangs gives up its permit.
         let permit = permits.acquire().await;
-        let mut answer = pin!(maybe_done(request.send()));
+        let mut answer = pin!(maybe_done(perform(&client, chore, &id)));
         let _ = timeout(USUAL_REMOVAL_TIME, &mut answer).await;
         drop(permit);
 
@@ -282,6 +274,20 @@ async fn clean_up(client: Client, permits: &Semaphore, mut chores: Vec<(Chore, S
         }
     }
     is_done
+}
+
+async fn perform(client: &Client, chore: Chore, id: &str) -> Result<(), EngineError> {
+    let request = match chore {
+        Chore::RemoveProgram => return anonymous_volumes::remove_with_container(client, id).await,
+        Chore::Kill => client.post(&format!("/containers/{id}/kill")),
+
+        // A container that holds an image has the volumes which that image declares.
+        Chore::RemoveHolder | Chore::RemovePause => client
+            .delete(&format!("/containers/{id}"))
+            .query("force", 1)
+            .query("v", 1),
+    };
+    request.send().await.map(drop)
 }
 
 /// The task that this container belongs to. The name has to match too, because a user's

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     clock,
-    runtime::{AdoptedTask, LaunchSpec, RunningTask},
+    runtime::{AdoptedTask, ImageHold, LaunchSpec, RunningTask},
     worker::network::endpoint_io::{EndpointIo, PeerWait, Pending, complete, until},
 };
 
@@ -131,6 +131,8 @@ struct Driver {
     /// A remark from the runtime, shown as the task's status message.
     note: Option<String>,
     new_volumes: Vec<String>,
+    /// From the first time that the task is prepared until it has started.
+    image_hold: Option<ImageHold>,
     host_ports: Vec<PortConfig>,
     action: Option<Pending<Event>>,
     exit: Option<Pending<TaskExit>>,
@@ -195,6 +197,7 @@ impl Driver {
             launch: None,
             note: None,
             new_volumes,
+            image_hold: None,
             host_ports: Vec::new(),
             action: None,
             exit: None,
@@ -231,9 +234,11 @@ impl Driver {
                 self.launch = Some(Box::new(prepared.launch));
                 self.note = prepared.note;
                 self.new_volumes = prepared.new_volumes;
+                self.image_hold.get_or_insert(prepared.image_hold);
                 TaskInput::Prepared(Ok(()))
             }
             Event::Started(launch, running) => {
+                self.image_hold = None;
                 self.watch_program(&launch, &running, false);
                 if self.health.is_some() {
                     TaskInput::StartedUnchecked(container_status(&running))

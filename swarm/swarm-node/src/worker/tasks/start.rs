@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     clock,
-    runtime::{LaunchSpec, NameDefaults, RunningTask, RuntimeError},
+    runtime::{ImageHold, LaunchSpec, NameDefaults, RunningTask, RuntimeError},
     worker::network::{LocalWorkload, endpoint_io::connect, introduction::introduce},
 };
 
@@ -32,6 +32,7 @@ pub(super) struct Prepared {
     /// A remark from the runtime, shown as the task's status message.
     pub(super) note: Option<String>,
     pub(super) new_volumes: Vec<String>,
+    pub(super) image_hold: ImageHold,
 }
 
 /// Why a task was not prepared or started.
@@ -98,6 +99,12 @@ pub(super) async fn prepare(
         never = report_progress(tasks, assigned.task.id, texts) => match never {},
     };
 
+    // A task that starts right away holds its images with its own container.
+    let mut image_hold = ImageHold::default();
+    if assigned.task.desired_state < TaskState::Running {
+        image_hold = tasks.runtime.hold_images(&launch).await?;
+    }
+
     // The engine's DNS settings apply only to containers, not to host processes.
     let mut defaults = NameDefaults::default();
     if prepared.is_container {
@@ -114,6 +121,7 @@ pub(super) async fn prepare(
         launch,
         note: prepared.note,
         new_volumes: prepared.new_volumes,
+        image_hold,
     })
 }
 

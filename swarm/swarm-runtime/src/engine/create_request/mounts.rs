@@ -11,15 +11,16 @@ use swarm_io::{blocking, engine::ApiVersion, socket_paths::cleaned};
 use swarm_state::spec::{Driver, Mount, MountKind, Rest, TmpfsOptions, VolumeOptions};
 
 use crate::engine::{
+    anonymous_volumes,
     create_request::CreateRequest,
     discovery::Engine,
     memory_dir::MemoryDir,
     options::{self, require},
-    own_mounts::EtcDir,
+    own_mounts::{EtcDir, MemoryLink},
     pause_process::API_SOCKET,
 };
 use crate::{
-    process::{container_id, system_error},
+    process::system_error,
     task_runtime::{RuntimeError, engine_error},
 };
 
@@ -72,18 +73,20 @@ impl HostMounts {
             result.add(request, mount).await?;
         }
 
+        // As in Docker, a mount hides a secret or a config with the same path.
+        let is_mounted = |path: &Path| mounts.iter().any(|mount| cleaned(&mount.target) == path);
         for (index, file) in files.iter().enumerate() {
-            let source = task.memory.path().join(MemoryDir::file_name(index));
+            if is_mounted(&file.path) {
+                continue;
+            }
+            let source = MemoryLink::new(task.dir.path()).source(&MemoryDir::file_name(index));
             result.add_own_file(engine, &source, &file.path, true);
         }
 
         // Provide the generated /etc files, unless the service mounts its own.
         for name in EtcDir::FILES {
             let target = Path::new("/etc").join(name);
-            let is_replaced = files.iter().any(|file| file.path == target)
-                || mounts
-                    .iter()
-                    .any(|mount| Path::new(&mount.target) == target);
+            let is_replaced = is_mounted(&target) || files.iter().any(|file| file.path == target);
             if !is_replaced {
                 let source = EtcDir::new(task.dir.path()).path().join(name);
                 let read_only = request.container.read_only;
@@ -105,7 +108,7 @@ impl HostMounts {
                 // The daemon recreates its socket on restart, which would break a bind mount of it.
                 // The task gets the pause container's proxy socket instead.
                 if request.api_sources.contains(&mount.source) {
-                    let source = request.task.memory.path().join(API_SOCKET);
+                    let source = MemoryLink::new(request.task.dir.path()).source(API_SOCKET);
                     self.add_own_file(engine, &source, mount.target.as_ref(), mount.read_only);
                 } else {
                     self.add_bind(mount).await?;
@@ -157,9 +160,8 @@ impl HostMounts {
         let defaults = VolumeOptions::default();
         let options = mount.volume_options.as_ref().unwrap_or(&defaults);
 
-        // Podman ignores `VolumeOptions`, so it needs a name for an anonymous volume.
         let name = if mount.source.is_empty() && engine.is_podman() {
-            container_id(&format!("{}{}", request.task.id, mount.target))
+            anonymous_volumes::name(&request.task.id, &mount.target)
         } else {
             mount.source.clone()
         };
