@@ -18,8 +18,8 @@ use crate::{NetworkId, ServiceId};
 /// Several workloads may share a namespace, and can be added and removed while it is in use,
 /// provided their networks and [`interface_names`](Self::interface_names) differ. They share the
 /// gateway device and the names and VIPs of all their networks, but each has its own service and
-/// ports. The workload whose interface name sorts first takes precedence in DNS lookups and
-/// supplies the source address of outbound connections; internal workloads always sort last.
+/// ports. The workload whose interface name sorts first supplies the source address of outbound
+/// connections; internal workloads always sort last.
 ///
 /// ```no_run
 /// use overlay_dataplane::{Interface, NetNs, Workload};

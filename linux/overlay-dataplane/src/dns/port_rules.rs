@@ -9,7 +9,7 @@ use overlay_linux::nft::{
     BaseChain, Chain, Field, Hook, NatTarget, Rule, Ruleset, Statement, TableKey, Verdict,
 };
 
-use super::{DNS_PORT, FORWARDER_ADDR, SERVER_PORT};
+use super::{DNS_PORT, FORWARDER_ADDR, SERVER_ADDR, SERVER_PORT};
 
 /// Adds the redirect rules to a table in a workload's namespace. `servers` maps the address of each
 /// of our servers to the other servers in the namespace that it forwards to. `may_change_networks` is
@@ -39,6 +39,15 @@ pub(crate) fn add_port_rules(
         for &other in forwarded_to.iter().filter(|server| is_redirected(**server)) {
             others.entry(other).or_insert(addr);
         }
+    }
+
+    // Proxies have Docker's address in their configuration, so it must outlast the network that it came with.
+    if may_change_networks
+        && !servers.contains_key(&SERVER_ADDR)
+        && let Some(&addr) = servers.keys().next()
+    {
+        let to_default = Rule::new().when(Field::IpDestination, IpAddr::from(SERVER_ADDR));
+        chain.rules.extend(redirect_queries(&to_default, addr));
     }
 
     // The C library stops at the first server in `resolv.conf` that returns NXDOMAIN, and Podman

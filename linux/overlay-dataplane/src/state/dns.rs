@@ -108,24 +108,19 @@ impl State {
         &'s self,
         workloads: impl Iterator<Item = &'s AttachedWorkload>,
     ) -> Vec<&'s View> {
-        let mut views = Vec::new();
-        for workload in workloads {
-            let mut networks: Vec<_> = workload
-                .devices
-                .iter()
-                .filter_map(|device| self.networks.get(&device.network))
-                .collect();
+        let mut networks: Vec<_> = workloads
+            .flat_map(|workload| &workload.devices)
+            .filter_map(|device| self.networks.get(&device.network))
+            .collect();
 
-            // Use Docker's order, which matters when a name exists in several networks.
-            networks.sort_by_key(|network| {
-                (
-                    network.network.kind == NetworkKind::Internal,
-                    &network.network.name,
-                )
-            });
-            views.extend(networks.into_iter().map(|state| &state.view));
-        }
-        views
+        // Use Docker's order, which matters when a name exists in several networks.
+        networks.sort_by_key(|network| {
+            (
+                network.network.kind == NetworkKind::Internal,
+                &network.network.name,
+            )
+        });
+        networks.into_iter().map(|state| &state.view).collect()
     }
 
     /// `None` if the workload uses the servers of the host.
@@ -163,9 +158,10 @@ impl State {
             }
 
             // Our own server would receive its queries back.
-            let is_our_server = members
-                .clone()
-                .any(|member| addr == member.workload.dns_addr);
+            let is_our_server = addr == SERVER_ADDR
+                || members
+                    .clone()
+                    .any(|member| addr == member.workload.dns_addr);
 
             // An internal workload must not reach outside servers, not even through DNS.
             let is_usable = if self.is_in_overlay(addr) {
