@@ -22,7 +22,7 @@ use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::Params;
 use crate::api::handlers::networks::incomplete_prune;
-use crate::api::handlers::networks::lookup::{GATEWAY_BRIDGE, find_own, is_predefined};
+use crate::api::handlers::networks::lookup::{GATEWAY_BRIDGE, ask_leader, find_own, is_predefined};
 use crate::api::version::ApiVersion;
 use crate::engine::attached;
 use crate::engine::lookup::{QUERY_TIMEOUT, is_local, is_of_engine};
@@ -175,7 +175,12 @@ async fn create(
         return Ok(next.run(request).await);
     }
 
-    if find_own(app, name).is_some_and(|network| network.name == name && !is_predefined(name)) {
+    // A bridge with the name of an overlay network would hide it from this node's containers.
+    let has_name = |network: NetworkView| network.name == name;
+    if !is_predefined(name)
+        && (find_own(app, name).is_some_and(has_name)
+            || ask_leader(app, name).await.is_some_and(has_name))
+    {
         let text = format!("network with name {name} already exists");
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }

@@ -1,12 +1,15 @@
 //! The networks of the swarm and of this node, by name or ID.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use swarm_api::NetworkView;
+use swarm_node::Role;
 use swarm_state::NetworkId;
 use swarm_state::object::EngineNetwork;
 use swarm_state::spec::{IpamConfig, Labels, NetworkTarget};
+use tokio::time::timeout;
 
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
@@ -50,6 +53,40 @@ pub(crate) fn engine_networks(app: &AppState) -> Vec<Arc<EngineNetwork>> {
 /// Finds a network that is not the engine's.
 pub(crate) fn find_own(app: &AppState, term: &str) -> Option<NetworkView> {
     find(all(app), term, "").ok()
+}
+
+/// Asks the leader for an attachable network by its name or ID, if this node is a worker. Returns `None` if there is
+/// no such network, or no leader, because a worker's own networks must remain usable without one.
+pub(crate) async fn ask_leader(app: &AppState, term: &str) -> Option<NetworkView> {
+    if app.node.status().role != Some(Role::Worker) {
+        return None;
+    }
+    let Ok(Ok(Some(network))) = timeout(LEADER_TIMEOUT, app.node.network(term)).await else {
+        return None;
+    };
+
+    let mut view = NetworkView {
+        scope: "swarm".to_owned(),
+        enable_ipv4: Some(network.subnets.iter().any(|net| net.addr().is_ipv4())),
+        enable_ipv6: network.subnets.iter().any(|net| net.addr().is_ipv6()),
+        internal: network.internal,
+        attachable: true,
+        ..NetworkView::local(
+            &network.name,
+            "overlay",
+            network.id.to_string(),
+            app.started,
+        )
+    };
+    for subnet in &network.subnets {
+        let mut config = IpamConfig::default();
+        config.subnet = subnet.to_string();
+        view.ipam.config.push(config);
+    }
+    if network.encrypted {
+        view.options.insert("encrypted".to_owned(), String::new());
+    }
+    Some(view)
 }
 
 /// Finds a network by ID, then by name, then by ID prefix. An empty `scope` matches all scopes.
@@ -170,6 +207,9 @@ pub(super) fn gateway_options() -> Labels {
         )
     }))
 }
+
+/// Without a leader, this is added to every request for a network that does not exist.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The bridge that connects tasks to networks outside the swarm.
 pub(crate) const GATEWAY_BRIDGE: &str = "docker_gwbridge";

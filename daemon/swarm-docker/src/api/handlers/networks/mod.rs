@@ -78,7 +78,19 @@ pub(crate) async fn inspect(
     } else {
         params.text("scope")
     };
-    let view = lookup::find(lookup::all(&app), &term, scope)?;
+    let found = lookup::find(lookup::all(&app), &term, scope);
+
+    // A worker only knows the networks that it is in. A name there counts for more than an ID prefix here.
+    let is_exact = found
+        .as_ref()
+        .is_ok_and(|view| view.name == term || view.id == term);
+    if !is_exact
+        && matches!(scope, "" | "swarm")
+        && let Some(view) = lookup::ask_leader(&app, &term).await
+    {
+        return Ok(Json(view));
+    }
+    let view = found?;
 
     if view.name == lookup::GATEWAY_BRIDGE {
         let endpoints = app.node.raw().gateway_endpoints();
