@@ -12,6 +12,30 @@
 #[macro_use]
 extern crate test_harness;
 
+/// Makes a test for each engine from functions that take its layer.
+macro_rules! with_each_engine {
+    ($($test:ident),* $(,)?) => {$(
+        mod $test {
+            #[test(slow, root)]
+            fn docker() {
+                super::$test("docker");
+            }
+
+            #[test(slow, root)]
+            #[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
+            fn podman4() {
+                super::$test("podman4");
+            }
+
+            #[test(slow, root)]
+            #[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
+            fn podman5() {
+                super::$test("podman5");
+            }
+        }
+    )*};
+}
+
 mod addresses;
 mod booted;
 mod both_clients;

@@ -1,29 +1,5 @@
 //! Tasks as containers of dockerd and Podman.
 
-/// Makes a test for each engine from functions that take its layer.
-macro_rules! with_each_engine {
-    ($($test:ident),* $(,)?) => {$(
-        mod $test {
-            #[test(slow, root)]
-            fn docker() {
-                super::$test("docker");
-            }
-
-            #[test(slow, root)]
-            #[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
-            fn podman4() {
-                super::$test("podman4");
-            }
-
-            #[test(slow, root)]
-            #[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
-            fn podman5() {
-                super::$test("podman5");
-            }
-        }
-    )*};
-}
-
 mod current_hosts;
 mod diagnosis;
 mod failures;
@@ -65,6 +41,15 @@ impl Host {
         self.start_engine();
         self.start_daemon();
         self.sh("docker swarm init --advertise-addr eth1");
+    }
+
+    /// Makes a local image from the files of `busybox` and one instruction of a Dockerfile.
+    fn import_image(&self, name: &str, instruction: &str) {
+        self.sh(&format!(
+            "source=$(engine create busybox true)
+             engine export $source | engine import -c 'ENV PATH=/bin' -c '{instruction}' - docker.io/library/{name}
+             engine rm $source"
+        ));
     }
 
     /// Creates a service whose tasks are not restarted.

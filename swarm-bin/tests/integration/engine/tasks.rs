@@ -5,8 +5,9 @@ use super::{Host, IDLE};
 with_each_engine!(
     the_network_is_ready_when_the_program_starts,
     options_reach_the_container,
-    volumes_outlive_their_tasks,
+    only_named_volumes_outlive_a_short_task,
     secrets_have_their_owner_and_end_with_the_task,
+    a_task_that_waits_for_its_predecessor_holds_its_image,
     health_checks_leave_no_processes,
 );
 
@@ -80,15 +81,17 @@ fn options_reach_the_container(layer: &str) {
     host.expect_task("missing", "^Failed.*nosuch");
 }
 
-fn volumes_outlive_their_tasks(layer: &str) {
+fn only_named_volumes_outlive_a_short_task(layer: &str) {
     let host = Host::with_swarm(layer);
+    host.import_image("database", "VOLUME /of-image");
     let mounts = "--mount source=data,target=/data,volume-label=a=b --mount target=/anonymous";
-    let write = "busybox sh -c 'echo kept | tee /data/file > /anonymous/file'";
+    let write = "database sh -c 'echo kept | tee /data/file > /anonymous/file'";
     host.output("writer", &format!("{mounts} {write}"));
+    assert_eq!(host.sh("engine volume ls -q | wc -l"), "3");
+
     host.sh("docker service rm writer");
     host.expect_nothing_left();
-
-    assert_eq!(host.sh("engine volume ls -q | wc -l"), "2");
+    host.expect_output("engine volume ls -q", "data");
     assert_eq!(host.sh("engine volume ls -q --filter label=a=b"), "data");
     let read = "--mount source=data,target=/data busybox cat /data/file";
     assert_eq!(host.output("reader", read), "kept");
@@ -109,7 +112,13 @@ fn secrets_have_their_owner_and_end_with_the_task(layer: &str) {
     let files = "--secret source=password,uid=1000,gid=1001,mode=0440 \
                  --config source=script,target=/opt/a:b,mode=0555 \
                  --config source=script,target=/opt/script,mode=0555";
-    host.create("app", &format!("--read-only {files} {IDLE}"));
+    let socket = "--mount type=bind,source=/var/run/docker.sock,target=/api.sock";
+    let hidden = "--config source=script,target=/etc/covered \
+                  --mount type=bind,source=/etc/hostname,target=/etc/covered";
+    host.create(
+        "app",
+        &format!("--read-only {files} {socket} {hidden} {IDLE}"),
+    );
 
     let app = host.container("app");
     let script = "cd /run/secrets; stat -c %u:%g:%a password; cat password; /opt/script; ls /opt";
@@ -123,6 +132,46 @@ fn secrets_have_their_owner_and_end_with_the_task(layer: &str) {
     host.sh(&format!("engine kill {app}"));
     host.expect_task("app", "^Failed.*137");
     host.eventually("! grep -r swordfish /run/swarm-tasks");
+
+    // The engine mounts everything again for `docker cp`.
+    for client in ["engine", "docker"] {
+        host.sh(&format!(
+            "{client} cp {app}:/bin/busybox {client}; test -s {client}
+             {client} cp {app}:/run/secrets/password password || true
+             test ! -s password"
+        ));
+    }
+
+    let attached = host.run(&format!("timeout 20 docker start --attach {app}"));
+    assert!(attached.expect_error().contains("service logs"));
+}
+
+fn a_task_that_waits_for_its_predecessor_holds_its_image(layer: &str) {
+    let host = Host::with_swarm(layer);
+    host.import_image("release", "VOLUME /data");
+    host.sh(&format!(
+        "docker service create -d --no-resolve-image --name app --stop-signal WINCH --stop-grace-period 1h {IDLE}"
+    ));
+    let old = host.container("app");
+
+    // A task that is replaced before it has started must let go of its image.
+    host.import_image("skipped", "ENV A=b");
+    for image in ["skipped", "release"] {
+        host.sh(&format!(
+            "docker service update -d --no-resolve-image --image {image} app"
+        ));
+        host.eventually(&format!(
+            "docker service ps --format '{{{{.Image}}}} {{{{.CurrentState}}}}' app | grep '^{image}.* Ready'"
+        ));
+    }
+    host.eventually("engine image prune -af; ! engine image inspect skipped");
+    host.sh("engine image inspect release");
+    assert_eq!(host.sh("docker ps -aq | wc -l"), "1");
+
+    host.sh(&format!("engine kill {old}"));
+    host.expect_output("docker ps --format '{{.Image}}' | grep -c release", "1");
+    host.expect_output("engine ps -aq --filter status=created", "");
+    host.expect_output("engine volume ls -q | wc -l", "1");
 }
 
 fn health_checks_leave_no_processes(layer: &str) {

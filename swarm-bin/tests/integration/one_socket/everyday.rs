@@ -117,6 +117,26 @@ fn a_service_has_its_name_without_a_task_and_no_alias_takes_it() {
 }
 
 #[test(slow, root)]
+fn a_container_searches_its_networks_by_name_and_a_task_cannot_join_more() {
+    let node = add_manager(&Site::new(), "docker");
+    node.sh(&format!(
+        "docker network create -d overlay --attachable proxy
+         {RUN} --network proxy --network-alias db -e NAME=foreign busybox {SERVER}
+         {RUN} --network app --network-alias db -e NAME=own busybox {SERVER}
+         {RUN} --name client --network proxy busybox sleep 999
+         docker network connect app client
+         {CREATE} --name runner busybox sleep 999"
+    ));
+    node.consistently("docker exec client wget -qO- db | grep 'own answers'");
+
+    let task = node.eventually("docker ps -qf name=runner | grep .");
+    for network in ["app", "bridge"] {
+        let connect = format!("docker network connect {network} {task}");
+        expect_error(&node, &connect, "--network-add");
+    }
+}
+
+#[test(slow, root)]
 fn a_bridge_in_use_stays_and_one_that_was_left_does_not_take_the_names() {
     // On Docker 20.10, the direct `network connect` below fails with a conflicting default route.
     let node = add_manager(&Site::new(), "docker-stable");

@@ -2,6 +2,7 @@
 
 mod embedders;
 mod engine_networks;
+mod etc_files;
 mod everyday;
 mod forwarding;
 mod hardware;
@@ -10,6 +11,7 @@ mod mounted_socket;
 mod older_engines;
 mod open_connections;
 mod overlay_networks;
+mod restarts;
 
 use std::rc::Rc;
 

@@ -35,6 +35,18 @@ pub(crate) struct Record {
     pub(crate) requested_after: String,
     /// The run after which the user has stopped the container.
     pub(crate) stopped_after: Option<String>,
+    pub(crate) restarts: Restarts,
+}
+
+/// How often the restart policy has applied since the user last started the container. The engine cannot keep
+/// count, because it begins again whenever we start the container on its behalf.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Restarts {
+    /// The last run whose end has been counted.
+    pub(crate) after: String,
+    pub(crate) count: u32,
+    /// The restarts since the last long run, each of which has doubled the back-off.
+    pub(crate) in_a_row: u32,
 }
 
 /// A client's request that concerns a container's network.
@@ -43,7 +55,10 @@ pub(crate) struct Record {
 pub(crate) enum Request {
     Create,
     Start,
+    /// A restart that the engine carries out in one step.
     Restart,
+    /// A restart in two steps, between which the pause container gets a new namespace.
+    StopAndStart,
     Stop,
     /// `docker attach`, which `docker run` sends first. Podman puts the container into its namespace for that.
     Console,

@@ -14,8 +14,8 @@ use swarm_io::files::{discard, with};
 use swarm_node::{AttachOptions, AttachmentStatus, HostPort, runtime::restore_forwarding};
 
 use super::observe::{Snapshot, inode};
-use super::plan::{Attached, Namespace};
-use super::{aliases, default_route, engine_networks, files, pause, policy, ports};
+use super::plan::{Attached, Namespace, Phase};
+use super::{aliases, default_route, engine_networks, files, pause, policy, ports, resolv_conf};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record, Request, cannot_write};
 use crate::api::error::ApiError;
@@ -80,6 +80,10 @@ pub(super) async fn attach(
     let Snapshot {
         engine, details, ..
     } = seen;
+    let is_in_use = seen
+        .container
+        .as_ref()
+        .is_some_and(|container| container.phase == Phase::Running(namespace));
     let Some(namespace) = seen.namespaces.get(&namespace) else {
         let text = "cannot open the network namespace of the container, because this daemon cannot \
             see its process. Create the container with --network instead";
@@ -101,7 +105,7 @@ pub(super) async fn attach(
         .iter()
         .all(|endpoint| endpoint.network.internal);
     if engine_dns.is_empty() && is_internal && !record.has_pause() {
-        engine_dns = files::engine_dns_servers(&dir, details).await;
+        engine_dns = resolv_conf::engine_dns_servers(&dir, details).await;
     }
 
     let defaults = app.node.raw().name_defaults().await;
@@ -130,9 +134,13 @@ pub(super) async fn attach(
         enabled.map_err(|error| pause::failed(&error))?;
     }
     if record.has_pause() {
+        if !is_in_use {
+            files::forget_edits(&dir).await?;
+        }
         files::write_own(&dir, record, seen, &attached, &engine_dns, &defaults).await?;
     } else {
-        files::replace_dns_servers(&dir, details, &attached).await?;
+        let of_engine = [engine_dns, shared.dns_servers].concat();
+        resolv_conf::take_over(&dir, details, &attached, of_engine).await?;
     }
 
     result?;
@@ -149,7 +157,7 @@ pub(super) async fn detach(
     detach_except(app, record, &[]).await?;
     app.node.raw().detach_gateway(&record.container).await?;
 
-    files::restore_dns_servers(&app.containers.dir_of(record), details).await?;
+    resolv_conf::hand_back(&app.containers.dir_of(record), details).await?;
     discard(&stamp_path(app, record)).await;
     Ok(())
 }
@@ -161,7 +169,7 @@ pub(super) async fn hand_back(
     record: &Record,
     details: &ContainerDetails,
 ) -> Result<(), ApiError> {
-    files::restore_dns_servers(&app.containers.dir_of(record), details).await?;
+    resolv_conf::hand_back(&app.containers.dir_of(record), details).await?;
 
     for AttachmentStatus { mut options, .. } in of(app, record) {
         if !options.host_ports.is_empty() {

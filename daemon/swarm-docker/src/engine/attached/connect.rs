@@ -49,11 +49,15 @@ pub(crate) async fn change_network(
             }
             Ok(StatusCode::OK.into_response())
         }
-        Container::OfEngine(..) | Container::Process(_) => Err(ApiError::forbidden(
-            "this container is a task of a service; use `docker service update` with --network-add \
-             or --network-rm",
-        )),
+        Container::OfEngine(..) | Container::Process(_) => Err(task_cannot_change()),
     }
+}
+
+fn task_cannot_change() -> ApiError {
+    ApiError::forbidden(
+        "this container is a task of a service; use `docker service update` with --network-add \
+         or --network-rm",
+    )
 }
 
 /// Handles `/networks/{term}/connect` and `disconnect` for an engine network.
@@ -69,11 +73,12 @@ pub(crate) async fn change_engine_network(
 
     // `disconnect --force` also takes the name of a container that no longer exists.
     let details = match lookup::find(app, &body.container).await {
-        Ok(Container::OfEngine(_, details)) => details,
+        Ok(Container::OfEngine(_, details)) if !is_task(&details) => details,
+        Ok(_) => return Err(task_cannot_change()),
         Err(error) if action == "connect" || error.status != StatusCode::NOT_FOUND => {
             return Err(error);
         }
-        _ => return engine.forward(request).await,
+        Err(_) => return engine.forward(request).await,
     };
     let Some(record) = record_of(app, &details).await else {
         return engine.forward(request).await;

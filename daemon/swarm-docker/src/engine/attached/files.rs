@@ -8,18 +8,18 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use overlay_linux::resolv_conf::{ResolvConf, Setting};
+use overlay_linux::resolv_conf::Setting;
 use overlay_linux::untrusted_file::{self, overwrite};
-use swarm_api::ContainerDetails;
 use swarm_io::files;
 use swarm_node::AttachmentStatus;
 use swarm_node::runtime::{EtcDir, NameDefaults};
 
 use super::observe::Snapshot;
+use super::resolv_conf::{is_ours, replace_servers};
 use crate::api::app::records::{Record, cannot_write};
 use crate::api::error::ApiError;
 
-/// Writes all three files for a container that has a pause container.
+/// Writes all three files for a container that has a pause container. As in Docker, its own edits are kept.
 pub(super) async fn write_own(
     dir: &Path,
     record: &Record,
@@ -28,30 +28,55 @@ pub(super) async fn write_own(
     engine_dns: &[IpAddr],
     defaults: &NameDefaults,
 ) -> Result<(), ApiError> {
-    let mut resolv_conf = resolv_conf(record, attachments, defaults);
-
     // Without an attachment, our DNS server isn't there to forward to the engine's, so list those directly.
-    if attachments.is_empty() {
-        for addr in engine_dns {
-            let _ = writeln!(resolv_conf, "nameserver {addr}");
-        }
+    let mut servers = Vec::from_iter(attachments.iter().map(|attachment| attachment.dns_server));
+    if servers.is_empty() {
+        servers.extend(engine_dns);
     }
 
     let hostname = format!("{}\n", record.settings().hostname);
     let contents = [
-        resolv_conf,
+        resolv_conf(record, &servers, defaults),
         hosts(record, seen, attachments, defaults),
         hostname,
     ];
 
     create_missing(dir, record).await?;
-    let written = files::with(dir, |dir| {
+    let written = files::with(dir, move |dir| {
         for (name, content) in EtcDir::FILES.into_iter().zip(contents) {
-            overwrite(&EtcDir::new(dir).path().join(name), &content)?;
+            update(dir, name, &content, &servers)?;
         }
         Ok(())
     });
     written.await.map_err(cannot_write)
+}
+
+/// Lets [`write_own`] replace whatever the container has written, because a new run begins.
+pub(super) async fn forget_edits(dir: &Path) -> Result<(), ApiError> {
+    let removed = files::with(dir, |dir| files::sync::remove(&dir.join(WRITTEN_DIR)));
+    removed.await.map_err(cannot_write)
+}
+
+/// Replaces one file, unless the container has edited it.
+fn update(dir: &Path, name: &str, content: &str, servers: &[IpAddr]) -> io::Result<()> {
+    let path = EtcDir::new(dir).path().join(name);
+    let copy = dir.join(WRITTEN_DIR).join(name);
+    let written = files::sync::read(&copy).map_err(io::Error::other)?;
+
+    // A file that is too long to be read whole differs as well.
+    let present = untrusted_file::read(&path)?;
+    if present == content || written.is_none_or(|written| written == present.as_bytes()) {
+        overwrite(&path, content)?;
+        fs::create_dir_all(dir.join(WRITTEN_DIR))?;
+        return fs::write(copy, content);
+    }
+
+    // Each DNS address ends with its network, so those of ours that are still listed have to stay up to date.
+    let updated = replace_servers(&present, is_ours, servers);
+    if name == "resolv.conf" && updated != present {
+        overwrite(&path, &updated)?;
+    }
+    Ok(())
 }
 
 /// Creates the files that the engine mounts, unless they exist.
@@ -83,78 +108,9 @@ pub(super) async fn create_missing(dir: &Path, record: &Record) -> Result<(), Ap
     created.await.map_err(cannot_write)
 }
 
-/// Puts our DNS servers into the `resolv.conf` that the engine has made for a container.
-pub(super) async fn replace_dns_servers(
-    dir: &Path,
-    details: &ContainerDetails,
-    attachments: &[AttachmentStatus],
-) -> Result<(), ApiError> {
-    let path = Path::new(&details.resolv_conf_path);
-    let present = files::with(path, untrusted_file::read)
-        .await
-        .map_err(cannot_write)?;
-
-    // The engine's comments describe its own servers, so they are dropped with them.
-    let servers: Vec<_> = attachments
-        .iter()
-        .map(|attachment| attachment.dns_server)
-        .collect();
-    let mut content = format!("{MARKER}\n");
-    for line in Setting::Servers.replace(&present, &servers).lines() {
-        if !line.starts_with('#') {
-            let _ = writeln!(content, "{line}");
-        }
-    }
-
-    let copy = dir.join(ORIGINAL);
-    let written = files::with(path, move |path| {
-        // Keep the engine's original, but not our own earlier rewrite of it.
-        if !present.starts_with(MARKER) {
-            files::sync::save(&copy, &present)?;
-        }
-        overwrite(path, &content)
-    });
-    written.await.map_err(cannot_write)
-}
-
-/// The servers that the engine has written into the `resolv.conf` of a container.
-pub(super) async fn engine_dns_servers(dir: &Path, details: &ContainerDetails) -> Vec<IpAddr> {
-    let path = Path::new(&details.resolv_conf_path);
-    let original = match files::with(path, untrusted_file::read).await {
-        Ok(content) if !content.starts_with(MARKER) => Some(content),
-        Ok(_) | Err(_) => files::load(&dir.join(ORIGINAL)).await.unwrap_or_default(),
-    };
-
-    ResolvConf::parse(&original.unwrap_or_default()).servers
-}
-
-/// The reverse of [`replace_dns_servers`].
-pub(super) async fn restore_dns_servers(
-    dir: &Path,
-    details: &ContainerDetails,
-) -> Result<(), ApiError> {
-    let original = files::load::<String>(&dir.join(ORIGINAL)).await;
-    let Some(original) = original.map_err(|error| cannot_write(io::Error::other(error)))? else {
-        return Ok(());
-    };
-
-    let restored = files::with(Path::new(&details.resolv_conf_path), move |path| {
-        // The engine may have written a new file in the meantime, which must not be replaced by the old one.
-        if untrusted_file::read(path).is_ok_and(|present| present.starts_with(MARKER)) {
-            overwrite(path, &original)?;
-        }
-        Ok(())
-    });
-    restored.await.map_err(cannot_write)
-}
-
-fn resolv_conf(
-    record: &Record,
-    attachments: &[AttachmentStatus],
-    defaults: &NameDefaults,
-) -> String {
+fn resolv_conf(record: &Record, servers: &[IpAddr], defaults: &NameDefaults) -> String {
     let host = record.settings().host_config;
-    let mut content = nameservers(attachments);
+    let mut content = Setting::Servers.replace("", servers);
 
     // `--dns-search .` means none.
     let mut search = own_or(&host.dns_search, &defaults.search);
@@ -176,14 +132,6 @@ fn resolv_conf(
 fn own_or<'a>(own: &'a [String], default: &'a [String]) -> Vec<&'a str> {
     let list = if own.is_empty() { default } else { own };
     list.iter().map(String::as_str).collect()
-}
-
-fn nameservers(attachments: &[AttachmentStatus]) -> String {
-    attachments
-        .iter()
-        .map(|attachment| attachment.dns_server)
-        .map(|addr| format!("nameserver {addr}\n"))
-        .collect()
 }
 
 fn hosts(
@@ -247,45 +195,5 @@ fn hosts(
     content
 }
 
-/// The first line of a `resolv.conf` that we have rewritten, so that we never mistake it for the engine's original.
-const MARKER: &str = "# The DNS servers of the overlay networks";
-/// Holds the engine's version of a `resolv.conf` that we have rewritten.
-const ORIGINAL: &str = "resolv-conf.json";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
-    async fn the_saved_resolv_conf_of_version_0_3_is_loaded() {
-        let dir =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.3/attached/3f9c1e7a52b4");
-        let servers = engine_dns_servers(&dir, &ContainerDetails::default()).await;
-        assert_eq!(servers, [IpAddr::from([192, 0, 2, 53])]);
-    }
-
-    #[test]
-    #[tokio::main(flavor = "current_thread")]
-    async fn only_the_start_of_a_regular_resolv_conf_is_read() {
-        let temporary = tempfile::tempdir().unwrap();
-        let dir = temporary.path();
-        let mut huge = b"search lan\n# \xff\n".to_vec();
-        huge.resize(1 << 20, 0);
-        fs::write(dir.join("huge"), huge).unwrap();
-        std::os::unix::fs::symlink("huge", dir.join("link")).unwrap();
-        nix::unistd::mkfifo(&dir.join("fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-
-        for name in ["huge", "link", "fifo"] {
-            let details = ContainerDetails {
-                resolv_conf_path: dir.join(name).display().to_string(),
-                ..ContainerDetails::default()
-            };
-            let replaced = replace_dns_servers(dir, &details, &[]).await;
-            assert_eq!(replaced.is_ok(), name == "huge", "{name}");
-        }
-
-        let rewritten = fs::read_to_string(dir.join("huge")).unwrap();
-        assert_eq!(rewritten, format!("{MARKER}\nsearch lan\n"));
-    }
-}
+/// Holds copies of what we have last written, which tell whether the container has edited a file since.
+const WRITTEN_DIR: &str = "written";

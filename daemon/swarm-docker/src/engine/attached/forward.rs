@@ -9,6 +9,7 @@ use swarm_api::ContainerDetails;
 use tokio::time::timeout;
 
 use super::resolver_gate::ResolverGate;
+use super::view::is_restarting;
 use super::{status, worker};
 use crate::api::app::AppState;
 use crate::api::app::records::{Record, Request};
@@ -43,9 +44,19 @@ pub(crate) async fn forward(
     let request = match action {
         _ if http.method() == Method::GET => return engine.forward(http).await,
         "start" => Request::Start,
+        // With `--rm`, a stop would remove the container.
+        "restart" if record.has_pause() && !details.host_config.auto_remove => {
+            return stop_and_start(app, engine, record, http).await;
+        }
         "restart" => Request::Restart,
         "attach" if engine.is_podman() && record.has_pause() && !is_running(details) => {
             Request::Console
+        }
+
+        // The engine would refuse, because it does not know that the container is going to be restarted.
+        "kill" if !is_running(details) && is_restarting(app, &details.id) && is_sigkill(&http) => {
+            announce_stop(app, record, details).await?;
+            return Ok(StatusCode::NO_CONTENT.into_response());
         }
 
         // These bypass the worker, so that a slow `stop` does not block a `kill`. An empty action is a request
@@ -71,6 +82,29 @@ pub(crate) async fn forward(
         .request(&record.key, request, Some(engine.forward_later(http)));
     let response = ResolverGate::during(gate, started).await?;
     Ok(response.unwrap_or_else(|| StatusCode::NO_CONTENT.into_response()))
+}
+
+async fn stop_and_start(
+    app: &AppState,
+    engine: &Engine,
+    record: &Record,
+    mut http: HttpRequest,
+) -> Result<Response, ApiError> {
+    // A stop has the same parameters as a restart.
+    let query = http.uri().query().unwrap_or_default();
+    let uri = format!("/containers/{}/stop?{query}", record.container).parse();
+    *http.uri_mut() = uri.map_err(|_| ApiError::bad_request("the query is too long"))?;
+
+    let stop = Some(engine.forward_later(http));
+    let request = Request::StopAndStart;
+    app.containers.request(&record.key, request, stop).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn is_sigkill(kill: &HttpRequest) -> bool {
+    let query = kill.uri().query().unwrap_or_default();
+    form_urlencoded::parse(query.as_bytes())
+        .all(|(name, value)| name != "signal" || matches!(&*value, "" | "9" | "KILL" | "SIGKILL"))
 }
 
 /// Keeps a stop from overtaking a start that is under way, whether that is a client's or the restart policy's.

@@ -33,7 +33,10 @@ mod plan;
 mod policy;
 mod ports;
 mod reconcile;
+mod resolv_conf;
 mod resolver_gate;
+mod restarts;
+mod run_end;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -48,6 +51,7 @@ pub(crate) use self::forward::{forward, record_of};
 pub(crate) use self::ports::check as check_port_bindings;
 pub(crate) use self::status::{catch_up, until_observed};
 pub(crate) use self::view::{
-    hide_own_files, network_addition, replace_pause_containers, restore_request,
+    hide_own_files, is_restarting, network_addition, replace_pause_containers, restore_request,
+    show_restarts,
 };
 pub(crate) use self::watch::watch;

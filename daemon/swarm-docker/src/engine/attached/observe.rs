@@ -12,6 +12,7 @@ use swarm_state::api_objects;
 
 use super::pause;
 use super::plan::{Container, Namespace, Pause, Phase};
+use super::restarts::Policy;
 use crate::api::app::AppState;
 use crate::api::app::records::Record;
 use crate::api::error::ApiError;
@@ -90,19 +91,27 @@ impl Snapshot {
             namespaces,
         };
         if !snapshot.details.id.is_empty() {
+            let mut policy = Policy::of(&snapshot.details).filter(|_| record.has_pause());
+            let phase = snapshot.phase(policy.as_mut(), &held.name()).await?;
             snapshot.container = Some(Container {
                 id: snapshot.details.id.clone(),
                 name: snapshot.details.name().to_owned(),
                 run: snapshot.details.state.started_at.clone(),
-                phase: snapshot.phase(record, &held.name()).await?,
+                phase,
                 auto_remove: snapshot.details.host_config.auto_remove,
                 stays_stopped: record.has_pause() && stays_stopped(&snapshot.details),
+                policy,
             });
         }
         Ok(snapshot)
     }
 
-    async fn phase(&self, record: &Record, pause_name: &str) -> Result<Phase, ApiError> {
+    /// Also adds a failed attempt to the policy's count if the engine has not.
+    async fn phase(
+        &self,
+        policy: Option<&mut Policy>,
+        pause_name: &str,
+    ) -> Result<Phase, ApiError> {
         let own = self
             .namespaces
             .get(&Namespace::Own)
@@ -128,16 +137,13 @@ impl Snapshot {
             return Ok(Phase::Initialized(namespace));
         }
 
-        let policy = self.details.host_config.restart_policy.name.as_str();
-        if !record.has_pause() || !state.has_run() || matches!(policy, "" | "no") {
+        let Some(policy) = policy.filter(|_| state.has_run()) else {
             return Ok(Phase::Stopped);
-        }
+        };
 
         // Docker keeps the error of its last attempt until the next one, and has nothing but its text to offer.
         if !self.engine.is_podman() {
-            let is_blocked =
-                state.error.contains(pause_name) || state.error.contains("cannot join network");
-            return Ok(if is_blocked {
+            return Ok(if blames_pause(&state.error, pause_name) {
                 Phase::Blocked
             } else {
                 Phase::Stopped
@@ -146,8 +152,19 @@ impl Snapshot {
 
         let path = format!("/v4.0.0/libpod/containers/{}/json", self.details.id);
         let own: LibpodContainer = self.engine.get(&path).await?;
-        Ok(podman_phase(&own.state, policy, self.engine.release()))
+        policy.attempts += u32::from(own.state.status == "stopped");
+
+        let name = &self.details.host_config.restart_policy.name;
+        Ok(podman_phase(&own.state, name, self.engine.release()))
     }
+}
+
+/// Whether an error of the engine says that a container could not join its pause container. The OCI runtime names
+/// the path of the namespace if the pause process has died during the start.
+pub(super) fn blames_pause(error: &str, pause_name: &str) -> bool {
+    [pause_name, "cannot join network", "/ns/net"]
+        .iter()
+        .any(|text| error.contains(text))
 }
 
 /// The path of the network namespace of a running container.

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::api::app::records::{Record, Request};
+use super::restarts::{MIN_BACK_OFF, Policy, back_off};
+use crate::api::app::records::{Record, Request, Restarts};
 use crate::api::error::ApiError;
 
 /// What exists of a container, according to the engine and the node.
@@ -30,11 +31,36 @@ pub(super) struct Container {
     pub(super) auto_remove: bool,
     /// Whether it has stopped in a way that its restart policy will never undo, unlike with `always`.
     pub(super) stays_stopped: bool,
+    /// `None` unless it has both a restart policy and a pause container.
+    pub(super) policy: Option<Policy>,
 }
 
 impl Container {
     pub(super) const fn is_up(&self) -> bool {
         matches!(self.phase, Phase::Running(_) | Phase::Restarting)
+    }
+
+    /// Whether its program has exited, and its restart policy is going to start it again.
+    pub(super) fn is_restarting(&self, record: &Record) -> bool {
+        self.policy.is_some_and(|policy| policy.attempts > 0)
+            && (self.phase == Phase::Restarting || self.should_resume(record))
+    }
+
+    fn should_resume(&self, record: &Record) -> bool {
+        let Some(policy) = self.policy else {
+            return false;
+        };
+
+        // Initializing it for the restart has erased what Podman knew about the last run.
+        let is_waiting = self.phase == Phase::Blocked
+            || (matches!(self.phase, Phase::Initialized(_)) && record.restarts.after == self.run);
+        is_waiting
+            && !self.is_kept_stopped(record)
+            && policy.allows(&policy.count(&record.restarts, &self.run))
+    }
+
+    fn is_kept_stopped(&self, record: &Record) -> bool {
+        record.stopped_after.as_ref() == Some(&self.run)
     }
 }
 
@@ -82,12 +108,16 @@ pub(super) enum Step {
     /// Note that the user has stopped the container after this run, so that no failed start can make it look
     /// [blocked](Phase::Blocked).
     KeepStopped(String),
+    /// Note that the restart policy has applied once more.
+    CountRestart(Restarts),
     /// Make the pending request part of the record.
     Commit,
     /// Drop the pending request. What was done for it is then unwanted, so that later steps remove it.
     Abandon,
     /// Look again later.
     Wait,
+    /// Look again after this time.
+    WaitFor(Duration),
     Perform(Action),
 }
 
@@ -97,6 +127,8 @@ pub(super) enum Action {
     CreatePause,
     StartPause,
     StopPause,
+    /// Stop the pause container in a hurry, before the restart policy can join it again.
+    EndNamespace,
     RemovePause,
     /// Connect the owner of the namespace to one of the engine's networks.
     ConnectEngineNetwork(String),
@@ -107,7 +139,7 @@ pub(super) enum Action {
     Initialize,
     /// Send the client's own request to the engine.
     Forward,
-    /// Start a [blocked](Phase::Blocked) container.
+    /// Start a container that is [blocked](Phase::Blocked), or that has been stopped for a restart.
     Resume,
     RemoveContainer,
     RemoveRecord,
@@ -166,6 +198,17 @@ pub(super) fn next_step(record: &Record, observed: &Observed, pass: &Pass) -> Op
         return Some(Step::Identify(container.id.clone()));
     }
 
+    // This is a race against Docker's back-off, so it comes before any request.
+    if let Some(container) = &observed.container
+        && container.phase == Phase::Restarting
+        && container.policy.is_some()
+        && observed.pause == Pause::Running
+        && !observed.is_podman
+        && !pass.has_tried(&Action::EndNamespace)
+    {
+        return Some(Step::Perform(Action::EndNamespace));
+    }
+
     let plan = Plan {
         record: &record.with_request_applied(),
         observed,
@@ -180,11 +223,14 @@ pub(super) fn next_step(record: &Record, observed: &Observed, pass: &Pass) -> Op
         return plan.upkeep().or(Some(step));
     }
 
-    let is_stuck = matches!(&step, Step::Perform(action) if pass.has_failed(action));
-    Some(if is_stuck {
-        plan.give_up(request)
-    } else {
-        step
+    let Step::Perform(action) = &step else {
+        return Some(step);
+    };
+    Some(match pass.outcome(action) {
+        Outcome::NotTried | Outcome::Done => step,
+        // Giving up would leave a container stopped whose user wants it to run.
+        Outcome::Unknown if *request == Request::StopAndStart => Step::Wait,
+        Outcome::Unknown | Outcome::Refused => plan.give_up(request),
     })
 }
 
@@ -205,6 +251,7 @@ impl Plan<'_> {
             Request::Start | Request::Restart | Request::Console => {
                 self.for_start(request, container)
             }
+            Request::StopAndStart => self.for_stop_and_start(container),
             Request::Stop => self.for_stop(container),
             Request::ConnectOverlay(_) | Request::DisconnectOverlay(_) => {
                 commit_after(self.attach_running(container))
@@ -268,13 +315,49 @@ impl Plan<'_> {
         self.expect(LATE_REQUEST)
     }
 
+    /// The client's request is forwarded as a stop. The start is ours, so a new daemon can complete it.
+    fn for_stop_and_start(&self, container: &Container) -> Step {
+        let has_started = match self.pass.outcome(&Action::Resume) {
+            Outcome::Done => true,
+            Outcome::NotTried if self.pass.has_client => false,
+            Outcome::NotTried | Outcome::Refused | Outcome::Unknown => {
+                container.run != self.record.requested_after
+            }
+        };
+        if has_started {
+            return commit_after(self.attach_running(container));
+        }
+        if container.is_up() && self.pass.has_client {
+            return match self.pass.outcome(&Action::Forward) {
+                Outcome::Done => Step::Wait,
+                Outcome::NotTried | Outcome::Refused | Outcome::Unknown => {
+                    Step::Perform(Action::Forward)
+                }
+            };
+        }
+
+        // The stop or the start of an earlier pass may still be under way.
+        let may_be_busy = !self.pass.has_client
+            && !self.pass.has_tried(&Action::StartPause)
+            && (container.is_up() || self.observed.pause == Pause::Running);
+        if may_be_busy && self.pass.unchanged_for < LATE_REQUEST {
+            return Step::Wait;
+        }
+
+        // Its stop has been lost or takes long. We cannot tell which, so the engine has to do both steps.
+        if container.phase == Phase::Running(Namespace::OfPause) {
+            return Step::Perform(Action::Resume);
+        }
+        Step::Perform(self.prepare_start(container).unwrap_or(Action::Resume))
+    }
+
     fn for_stop(&self, container: &Container) -> Step {
         if container.is_up() {
             return self.expect(LATE_REQUEST);
         }
 
         // The engine ignores the stop of a container that is waiting for us, so we have to remember it.
-        if self.should_resume(container) {
+        if container.should_resume(self.record) {
             return Step::KeepStopped(container.run.clone());
         }
         Step::Commit
@@ -362,12 +445,11 @@ impl Plan<'_> {
             return (self.observed.is_podman && is_stopped).then_some(Action::Initialize);
         }
 
-        // Each run gets a new namespace, unless the engine goes straight from one run to the next.
-        let is_usable = self.pass.outcome(&Action::StartPause) == Outcome::Done
-            || matches!(
-                container.phase,
-                Phase::Running(Namespace::OfPause) | Phase::Restarting
-            );
+        // Each run gets a new namespace.
+        let is_usable = self.pass.outcome(&Action::StartPause) == Outcome::Done;
+
+        // Podman restarts a container at once, so we have to watch its process before the program can exit.
+        let must_be_watched = self.observed.is_podman && is_stopped && container.policy.is_some();
 
         // A pause container that does not start may refer to something that is gone, such as the path of an
         // earlier release. Podman does not let us replace it.
@@ -379,6 +461,7 @@ impl Plan<'_> {
             Pause::Running if is_usable => self
                 .memberships()
                 .chain(self.attach(Namespace::OfPause))
+                .chain(must_be_watched.then_some(Action::Initialize))
                 .next(),
             Pause::Running | Pause::Broken => Some(Action::StopPause),
             Pause::Missing => Some(Action::CreatePause),
@@ -412,13 +495,16 @@ impl Plan<'_> {
                 let pause = is_stray.then_some(Action::StopPause);
                 self.first_of(pause.into_iter().chain(self.attach(Namespace::Own)))
             }
-            Phase::Restarting => self
-                .first_of(self.attach_running(container))
-                .or(Some(Step::Wait)),
+            // No event announces that the engine's attempt has failed.
+            Phase::Restarting => Some(Step::WaitFor(
+                self.pass.unchanged_for.clamp(MIN_BACK_OFF, RESTART_GRACE),
+            )),
             _ if is_requested => None,
-            _ if self.should_resume(container) => self.resume(container).or(Some(Step::Wait)),
+            _ if container.should_resume(self.record) => {
+                self.resume(container).or(Some(Step::Wait))
+            }
             Phase::Blocked | Phase::Stopped | Phase::Initialized(_) => {
-                let step = if container.stays_stopped && !self.is_kept_stopped(container) {
+                let step = if container.stays_stopped && !container.is_kept_stopped(self.record) {
                     Step::KeepStopped(container.run.clone())
                 } else {
                     self.release(container)?
@@ -431,30 +517,33 @@ impl Plan<'_> {
         }
     }
 
-    fn should_resume(&self, container: &Container) -> bool {
-        container.phase == Phase::Blocked && !self.is_kept_stopped(container)
-    }
-
-    fn is_kept_stopped(&self, container: &Container) -> bool {
-        self.record.stopped_after.as_ref() == Some(&container.run)
-    }
-
     /// Starts a container on the engine's behalf. It stays blocked if that fails, so a later pass tries again.
     fn resume(&self, container: &Container) -> Option<Step> {
-        // If the pause container is running, an earlier start may still arrive and join it.
-        let delay = if self.observed.pause == Pause::Running {
+        let policy = container.policy?;
+        let restarts = policy.count(&self.record.restarts, &container.run);
+        if restarts != self.record.restarts {
+            return Some(Step::CountRestart(restarts));
+        }
+
+        let min_delay = if self.observed.pause == Pause::Running {
+            // An earlier start may still arrive and join it.
             LATE_REQUEST
-        } else {
+        } else if self.observed.is_podman || policy.attempts == 0 {
+            // A user's stop can look like this for a moment.
             RESTART_GRACE
+        } else {
+            Duration::ZERO
         };
+        let delay = back_off(&restarts).max(min_delay);
         if self.pass.results.is_empty() && self.pass.unchanged_for < delay {
-            return None;
+            return Some(Step::WaitFor(delay - self.pass.unchanged_for));
         }
 
         let action = self.prepare_start(container).unwrap_or(Action::Resume);
-        let has_no_network = self.pass.has_failed(&Action::Attach(Namespace::OfPause));
+        let cannot_start = self.pass.has_failed(&Action::Attach(Namespace::OfPause))
+            || self.pass.outcome(&Action::Initialize) == Outcome::Refused;
         match self.pass.outcome(&Action::Resume) {
-            Outcome::NotTried if !has_no_network => self.first_of([action]),
+            Outcome::NotTried if !cannot_start => self.first_of([action]),
             Outcome::NotTried | Outcome::Refused => self.release(container),
             Outcome::Done | Outcome::Unknown => None,
         }
@@ -513,9 +602,6 @@ impl Plan<'_> {
         match container.phase {
             _ if !self.needs_us() => self.detach(),
             Phase::Running(namespace) => self.attach(namespace),
-            Phase::Restarting if self.observed.pause == Pause::Running => {
-                self.attach(Namespace::OfPause)
-            }
             Phase::Restarting | Phase::Stopped | Phase::Blocked | Phase::Initialized(_) => None,
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 
 use super::plan::{Action, Namespace, Observed, Outcome, Pass, Phase, Step, next_step};
-use crate::api::app::records::{Record, Request};
+use crate::api::app::records::{Record, Request, Restarts};
 use crate::api::error::{ApiError, truncated};
 
 /// The engine, the node and the disk. Tests replace them with a model.
@@ -33,6 +33,8 @@ pub(super) enum Next {
     Sleep,
     /// Look again soon, because of this error or because the engine is in the middle of something.
     Retry(Option<ApiError>),
+    /// Look again after this time.
+    WaitFor(Duration),
     /// The record has been removed.
     Exit,
 }
@@ -71,7 +73,11 @@ pub(super) async fn reconcile(
 
     // A request without an answer is still pending, and a later pass decides about it. But a program that has been
     // started in a prepared namespace needs nothing more.
-    let is_done = run.pass.outcome(&Action::Forward) == Outcome::Done
+    let last_action = match run.record.request {
+        Some(Request::StopAndStart) => Action::Resume,
+        _ => Action::Forward,
+    };
+    let is_done = run.pass.outcome(&last_action) == Outcome::Done
         && run.record.has_pause()
         && run.record.request != Some(Request::Create);
     let answer = match (run.answer, run.error.filter(|_| !is_done)) {
@@ -121,6 +127,7 @@ impl<H: Host> Run<'_, H> {
             tracing::debug!(?step, "reconciling");
             match step {
                 Step::Wait => return Ok(Next::Retry(self.error.clone())),
+                Step::WaitFor(delay) => return Ok(Next::WaitFor(delay)),
                 Step::Perform(action) => self.perform(action).await,
                 Step::Identify(id) => {
                     self.record.container = id;
@@ -128,6 +135,12 @@ impl<H: Host> Run<'_, H> {
                 }
                 Step::KeepStopped(run) => {
                     self.record.stopped_after = Some(run);
+                    self.host.save(self.record).await?;
+                }
+                Step::CountRestart(restarts) => {
+                    // What this pass has done so far was for the run that has ended.
+                    self.pass.results.clear();
+                    self.record.restarts = restarts;
                     self.host.save(self.record).await?;
                 }
                 Step::Commit => {
@@ -229,15 +242,22 @@ fn with_request(
 
         // If that start still arrives, it fails in a way that looks like the restart policy's.
         Request::Stop
-            if !is_running && matches!(replaced, Some(Request::Start | Request::Restart)) =>
+            if !is_running
+                && matches!(
+                    replaced,
+                    Some(Request::Start | Request::Restart | Request::StopAndStart)
+                ) =>
         {
             record.stopped_after = Some(container.run.clone());
         }
 
+        // As in Docker, the restart policy begins anew.
+        Request::Start if !is_running => record.restarts = Restarts::default(),
+        Request::Restart | Request::StopAndStart => record.restarts = Restarts::default(),
+
         Request::Create
         | Request::Start
         | Request::Stop
-        | Request::Restart
         | Request::Console
         | Request::ConnectOverlay(_)
         | Request::ConnectEngineNetwork(..)

@@ -6,10 +6,13 @@ use swarm_api::{ContainerDetails, EndpointSettings, MountPoint, NetworkView};
 use swarm_node::{AttachmentStatus, MacAddr};
 use swarm_state::object::NetworkAttachment;
 
+use super::observe::blames_pause;
+use super::restarts::Policy;
 use super::{attachments, engine_networks, pause};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Record};
 use crate::engine::endpoints::{NetworkAddition, endpoint_settings};
+use crate::engine::kind::is_running;
 
 /// The overlay networks and ports of the container with this name.
 pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> NetworkAddition {
@@ -107,6 +110,37 @@ pub(crate) fn restore_request(app: &AppState, record: &Record, container: &mut C
     config.exposed_ports.extend(settings.exposed_ports);
     if !settings.mac_address.is_empty() {
         config.mac_address = settings.mac_address;
+    }
+}
+
+/// Whether a container is waiting for the back-off of its restart policy. The engine lists it as exited.
+pub(crate) fn is_restarting(app: &AppState, container: &str) -> bool {
+    let record = app.containers.of(container);
+    let status = record.and_then(|record| app.containers.status(&record.key));
+    status.is_some_and(|status| status.is_restarting)
+}
+
+/// Shows the restarts that we carry out for the engine as if they were its own.
+pub(crate) fn show_restarts(app: &AppState, record: &Record, container: &mut ContainerDetails) {
+    let Some(policy) = Policy::of(container).filter(|_| record.has_pause()) else {
+        return;
+    };
+
+    let restarts = policy.count(&record.restarts, &container.state.started_at);
+    container.restart_count = restarts.count.min(policy.limit.unwrap_or(u32::MAX)).into();
+
+    let is_waiting = !is_running(container) && is_restarting(app, &container.id);
+    let state = &mut container.state;
+    if restarts.count > 0 && blames_pause(&state.error, &pause::of(app, record).name()) {
+        state.error.clear();
+    }
+    if is_waiting {
+        "restarting".clone_into(&mut state.status);
+        state.running = true;
+        state.restarting = true;
+    } else if state.status == "stopped" {
+        // Podman leaves a container in this state of its own if the restart fails.
+        "exited".clone_into(&mut state.status);
     }
 }
 

@@ -10,8 +10,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use super::observe::Snapshot;
-use super::plan::{Action, Container, Namespace, Observed, Pause};
+use super::plan::{Action, Container, Namespace, Observed, Pause, Phase};
 use super::reconcile::{Host, Next, reconcile};
+use super::run_end::{self, RunEnd};
 use super::{attachments, default_route, engine_networks, files, pause, status};
 use crate::api::app::AppState;
 use crate::api::app::records::{Record, Request};
@@ -31,6 +32,7 @@ pub(super) fn start(app: &AppState, record: Record, job: Job) {
         snapshot: None,
         unchanged: None,
         ports: Vec::new(),
+        watched: None,
         call: None,
         response: None,
     };
@@ -46,8 +48,11 @@ struct Worker {
     snapshot: Option<Snapshot>,
     /// The latest state, and when it was first seen.
     unchanged: Option<(Option<Container>, Pause, Instant)>,
-    /// The ports of this run, so that it gets the same ones after it has lost its attachments.
+    /// The ports that the container has had, so that it gets the same ones after a restart, or after it has lost
+    /// its attachments.
     ports: Vec<HostPort>,
+    /// The PID of the last process that [`watch_process`](Self::watch_process) has seen.
+    watched: Option<u32>,
     /// The client's request to the engine, until it is sent.
     call: Option<EngineCall>,
     response: Option<Response>,
@@ -58,9 +63,11 @@ impl Worker {
         // Both are `None` while the container is settled.
         let mut delay = None;
         let mut logged = None;
+        let mut requested_delay = None;
 
         loop {
-            let job = timeout(delay.unwrap_or(Duration::MAX), jobs.recv()).await;
+            let limit = requested_delay.or(delay).unwrap_or(Duration::MAX);
+            let job = timeout(limit, jobs.recv()).await;
             if job.is_err() {
                 delay = delay.map(|delay| MAX_DELAY.min(delay * 2));
             }
@@ -78,6 +85,10 @@ impl Worker {
             self.call = None;
             self.app.containers.publish(&record);
 
+            requested_delay = match report.next {
+                Next::WaitFor(delay) => Some(delay),
+                Next::Sleep | Next::Retry(_) | Next::Exit => None,
+            };
             if let Next::Retry(error) = &report.next {
                 delay.get_or_insert(MIN_DELAY);
                 if let Some(error) = error
@@ -127,6 +138,38 @@ impl Worker {
         }
     }
 
+    /// Ends the namespace as soon as a program in Podman exits. Its event would come after the restart.
+    fn watch_process(&mut self, record: &Record, seen: &Snapshot) {
+        let is_in_pause = seen.container.as_ref().is_some_and(|container| {
+            container.policy.is_some()
+                && matches!(
+                    container.phase,
+                    Phase::Initialized(Namespace::OfPause) | Phase::Running(Namespace::OfPause)
+                )
+        });
+        let pid = Some(seen.details.state.pid);
+        if !seen.engine.is_podman() || !is_in_pause || self.watched == pid {
+            return;
+        }
+        let Some((program, end)) = run_end::open(&seen.details).zip(RunEnd::of(seen)) else {
+            return;
+        };
+
+        self.watched = pid;
+        let app = self.app.clone();
+        let key = record.key.clone();
+        self.app
+            .tasks
+            .spawn("container process watcher", async move {
+                if run_end::wait_for_exit(program).await.is_ok()
+                    && let Err(error) = end.end_namespace().await
+                {
+                    tracing::debug!(key, error = error.message, "cannot end a namespace");
+                }
+                app.containers.wake(&key);
+            });
+    }
+
     async fn forward(&mut self, record: &Record, seen: &Snapshot) -> Result<(), ApiError> {
         let app = &self.app;
         if record.request == Some(Request::Create) {
@@ -156,6 +199,8 @@ impl Host for Worker {
             Some(seen) => seen,
             None => self.look(record).await?,
         };
+        self.watch_process(record, &seen);
+
         let unchanged = self.unchanged.take();
         let (.., since) = *self.unchanged.insert(
             unchanged
@@ -189,6 +234,7 @@ impl Host for Worker {
             .snapshot
             .take()
             .expect("every action follows an observation");
+        let is_stop_and_start = record.request == Some(Request::StopAndStart);
         let record = &record.with_request_applied();
         let app = &self.app.clone();
         let engine = &seen.engine;
@@ -203,6 +249,11 @@ impl Host for Worker {
                 pause::start(app, engine, record).await
             }
             Action::StopPause => pause::stop(app, engine, record).await,
+            // Without access to its processes, we could not undo a start that wins the race.
+            Action::EndNamespace => match RunEnd::of(seen) {
+                Some(end) => end.end_namespace().await,
+                None => Ok(()),
+            },
             Action::RemovePause => engine.remove_container(&seen.pause_details.id).await,
             Action::ConnectEngineNetwork(network) => {
                 make_way(app, record, seen).await?;
@@ -217,10 +268,16 @@ impl Host for Worker {
                 engine_networks::disconnect(engine, seen.pause_details.name(), network).await
             }
             Action::Attach(namespace) => {
-                attachments::attach(app, record, seen, *namespace, &self.ports).await
+                // If this fails, another container may have taken one of the ports.
+                let ports = std::mem::take(&mut self.ports);
+                attachments::attach(app, record, seen, *namespace, &ports).await
             }
             Action::Detach => {
-                self.ports.clear();
+                let container = seen.container.as_ref();
+                if !is_stop_and_start && !container.is_some_and(|found| found.is_restarting(record))
+                {
+                    self.ports.clear();
+                }
                 if matches!(seen.pause, Pause::Stopped) {
                     pause::of(app, record).release().await;
                 }
@@ -237,6 +294,9 @@ impl Host for Worker {
             }
             Action::Resume => {
                 self.unchanged = None;
+                if is_stop_and_start {
+                    return restart(engine, id).await;
+                }
                 resume(engine, id).await
             }
             Action::RemoveContainer => engine.remove_container(id).await,
@@ -249,11 +309,6 @@ impl Host for Worker {
 
     async fn save(&mut self, record: &Record) -> Result<(), ApiError> {
         self.unchanged = None;
-
-        // As in Docker, a restart undoes the container's own changes to its files in `/etc`.
-        if record.request == Some(Request::Restart) && record.has_pause() {
-            attachments::invalidate(&self.app, record).await?;
-        }
         self.app.containers.save(record).await
     }
 }
@@ -265,13 +320,15 @@ async fn resume(engine: &Engine, id: &str) -> Result<(), ApiError> {
     {
         // Docker's `start` rejects some containers without replacing their last error, so that they would look
         // blocked forever. `restart` takes the same path as the restart policy, which records the reason.
-        Err(error) if error.status == StatusCode::BAD_REQUEST => {
-            engine
-                .call(Method::POST, &format!("/containers/{id}/restart"))
-                .await
-        }
+        Err(error) if error.status == StatusCode::BAD_REQUEST => restart(engine, id).await,
         result => result,
     }
+}
+
+/// For a stopped container, this differs from a start by causing the event `restart`.
+async fn restart(engine: &Engine, id: &str) -> Result<(), ApiError> {
+    let path = format!("/containers/{id}/restart");
+    engine.call(Method::POST, &path).await
 }
 
 /// Prepares a namespace for the engine to change its networks. The next `Attach` restores what is left for us.

@@ -63,6 +63,11 @@ impl<'a> Additions<'a> {
     /// Augments a `docker ps` entry.
     pub(super) fn add_to_summary(&self, container: &mut ContainerSummary) {
         let is_alive = matches!(container.state.as_str(), "running" | "paused");
+        if !is_alive && attached::is_restarting(self.app, &container.id) {
+            "restarting".clone_into(&mut container.state);
+            container.status = container.status.replacen("Exited", "Restarting", 1);
+        }
+
         let network = self.network(&Subject {
             container,
             id: &container.id,
@@ -155,6 +160,7 @@ impl<'a> Additions<'a> {
             self.add_task_settings(task, container);
         } else if let Some(record) = &record {
             attached::restore_request(self.app, record, container);
+            attached::show_restarts(self.app, record, container);
         }
         api_socket::restore(self.app, &mut MountLists::of(container));
 

@@ -34,13 +34,25 @@ pub(crate) async fn list(
     // As in Docker, `--last` and a status filter imply `--all`.
     let with_ended = params.flag("all") || limit.is_some() || filters.has("status");
 
+    // The engine takes a container for exited while we delay its restart, so we then select by state ourselves.
+    let selects_states = app.containers.has_restarting();
+    let mut own_filters = OWN_FILTERS.to_vec();
+    own_filters.extend(selects_states.then_some("status"));
+
     let mut all: Vec<ContainerSummary> = Vec::new();
     if let Some(engine) = app.engine() {
         // Apply the limit ourselves, after hiding and filtering containers.
         let changes = [
-            ("all", if with_ended { "1" } else { "" }),
+            (
+                "all",
+                if with_ended || selects_states {
+                    "1"
+                } else {
+                    ""
+                },
+            ),
             ("limit", ""),
-            ("filters", &filters.to_json_without(OWN_FILTERS)),
+            ("filters", &filters.to_json_without(&own_filters)),
         ];
         all = read_json(engine.forward(with_params(request, &changes)).await?).await?;
         all.retain(|container| !is_hidden(&app, container));
@@ -57,6 +69,13 @@ pub(crate) async fn list(
         additions.add_to_summary(container);
     }
 
+    if selects_states {
+        all.retain(|container| {
+            let state = container.state.as_str();
+            let is_up = matches!(state, "running" | "paused" | "restarting");
+            (is_up || with_ended) && filters.exact("status", state)
+        });
+    }
     all.retain(|container| matches_own(&filters, is_task, container));
     // As in Docker, it is enough for either `expose` or `publish` to match.
     all.retain(|container| ports.is_empty() || ports.iter().any(|port| port.matches(container)));

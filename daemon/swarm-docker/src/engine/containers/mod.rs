@@ -57,6 +57,9 @@ pub(crate) async fn request(
 
     match find(&app, &decoded(term)).await {
         Ok(Container::OfEngine(engine, details)) => {
+            if action == "attach" && params.flag("stream") {
+                check_attach(&details)?;
+            }
             forward(&app, &engine, &details, action, request).await
         }
         Ok(Container::Process(task)) => {
@@ -114,6 +117,18 @@ async fn forward(
             None => engine.forward(request).await,
         },
     }
+}
+
+/// Refuses `docker start --attach` of a task, which would wait forever while a new container runs the program.
+fn check_attach(details: &ContainerDetails) -> Result<(), ApiError> {
+    if task_of(details).is_none() || !details.state.has_run() || is_running(details) {
+        return Ok(());
+    }
+    Err(ApiError::new(
+        StatusCode::CONFLICT,
+        "this task has ended, and `docker start` replaces it with a new container; start it \
+         without --attach, and use `docker service logs --follow`",
+    ))
 }
 
 /// Refuses to stop a task that the managers would not start again.

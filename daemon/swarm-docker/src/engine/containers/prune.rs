@@ -57,5 +57,5 @@ fn is_unused(app: &AppState, container: &ContainerSummary) -> bool {
         "created" | "configured" => !is_task(container),
         _ => false,
     };
-    is_stopped && !is_hidden(app, container)
+    is_stopped && !is_hidden(app, container) && !attached::is_restarting(app, &container.id)
 }

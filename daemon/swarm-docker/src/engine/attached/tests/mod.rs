@@ -47,7 +47,7 @@ fn the_checks_find_the_faults_of_the_former_design() {
         (Flaw::NeedsAnswerToCreate, "create", "it cannot be started"),
         (
             Flaw::PrefersPauseNamespace,
-            "create, start, kill-pause, restart",
+            "create, start, kill-pause, restart in-one-step",
             "it runs without its network",
         ),
         (
@@ -82,6 +82,24 @@ fn a_new_daemon_leaves_settled_containers_alone() {
         world.record.clone_from(&world.saved);
         world.pass(None, true);
         assert_eq!(world.actions, [], "{story}");
+    }
+}
+
+#[test]
+fn the_limit_of_restarts_holds_across_daemons_until_the_user_starts_the_container() {
+    for is_podman in [false, true] {
+        let (mut world, _) = prepare("create, start", is_podman, None);
+        world.model.restart_limit = Some(2);
+
+        for runs in [3, 6] {
+            operate(&mut world, "start");
+            for _ in 0..5 {
+                world.record.clone_from(&world.saved);
+                operate(&mut world, "fail");
+                world.settle().unwrap();
+            }
+            assert_eq!((world.model.runs, world.model.is_running()), (runs, false));
+        }
     }
 }
 
@@ -177,6 +195,9 @@ fn operate(world: &mut World, operation: &str) -> Option<Result<(), ApiError>> {
         }
         "start" if world.record.is_none() => return Some(world.model.start(false)),
         "start" => Request::Start,
+        "restart" if object.is_empty() && world.model.container.as_ref()?.has_pause => {
+            Request::StopAndStart
+        }
         "restart" => Request::Restart,
         "console" if world.model.is_podman => Request::Console,
         "console" => return None,
@@ -197,6 +218,7 @@ fn operate(world: &mut World, operation: &str) -> Option<Result<(), ApiError>> {
             world.model.lacks_disk = object == "without-disk";
             world.change(match verb {
                 "reboot" => Change::RestartEngine,
+                "fail" => Change::Fail,
                 "failed-start" => Change::FailedStart,
                 "rm" => Change::Remove,
                 "rename" => Change::Rename,
@@ -233,6 +255,10 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
     }
 
     let model = &world.model;
+    if faults.is_empty() {
+        ensure(model.inherited_runs == 0, "a run has inherited a namespace")?;
+    }
+
     let record = world.record.clone().unwrap_or_default();
     let (verb, network) = operation.split_once(' ').unwrap_or((operation, ""));
     let is_member = record.endpoint(network).is_some()
@@ -249,6 +275,15 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
         }
         "start" | "restart" if is_done && is_alone => {
             ensure(model.is_running(), "the answer is untrue")?
+        }
+        "restart"
+            if !is_refused
+                && is_alone
+                && before.is_running()
+                && network.is_empty()
+                && !faults.contains(&Fault::Refuse) =>
+        {
+            ensure(model.is_running(), "a restart has only stopped it")?
         }
         "start" if is_refused && !before.is_running() && !faults.contains(&Fault::Refuse) => {
             ensure(
@@ -271,7 +306,10 @@ fn trial(world: &mut World, operation: &str) -> Result<(), &'static str> {
         )?;
 
         let had_pause = before.number_of(Namespace::Own) == before.number_of(Namespace::OfPause);
-        if had_pause && record.has_pause() && model.is_running() && !verb.ends_with("-pause") {
+
+        // A restart in one step has to take the pause container away before the engine is asked.
+        let keeps_pause = !verb.ends_with("-pause") && (is_done || network != "in-one-step");
+        if had_pause && record.has_pause() && model.is_running() && keeps_pause {
             ensure(
                 model.early_runs == 0,
                 "the program has started before its network",
@@ -367,7 +405,7 @@ fn overlay(name: &str) -> Endpoint {
 }
 
 /// The last operation of each is disturbed. Without `create`, the container has no pause container.
-const STORIES: [&str; 33] = [
+const STORIES: [&str; 37] = [
     "create",
     "create bridge",
     "create full",
@@ -376,6 +414,10 @@ const STORIES: [&str; 33] = [
     "create, console, start",
     "create, start, start",
     "create, start, restart",
+    "create, start, stop, restart",
+    "create bridge, start, restart in-one-step",
+    "create, start, fail",
+    "create bridge, start, fail, fail",
     "create, start, stop",
     "create, start, stop while-blocked",
     "create, start, stop, start",

@@ -11,6 +11,7 @@ use crate::api::error::ApiError;
 use crate::engine::attached::plan::{
     Action, Attached, Container, Namespace, Observed, Pause, Phase,
 };
+use crate::engine::attached::restarts::Policy;
 
 /// Namespaces are numbers.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -26,6 +27,11 @@ pub(super) struct Model {
     pub(super) runs: u32,
     /// Runs that have begun before their network was ready.
     pub(super) early_runs: u32,
+    /// Runs that have begun in the namespace of the previous one.
+    pub(super) inherited_runs: u32,
+    /// The `N` of `on-failure:N`.
+    pub(super) restart_limit: Option<u32>,
+    last_namespace: Option<u32>,
     namespaces: u32,
 }
 
@@ -40,6 +46,10 @@ pub(super) struct Program {
     pub(super) is_wanted: bool,
     /// The engine's last attempt to start it has failed because of the pause container.
     pub(super) is_blocked: bool,
+    /// It has exited, and Docker's back-off has not expired yet.
+    pub(super) is_restarting: bool,
+    /// The engine's `RestartCount`.
+    attempts: u32,
 }
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -59,8 +69,12 @@ pub(super) struct Network {
 /// What happens without our daemon.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Change {
-    /// The program exits, and the policy starts it again.
+    /// The program exits, and the policy starts it again before we notice.
     Exit,
+    /// The program exits, and we notice in time.
+    Fail,
+    /// Docker's back-off expires.
+    Retry,
     Stop,
     /// `docker stop $(docker ps -q)`.
     StopAll,
@@ -92,6 +106,7 @@ impl Model {
             phase: match program.namespace.map(|number| self.kind_of(number)) {
                 Some(namespace) if program.is_running => Phase::Running(namespace),
                 Some(namespace) => Phase::Initialized(namespace),
+                None if program.is_restarting => Phase::Restarting,
                 None if program.is_blocked && self.runs > 0 => Phase::Blocked,
                 None => Phase::Stopped,
             },
@@ -100,6 +115,11 @@ impl Model {
                 && self.runs > 0
                 && !program.is_wanted
                 && !program.is_blocked,
+            policy: program.has_pause.then_some(Policy {
+                attempts: program.attempts,
+                limit: self.restart_limit,
+                was_long_run: false,
+            }),
         });
 
         let attached = match &self.network {
@@ -175,7 +195,7 @@ impl Model {
                 self.joined.insert(initial.to_owned(), name);
             }
             Action::StartPause => drop(self.holder()?.namespace.get_or_insert(fresh)),
-            Action::StopPause => self.holder()?.namespace = None,
+            Action::StopPause | Action::EndNamespace => self.holder()?.namespace = None,
             Action::RemovePause => {
                 let had_pause = self.pause.is_some();
                 require(!self.is_podman || self.container.is_none())?;
@@ -199,9 +219,19 @@ impl Model {
                 require(!is_refused)?;
             }
             Action::Detach => self.network = None,
-            Action::Initialize => drop(self.program()?.namespace.get_or_insert(fresh)),
+            Action::Initialize => {
+                let of_pause = self.number_of(Namespace::OfPause);
+                let namespace = if record.has_pause() {
+                    of_pause.ok_or_else(refused)?
+                } else {
+                    fresh
+                };
+                self.program()?.is_blocked &= !self.lacks_disk;
+                require(!self.lacks_disk)?;
+                self.program()?.namespace.get_or_insert(namespace);
+            }
             Action::Forward => self.forward(record)?,
-            Action::Resume => self.start(!self.is_podman)?,
+            Action::Resume => self.start(record.request == Some(Request::StopAndStart))?,
             Action::RemoveContainer => self.container = None,
             Action::RemoveRecord => {}
         }
@@ -216,6 +246,7 @@ impl Model {
             }
             Request::Start => self.start(false)?,
             Request::Restart => self.start(true)?,
+            Request::StopAndStart => self.change(Change::Stop),
             Request::Console => {
                 let namespace = self.number_of(Namespace::OfPause).ok_or_else(refused)?;
                 self.program()?.namespace.get_or_insert(namespace);
@@ -250,12 +281,16 @@ impl Model {
             Some(fresh)
         });
         program.is_blocked = namespace.is_none();
+        program.is_restarting = false;
         require(namespace.is_some() && !self.lacks_disk)?;
 
         program.namespace = namespace;
         program.is_running = true;
         program.is_wanted = true;
+        program.attempts = 0;
         self.runs += 1;
+        self.inherited_runs += u32::from(self.last_namespace == namespace);
+        self.last_namespace = namespace;
 
         let is_ready = self.network.as_ref().is_some_and(|network| {
             Some(network.namespace) == namespace && network.set_up_for.is_some()
@@ -276,8 +311,28 @@ impl Model {
 
         match (change, &mut self.container) {
             (Change::Exit, Some(program)) if program.is_running => drop(self.start(true)),
+            (Change::Fail, Some(program)) if program.is_running => {
+                program.is_running = false;
+                program.namespace = None;
+                program.is_restarting = true;
+                program.attempts += 1;
+
+                // The task that watches the process acts without the worker.
+                if self.is_podman {
+                    self.change(Change::KillPause);
+                    self.change(Change::Retry);
+                }
+            }
+            (Change::Retry, Some(program)) if program.is_restarting => {
+                let attempts = program.attempts;
+                let _ = self.start(true);
+                self.program().unwrap().attempts = attempts;
+            }
             (Change::RestartEngine, Some(program)) if program.is_wanted => drop(self.start(true)),
-            (Change::Stop | Change::StopAll, Some(program)) if program.is_running => {
+            (Change::Stop | Change::StopAll, Some(program))
+                if program.is_running || program.is_restarting =>
+            {
+                program.is_restarting = false;
                 program.is_running = false;
                 program.is_wanted = false;
                 program.namespace = None;

@@ -84,6 +84,7 @@ impl World {
         self.record = (report.next != Next::Exit).then_some(record);
         self.is_retrying = match report.next {
             Next::Retry(error) => error.is_none() || self.flaw != Some(Flaw::NeverRetries),
+            Next::WaitFor(_) => true,
             Next::Sleep | Next::Exit => false,
         };
         Some(report.answer)
@@ -104,6 +105,7 @@ impl World {
             if is_awake {
                 self.pass(None, false);
             }
+            self.model.change(Change::Retry);
 
             // The engine checks that the files of a new pause container exist.
             for (record, action) in delayed {
@@ -126,8 +128,10 @@ impl World {
     fn execute(&mut self, record: &Record, action: &Action) -> Result<(), ApiError> {
         // Of the user's own requests, the one that reaches the engine last counts.
         let is_start = matches!(record.request, Some(Request::Start | Request::Restart));
+        let is_second_half =
+            record.request == Some(Request::StopAndStart) && *action == Action::Resume;
         self.stopped_at
-            .take_if(|_| is_start && *action == Action::Forward);
+            .take_if(|_| is_second_half || (is_start && *action == Action::Forward));
         self.model.perform(record, action)
     }
 
@@ -228,7 +232,10 @@ impl Host for World {
         self.model.begin(&record, action);
         let fault = self.next_fault().await;
 
-        let is_start = matches!(action, Action::Forward | Action::Resume);
+        let is_start = matches!(
+            action,
+            Action::Forward | Action::Resume | Action::Initialize
+        );
         if is_start {
             self.unchanged_for = Duration::ZERO;
             self.has_given_up |= self.model.lacks_disk;
@@ -237,7 +244,7 @@ impl Host for World {
 
         let is_local = matches!(
             action,
-            Action::Attach(_) | Action::Detach | Action::RemoveRecord
+            Action::Attach(_) | Action::Detach | Action::EndNamespace | Action::RemoveRecord
         );
         match fault {
             None => {
