@@ -108,14 +108,28 @@ fn restart_policies_count_and_back_off(layer: &str) {
     node.sh(
         "docker ps --format '{{.Names}} {{.Status}}' | grep '^looping Restarting'
          test $(docker ps -q --filter status=restarting | wc -l) = 1
-         docker container prune -f
-         docker stop looping",
+         docker container prune -f",
     );
+    expect_error(&node, "docker rm looping", "restarting");
+
+    node.sh("docker kill looping");
     let state = "docker inspect -f '{{.State.Status}}' looping";
     assert_eq!(node.sh(state), "exited");
 
     node.sh("docker rm looping");
     expect_nothing_left(&node);
+}
+
+#[test(slow, root)]
+fn one_crash_does_not_make_a_container_unhealthy() {
+    let node = add_manager(&Site::new(), "docker");
+    node.sh("docker run -d --name db --restart always --network app --health-cmd true busybox sleep 999");
+
+    // Compose polls like this for a dependency, and gives up on one that is unhealthy.
+    node.sh("kill -KILL $(docker inspect -f '{{.State.Pid}}' db)
+         format='{{.State.Status}} {{.RestartCount}} {{.State.Health.Status}}'
+         timeout 30 sh -c \"until docker inspect -f '$format' db | tee -a seen | grep 'running 1'; do :; done\"
+         ! grep unhealthy seen");
 }
 
 /// Waits for a container's status, exit code and restart count.

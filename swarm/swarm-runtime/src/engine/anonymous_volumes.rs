@@ -23,10 +23,6 @@ pub(super) async fn remove_with_container(client: &Client, id: &str) -> Result<(
     let container: ContainerDetails = client.get(&format!("{path}/json")).parse().await?;
     let request = client.delete(&path).query("force", 1);
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the engine's times come from this clock"
-    )]
     if are_kept(&container.state, OffsetDateTime::now_utc()) {
         return request.send().await.map(drop);
     }

@@ -56,7 +56,14 @@ pub(crate) async fn forward(
         // The engine would refuse, because it does not know that the container is going to be restarted.
         "kill" if !is_running(details) && is_restarting(app, &details.id) && is_sigkill(&http) => {
             announce_stop(app, record, details).await?;
-            return Ok(StatusCode::NO_CONTENT.into_response());
+
+            // The restart may have been under way already.
+            let response = engine.forward(http).await?;
+            app.containers.look(&record.key).await;
+            if response.status() == StatusCode::CONFLICT {
+                return Ok(StatusCode::NO_CONTENT.into_response());
+            }
+            return Ok(response);
         }
 
         // These bypass the worker, so that a slow `stop` does not block a `kill`. An empty action is a request

@@ -52,6 +52,6 @@ pub(crate) use self::ports::check as check_port_bindings;
 pub(crate) use self::status::{catch_up, until_observed};
 pub(crate) use self::view::{
     hide_own_files, is_restarting, network_addition, replace_pause_containers, restore_request,
-    show_restarts,
+    show_restarts, show_restarts_in_list,
 };
 pub(crate) use self::watch::watch;

@@ -42,7 +42,7 @@ impl Container {
 
     /// Whether its program has exited, and its restart policy is going to start it again.
     pub(super) fn is_restarting(&self, record: &Record) -> bool {
-        self.policy.is_some_and(|policy| policy.attempts > 0)
+        self.policy.is_some_and(Policy::has_applied)
             && (self.phase == Phase::Restarting || self.should_resume(record))
     }
 
@@ -51,12 +51,19 @@ impl Container {
             return false;
         };
 
-        // Initializing it for the restart has erased what Podman knew about the last run.
-        let is_waiting = self.phase == Phase::Blocked
-            || (matches!(self.phase, Phase::Initialized(_)) && record.restarts.after == self.run);
-        is_waiting
+        // Podman no longer looks blocked once we have initialized the container for its restart.
+        let is_half_resumed =
+            matches!(self.phase, Phase::Initialized(_)) && record.restarts.after == self.run;
+        (self.phase == Phase::Blocked || is_half_resumed)
             && !self.is_kept_stopped(record)
             && policy.allows(&policy.count(&record.restarts, &self.run))
+    }
+
+    /// Whether a container that is not to be resumed has stopped for good. Docker keeps the error of a failed
+    /// restart, which would make it look blocked again if its user changed the policy.
+    fn has_stopped_for_good(&self, record: &Record) -> bool {
+        let has_lost_policy = self.policy.is_none() && record.restarts.after == self.run;
+        self.stays_stopped || self.phase == Phase::Blocked || has_lost_policy
     }
 
     fn is_kept_stopped(&self, record: &Record) -> bool {
@@ -268,7 +275,8 @@ impl Plan<'_> {
         let forwarded = self.pass.outcome(&Action::Forward);
 
         // With `--rm`, a short program may have run and been removed before we look again.
-        if forwarded == Outcome::Done && *request != Request::Create {
+        let has_nothing_more_to_do = !matches!(request, Request::Create | Request::StopAndStart);
+        if forwarded == Outcome::Done && has_nothing_more_to_do {
             return Step::Commit;
         }
 
@@ -315,8 +323,9 @@ impl Plan<'_> {
         self.expect(LATE_REQUEST)
     }
 
-    /// The client's request is forwarded as a stop. The start is ours, so a new daemon can complete it.
+    /// `Forward` only stops the container here. The start is our own `Resume`, so a new daemon can complete it.
     fn for_stop_and_start(&self, container: &Container) -> Step {
+        // While the client is waiting, a new run may also be the restart policy's, which does not count.
         let has_started = match self.pass.outcome(&Action::Resume) {
             Outcome::Done => true,
             Outcome::NotTried if self.pass.has_client => false,
@@ -327,6 +336,7 @@ impl Plan<'_> {
         if has_started {
             return commit_after(self.attach_running(container));
         }
+
         if container.is_up() && self.pass.has_client {
             return match self.pass.outcome(&Action::Forward) {
                 Outcome::Done => Step::Wait,
@@ -445,8 +455,8 @@ impl Plan<'_> {
             return (self.observed.is_podman && is_stopped).then_some(Action::Initialize);
         }
 
-        // Each run gets a new namespace.
-        let is_usable = self.pass.outcome(&Action::StartPause) == Outcome::Done;
+        // Each run gets a new namespace, and we only know that of one which this pass has created.
+        let is_unused = self.pass.outcome(&Action::StartPause) == Outcome::Done;
 
         // Podman restarts a container at once, so we have to watch its process before the program can exit.
         let must_be_watched = self.observed.is_podman && is_stopped && container.policy.is_some();
@@ -458,7 +468,7 @@ impl Plan<'_> {
             && !self.observed.is_podman;
 
         match self.observed.pause {
-            Pause::Running if is_usable => self
+            Pause::Running if is_unused => self
                 .memberships()
                 .chain(self.attach(Namespace::OfPause))
                 .chain(must_be_watched.then_some(Action::Initialize))
@@ -504,7 +514,9 @@ impl Plan<'_> {
                 self.resume(container).or(Some(Step::Wait))
             }
             Phase::Blocked | Phase::Stopped | Phase::Initialized(_) => {
-                let step = if container.stays_stopped && !container.is_kept_stopped(self.record) {
+                let step = if container.has_stopped_for_good(self.record)
+                    && !container.is_kept_stopped(self.record)
+                {
                     Step::KeepStopped(container.run.clone())
                 } else {
                     self.release(container)?
@@ -528,14 +540,15 @@ impl Plan<'_> {
         let min_delay = if self.observed.pause == Pause::Running {
             // An earlier start may still arrive and join it.
             LATE_REQUEST
-        } else if self.observed.is_podman || policy.attempts == 0 {
+        } else if self.observed.is_podman || !policy.has_applied() {
             // A user's stop can look like this for a moment.
             RESTART_GRACE
         } else {
             Duration::ZERO
         };
         let delay = back_off(&restarts).max(min_delay);
-        if self.pass.results.is_empty() && self.pass.unchanged_for < delay {
+        let has_begun = !self.pass.results.is_empty();
+        if !has_begun && self.pass.unchanged_for < delay {
             return Some(Step::WaitFor(delay - self.pass.unchanged_for));
         }
 

@@ -41,6 +41,11 @@ impl Policy {
         })
     }
 
+    /// Whether the program has exited since it was last started on request. A reboot is not such an exit.
+    pub(super) const fn has_applied(self) -> bool {
+        self.attempts > 0
+    }
+
     /// Adds the attempts that belong to `run`, unless they have been counted already.
     pub(super) fn count(self, before: &Restarts, run: &str) -> Restarts {
         if before.after == run {

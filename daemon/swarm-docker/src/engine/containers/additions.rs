@@ -63,11 +63,6 @@ impl<'a> Additions<'a> {
     /// Augments a `docker ps` entry.
     pub(super) fn add_to_summary(&self, container: &mut ContainerSummary) {
         let is_alive = matches!(container.state.as_str(), "running" | "paused");
-        if !is_alive && attached::is_restarting(self.app, &container.id) {
-            "restarting".clone_into(&mut container.state);
-            container.status = container.status.replacen("Exited", "Restarting", 1);
-        }
-
         let network = self.network(&Subject {
             container,
             id: &container.id,
@@ -88,6 +83,9 @@ impl<'a> Additions<'a> {
             attached::hide_own_files(self.app, record, mounts.points);
         }
         api_socket::restore(self.app, &mut mounts);
+        if record.is_some() {
+            attached::show_restarts_in_list(self.app, container);
+        }
 
         // Podman has `null` where Docker's clients expect an empty list or map.
         container.rest.reset_forms();

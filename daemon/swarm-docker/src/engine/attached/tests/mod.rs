@@ -99,6 +99,13 @@ fn the_limit_of_restarts_holds_across_daemons_until_the_user_starts_the_containe
                 world.settle().unwrap();
             }
             assert_eq!((world.model.runs, world.model.is_running()), (runs, false));
+
+            // As in Docker, `docker update --restart` does not start it.
+            let mut updated = world.clone();
+            updated.model.restart_limit = None;
+            updated.pass(None, true);
+            updated.settle().unwrap();
+            assert!(!updated.model.is_running());
         }
     }
 }
