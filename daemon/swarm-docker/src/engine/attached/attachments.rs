@@ -130,7 +130,10 @@ pub(super) async fn attach(
         return result;
     }
     if is_new {
-        let enabled = restore_forwarding(namespace, &details.host_config).await;
+        // Podman does not report the sysctls of a container.
+        let mut config = details.host_config.clone();
+        config.sysctls = record.settings().host_config.sysctls;
+        let enabled = restore_forwarding(namespace, &config).await;
         enabled.map_err(|error| pause::failed(&error))?;
     }
     if record.has_pause() {

@@ -275,6 +275,7 @@ fn take_settings(body: &mut ContainerConfig) -> Result<ContainerConfig, ApiError
             links: take(&mut host.links),
             port_bindings: take(&mut host.port_bindings),
             publish_all_ports: take(&mut host.publish_all_ports),
+            sysctls: host.sysctls.clone(),
             ..HostConfig::default()
         },
         ..ContainerConfig::default()
