@@ -143,7 +143,7 @@ fn secrets_have_their_owner_and_end_with_the_task(layer: &str) {
     }
 
     let attached = host.run(&format!("timeout 20 docker start --attach {app}"));
-    assert!(attached.expect_error().contains("service logs"));
+    assert!(attached.expect_error().contains("409"));
 }
 
 fn a_task_that_waits_for_its_predecessor_holds_its_image(layer: &str) {

@@ -58,12 +58,13 @@ pub(crate) async fn forward(
             announce_stop(app, record, details).await?;
 
             // The restart may have been under way already.
-            let response = engine.forward(http).await?;
-            app.containers.look(&record.key).await;
-            if response.status() == StatusCode::CONFLICT {
+            let details = engine.inspect(&details.id).await?.unwrap_or_default();
+            if !is_running(&details) {
                 return Ok(StatusCode::NO_CONTENT.into_response());
             }
-            return Ok(response);
+            let response = engine.forward(http).await;
+            app.containers.look(&record.key).await;
+            return response;
         }
 
         // These bypass the worker, so that a slow `stop` does not block a `kill`. An empty action is a request
