@@ -268,9 +268,13 @@ impl Host for Worker {
                 engine_networks::disconnect(engine, seen.pause_details.name(), network).await
             }
             Action::Attach(namespace) => {
-                // If this fails, another container may have taken one of the ports.
-                let ports = std::mem::take(&mut self.ports);
-                attachments::attach(app, record, seen, *namespace, &ports).await
+                let result = attachments::attach(app, record, seen, *namespace, &self.ports).await;
+
+                // Between two runs, another container may have taken one of the ports.
+                if result.is_err() && !seen.details.state.running {
+                    self.ports.clear();
+                }
+                result
             }
             Action::Detach => {
                 let container = seen.container.as_ref();
