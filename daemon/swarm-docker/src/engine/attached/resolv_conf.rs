@@ -72,7 +72,7 @@ pub(super) async fn hand_back(dir: &Path, details: &ContainerDetails) -> Result<
     let restored = files::with(Path::new(&details.resolv_conf_path), move |path| {
         // The engine or the container may have written a new file in the meantime.
         let present = untrusted_file::read(path).unwrap_or_default();
-        let Some(present) = present.strip_prefix(MARKER).map(str::trim_start) else {
+        let Some(present) = present.strip_prefix(&format!("{MARKER}\n")) else {
             return Ok(());
         };
 
