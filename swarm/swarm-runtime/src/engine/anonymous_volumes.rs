@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use swarm_api::{ContainerDetails, ContainerState};
+use swarm_api::ContainerDetails;
 use swarm_io::engine::{Client, EngineError};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use super::shared::TASK_LABEL;
+use super::{interruption::end_of, shared::TASK_LABEL};
 use crate::process::container_id;
 
 /// The name of a task's anonymous volume under Podman, which only accepts options for a volume with a name.
@@ -23,7 +23,7 @@ pub(super) async fn remove_with_container(client: &Client, id: &str) -> Result<(
     let container: ContainerDetails = client.get(&format!("{path}/json")).parse().await?;
     let request = client.delete(&path).query("force", 1);
 
-    if are_kept(&container.state, OffsetDateTime::now_utc()) {
+    if are_kept(&container, OffsetDateTime::now_utc()) {
         return request.send().await.map(drop);
     }
     request.query("v", 1).send().await?;
@@ -42,20 +42,20 @@ pub(super) async fn remove_with_container(client: &Client, id: &str) -> Result<(
 }
 
 /// In doubt they are, because removing them cannot be undone.
-fn are_kept(state: &ContainerState, now: OffsetDateTime) -> bool {
-    if !state.has_run() {
+fn are_kept(container: &ContainerDetails, now: OffsetDateTime) -> bool {
+    if !container.state.has_run() {
         return false;
     }
-    let Ok(start) = OffsetDateTime::parse(&state.started_at, &Rfc3339) else {
+
+    // A task's container starts right after its creation. `StartedAt` would not do, because `docker restart` at
+    // the engine's socket resets it.
+    let Ok(start) = OffsetDateTime::parse(&container.created, &Rfc3339) else {
         return true;
     };
+    let run_time = end_of(container).unwrap_or(now) - start;
 
-    // The engines write the year 1 if they have not seen the end.
-    let end = OffsetDateTime::parse(&state.finished_at, &Rfc3339).ok();
-    let run_time = end.filter(|end| end.year() > 1).unwrap_or(now) - start;
-
-    // Podman can date the end of a very short run before its start. Any more means that the clock was set back.
-    run_time >= MIN_RUN_TIME || run_time < -time::Duration::MINUTE
+    // If the clock has been set back, we cannot tell.
+    run_time >= MIN_RUN_TIME || run_time.is_negative()
 }
 
 const MIN_RUN_TIME: Duration = Duration::from_secs(600);
@@ -74,14 +74,28 @@ mod tests {
             (never, never, false),
             ("2027-01-01T12:00:00Z", "2027-01-01T12:09:59Z", false),
             ("2027-01-01T12:00:00Z", "2027-01-01T13:10:00+01:00", true),
-            ("2027-01-01T12:00:00.1Z", "2027-01-01T12:00:00Z", false),
             ("2027-01-01T12:00:00Z", "2027-01-01T11:00:00Z", true),
             ("2027-01-01T12:25:00Z", never, false),
             ("2027-01-01T12:00:00Z", never, true),
             ("yesterday", never, true),
         ] {
-            let state = from_value(json!({"StartedAt": start, "FinishedAt": end})).unwrap();
-            assert_eq!(are_kept(&state, now), expected, "{start} to {end}");
+            let container = container(start, start, end);
+            assert_eq!(are_kept(&container, now), expected, "{start} to {end}");
         }
+    }
+
+    #[test]
+    fn a_restart_at_the_engine_does_not_make_a_container_young() {
+        let restarted = container(
+            "2026-12-01T12:00:00Z",
+            "2027-01-01T12:00:00Z",
+            "2027-01-01T12:00:01Z",
+        );
+        assert!(are_kept(&restarted, OffsetDateTime::UNIX_EPOCH));
+    }
+
+    fn container(created: &str, started: &str, finished: &str) -> ContainerDetails {
+        let state = json!({"StartedAt": started, "FinishedAt": finished});
+        from_value(json!({"Created": created, "State": state})).unwrap()
     }
 }

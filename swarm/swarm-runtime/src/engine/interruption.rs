@@ -49,7 +49,8 @@ fn have_ended_together(
     pause_end - end <= skew && end - pause_end <= grace_period.saturating_add(skew)
 }
 
-fn end_of(container: &ContainerDetails) -> Option<OffsetDateTime> {
+/// When a container has exited, if the engine knows.
+pub(super) fn end_of(container: &ContainerDetails) -> Option<OffsetDateTime> {
     // The engines write the year 1 if they have not seen the end.
     let end = OffsetDateTime::parse(&container.state.finished_at, &Rfc3339).ok()?;
     (end.year() > 1).then_some(end)

@@ -125,7 +125,7 @@ pub(super) fn replace_servers(
     result
 }
 
-/// Whether an attachment can have this DNS address.
+/// Whether an attachment can have this DNS address. The node gives out 32 of them, beginning with Docker's.
 pub(super) fn is_ours(addr: IpAddr) -> bool {
     matches!(addr, IpAddr::V4(addr) if matches!(addr.octets(), [127, 0, 0, 11..=42]))
 }
