@@ -1,7 +1,7 @@
 //! Puts our DNS servers into a `resolv.conf` that the engine or the container has written.
 //!
-//! A server that the container has chosen itself is never replaced. If it lists no other, it does not resolve the
-//! names of its networks, just as in Docker.
+//! In a file that the container has edited, only our own servers and the engine's are replaced. If it lists none of
+//! those, the container does not resolve the names of its networks, just as in Docker.
 
 use std::net::IpAddr;
 use std::path::Path;
