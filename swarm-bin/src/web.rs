@@ -13,7 +13,7 @@ use swarm_node::Node;
 pub(crate) struct WebArgs {
     /// Serves a read-only web page on this loopback address, or on 127.0.0.1:7380 without ADDR
     ///
-    /// The page shows nodes, networks, links and findings, and needs the token in the data directory:
+    /// The page shows nodes, networks, links and findings, and needs a token that changes at each start:
     ///   echo "http://127.0.0.1:7380/?token=$(sudo cat /var/lib/swarm-bin/web-token)"
     /// From another computer: ssh -L 7380:127.0.0.1:7380 HOST
     #[arg(long, value_name = "ADDR", value_parser = parse_address, verbatim_doc_comment)]
@@ -31,7 +31,7 @@ pub(crate) enum WebError {
          use --web 127.0.0.1:{port}, and on your own computer `ssh -L {port}:127.0.0.1:{port} HOST`"
     )]
     NotLoopback { port: u16 },
-    #[error("cannot use {} as the token of the web page: {source}", path.display())]
+    #[error("cannot write the token of the web page to {}: {source}", path.display())]
     Token { path: PathBuf, source: io::Error },
     #[error(
         "cannot serve the web page at {address}: {source}; choose another port with --web ADDR"
@@ -49,15 +49,16 @@ impl WebArgs {
             return Ok(None);
         };
 
-        let path = node.data_dir().join(TOKEN_FILE);
-        let token = Token::load_or_create(&path)
-            .await
-            .map_err(|source| WebError::Token {
-                path: path.clone(),
-                source,
-            })?;
-        let bound = WebServer::bind(address, token).await;
+        // While the daemon is down, any local user can bind the port, and a page that is still open sends them
+        // its token. So no token outlasts its daemon.
+        let token = Token::random();
+        let bound = WebServer::bind(address, token.clone()).await;
         let server = bound.map_err(|source| WebError::Listen { address, source })?;
+
+        let path = node.data_dir().join(TOKEN_FILE);
+        if let Err(source) = token.save(&path).await {
+            return Err(WebError::Token { path, source });
+        }
 
         // More users can read the log than the data directory, so log a command that reads the token rather than the
         // token itself.

@@ -85,7 +85,7 @@ fn presented_token(request: &Request) -> Option<&str> {
 }
 
 const NEEDS_TOKEN: &str = "the token is missing or wrong: open /?token=TOKEN. \
-    `swarm-bin demo --keep` prints the whole URL; a daemon has its token in the file web-token of its data directory";
+    `swarm-bin demo --keep` prints the whole URL; at each start, a daemon writes a new token to the file web-token of its data directory";
 
 /// Allows same-origin resources only, and uses Trusted Types to stop strings from being interpreted
 /// as HTML or script.

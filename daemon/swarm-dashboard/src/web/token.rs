@@ -24,22 +24,15 @@ impl Token {
         Self(characters.take(LEN).collect::<String>().into())
     }
 
-    /// Loads the token from `path`. If the file does not exist, generates a token and saves it with
-    /// mode 0600.
+    /// Writes the token to a file with mode 0600, replacing any that is there.
     ///
     /// # Errors
     ///
-    /// Returns `InvalidData` if the file does not contain a valid token, or an I/O error if it
-    /// cannot be read or written.
-    pub async fn load_or_create(path: &Path) -> io::Result<Self> {
-        files::with(path, |path| {
-            if let Some(bytes) = files::sync::read(path).map_err(io::Error::other)? {
-                return Self::parse(String::from_utf8_lossy(&bytes).trim());
-            }
-
-            let token = Self::random();
-            files::sync::replace(path, format!("{}\n", token.as_str()).as_bytes(), 0o600)?;
-            Ok(token)
+    /// The file cannot be written.
+    pub async fn save(&self, path: &Path) -> io::Result<()> {
+        let line = format!("{}\n", self.0);
+        files::with(path, move |path| {
+            files::sync::replace(path, line.as_bytes(), 0o600)
         })
         .await
     }
@@ -52,16 +45,6 @@ impl Token {
     /// Compares in constant time.
     pub(super) fn matches(&self, presented: &str) -> bool {
         self.0.as_bytes().ct_eq(presented.as_bytes()).into()
-    }
-
-    fn parse(text: &str) -> io::Result<Self> {
-        if text.len() < LEN || !text.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            let reason = format!(
-                "a token has at least {LEN} letters and digits; remove the file to get a new one"
-            );
-            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-        }
-        Ok(Self(text.into()))
     }
 }
 
@@ -78,24 +61,11 @@ mod tests {
     use super::*;
 
     #[test]
-    #[tokio::main(flavor = "current_thread")]
-    async fn a_token_lasts_until_its_file_is_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("web-token");
-
-        let first = Token::load_or_create(&path).await.unwrap();
-        assert!(first.matches(Token::load_or_create(&path).await.unwrap().as_str()));
-        assert!(!first.matches(""));
-        assert!(!first.matches(&first.as_str()[1..]));
-
-        std::fs::remove_file(&path).unwrap();
-        assert!(!first.matches(Token::load_or_create(&path).await.unwrap().as_str()));
-    }
-
-    #[test]
-    fn a_weak_token_is_refused() {
-        for text in ["", "secret", &"&".repeat(LEN)] {
-            assert!(Token::parse(text).is_err(), "{text}");
-        }
+    fn only_the_whole_token_matches() {
+        let token = Token::random();
+        assert!(token.matches(token.as_str()));
+        assert!(!token.matches(""));
+        assert!(!token.matches(&token.as_str()[1..]));
+        assert!(!token.matches(Token::random().as_str()));
     }
 }

@@ -149,6 +149,10 @@ impl<'a> Page<'a> {
         wait_until("the daemon ends", TIMEOUT, || !is_running(host.daemon_pid));
 
         let data_dir = cluster.data_dir(node);
+        let file = Path::new(&data_dir).join("web-token");
+        let former_token = "A".repeat(32);
+        fs::write(&file, &former_token).unwrap();
+
         let line = format!(
             "{} daemon --web --engine none --data-dir {data_dir} --host {}",
             cluster.session().program.display(),
@@ -160,14 +164,17 @@ impl<'a> Page<'a> {
             cluster.swarm_bin(node, "info").succeeded
         });
 
-        let file = Path::new(&data_dir).join("web-token");
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-        Self {
+        let page = Self {
             cluster,
             node,
             token: fs::read_to_string(file).unwrap().trim().to_owned(),
             _daemon: daemon,
-        }
+        };
+
+        let (status, _) = page.curl("/", &["--oauth2-bearer", &former_token]);
+        assert_eq!(status, 401, "the token of the last start is void");
+        page
     }
 
     fn json(&self, path: &str) -> Value {
