@@ -2,7 +2,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::{
-    IP_HEADER, MAX_HEADER_LEN, MAX_SEGMENTS, Offload, PartialChecksum, SegmentKind, Segmentation,
+    IP_HEADER, MAX_COALESCED, MAX_HEADER_LEN, Offload, PartialChecksum, SegmentKind, Segmentation,
     TCP_CHECKSUM, UDP_CHECKSUM, put, read_u16, read_u32, to_u16,
 };
 use crate::wire::{Checksum, IpVersion, Layout, TcpFlags, protocol};
@@ -108,7 +108,7 @@ impl Coalescer {
             big_tcp: false,
             state: State::Empty,
             headers: [0; MAX_HEADER_LEN],
-            payload: Vec::with_capacity(MAX_SEGMENTS),
+            payload: Vec::with_capacity(MAX_COALESCED),
         }
     }
 
@@ -263,7 +263,7 @@ impl Coalescer {
         let is_last = if joined.big_tcp {
             self.payload.len() == Self::BIG_TCP_MAX_SEGMENTS
         } else {
-            self.payload.len() == MAX_SEGMENTS || packet.flags.contains(TcpFlags::PSH)
+            self.payload.len() == MAX_COALESCED || packet.flags.contains(TcpFlags::PSH)
         };
         joined.is_complete = is_last || len < joined.segment_size;
         PushOutcome::Joined

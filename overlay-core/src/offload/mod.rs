@@ -39,8 +39,14 @@ pub use segment::{SegmentChecksums, SegmentError, Segments, segment};
 /// options.
 pub const MAX_HEADER_LEN: usize = 192;
 
+/// The maximum number of segments in a super-frame that is forwarded or segmented.
+///
+/// The sender chooses the segment size, so one frame could otherwise become 65,000 packets. Linux never
+/// exceeds this for UDP, and [`Offload::with_bounded_segments`] keeps TCP within it.
+pub const MAX_SEGMENTS: u16 = 128;
+
 /// The maximum number of segments to coalesce. Older kernels accept no more than this for UDP.
-const MAX_SEGMENTS: usize = 64;
+const MAX_COALESCED: usize = 64;
 /// Start of the IP header in a frame.
 const IP_HEADER: usize = EthernetHeader::LEN;
 /// Positions of the checksum in a TCP and in a UDP header.

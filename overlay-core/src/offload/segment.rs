@@ -1,8 +1,8 @@
 use core::ops::Range;
 
 use super::{
-    IP_HEADER, MAX_HEADER_LEN, Offload, PartialChecksum, SegmentKind, Segmentation, TCP_CHECKSUM,
-    UDP_CHECKSUM, put, read_u16, read_u32, to_u16,
+    IP_HEADER, MAX_HEADER_LEN, MAX_SEGMENTS, Offload, PartialChecksum, SegmentKind, Segmentation,
+    TCP_CHECKSUM, UDP_CHECKSUM, put, read_u16, read_u32, to_u16,
 };
 use crate::wire::{
     Checksum, Fragmentation, IpVersion, Layout, LayoutError, TcpFlags, UdpHeader, protocol,
@@ -60,6 +60,9 @@ pub enum SegmentError {
     /// The segment size is zero.
     #[error("segment size 0")]
     ZeroSize,
+    /// The frame has more than [`MAX_SEGMENTS`] segments.
+    #[error("{count} segments; at most {MAX_SEGMENTS} are supported")]
+    TooManySegments { count: usize },
     /// The headers are longer than [`MAX_HEADER_LEN`].
     #[error("{len} bytes of headers; at most {MAX_HEADER_LEN} are supported")]
     HeadersTooLong { len: usize },
@@ -87,7 +90,7 @@ pub enum SegmentError {
 /// ```
 ///
 /// # Errors
-/// [`SegmentError`] if `offload` does not match the frame.
+/// [`SegmentError`] if `offload` does not match the frame, or asks for more than [`MAX_SEGMENTS`].
 #[inline]
 pub fn segment(
     frame: &[u8],
@@ -111,7 +114,7 @@ impl<'f> Segments<'f> {
         self.header_len
     }
 
-    /// Number of segments, at least one.
+    /// Number of segments, from one to [`MAX_SEGMENTS`].
     #[must_use]
     pub const fn count(&self) -> usize {
         self.count
@@ -319,13 +322,8 @@ fn segment_super_frame(
     }
 
     let size = usize::from(segmentation.size);
-    if size == 0 {
-        return Err(SegmentError::ZeroSize);
-    }
-
-    // A packet without payload is still one segment.
     let len = layout.end - layout.payload;
-    let count = len.div_ceil(size).max(1);
+    let count = segmentation.count(len)?;
 
     // A receiver recognises a partial checksum only in a packet without IP options.
     let checksums = if layout.is_plain() {
@@ -344,6 +342,64 @@ fn segment_super_frame(
         count,
         next: 0,
     })
+}
+
+impl Offload {
+    /// Enlarges the segments of a TCP super-frame, if that is needed to have at most [`MAX_SEGMENTS`].
+    ///
+    /// TCP has no message boundaries, so the receiver gets the same bytes. Only a fast connection with
+    /// an MSS below 512 bytes is affected, and its segments do not grow beyond that size. If the MTU is
+    /// too small for them, lower `gso_max_size` of the sending interface.
+    ///
+    /// ```
+    /// use overlay_core::offload::{Offload, SegmentKind, Segmentation};
+    ///
+    /// let tiny = Segmentation { kind: SegmentKind::Tcp4, size: 8, header_len: 54, ecn: false };
+    /// let offload = Offload { segmentation: Some(tiny), ..Offload::NONE };
+    /// let bounded = offload.with_bounded_segments(&[0; 64_000]);
+    /// assert_eq!(bounded.segmentation, Some(Segmentation { size: 500, ..tiny }));
+    /// ```
+    #[inline]
+    #[must_use]
+    pub fn with_bounded_segments(mut self, frame: &[u8]) -> Self {
+        if let Some(segmentation) = &mut self.segmentation
+            && segmentation.kind != SegmentKind::Udp
+            && segmentation.is_excessive_for(frame)
+        {
+            let size = payload_len(frame).div_ceil(MAX_SEGMENTS.into());
+            segmentation.size = u16::try_from(size).unwrap_or(u16::MAX);
+        }
+        self
+    }
+}
+
+impl Segmentation {
+    /// Whether `frame` has more than [`MAX_SEGMENTS`] segments.
+    #[inline]
+    pub(crate) fn is_excessive_for(self, frame: &[u8]) -> bool {
+        // The headers matter only for the few frames that are near the limit.
+        self.count(frame.len()).is_err() && self.count(payload_len(frame)).is_err()
+    }
+
+    /// The number of segments for `len` bytes of payload.
+    #[inline]
+    fn count(self, len: usize) -> Result<usize, SegmentError> {
+        if self.size == 0 {
+            return Err(SegmentError::ZeroSize);
+        }
+
+        // A packet without payload is still one segment.
+        let count = len.div_ceil(self.size.into()).max(1);
+        if count > MAX_SEGMENTS.into() {
+            return Err(SegmentError::TooManySegments { count });
+        }
+        Ok(count)
+    }
+}
+
+/// If the frame cannot be parsed, all of it counts as payload.
+fn payload_len(frame: &[u8]) -> usize {
+    frame.len() - Layout::parse(frame).map_or(0, |layout| layout.payload)
 }
 
 impl Template {

@@ -56,6 +56,13 @@ impl<'a> Forwarder<'a, '_> {
             return Err(DropReason::Malformed);
         }
 
+        // This goes for local receivers too, whose kernel may segment the frame on the caller's thread.
+        if let Some(segmentation) = offload.segmentation
+            && segmentation.is_excessive_for(frame)
+        {
+            return Err(DropReason::TooManySegments);
+        }
+
         // A port may send only from a MAC address that is configured for it.
         if self.tables.configured(ethernet.header.source) != Some(&Location::Port(sender.port)) {
             return Err(DropReason::SpoofedMac);

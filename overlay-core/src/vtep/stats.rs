@@ -34,6 +34,8 @@ pub enum DropReason {
     Hairpin,
     /// The packet is larger than the MTU of the network.
     TooBig,
+    /// The super-frame has more than [`MAX_SEGMENTS`](crate::offload::MAX_SEGMENTS) segments.
+    TooManySegments,
     /// A router reported congestion in the outer header, and the inner packet does not support ECN
     /// (RFC 6040).
     Congestion,
@@ -90,6 +92,7 @@ impl DropReason {
         Self::Multicast,
         Self::Hairpin,
         Self::TooBig,
+        Self::TooManySegments,
         Self::Congestion,
         Self::NotEncrypted,
         Self::NotDecrypted,
@@ -113,6 +116,7 @@ impl fmt::Display for DropReason {
             Self::Multicast => "multicast",
             Self::Hairpin => "hairpin",
             Self::TooBig => "too big",
+            Self::TooManySegments => "too many segments",
             Self::Congestion => "congestion",
             Self::NotEncrypted => "not encrypted",
             Self::NotDecrypted => "not decrypted",

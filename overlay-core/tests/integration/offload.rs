@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::frames::{ChecksumField, Frame, Transport, frame, udp};
 use overlay_core::offload::{
-    Coalescer, MAX_HEADER_LEN, Offload, OffloadError, PartialChecksum, PushOutcome,
+    Coalescer, MAX_HEADER_LEN, MAX_SEGMENTS, Offload, OffloadError, PartialChecksum, PushOutcome,
     SegmentChecksums, SegmentError, SegmentKind, Segmentation, VerifiedChecksum, segment,
 };
 use overlay_core::wire::{Checksum, EthernetHeader, Fragmentation, Layout, TcpFlags, protocol};
@@ -15,6 +15,7 @@ proptest! {
     fn segments_equal_frames_that_were_built_one_by_one(
         mut whole in frame(0usize..6000), size in 1u16..2000, push: bool, fin: bool, cwr: bool, fill: bool,
     ) {
+        prop_assume!(whole.payload.len() <= usize::from(size) * usize::from(MAX_SEGMENTS));
         let flag = |set: bool, flag: TcpFlags| if set { flag } else { TcpFlags::default() };
         let last_only = flag(push, TcpFlags::PSH) | flag(fin, TcpFlags::FIN);
         let flags = whole.flags();
@@ -36,6 +37,25 @@ proptest! {
 
         let (bytes, offload) = super_frame(&whole, size);
         prop_assert_eq!(segment_all(&bytes, offload, checksums), expected);
+    }
+
+    #[test]
+    fn a_frame_has_at_most_128_segments(whole in frame(1usize..6000), size in 1u16..50) {
+        let (bytes, offload) = super_frame(&whole, size);
+        let count = whole.payload.len().div_ceil(size.into());
+
+        let expected = if count <= 128 { Ok(count) } else { Err(SegmentError::TooManySegments { count }) };
+        let segments = segment(&bytes, offload, SegmentChecksums::Complete);
+        prop_assert_eq!(segments.map(|segments| segments.count()), expected);
+
+        // Only TCP can have larger segments than its sender has asked for, and only if it must.
+        let bounded = offload.with_bounded_segments(&bytes);
+        prop_assert_eq!(bounded == offload, count <= 128 || !whole.is_tcp());
+        if whole.is_tcp() {
+            let segments = segment_all(&bytes, bounded, SegmentChecksums::Complete);
+            let payloads: Vec<_> = segments.iter().map(|segment| &segment[whole.header_len()..]).collect();
+            prop_assert_eq!(payloads.concat(), whole.payload);
+        }
     }
 
     #[test]

@@ -243,6 +243,35 @@ fn an_mtu_below_68_is_refused() {
     vtep.set_network(vni(1), network).unwrap();
 }
 
+#[test]
+fn a_super_frame_of_more_than_128_segments_is_dropped_wherever_it_goes() {
+    let offload = Offload {
+        checksum: None,
+        segmentation: Some(Segmentation {
+            kind: SegmentKind::Tcp4,
+            size: 8,
+            header_len: 0,
+            ecn: false,
+        }),
+    };
+
+    for to in [mac(B), mac(C), MacAddr::BROADCAST] {
+        for (len, is_dropped) in [(128 * 8, false), (128 * 8 + 1, true), (60_000, true)] {
+            let mut frame = tcp(mac(A), to, &stream(len)[14..]);
+            let mut vtep = vtep();
+            let verdict = vtep.handle_frame(at(0), port(1), offload, &mut frame);
+
+            let is_forwarded = !matches!(verdict, Verdict::Drop(_));
+            let drops = vtep.stats().dropped(DropReason::TooManySegments);
+            assert_eq!(
+                (is_forwarded, drops),
+                (!is_dropped, is_dropped.into()),
+                "{len} to {to}"
+            );
+        }
+    }
+}
+
 fn vtep() -> Vtep {
     let mut network = network();
     network.mtu = Some(MTU);

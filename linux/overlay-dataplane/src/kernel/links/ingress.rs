@@ -5,12 +5,11 @@ use std::{net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
-use overlay_linux::{
-    link::{Desired, FdbEntry, Link, NeighbourKey, NetnsLink, RemoteEndpoint, Route, Vxlan},
-    userspace::GSO_MAX_SIZE,
+use overlay_linux::link::{
+    Desired, FdbEntry, Link, NeighbourKey, NetnsLink, RemoteEndpoint, Route, Vxlan,
 };
 
-use super::{accept_replies, ignore_router_advertisements};
+use super::{accept_replies, ignore_router_advertisements, offloads::gso_max_size};
 use crate::{
     kernel::routing_mesh::{host_addr, mesh_addr, mesh_network},
     model::{
@@ -46,7 +45,7 @@ fn link(topology: &Topology, ingress: &IngressNetwork) -> Link {
         let port = NetnsLink::new(Arc::clone(&topology.host_netns), name(INGRESS_PORT));
         return Link::veth(port.with_mtu(mtu))
             .with_mtu(mtu)
-            .with_gso_max_size(GSO_MAX_SIZE);
+            .with_gso_max_size(gso_max_size(ingress.network.tunnel_mtu(&topology.underlay)));
     }
 
     let vxlan = Vxlan {

@@ -2,12 +2,20 @@
 
 use std::io;
 
+use overlay_core::offload::MAX_SEGMENTS;
 use overlay_linux::{
     link::{self, Change, Feature, LinkKind, LinkName, Op},
-    userspace::PacketSocket,
+    userspace::{GSO_MAX_SIZE, PacketSocket},
 };
 
 use crate::NetNs;
+
+/// The `gso_max_size` of a link that sends to the user-space data plane. Each packet must fit into one message,
+/// and into [`MAX_SEGMENTS`] segments that the tunnel can carry.
+pub(super) fn gso_max_size(tunnel_mtu: u16) -> u32 {
+    let segment_len = tunnel_mtu.saturating_sub(MAX_TCP_HEADERS_LEN).max(1);
+    GSO_MAX_SIZE.min(u32::from(segment_len) * u32::from(MAX_SEGMENTS))
+}
 
 /// Adjusts the links that a pass has created, or has handed to the user-space data plane.
 pub(super) fn adjust(outcome: &link::Report) {
@@ -46,3 +54,6 @@ fn limit_to_packet_socket(netns: Option<&NetNs>, link: &LinkName) -> io::Result<
         None => PacketSocket::limit_offloads_of_sender(link),
     }
 }
+
+/// An IPv6 header, and a TCP header with all options.
+const MAX_TCP_HEADERS_LEN: u16 = 100;

@@ -4,12 +4,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
-use overlay_linux::{
-    link::{Desired, IpVersion, Link, NeighbourKey, NetnsLink, Route},
-    userspace::GSO_MAX_SIZE,
-};
+use overlay_linux::link::{Desired, IpVersion, Link, NeighbourKey, NetnsLink, Route};
 
-use super::{ignore_router_advertisements, set_sysctl};
+use super::{ignore_router_advertisements, offloads::gso_max_size, set_sysctl};
 use crate::{
     LinkName,
     kernel::routing_mesh::neighbour_addr,
@@ -34,10 +31,9 @@ pub(super) fn add_overlay_links(
         inner.addresses.extend(&link.interface.addresses);
         limit_ipv4_routes(&mut inner, topology, link);
 
-        // The user-space data plane reads the workload's packets here, and each must fit into one
-        // datagram.
         if link.network.is_in_user_space() {
-            inner = inner.with_gso_max_size(GSO_MAX_SIZE);
+            inner =
+                inner.with_gso_max_size(gso_max_size(link.network.tunnel_mtu(&topology.underlay)));
         }
 
         let device = overlay_link_name(&workload.netns, link.interface);

@@ -75,6 +75,10 @@ impl EventLoop {
             return;
         };
 
+        // The task chooses the segment size, and each segment costs this thread and the receiver's. Setting
+        // `gso_max_segs` would not help: the kernel would split the frame, and hand us thousands instead.
+        let offload = offload.with_bounded_segments(frame);
+
         let (outer, frame) = match self.vtep.handle_frame(now, id, offload, frame) {
             Verdict::Send { outer, frame } => (outer, frame),
             Verdict::Deliver { ports, frame } => {
