@@ -11,12 +11,14 @@
 //! DNAT rules redirect queries to the real port.
 
 mod host;
+mod limits;
 mod origin;
 mod port_rules;
 mod resolv_conf;
 mod server;
 mod sockets;
 mod stats;
+mod udp_upstreams;
 mod upstream;
 
 use std::{
@@ -35,7 +37,11 @@ pub(crate) use self::origin::{Origin, Upstream};
 pub(crate) use self::port_rules::{add_port_rules, redirect_queries};
 pub use self::resolv_conf::{host_servers, resolv_conf};
 pub(crate) use self::stats::QueryCounters;
-use self::upstream::{External, Upstreams};
+use self::{
+    limits::Limits,
+    udp_upstreams::OwnPorts,
+    upstream::{External, Upstreams},
+};
 use crate::{Config, NetNs, Workload, pace::Pace};
 
 /// The default address of the DNS server inside each workload, the same as in Docker.
@@ -78,11 +84,13 @@ pub(crate) struct DnsServers {
     running: BTreeMap<ServerId, RunningServer>,
     keeper: SocketKeeper,
     host_servers: watch::Sender<Vec<IpAddr>>,
+    own_ports: OwnPorts,
 }
 
 #[derive(Debug)]
 struct RunningServer {
     client: DnsClient,
+    limits: Arc<Limits>,
     upstreams: watch::Sender<Arc<Upstreams>>,
     task: AbortHandle,
 }
@@ -101,6 +109,7 @@ impl DnsServers {
             running: BTreeMap::new(),
             keeper: keeper.clone(),
             host_servers: watch::Sender::default(),
+            own_ports: OwnPorts::default(),
         }
     }
 
@@ -128,16 +137,27 @@ impl DnsServers {
                 continue;
             }
 
+            let limits = self.limits_of(id.namespace);
             let (upstreams, receiver) =
-                watch::channel(client.upstreams(config, &self.host_servers).into());
+                watch::channel(client.upstreams(config, &self.host_servers, &limits).into());
             let netns = Arc::clone(&client.netns);
             let task = server::start(id, netns, &self.keeper, counters, resolver(id), receiver);
             let server = RunningServer {
                 client,
+                limits,
                 upstreams,
                 task: tasks.spawn(task),
             };
             self.running.insert(id, server);
+        }
+    }
+
+    /// A namespace can have several servers, but they do not multiply its limits.
+    fn limits_of(&self, namespace: u64) -> Arc<Limits> {
+        let mut servers = self.running.iter();
+        match servers.find(|(id, _)| id.namespace == namespace) {
+            Some((_, server)) => Arc::clone(&server.limits),
+            None => Arc::new(Limits::new(&self.own_ports)),
         }
     }
 }
@@ -151,17 +171,23 @@ impl RunningServer {
     ) {
         if client != self.client {
             self.upstreams
-                .send_replace(client.upstreams(config, host).into());
+                .send_replace(client.upstreams(config, host, &self.limits).into());
             self.client = client;
         }
     }
 }
 
 impl DnsClient {
-    fn upstreams(&self, config: &Config, host: &watch::Sender<Vec<IpAddr>>) -> Upstreams {
+    fn upstreams(
+        &self,
+        config: &Config,
+        host: &watch::Sender<Vec<IpAddr>>,
+        limits: &Arc<Limits>,
+    ) -> Upstreams {
         let in_namespace = self.namespace_servers.iter().copied();
         Upstreams {
             netns: Arc::clone(&self.netns),
+            limits: Arc::clone(limits),
             in_namespace: in_namespace.map(Upstream::of_other_network).collect(),
             external: self.external_servers(config, host),
         }

@@ -3,12 +3,15 @@
 use std::{
     io::{self, IoSlice},
     net::{Shutdown, SocketAddr},
-    os::fd::AsRawFd,
+    os::fd::{AsFd, AsRawFd},
     sync::Arc,
     time::Duration,
 };
 
-use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, recv, sendmmsg};
+use nix::{
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, recv, sendmmsg},
+};
 use overlay_lb::swarm::dns::{Answer, Query, Question, ResponseCode, answer_without_upstream};
 use overlay_linux::{
     keeper::{Kept, SocketKeeper},
@@ -18,25 +21,25 @@ use socket2::SockRef;
 use tokio::{
     io::{AsyncWriteExt, Interest},
     net::{TcpListener, TcpStream, UdpSocket},
-    sync::{Semaphore, watch},
+    sync::{OwnedSemaphorePermit, watch},
     task::{JoinError, JoinSet},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
     ServerId,
+    limits::{Limits, MAX_QUERY_LEN},
     sockets::{Listeners, ServerSockets},
     stats::{Outcome, QueryCounters},
     upstream::Upstreams,
 };
 
-/// Maximum number of forwarded queries in flight; any more are answered with `REFUSED`.
-const MAX_FORWARDED_QUERIES: usize = 1024;
-/// Maximum number of TCP clients at a time; further connections are closed.
-const MAX_TCP_CLIENTS: usize = 1024;
 /// Maximum number of queries that are read before the answers are sent.
 const MAX_BATCH: usize = 32;
+/// How long a TCP client may take to send its next query, or to read an answer.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it may take to begin its next query while other clients wait for their turn.
+const TCP_CROWDED_TIMEOUT: Duration = Duration::from_millis(500);
 /// Back-off after a socket error, so that a persistent error does not spin.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
@@ -46,7 +49,7 @@ pub(crate) type Resolver = dyn Fn(Question<'_>) -> Answer + Send + Sync;
 struct Server {
     resolver: Arc<Resolver>,
     upstreams: watch::Receiver<Arc<Upstreams>>,
-    forwarding: Semaphore,
+    limits: Arc<Limits>,
     counters: Arc<QueryCounters>,
 }
 
@@ -55,9 +58,15 @@ enum Verdict {
     /// Send this answer.
     Reply(Vec<u8>),
     /// Forward the packet to the upstream servers.
-    Forward(Query),
+    Forward(Forwarded),
     /// The packet is not a query.
     Ignore,
+}
+
+/// A query that counts against the limit of forwarded ones.
+struct Forwarded {
+    query: Query,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Returns the future that runs a server, reusing its sockets from the previous data plane.
@@ -75,10 +84,11 @@ pub(super) fn start(
     let mut sockets = ServerSockets::claim(keeper, id);
     let first_attempt = sockets.try_listen(&netns);
 
+    let limits = Arc::clone(&upstreams.borrow().limits);
     let server = Arc::new(Server {
         resolver,
         upstreams,
-        forwarding: Semaphore::new(MAX_FORWARDED_QUERIES),
+        limits,
         counters: Arc::clone(counters),
     });
 
@@ -101,7 +111,7 @@ pub(super) fn start(
 )]
 async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
     let mut forwarded = JoinSet::new();
-    let mut buffer = vec![0; 4096];
+    let mut buffer = vec![0; MAX_QUERY_LEN];
     let mut replies = Vec::new();
     loop {
         let mut received = socket.recv_from(&mut buffer).await;
@@ -148,12 +158,14 @@ fn remove_finished(tasks: &mut JoinSet<()>) {
 async fn forward_udp(
     server: Arc<Server>,
     socket: Arc<UdpSocket>,
-    query: Query,
+    query: Forwarded,
     packet: Vec<u8>,
     client: SocketAddr,
 ) {
-    let bytes = server.forward(&query, &packet, true).await;
-    let _ = socket.send_to(&bytes, client).await; // the client asks again
+    let bytes = server.forward(query, &packet, true).await;
+
+    // Waiting for room in the socket would let answers pile up. If this one is lost, the client asks again.
+    let _ = send_all(&socket, &[(bytes, client)]);
 }
 
 /// Sends a batch of responses with `sendmmsg`, which takes half the time of one call each.
@@ -180,31 +192,44 @@ fn send_all(socket: &UdpSocket, replies: &[(Vec<u8>, SocketAddr)]) -> nix::Resul
 }
 
 async fn serve_tcp(server: Arc<Server>, listener: TcpListener, mut sockets: ServerSockets) {
+    let mut inherited = sockets.take_connections().into_iter();
     let mut clients = JoinSet::new();
-    for (stream, kept) in sockets.take_connections() {
-        clients.spawn(serve_client(Arc::clone(&server), stream, kept));
-    }
-
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let (stream, kept) = if let Some(connection) = inherited.next() {
+            connection
+        } else if let Ok((stream, _)) = listener.accept().await {
+            let kept = sockets.keep_connection(&stream);
+            (stream, kept)
+        } else {
             sleep(ERROR_PAUSE).await;
             continue;
         };
-        remove_finished(&mut clients);
-        if clients.len() >= MAX_TCP_CLIENTS {
-            continue;
-        }
 
-        let kept = sockets.keep_connection(&stream);
-        clients.spawn(serve_client(Arc::clone(&server), stream, kept));
+        // Reset the connection if the server is removed while it is open. After an orderly close, the
+        // kernel would keep the socket, and with it the namespace, until the client closed its end.
+        let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
+
+        let permit = Arc::clone(&server.limits.tcp_clients).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
+        remove_finished(&mut clients);
+        clients.spawn(serve_client(Arc::clone(&server), stream, kept, permit));
     }
 }
 
-async fn serve_client(server: Arc<Server>, mut stream: TcpStream, _kept: Kept) {
-    // Reset the connection if the server is removed while it is open. After an orderly close, the
-    // kernel would keep the socket, and with it the namespace, until the client closed its end.
-    let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
-    let _ = answer_queries(&server, &mut stream).await;
+async fn serve_client(
+    server: Arc<Server>,
+    mut stream: TcpStream,
+    _kept: Kept,
+    _permit: OwnedSemaphorePermit,
+) {
+    let ended = answer_queries(&server, &mut stream).await;
+
+    // After an orderly close, the kernel would keep an answer that the client does not read, beyond our limits.
+    // So such a connection is reset.
+    let is_stuck = ended.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
+    if is_stuck || timeout(TCP_IDLE_TIMEOUT, flush(&stream)).await.is_err() {
+        return;
+    }
     let _ = SockRef::from(&stream).set_linger(None);
 
     // The keeper still holds a copy of the socket, so closing ours would not send a FIN yet.
@@ -214,26 +239,58 @@ async fn serve_client(server: Arc<Server>, mut stream: TcpStream, _kept: Kept) {
 /// Serves one TCP connection. Each query is only peeked at until it has been answered, so that
 /// after a restart the next data plane still finds it in the socket.
 async fn answer_queries(server: &Server, stream: &mut TcpStream) -> io::Result<()> {
-    loop {
-        // Over TCP, each message has a two-byte length prefix (RFC 1035 §4.2.2).
-        let mut prefix = [0; 2];
-        timeout(TCP_IDLE_TIMEOUT, peek_exact(stream, &mut prefix)).await??;
-        let mut message = vec![0; prefix.len() + usize::from(u16::from_be_bytes(prefix))];
+    // Over TCP, each message has a two-byte length prefix (RFC 1035 §4.2.2).
+    while let Some(prefix) = next_prefix(stream, &server.limits).await? {
+        let len = usize::from(u16::from_be_bytes(prefix));
+        if len > MAX_QUERY_LEN {
+            server.counters.count(Outcome::Malformed);
+            break;
+        }
+        let mut message = vec![0; prefix.len() + len];
         timeout(TCP_IDLE_TIMEOUT, peek_exact(stream, &mut message)).await??;
 
         let (_, packet) = message.split_at(prefix.len());
         let bytes = match server.handle_packet(packet, false) {
             Verdict::Reply(bytes) => bytes,
-            Verdict::Forward(query) => server.forward(&query, packet, false).await,
-            Verdict::Ignore => return Ok(()),
+            Verdict::Forward(query) => server.forward(query, packet, false).await,
+            Verdict::Ignore => break,
         };
 
         let len = u16::try_from(bytes.len()).map_err(io::Error::other)?;
         let answer = [&len.to_be_bytes(), bytes.as_slice()].concat();
-        stream.write_all(&answer).await?;
+        timeout(TCP_IDLE_TIMEOUT, stream.write_all(&answer)).await??;
         // The answer is on its way, so the query can finally be consumed.
         recv(stream.as_raw_fd(), &mut message, MsgFlags::empty())?;
     }
+    Ok(())
+}
+
+/// Waits for the next query to begin. Returns `None` if the client has been idle for too long, which is
+/// much sooner while others wait (RFC 7766 §6.2.3).
+async fn next_prefix(stream: &TcpStream, limits: &Limits) -> io::Result<Option<[u8; 2]>> {
+    let deadline = Instant::now() + TCP_IDLE_TIMEOUT;
+    let mut prefix = [0; 2];
+    loop {
+        if let Ok(peeked) = timeout(TCP_CROWDED_TIMEOUT, peek_exact(stream, &mut prefix)).await {
+            return peeked.map(|()| Some(prefix));
+        }
+        if limits.tcp_clients.available_permits() == 0 || Instant::now() >= deadline {
+            return Ok(None);
+        }
+    }
+}
+
+/// Waits until all answers have been sent, or the connection has failed. With the listener's
+/// `TCP_NOTSENT_LOWAT`, that is when the socket is writable.
+async fn flush(stream: &TcpStream) {
+    let is_writable = || {
+        let mut fds = [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)];
+        match poll(&mut fds, PollTimeout::ZERO)? {
+            0 => Err(io::ErrorKind::WouldBlock.into()),
+            _ => Ok(()),
+        }
+    };
+    let _ = stream.async_io(Interest::WRITABLE, is_writable).await;
 }
 
 /// Like `read_exact`, but without consuming the bytes.
@@ -273,10 +330,15 @@ impl Server {
 
         let answer = (self.resolver)(query.question().with_rotation(rand::random()));
 
-        if answer == Answer::Forward || self.may_be_in_namespace(&query) {
-            return Verdict::Forward(query);
+        if answer != Answer::Forward && !self.may_be_in_namespace(&query) {
+            return Verdict::Reply(self.reply(&query, &answer, udp));
         }
-        Verdict::Reply(self.reply(&query, &answer, udp))
+
+        let Ok(_permit) = Arc::clone(&self.limits.forwarded_queries).try_acquire_owned() else {
+            self.counters.count(Outcome::Overloaded);
+            return Verdict::Reply(query.empty_reply(ResponseCode::Refused));
+        };
+        Verdict::Forward(Forwarded { query, _permit })
     }
 
     /// A short name under which nothing runs in the cluster may belong to a container engine's network that the
@@ -302,12 +364,8 @@ impl Server {
         query.reply(answer, max_len)
     }
 
-    async fn forward(&self, query: &Query, packet: &[u8], udp: bool) -> Vec<u8> {
-        let Ok(_permit) = self.forwarding.try_acquire() else {
-            self.counters.count(Outcome::Overloaded);
-            return query.empty_reply(ResponseCode::Refused);
-        };
-
+    async fn forward(&self, forwarded: Forwarded, packet: &[u8], udp: bool) -> Vec<u8> {
+        let query = &forwarded.query;
         let upstreams = Arc::clone(&self.upstreams.borrow());
 
         // A name such as `db` may belong to another network of the namespace, but it must not reach
@@ -350,7 +408,7 @@ mod tests {
     use super::*;
     use crate::{
         Config,
-        dns::{DnsClient, SERVER_ADDR, SERVER_PORT},
+        dns::{DnsClient, OwnPorts, SERVER_ADDR, SERVER_PORT},
     };
 
     #[test(namespaces)]
@@ -374,7 +432,8 @@ mod tests {
             own_addresses: Vec::new(),
         };
         let config = Config::new("host", [192, 0, 2, 1].into(), "/unused");
-        let upstreams = client.upstreams(&config, &watch::Sender::default());
+        let limits = Arc::new(Limits::new(&OwnPorts::default()));
+        let upstreams = client.upstreams(&config, &watch::Sender::default(), &limits);
         let _never_polled = start(
             id,
             Arc::clone(&netns),

@@ -18,7 +18,10 @@ use tokio::{
     time::sleep,
 };
 
-use super::{SERVER_PORT, ServerId};
+use super::{
+    SERVER_PORT, ServerId,
+    limits::{TCP_BACKLOG, TCP_RECEIVE_BUFFER_LEN, TCP_SEND_BUFFER_LEN},
+};
 
 /// Opens the sockets of one DNS server, or inherits them, and registers them with the keeper.
 #[derive(Debug)]
@@ -116,8 +119,14 @@ fn bind(addr: SocketAddr) -> io::Result<(OwnedFd, OwnedFd)> {
     // A previous server's connections may still be in TIME_WAIT on this port.
     tcp.set_reuse_address(true)?;
     tcp.set_nonblocking(true)?;
+
+    // Connections inherit these. With the last one, a socket is writable only when it has nothing left to send.
+    tcp.set_recv_buffer_size(TCP_RECEIVE_BUFFER_LEN)?;
+    tcp.set_send_buffer_size(TCP_SEND_BUFFER_LEN)?;
+    tcp.set_tcp_notsent_lowat(1)?;
+
     tcp.bind(&addr.into())?;
-    tcp.listen(1024)?;
+    tcp.listen(TCP_BACKLOG)?;
 
     Ok((udp.into(), tcp.into()))
 }

@@ -8,7 +8,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     sync::Arc,
     time::Duration,
 };
@@ -21,20 +21,20 @@ use overlay_lb::swarm::dns::{Query, ResponseCode};
 use overlay_linux::netns::NetNs;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpSocket, TcpStream, UdpSocket},
+    net::TcpSocket,
     sync::watch,
     time::{sleep, timeout},
 };
 
-use super::origin::{Origin, Upstream};
+use super::{
+    limits::Limits,
+    origin::{Origin, Upstream},
+};
 
 /// The head start that each server has over the next. The third still gets a turn before the timeout.
 const UPSTREAM_STAGGER: Duration = Duration::from_millis(1500);
 /// The timeout for all servers together. Docker waits 4 s for each server in turn.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
-const MAX_UDP_RESPONSE_LEN: usize = 4096;
-/// The TC bit, in the third byte of a DNS header.
-const TRUNCATED: u8 = 0x02;
 /// The search domain of Podman's bridges. Clients try each short name with it first.
 const PODMAN_DOMAIN: &str = ".dns.podman";
 
@@ -42,6 +42,7 @@ const PODMAN_DOMAIN: &str = ".dns.podman";
 #[derive(Debug)]
 pub(super) struct Upstreams {
     pub(super) netns: Arc<NetNs>,
+    pub(super) limits: Arc<Limits>,
     /// The servers of the namespace's other networks, which are reachable only from inside it.
     pub(super) in_namespace: Vec<Upstream>,
     /// The servers for all other names.
@@ -90,7 +91,7 @@ impl Upstreams {
 
         // If the external servers have no conclusive answer either, prefer the namespace's NXDOMAIN
         // to their error.
-        let external = ask(&self.external.current(), &self.netns, query, packet, udp).await;
+        let external = ask(self, &self.external.current(), query, packet, udp).await;
         let code = external.as_ref().and_then(|answer| query.code_in(answer));
         if code.is_some_and(is_final) {
             external
@@ -106,11 +107,22 @@ impl Upstreams {
         packet: &[u8],
         udp: bool,
     ) -> Option<Vec<u8>> {
-        let answer = ask(&self.in_namespace, &self.netns, query, packet, udp).await?;
+        let answer = ask(self, &self.in_namespace, query, packet, udp).await?;
         query
             .code_in(&answer)
             .is_some_and(is_final)
             .then_some(answer)
+    }
+
+    async fn exchange(&self, upstream: &Upstream, packet: &[u8], udp: bool) -> io::Result<Vec<u8>> {
+        if udp {
+            let sockets = &self.limits.udp_upstreams;
+            return sockets.exchange(upstream, &self.netns, packet).await;
+        }
+
+        let permit = self.limits.tcp_upstreams.acquire().await;
+        let _permit = permit.map_err(io::Error::other)?;
+        exchange_tcp(upstream, &self.netns, packet).await
     }
 }
 
@@ -124,8 +136,8 @@ fn may_be_external(query: &Query, answer: &[u8]) -> bool {
 
 /// Returns the conclusive response of the earliest server that has one, or else the last error response.
 async fn ask(
+    upstreams: &Upstreams,
     servers: &[Upstream],
-    netns: &Arc<NetNs>,
     query: &Query,
     packet: &[u8],
     udp: bool,
@@ -146,7 +158,7 @@ async fn ask(
                 }
             } else if let Some((position, upstream)) = unasked.next() {
                 pending.insert(position);
-                let exchanged = exchange(upstream, netns, packet, udp);
+                let exchanged = upstreams.exchange(upstream, packet, udp);
                 exchanges.push(exchanged.map(move |answer| (position, answer)));
             }
 
@@ -181,41 +193,15 @@ fn is_final(code: ResponseCode) -> bool {
     !matches!(code, ResponseCode::ServFail | ResponseCode::Refused)
 }
 
-async fn exchange(
+async fn exchange_tcp(
     upstream: &Upstream,
     netns: &Arc<NetNs>,
     packet: &[u8],
-    udp: bool,
 ) -> io::Result<Vec<u8>> {
-    let socket = upstream.open(netns, udp).await?;
-    let server = upstream.addr;
-    if udp {
-        exchange_udp(UdpSocket::from_std(socket.into())?, server, packet).await
-    } else {
-        let socket = TcpSocket::from_std_stream(socket.into());
-        exchange_tcp(socket.connect(server).await?, packet).await
-    }
-}
-
-async fn exchange_udp(socket: UdpSocket, server: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
-    socket.connect(server).await?;
-    socket.send(packet).await?;
-
-    let mut buffer = vec![0; MAX_UDP_RESPONSE_LEN];
-    let len = socket.recv(&mut buffer).await?;
-
-    // The rest of a longer response is lost, so tell the client to ask again over TCP.
-    if let [_, _, flags, ..] = buffer.as_mut_slice()
-        && len == MAX_UDP_RESPONSE_LEN
-    {
-        *flags |= TRUNCATED;
-    }
-    buffer.truncate(len);
-    Ok(buffer)
-}
-
-async fn exchange_tcp(mut stream: TcpStream, packet: &[u8]) -> io::Result<Vec<u8>> {
     let len = u16::try_from(packet.len()).map_err(io::Error::other)?;
+
+    let socket = TcpSocket::from_std_stream(upstream.open(netns, false).await?.into());
+    let mut stream = socket.connect(upstream.addr).await?;
 
     // Some servers expect the length and the message in one segment (RFC 7766 §8).
     stream

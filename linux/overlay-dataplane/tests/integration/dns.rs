@@ -148,14 +148,14 @@ fn a_thousand_queries_are_forwarded_at_the_same_time() {
     for id in 0..1000 {
         client.send(&query(id, &["example", "com"])).unwrap();
         let (len, from) = upstream.recv_from(&mut buffer).unwrap();
-        forwarded.push((buffer[..len].to_vec(), from));
+        forwarded.push((id, buffer[..len].to_vec(), from));
     }
 
-    for (mut packet, from) in forwarded {
+    for (id, mut packet, from) in forwarded {
         packet[2] |= 0x80; // now it is an answer
         upstream.send_to(&packet, from).unwrap();
         let len = client.recv(&mut buffer).unwrap();
-        assert_eq!(buffer[..len], packet);
+        assert_eq!(buffer[..len], [&id.to_be_bytes(), &packet[2..]].concat());
     }
 }
 
