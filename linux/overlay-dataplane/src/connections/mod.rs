@@ -54,8 +54,7 @@ impl ConnectionMap {
         let read_all = || {
             for netns in workloads.chain([host]) {
                 if netns.enter().is_ok()
-                    && let Ok(mut nft) = Nft::open()
-                    && let Ok(counters) = tally::read(&mut nft, netns == host)
+                    && let Ok(counters) = read_current_namespace(netns == host)
                 {
                     increases.extend(self.advance(netns.inode(), counters));
                 }
@@ -157,6 +156,16 @@ impl ConnectionMap {
     pub(crate) fn totals(&self) -> Vec<Connections> {
         self.ledger.totals()
     }
+}
+
+fn read_current_namespace(is_host: bool) -> Result<BTreeMap<Observation, u64>, NftError> {
+    let mut nft = Nft::open()?;
+
+    // A workload with `NET_ADMIN` can replace our sets with larger ones.
+    if !is_host {
+        nft = nft.with_read_limit();
+    }
+    tally::read(&mut nft, is_host)
 }
 
 /// Attributes an observation to the policies that govern it. A connection from a workload to a

@@ -8,7 +8,7 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_linux::{
-    link::{LinkName, Netlink},
+    link::{Interface, LinkError, LinkName, Netlink},
     netns::NetNs,
 };
 
@@ -22,6 +22,8 @@ use crate::{
 /// plane put there.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inventory {
+    /// Whether it has too many links or addresses to list them, so that only our own devices are known.
+    pub(crate) is_crowded: bool,
     pub(crate) foreign_links: BTreeSet<LinkName>,
     pub(crate) own_links: BTreeSet<LinkName>,
     pub(crate) other_networks: OtherNetworks,
@@ -36,16 +38,40 @@ pub(crate) struct Inventory {
 }
 
 impl Inventory {
-    /// `gateway` is the subnet of the gateway bridge.
-    pub(crate) fn read(netns: &NetNs, gateway: Ipv4Net) -> io::Result<Self> {
+    /// `gateway` is the subnet of the gateway bridge, and `names` are those that our devices would have.
+    pub(crate) fn read(netns: &NetNs, gateway: Ipv4Net, names: &[&LinkName]) -> io::Result<Self> {
         let netlink = Netlink::open_in(netns)?;
+
+        let inventory = match netlink.interfaces() {
+            Ok(interfaces) => Self::of_interfaces(interfaces, gateway).complete(&netlink),
+            Err(LinkError::TooMany { .. }) => Self::of_crowded(&netlink, gateway, names),
+            Err(error) => Err(error),
+        };
+        inventory.map_err(io::Error::other)
+    }
+
+    /// Looks only for our devices, which is enough to keep a workload connected across a restart.
+    fn of_crowded(
+        netlink: &Netlink,
+        gateway: Ipv4Net,
+        names: &[&LinkName],
+    ) -> Result<Self, LinkError> {
+        let mut interfaces = Vec::new();
+        for name in names {
+            interfaces.extend(netlink.interface(name.as_str())?);
+        }
+
+        Ok(Self {
+            is_crowded: true,
+            ..Self::of_interfaces(interfaces, gateway)
+        })
+    }
+
+    fn of_interfaces(interfaces: Vec<Interface>, gateway: Ipv4Net) -> Self {
         let our_group = netlink::ownership_of_links().group().in_other_namespaces();
 
-        let mut inventory = Self {
-            other_networks: OtherNetworks::read(netns)?,
-            ..Self::default()
-        };
-        for interface in netlink.interfaces().map_err(io::Error::other)? {
+        let mut inventory = Self::default();
+        for interface in interfaces {
             inventory.is_connected |= interface.up && interface.name.as_str() != "lo";
             if interface.group != our_group {
                 inventory.foreign_links.insert(interface.name);
@@ -68,18 +94,22 @@ impl Inventory {
                 }
             }
         }
+        inventory
+    }
+
+    /// Adds what the routes say.
+    fn complete(mut self, netlink: &Netlink) -> Result<Self, LinkError> {
+        self.other_networks = OtherNetworks::read(netlink.netns())?;
 
         // The previous data plane recorded the owner of each address in an unused routing table.
-        if inventory.gateway_interface.is_some() {
-            let routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
-            for (addr, interface) in workload_routes::address_owners(&routes) {
-                if let Some(owner) = inventory.owners.get_mut(&addr) {
-                    *owner = Some(interface.clone());
+        if self.gateway_interface.is_some() {
+            for (addr, interface) in workload_routes::address_owners(netlink)? {
+                if let Some(owner) = self.owners.get_mut(&addr) {
+                    *owner = Some(interface);
                 }
             }
         }
-
-        Ok(inventory)
+        Ok(self)
     }
 
     /// The existing gateway addresses that the workload whose first interface is `interface` may
@@ -101,6 +131,9 @@ impl Inventory {
             .collect()
     }
 }
+
+/// Why a namespace is neither connected to further networks nor has its routes repaired.
+pub(crate) const CROWDED: &str = "its network namespace has more links or addresses than the node reads, which is about 700 links and 13,000 addresses";
 
 /// Prepares the namespace of a workload for its first interface.
 pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {

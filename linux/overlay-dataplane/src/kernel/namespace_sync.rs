@@ -6,15 +6,15 @@ use std::{
 };
 
 use overlay_linux::{
-    link::{NamespaceVersion, Netlink},
+    link::{LinkError, NamespaceVersion, Netlink},
     nft::{Nft, NftError},
 };
 
 use crate::{
     DataPlaneFailure, FailedObject, NetNs, Report, WorkloadId,
     kernel::{
-        other_networks::OtherNetworks, reply_sources::ReplySources, workload_routes,
-        workload_rules::WorkloadRules,
+        namespace::CROWDED, other_networks::OtherNetworks, reply_sources::ReplySources,
+        workload_routes, workload_rules::WorkloadRules,
     },
     model::{
         gateway::GatewayBridge,
@@ -64,6 +64,7 @@ impl Namespaces {
     /// `netlink` is the socket that watches the namespaces.
     pub(crate) fn start_check(&mut self, netlink: Option<&Netlink>) {
         if let Some(netlink) = netlink {
+            netlink.refresh_versions();
             self.forget_next_in_turn(netlink);
         }
 
@@ -95,8 +96,9 @@ impl Namespaces {
     }
 
     /// Whether every namespace still has its rules and has seen no change notification since the
-    /// last check. Costs three system calls per namespace.
+    /// last check. Costs two system calls per namespace.
     pub(crate) fn are_unchanged(&mut self, netlink: &Netlink) -> bool {
+        netlink.refresh_versions();
         self.applied.values_mut().all(|applied| {
             let version = netlink.version_of(&applied.inputs.namespace.netns);
             let rules = applied.rules.as_mut();
@@ -275,8 +277,12 @@ impl Namespaces {
             applied.forget_rules();
         }
 
-        if let Err(failure) = applied.sync_routes(topology, report) {
-            add_failure(report, namespace, &failure);
+        match applied.sync_routes(topology, report) {
+            Ok(()) => {}
+            Err(failure) if failure.object == FailedObject::OtherProgram => {
+                report.failures.push(failure)
+            }
+            Err(failure) => add_failure(report, namespace, &failure),
         }
         match applied.sync_rules(desired) {
             Ok(changes) => report.changes += changes,
@@ -315,6 +321,14 @@ impl AppliedNamespace {
                     self.forget_rules();
                 }
                 Ok(())
+            }
+            // The workload has its links and routes already, and must not count as disconnected.
+            Err(LinkError::TooMany { .. }) => {
+                let workload = &self.inputs.namespace.first_workload().id;
+                let reason = format!(
+                    "the routes of workload {workload} are not repaired, because {CROWDED}"
+                );
+                Err(DataPlaneFailure::new(FailedObject::OtherProgram, reason))
             }
             Err(error) => Err(DataPlaneFailure::of_host(error)),
         };

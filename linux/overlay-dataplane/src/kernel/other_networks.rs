@@ -1,13 +1,14 @@
 //! Recognises the networks that another program, such as a container engine, has given a workload's namespace.
 
-use std::io;
-
 use overlay_linux::{
-    link::{Interface, LinkName, Netlink, Route},
+    link::{Interface, LinkError, LinkName, Netlink, Route},
     sockets,
 };
 
-use crate::{NetNs, dns, kernel::host::is_own_link};
+use crate::{
+    NetNs, dns,
+    kernel::{host::is_own_link, netlink},
+};
 
 /// How the other networks of a namespace affect ours.
 #[derive(Clone, Debug, Default)]
@@ -19,22 +20,22 @@ pub(crate) struct OtherNetworks {
 }
 
 impl OtherNetworks {
-    pub(crate) fn read(netns: &NetNs) -> io::Result<Self> {
-        netns.run(|| {
-            let netlink = Netlink::open()?;
-            let interfaces = netlink.interfaces().map_err(io::Error::other)?;
-            let routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
+    pub(crate) fn read(netns: &NetNs) -> Result<Self, LinkError> {
+        let netlink = Netlink::open_in(netns).map_err(netlink::open_error)?;
+        let interfaces = netlink.interfaces()?;
+        let routes = netlink.routes_of_all_tables()?;
 
-            // Docker's server has the same address as ours, and a random port.
-            let has_docker_dns = sockets::udp_listeners()?
-                .iter()
-                .any(|socket| socket.ip() == dns::SERVER_ADDR && socket.port() != dns::SERVER_PORT);
+        // Docker's server has the same address as ours, and a random port.
+        let sockets = netns.run(sockets::udp_listeners).flatten();
+        let has_docker_dns = sockets
+            .map_err(netlink::open_error)?
+            .iter()
+            .any(|socket| socket.ip() == dns::SERVER_ADDR && socket.port() != dns::SERVER_PORT);
 
-            Ok(Self {
-                bypass: find_bypass(&interfaces, &routes),
-                has_docker_dns,
-            })
-        })?
+        Ok(Self {
+            bypass: find_bypass(&interfaces, &routes),
+            has_docker_dns,
+        })
     }
 }
 

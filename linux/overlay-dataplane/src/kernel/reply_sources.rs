@@ -4,13 +4,10 @@
 //! Requests to published ports must be delivered to that address, or conntrack would not recognise the
 //! reply. The routes need not be ours, because a VPN client replaces them.
 
-use std::{
-    cmp::Reverse,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
+use std::{cmp::Reverse, net::IpAddr};
 
 use ipnet::IpNet;
-use overlay_linux::link::{IpVersion, Netlink, Route};
+use overlay_linux::link::{IpVersion, Netlink, Route, RouteQuery};
 
 use crate::model::topology::LocalNamespace;
 
@@ -30,7 +27,8 @@ impl ReplySources {
 
         let mut sources = Self::default();
         for ip in namespace.ip_versions() {
-            sources.defaults.extend(source_for(anywhere(ip.version)));
+            let anywhere = RouteQuery::to_anywhere(ip.version).destination;
+            sources.defaults.extend(source_for(anywhere));
         }
 
         // Ask the kernel rather than the route, which may be in a table that no rule selects.
@@ -60,14 +58,6 @@ impl ReplySources {
     pub(crate) fn exceptions(&self, version: IpVersion) -> impl Iterator<Item = (IpNet, IpAddr)> {
         let exceptions = self.exceptions.iter().copied();
         exceptions.filter(move |(_, source)| IpVersion::of(*source) == version)
-    }
-}
-
-/// Documentation addresses (RFC 5737, RFC 3849) should match nothing but the default route.
-fn anywhere(version: IpVersion) -> IpAddr {
-    match version {
-        IpVersion::V4 => Ipv4Addr::new(203, 0, 113, 254).into(),
-        IpVersion::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1).into(),
     }
 }
 

@@ -70,9 +70,12 @@ pub(crate) fn sync(
     let mut desired = Desired::default();
     desired.routes.extend(records.iter().cloned());
 
+    let mut own_tables = BTreeSet::from([GIVEN_ROUTES, ADDRESS_OWNERS]);
+    own_tables.extend(delivery::tables(namespace));
+    let present = netlink.routes_including(&own_tables)?;
+
     // A missing record means that its link was recreated. In that case the kernel has removed the
     // routes with a source address on the old link from the main table, but left their copies.
-    let present = netlink.routes_of_all_tables()?;
     let has_new_link = records.first().is_some_and(|first| {
         same_destination(&present, first).is_none_or(|record| record.dev != first.dev)
     });
@@ -123,7 +126,7 @@ fn other_networks(
     if are_all_ours {
         return Ok(OtherNetworks::default());
     }
-    OtherNetworks::read(&namespace.netns).map_err(netlink::open_error)
+    OtherNetworks::read(&namespace.netns)
 }
 
 fn is_through_other_device(namespace: &LocalNamespace, route: &Route) -> bool {
@@ -141,14 +144,16 @@ pub(crate) fn clear(netlink: &Netlink) -> Result<usize, LinkError> {
 }
 
 /// The recorded addresses on the gateway bridge, each with the first interface of its workload.
-pub(crate) fn address_owners(routes: &[Route]) -> impl Iterator<Item = (Ipv4Addr, &LinkName)> {
-    routes
-        .iter()
+pub(crate) fn address_owners(netlink: &Netlink) -> Result<Vec<(Ipv4Addr, LinkName)>, LinkError> {
+    let owners = netlink
+        .routes_including(&[ADDRESS_OWNERS].into())?
+        .into_iter()
         .filter(|route| route.table == ADDRESS_OWNERS)
         .filter_map(|route| match route.dest {
-            IpNet::V4(dest) => Some((dest.addr(), route.dev.as_ref()?)),
+            IpNet::V4(dest) => Some((dest.addr(), route.dev?)),
             IpNet::V6(_) => None,
-        })
+        });
+    Ok(owners.collect())
 }
 
 fn address_record(workload: &LocalWorkload) -> Option<Route> {

@@ -102,7 +102,7 @@ impl WorkloadRules {
             Some(changes) => changes,
             None => {
                 let rules = ruleset(&state.topology, namespace, &desired, reply_sources);
-                self.socket(&namespace.netns)?.reconcile(&rules)?.ops.len()
+                self.apply(&namespace.netns, &rules)?
             }
         };
 
@@ -141,7 +141,23 @@ impl WorkloadRules {
 
         // These rules may be incomplete, so the `sync` that follows has to compare all of them.
         self.applied = None;
-        self.socket(&namespace.netns)?.reconcile(&rules).map(drop)
+        self.apply(&namespace.netns, &rules).map(drop)
+    }
+
+    /// Compares all rules with the kernel. Returns the number of changes.
+    fn apply(&mut self, netns: &NetNs, rules: &Ruleset) -> Result<usize, NftError> {
+        let report = match self.socket(netns)?.reconcile(rules) {
+            // The workload has filled our tables or has many chains of its own, so start afresh without reading them.
+            Err(NftError::TooMany { .. }) => {
+                self.nft = None;
+                let mut nft = Nft::open_in(netns)?;
+                let report = nft.replace(rules)?;
+                self.nft = Some(nft);
+                report
+            }
+            report => report?,
+        };
+        Ok(report.ops.len())
     }
 
     /// Updates only the elements that differ. Returns the number of changes, or `None` if a full

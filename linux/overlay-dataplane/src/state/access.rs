@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     net::Ipv4Addr,
 };
 
@@ -30,7 +31,8 @@ pub fn check_policy(netns: &NetNs, policy: &AccessPolicy) -> Result<(), UpdateEr
     if !policy.lists_addresses() {
         return Ok(());
     }
-    let others = OtherNetworks::read(netns).map_err(UpdateError::namespace)?;
+    let others = OtherNetworks::read(netns)
+        .map_err(|error| UpdateError::namespace(io::Error::other(error)))?;
     check_bypass(&others, policy)
 }
 

@@ -223,7 +223,7 @@ impl State {
 }
 
 /// The chosen name, or the first free `ethN` after the workload's devices.
-fn wanted_gateway_interface(workload: &Workload, devices: &[Device]) -> LinkName {
+pub(super) fn wanted_gateway_interface(workload: &Workload, devices: &[Device]) -> LinkName {
     if let Some(name) = &workload.gateway_interface_name {
         return name.clone();
     }

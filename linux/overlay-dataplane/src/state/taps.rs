@@ -2,7 +2,7 @@
 
 use std::{io, net::IpAddr, sync::Arc};
 
-use overlay_linux::link::{Interface, LinkName, Netlink};
+use overlay_linux::link::{Interface, LinkError, LinkName, Netlink};
 
 use super::{State, UpdateError};
 use crate::{
@@ -67,11 +67,11 @@ impl State {
         jail: Option<&Arc<NetNs>>,
     ) -> Result<LocalTap, UpdateError> {
         let device = device.clone();
-        let interfaces = interfaces_of(jail.unwrap_or(&self.host_netns))?;
-        let Some(tap) = interfaces.iter().find(|interface| interface.name == device) else {
+        let netns = jail.unwrap_or(&self.host_netns);
+        let Some(tap) = read(netns, |netlink| netlink.interface(device.as_str()))? else {
             return Err(UpdateError::UnknownDevice { device });
         };
-        check_device(tap)?;
+        check_device(&tap)?;
 
         let mtu = u16::try_from(tap.mtu).unwrap_or(u16::MAX);
         let jail = jail
@@ -86,7 +86,7 @@ impl State {
         // A router holds its guest's connection state, so adopt it only if the addresses show the
         // same guest.
         if let Some(router) = self.pins.as_ref().and_then(|pins| pins.router(tap)) {
-            let interfaces = interfaces_of(&router)?;
+            let interfaces = read(&router, Netlink::interfaces)?;
             let mut present = interfaces.iter().flat_map(|interface| &interface.addresses);
             let own: Vec<&IpAddr> = self.overlay_addresses(workload).flatten().collect();
             if present.any(|net| own.contains(&&net.addr())) {
@@ -142,8 +142,11 @@ fn check_device(tap: &Interface) -> Result<(), UpdateError> {
     }
 }
 
-fn interfaces_of(netns: &NetNs) -> Result<Vec<Interface>, UpdateError> {
+fn read<T>(
+    netns: &NetNs,
+    query: impl FnOnce(&Netlink) -> Result<T, LinkError>,
+) -> Result<T, UpdateError> {
     Netlink::open_in(netns)
-        .and_then(|netlink| netlink.interfaces().map_err(io::Error::other))
+        .and_then(|netlink| query(&netlink).map_err(io::Error::other))
         .map_err(UpdateError::namespace)
 }

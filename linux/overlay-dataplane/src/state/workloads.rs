@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{State, UpdateError, check_bypass, claims};
+use super::{State, UpdateError, check_bypass, claims, namespaces::wanted_gateway_interface};
 use crate::{
     LinkName, NetNs, NetworkId, NetworkKind, ObjectId, PublishedPort, Workload, WorkloadId,
     WorkloadKind,
@@ -53,6 +53,7 @@ impl State {
     /// - an address is outside its network's subnets
     /// - an interface name or host port is taken
     /// - the namespace is the host's, or cannot be configured
+    /// - the workload is new, and its namespace has more than about 700 links or 13,000 addresses
     /// - the workload is new, and its policy [cannot be enforced](crate::check_policy)
     /// - the gateway bridge has no free address
     /// - a TAP device is missing, in use or unsuitable
@@ -97,9 +98,8 @@ impl State {
         // The namespace may not be empty: a previous data plane may have connected it, or another
         // program may have links in it. Names and addresses are chosen to fit what is there.
         let inode = netns.inode();
-        let inventory =
-            Inventory::read(&netns, self.gateway.subnet()).map_err(UpdateError::namespace)?;
         let devices = self.devices(&workload);
+        let inventory = self.inventory(&netns, &workload, &devices)?;
         let gateway_interface = self.gateway_interface(&id, inode, &workload, &devices, &inventory);
         self.check_devices(&id, inode, &devices, &gateway_interface)?;
         check_foreign_links(&inventory, &devices, &gateway_interface)?;
@@ -110,6 +110,9 @@ impl State {
             .map_or(&gateway_interface, |device| &device.name);
         let is_connected = inventory.own_links.contains(first_device)
             || self.members(inode).any(|(member, _)| *member == id);
+        if !is_connected && inventory.is_crowded {
+            return Err(UpdateError::namespace(io::Error::other(namespace::CROWDED)));
+        }
         if !is_connected && let Some(policy) = self.policy_of(&workload) {
             check_bypass(&inventory.other_networks, policy)?;
         }
@@ -137,6 +140,19 @@ impl State {
         self.join_namespace(id, attached, gateway_interface, &inventory);
         self.topology_version += 1;
         Ok(())
+    }
+
+    fn inventory(
+        &self,
+        netns: &NetNs,
+        workload: &Workload,
+        devices: &[Device],
+    ) -> Result<Inventory, UpdateError> {
+        let gateway_interface = wanted_gateway_interface(workload, devices);
+        let mut names: Vec<_> = devices.iter().map(|device| &device.name).collect();
+        names.push(&gateway_interface);
+
+        Inventory::read(netns, self.gateway.subnet(), &names).map_err(UpdateError::namespace)
     }
 
     /// Rejects a workload while a few descriptors are still free. If it took the very last ones, its

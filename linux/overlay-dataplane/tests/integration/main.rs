@@ -29,6 +29,7 @@ mod host_settings;
 mod inside_workloads;
 mod isolation;
 mod lifecycle;
+mod limits;
 mod mac_addresses;
 mod multicast;
 mod nat;

@@ -48,7 +48,7 @@ impl ConntrackError {
                 reason,
             },
             RequestError::Interrupted => Self::Interrupted { operation },
-            RequestError::Malformed => Self::Malformed { operation },
+            RequestError::TooMany | RequestError::Malformed => Self::Malformed { operation },
         }
     }
 

@@ -127,9 +127,9 @@ impl Firewall {
     /// in the namespace of an untrusted program, which could make those arbitrarily large.
     ///
     /// # Errors
-    /// As [`read`](Self::read), or an iptables-legacy table exceeds 1 MiB.
+    /// As [`read`](Self::read), or an iptables-legacy table exceeds 1 MiB, or the chains of nf_tables 2 MiB.
     pub fn read_chains() -> io::Result<Self> {
-        let mut nft = Nft::open().map_err(io::Error::other)?;
+        let mut nft = Nft::open().map_err(io::Error::other)?.with_read_limit();
         let tables = nft.firewall_tables().map_err(io::Error::other)?;
         Self::with_legacy_tables(tables, MAX_UNTRUSTED_TABLE_LEN)
     }

@@ -40,6 +40,9 @@ pub enum LinkError {
         operation: String,
         source: io::Error,
     },
+    /// Another namespace has more links or addresses than [are read](super::Netlink::open_in).
+    #[error("{operation}: the namespace has too many of them")]
+    TooMany { operation: String },
     /// The kernel's reply is malformed.
     #[error("{operation}: malformed reply from the kernel")]
     Malformed { operation: String },
@@ -70,6 +73,7 @@ impl LinkError {
                 reason,
             },
             (RequestError::Io(source), _) => Self::Io { operation, source },
+            (RequestError::TooMany, _) => Self::TooMany { operation },
             (RequestError::Interrupted | RequestError::Malformed, _) => {
                 Self::Malformed { operation }
             }

@@ -21,17 +21,12 @@ impl Netlink {
     /// [`LinkError::NoLink`] if there is no link of that name; [`LinkError::Rejected`].
     pub fn neighbour_mac(&self, dev: &LinkName, ip: IpAddr) -> Result<Option<MacAddr>, LinkError> {
         let link = self.existing_link(dev)?;
-        let request = Message::GetNeighbour(NeighbourMessage::default());
 
-        for message in self.list_of("neighbours", &request)? {
-            if let Message::NewNeighbour(message) = message
-                && let Some(entry) = decode::resolved_neighbour(&message)
-                && (entry.index, entry.ip) == (link.index, ip)
-            {
-                return Ok(Some(entry.mac));
-            }
-        }
-        Ok(None)
+        let found = self.list_neighbours(NeighbourMessage::default(), |message| {
+            let entry = decode::resolved_neighbour(message)?;
+            ((entry.index, entry.ip) == (link.index, ip)).then_some(entry.mac)
+        })?;
+        Ok(found.first().copied())
     }
 
     /// Deletes the learned neighbours of a link for which `keep` returns false, so that the kernel
@@ -47,24 +42,19 @@ impl Netlink {
         keep: impl Fn(IpAddr, MacAddr) -> bool,
     ) -> Result<usize, LinkError> {
         let link = self.existing_link(dev)?;
-        let request = Message::GetNeighbour(NeighbourMessage::default());
 
-        let mut count = 0;
-        for message in self.list_of("neighbours", &request)? {
-            let Message::NewNeighbour(message) = message else {
-                continue;
-            };
+        let stale = self.list_neighbours(NeighbourMessage::default(), |message| {
             let is_learned = !matches!(
                 message.header.state,
                 NeighbourState::Permanent | NeighbourState::Noarp
             );
-            let Some(entry) = decode::resolved_neighbour(&message) else {
-                continue;
-            };
-            if !is_learned || entry.index != link.index || keep(entry.ip, entry.mac) {
-                continue;
-            }
+            decode::resolved_neighbour(message).filter(|entry| {
+                is_learned && entry.index == link.index && !keep(entry.ip, entry.mac)
+            })
+        })?;
 
+        let mut count = 0;
+        for entry in stale {
             // `ENOENT` only means that the entry has expired since the dump.
             let deletion = Message::DelNeighbour(encode::neighbour(link.index, entry.ip, None));
             match self.request(&deletion, 0) {

@@ -1,7 +1,7 @@
 //! Asks the kernel how it would route a packet, like `ip route get`. The answer accounts for every
 //! routing rule, so callers do not have to interpret the configuration themselves.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
@@ -9,7 +9,7 @@ use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
 use nix::errno::Errno;
 
-use super::decode;
+use super::decode::{self, RawRoute};
 use super::encode::address_family;
 use super::error::LinkError;
 use super::handle::Netlink;
@@ -79,6 +79,15 @@ impl RouteQuery {
         }
     }
 
+    /// A packet to a documentation address (RFC 5737, RFC 3849), which should match nothing but a default route.
+    #[must_use]
+    pub fn to_anywhere(version: IpVersion) -> Self {
+        Self::to(match version {
+            IpVersion::V4 => Ipv4Addr::new(203, 0, 113, 254).into(),
+            IpVersion::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1).into(),
+        })
+    }
+
     /// A TCP or UDP packet that this host sends.
     #[must_use]
     pub fn flow(protocol: u8, source: SocketAddr, destination: SocketAddr) -> Self {
@@ -125,7 +134,7 @@ impl Netlink {
     }
 
     /// The index of the interface through which a packet would leave, and its gateway. `None` if its route
-    /// has no next hop or several. This is cheaper than [`route_of`](Self::route_of), which lists all links.
+    /// has no next hop or several. This is cheaper than [`route_of`](Self::route_of), which also reads the link.
     ///
     /// # Errors
     ///
@@ -138,6 +147,13 @@ impl Netlink {
         let entry = self.look_up(query, RouteFlags::FibMatch)?.ok();
         let raw = entry.as_ref().and_then(decode::route);
         Ok(raw.and_then(|raw| Some((raw.index?, raw.route.via))))
+    }
+
+    /// The route that is in use for destinations without a specific one.
+    pub(super) fn default_route(&self, version: IpVersion) -> Result<Option<RawRoute>, LinkError> {
+        let query = RouteQuery::to_anywhere(version);
+        let entry = self.look_up(&query, RouteFlags::FibMatch)?.ok();
+        Ok(entry.as_ref().and_then(decode::route))
     }
 
     /// The source ports by which policy rules select packets, for both IP versions. A rule with a port mask
@@ -233,10 +249,12 @@ impl Netlink {
             return Ok(None);
         };
 
-        let table = self.link_table()?;
-        let link = raw.index.and_then(|index| table.links.get(&index));
-        Ok(link.map(|link| ResolvedRoute {
-            dev: link.name.clone(),
+        let Some(index) = raw.index else {
+            return Ok(None);
+        };
+
+        Ok(self.link_by_index(index)?.map(|link| ResolvedRoute {
+            dev: link.name,
             src: raw.route.src,
             via: raw.route.via,
             mtu: raw.route.mtu.unwrap_or(link.mtu),

@@ -53,7 +53,9 @@ impl Netlink {
             .filter(|(port, _)| links.contains_key(port))
             .collect();
 
-        let routes = self.raw_routes()?;
+        let tables = desired.routes.iter().map(|route| route.table);
+        let own_tables = tables.filter(|table| ownership.owns_table(*table));
+        let routes = self.raw_routes(&own_tables.collect())?;
         let unrouted = Self::delete_unrouted(&table, &routes, &others, &links, desired);
         let routes = Self::observe_routes(&table, routes.unicast, ownership, desired);
 

@@ -55,15 +55,11 @@ impl Netlink {
         let mut request = NeighbourMessage::default();
         request.header.flags = NeighbourFlags::Proxy;
 
-        let mut addresses = BTreeSet::new();
-        for message in self.list_of("proxy entries", &Message::GetNeighbour(request))? {
-            if let Message::NewNeighbour(entry) = message
-                && entry.header.ifindex == index
-            {
-                addresses.extend(entry.attributes.iter().find_map(destination));
-            }
-        }
-        Ok(addresses)
+        let addresses = self.list_neighbours(request, |entry| {
+            let addr = entry.attributes.iter().find_map(destination)?;
+            (entry.header.ifindex == index).then_some(addr)
+        })?;
+        Ok(addresses.into_iter().collect())
     }
 }
 

@@ -1,6 +1,11 @@
+use std::collections::BTreeSet;
+
+use super::decode::RawLink;
 use super::error::LinkError;
 use super::handle::Netlink;
+use super::handle::lists::LinkTable;
 use super::interface::Interface;
+use super::name::LinkName;
 use super::route::{Route, Rule};
 
 impl Netlink {
@@ -11,35 +16,31 @@ impl Netlink {
     /// Fails if the netlink dump does.
     pub fn interfaces(&self) -> Result<Vec<Interface>, LinkError> {
         let table = self.link_table()?;
-        let interfaces = table.links.values().map(|raw| Interface {
-            index: raw.index,
-            name: raw.name.clone(),
-            group: raw.group,
-            kind: raw.kind_name.clone(),
-            mac: raw.mac,
-            mtu: raw.mtu,
-            up: raw.up,
-            addresses: table.addresses.get(&raw.index).cloned().unwrap_or_default(),
-            master: raw.master.and_then(|index| table.name(index)).cloned(),
-            lower: raw
-                .other_end
-                .filter(|_| raw.kind_name == "macvlan" && raw.other_nsid.is_none())
-                .and_then(|index| table.name(index))
-                .cloned(),
-        });
+        let interfaces = table.links.values().map(|raw| interface(&table, raw));
         Ok(interfaces.collect())
     }
 
-    /// Looks up an interface by name.
+    /// Looks up an interface by name, however many others there are.
     ///
     /// # Errors
     ///
-    /// See [`interfaces`](Self::interfaces).
+    /// Fails if a netlink request does.
     pub fn interface(&self, name: &str) -> Result<Option<Interface>, LinkError> {
-        Ok(self
-            .interfaces()?
-            .into_iter()
-            .find(|interface| interface.name.as_str() == name))
+        let Ok(name) = LinkName::new(name) else {
+            return Ok(None);
+        };
+        let raw = match self.existing_link(&name) {
+            Err(LinkError::NoLink { .. }) => return Ok(None),
+            raw => raw?,
+        };
+
+        let mut table = self.table_of_link(raw.clone())?;
+        for index in raw.master.into_iter().chain(lower_index(&raw)) {
+            table
+                .links
+                .extend(self.link_by_index(index)?.map(|link| (index, link)));
+        }
+        Ok(Some(interface(&table, &raw)))
     }
 
     /// The unicast routes of the main table, ordered by destination and metric.
@@ -69,9 +70,53 @@ impl Netlink {
     ///
     /// Fails if the netlink dump does.
     pub fn routes_of_all_tables(&self) -> Result<Vec<Route>, LinkError> {
-        let table = self.link_table()?;
-        let mut routes = self.raw_routes()?.unicast;
+        self.routes_including(&BTreeSet::new())
+    }
+
+    /// Like [`routes_of_all_tables`](Self::routes_of_all_tables). If [another namespace](Self::open_in) has too
+    /// many, as a BGP router does, both return the first ones and the default route that is in use. This also
+    /// returns those of `tables`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the netlink dump does.
+    pub fn routes_including(&self, tables: &BTreeSet<u32>) -> Result<Vec<Route>, LinkError> {
+        let table = self.links_without_addresses()?;
+        let listed = self.raw_routes(tables)?;
+
+        let mut routes = listed.unicast;
+        for version in listed.incomplete {
+            if let Some(default) = self.default_route(version)?
+                && routes.iter().all(|raw| raw.route != default.route)
+            {
+                routes.push(default);
+            }
+        }
+
         routes.sort_by_key(|raw| (raw.route.dest, raw.metric));
         Ok(routes.into_iter().map(|raw| table.route(raw)).collect())
     }
+}
+
+fn interface(table: &LinkTable, raw: &RawLink) -> Interface {
+    Interface {
+        index: raw.index,
+        name: raw.name.clone(),
+        group: raw.group,
+        kind: raw.kind_name.clone(),
+        mac: raw.mac,
+        mtu: raw.mtu,
+        up: raw.up,
+        addresses: table.addresses.get(&raw.index).cloned().unwrap_or_default(),
+        master: raw.master.and_then(|index| table.name(index)).cloned(),
+        lower: lower_index(raw)
+            .and_then(|index| table.name(index))
+            .cloned(),
+    }
+}
+
+/// The lower device of a macvlan, if it is in the same namespace.
+fn lower_index(raw: &RawLink) -> Option<u32> {
+    raw.other_end
+        .filter(|_| raw.kind_name == "macvlan" && raw.other_nsid.is_none())
 }

@@ -325,7 +325,13 @@ impl<'a> Steps<'a> {
 
     /// Finds the other device that already uses this VNI and port.
     fn vni_holder(&self, name: &LinkName, vxlan: &Vxlan) -> Option<LinkName> {
-        for link in self.netlink.link_table().ok()?.links.into_values() {
+        for link in self
+            .netlink
+            .links_without_addresses()
+            .ok()?
+            .links
+            .into_values()
+        {
             if let ObservedKind::Vxlan(other) = &link.kind
                 && other.vni == Some(vxlan.vni)
                 && other.port == vxlan.port

@@ -11,12 +11,15 @@ use nix::sys::socket::{setsockopt, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
 
 use super::message::{ErrorReply, Message, messages, put_request};
+use crate::socket_option::set_int_option;
 
 /// A socket for requests. It belongs to the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub(crate) struct Socket {
     socket: netlink_sys::Socket,
     sequence: u32,
+    /// How many more bytes of dumps may be read.
+    allowance: usize,
 }
 
 /// Why a request failed.
@@ -30,6 +33,9 @@ pub(crate) enum RequestError {
     },
     /// The objects changed during the dump, so some may be missing or duplicated.
     Interrupted,
+    /// The dump exceeds [the limit](Socket::limit_lists). The rest is left unread, so the kernel rejects
+    /// further dumps on this socket.
+    TooMany,
     Malformed,
 }
 
@@ -55,7 +61,25 @@ impl Socket {
         Ok(Self {
             socket,
             sequence: 0,
+            allowance: usize::MAX,
         })
+    }
+
+    /// Lets the dumps from now on have about `len` bytes together. A workload decides how long the lists of
+    /// its namespace are, so this bounds both our memory and our time.
+    pub(crate) const fn limit_lists(&mut self, len: usize) {
+        self.allowance = len;
+    }
+
+    /// Makes the kernel apply the filters in the requests for dumps, which it otherwise ignores.
+    pub(crate) fn set_strict(&self, is_strict: bool) -> io::Result<()> {
+        let option = libc::NETLINK_GET_STRICT_CHK;
+        set_int_option(
+            self.socket.as_fd(),
+            libc::SOL_NETLINK,
+            option,
+            is_strict.into(),
+        )
     }
 
     /// Sends a request and passes the messages of the reply, if there are any, to `each`.
@@ -95,31 +119,6 @@ impl Socket {
         }
     }
 
-    /// Whether a dump has at most `max_len` bytes. This consumes the socket, because the rest is left unread.
-    pub(crate) fn list_fits(
-        mut self,
-        kind: u16,
-        body: &[&[u8]],
-        max_len: usize,
-    ) -> io::Result<bool> {
-        let mut request = Vec::new();
-        put_request(&mut request, kind, NLM_F_DUMP, self.next_sequence(), body)
-            .ok_or(io::ErrorKind::InvalidInput)?;
-        self.send(&request)?;
-
-        let mut len = 0;
-        let mut datagram = Vec::new();
-        while len <= max_len {
-            self.receive(&mut datagram, 0)?;
-            len += datagram.len();
-            if messages(&datagram).any(|message| [NLMSG_DONE, NLMSG_ERROR].contains(&message.kind))
-            {
-                return Ok(len <= max_len);
-            }
-        }
-        Ok(false)
-    }
-
     /// Sends a request and reads the whole reply. Returns the error code in a dump's `NLMSG_DONE`,
     /// if any.
     fn exchange(
@@ -138,6 +137,15 @@ impl Socket {
         let mut datagram = Vec::new();
         loop {
             self.receive(&mut datagram, 0)?;
+
+            // Short lists count too, because a workload can make us ask for thousands of them.
+            if flags == NLM_F_DUMP {
+                let cost = datagram.len().max(MIN_DATAGRAM_COST);
+                self.allowance = self
+                    .allowance
+                    .checked_sub(cost)
+                    .ok_or(RequestError::TooMany)?;
+            }
 
             // Other sequence numbers are leftovers from requests whose replies were not read
             // completely.
@@ -238,6 +246,7 @@ impl From<RequestError> for io::Error {
             RequestError::Io(error) => error,
             RequestError::Rejected { errno, .. } => errno.into(),
             RequestError::Interrupted => io::ErrorKind::Interrupted.into(),
+            RequestError::TooMany => io::ErrorKind::QuotaExceeded.into(),
             RequestError::Malformed => io::ErrorKind::InvalidData.into(),
         }
     }
@@ -255,3 +264,5 @@ pub(crate) fn explanation(reason: &str) -> String {
 const REPLY_TIMEOUT_SECONDS: i64 = 5;
 /// The kernel sends dumps in datagrams of up to 32 KiB.
 const MAX_DATAGRAM_LEN: usize = 64 * 1024;
+/// Reading this many bytes takes about as long as the system calls for a datagram.
+const MIN_DATAGRAM_COST: usize = 512;

@@ -33,6 +33,10 @@ pub enum NftError {
     /// The operation lost a race with another process that was changing the ruleset.
     #[error("{operation}: other programs keep changing the rules")]
     Busy { operation: String },
+    /// The namespace has more than a [limited](super::Nft::with_read_limit) handle reads. That handle is
+    /// now unusable.
+    #[error("{operation}: the namespace has too many entries")]
+    TooMany { operation: String },
     /// The kernel's reply is malformed.
     #[error("{operation}: malformed reply from the kernel")]
     Malformed { operation: String },
@@ -52,6 +56,7 @@ impl NftError {
                 reason,
             },
             RequestError::Interrupted => Self::Busy { operation },
+            RequestError::TooMany => Self::TooMany { operation },
             RequestError::Malformed => Self::Malformed { operation },
         }
     }

@@ -1,12 +1,13 @@
 //! The handle: reads and changes the tables of one network namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
 use netlink_packet_core::{NLM_F_ACK, NLMSG_ERROR};
 use nix::errno::Errno;
 use nix::libc::{MSG_DONTWAIT, NETLINK_NETFILTER};
 
-use super::batch::{Batch, Op};
+use super::batch::{Action, Batch, Op};
 use super::error::NftError;
 use super::messages::Request;
 use super::observed::Observed;
@@ -65,6 +66,8 @@ pub struct Nft {
     pub(super) socket: Socket,
     owner: String,
     protect: bool,
+    /// In bytes.
+    read_limit: usize,
     /// The ruleset generation at which our tables were last known to be correct.
     pub(super) known_generation: Option<u32>,
 }
@@ -84,11 +87,12 @@ impl Nft {
             socket,
             owner: DEFAULT_OWNER.to_owned(),
             protect: false,
+            read_limit: usize::MAX,
             known_generation: None,
         })
     }
 
-    /// Opens another namespace, as owner `overlay`.
+    /// Opens another namespace, as owner `overlay` and [with a read limit](Self::with_read_limit).
     ///
     /// # Errors
     /// See [`Nft::open`] and [`NetNs::run`].
@@ -96,6 +100,16 @@ impl Nft {
         netns
             .run(Self::open)
             .map_err(|error| NftError::new("enter the network namespace", error))?
+            .map(Self::with_read_limit)
+    }
+
+    /// Makes the handle safe to use in a namespace that someone else controls. It reads at most 2 MiB
+    /// from one [`reconcile`](Self::reconcile) to the next, and then fails with [`NftError::TooMany`].
+    #[must_use]
+    pub const fn with_read_limit(mut self) -> Self {
+        self.read_limit = READ_LIMIT;
+        self.socket.limit_lists(READ_LIMIT);
+        self
     }
 
     /// Sets the owner, 1 to 64 bytes. Tables of other owners are not changed.
@@ -121,6 +135,8 @@ impl Nft {
     /// [`NftError::Plan`] if `desired` is invalid. See also [`observe`](Self::observe) and
     /// [`apply`](Self::apply).
     pub fn reconcile(&mut self, desired: &Ruleset) -> Result<Report, NftError> {
+        self.socket.limit_lists(self.read_limit);
+
         for _ in 0..MAX_ATTEMPTS {
             let batch = plan(&self.observe()?, desired)?;
             match self.apply(&batch) {
@@ -140,6 +156,41 @@ impl Nft {
         Err(NftError::Busy {
             operation: APPLY.to_owned(),
         })
+    }
+
+    /// Deletes this owner's tables and creates the desired ones in a single transaction, reading nothing but
+    /// the names of the tables. This resets all counters, but works however much the tables contain.
+    ///
+    /// # Errors
+    /// See [`reconcile`](Self::reconcile).
+    pub fn replace(&mut self, desired: &Ruleset) -> Result<Report, NftError> {
+        self.socket.limit_lists(self.read_limit);
+
+        for _ in 0..MAX_ATTEMPTS {
+            match self.try_replace(desired) {
+                Err(NftError::Busy { .. }) => {}
+                done => return done,
+            }
+        }
+
+        Err(NftError::Busy {
+            operation: APPLY.to_owned(),
+        })
+    }
+
+    fn try_replace(&mut self, desired: &Ruleset) -> Result<Report, NftError> {
+        let generation = Some(self.generation()?);
+        let mut observed = self.table_names()?;
+
+        let mut ops = Vec::new();
+        for key in mem::take(&mut observed.tables).keys() {
+            ops.push(Op::new(key, Action::DeleteTable));
+        }
+        ops.extend(plan(&observed, desired)?.ops);
+
+        let batch = Batch { ops, generation };
+        self.apply(&batch)?;
+        Ok(Report::of(&batch))
     }
 
     /// Changes chains and set elements without reading the tables, so that the cost depends only on
@@ -182,7 +233,7 @@ impl Nft {
     /// # Errors
     /// See [`reconcile`](Self::reconcile).
     pub fn clear(&mut self) -> Result<Report, NftError> {
-        self.reconcile(&Ruleset::default())
+        self.replace(&Ruleset::default())
     }
 
     /// Reads the tables of this owner, and the names of the others.
@@ -462,13 +513,16 @@ impl Nft {
     /// Whether a [`list`](Self::list) in the calling thread's namespace would have at most `max_len` bytes. The
     /// cost does not depend on its real length.
     pub(crate) fn list_fits(kind: u16, family: u8, filter: &Attributes, max_len: usize) -> bool {
-        let (Ok(Self { socket, .. }), Some(filter)) = (Self::open(), filter.finish()) else {
+        let Ok(mut nft) = Self::open() else {
             return false;
         };
 
-        let body = [&netfilter_header(family, 0), filter];
-        let is_short = socket.list_fits((SUBSYSTEM << 8) | kind, &body, max_len);
-        is_short.unwrap_or(false)
+        nft.socket.limit_lists(max_len);
+        let listed = nft.list("measure a list", kind, family, filter, |_, _| {});
+        matches!(
+            listed,
+            Ok(()) | Err(NftError::Rejected { .. } | NftError::Busy { .. })
+        )
     }
 }
 
@@ -511,6 +565,8 @@ const DEFAULT_OWNER: &str = "overlay";
 const APPLY: &str = "change nf_tables";
 /// How many times to try when racing with other changes to the ruleset.
 pub(super) const MAX_ATTEMPTS: usize = 8;
+/// About 5,000 rules or 30,000 elements.
+const READ_LIMIT: usize = 2 << 20;
 /// Room for the errors of a large transaction.
 const RECEIVE_BUFFER_LEN: usize = 4 << 20;
 /// What the kernel needs in a send buffer besides the message.

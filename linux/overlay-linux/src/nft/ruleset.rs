@@ -348,9 +348,10 @@ impl Set {
     }
 
     /// A set that [`Statement::Tally`](super::Statement::Tally) fills, with a counter for each key.
-    /// The kernel limits it to 65,535 elements. [`plan`](super::plan()) leaves them alone.
-    pub fn tally(key: impl Into<Vec<Type>>, timeout: Duration) -> Self {
+    /// Once it has `size` elements, new keys are not counted. [`plan`](super::plan()) leaves them alone.
+    pub fn tally(key: impl Into<Vec<Type>>, size: u32, timeout: Duration) -> Self {
         Self {
+            size: Some(size),
             timeout: Some(timeout),
             ..Self::keys(key).with_counters()
         }

@@ -27,6 +27,7 @@ fn only_the_namespace_that_has_changed_gets_a_new_version() {
             .is_ok()
     );
     let versions = || {
+        host.refresh_versions();
         namespaces
             .each_ref()
             .map(|netns| host.version_of(netns).unwrap())

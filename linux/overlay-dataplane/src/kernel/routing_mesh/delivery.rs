@@ -253,6 +253,11 @@ const fn mark_of(endpoint: IngressEndpoint) -> u32 {
     FIRST_MESH_MARK | host_part(endpoint.address)
 }
 
+/// The routing tables for the replies of a namespace.
+pub(crate) fn tables(namespace: &LocalNamespace) -> impl Iterator<Item = u32> {
+    namespace.mesh_endpoints().map(mark_of).chain([LOCAL_MARK])
+}
+
 /// Adds the routing tables for replies, and their policy rules. `own_rules` are the
 /// policy rules that the workload has added.
 pub(crate) fn add_routes(

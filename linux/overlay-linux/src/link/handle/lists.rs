@@ -7,12 +7,12 @@ use std::ops::RangeInclusive;
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::neighbour::NeighbourMessage;
-use netlink_packet_route::route::{RouteMessage, RouteProtocol};
+use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol};
 use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
-use nix::errno::Errno;
 
 use super::Netlink;
+use super::dump::{Dump, Listed};
 use crate::link::decode::{self, RawFdb, RawLink, RawNeighbour, RawRoute};
 use crate::link::encode::{self, address_family};
 use crate::link::error::LinkError;
@@ -20,7 +20,6 @@ use crate::link::name::LinkName;
 use crate::link::observed::ObservedLink;
 use crate::link::ownership::Ownership;
 use crate::link::route::{IpVersion, Route, Rule};
-use crate::netlink::RequestError;
 
 /// The links of a namespace by index, with their addresses.
 #[derive(Debug, Default)]
@@ -31,6 +30,8 @@ pub(in crate::link) struct LinkTable {
     pub(in crate::link) own_addresses: BTreeSet<(u32, IpNet)>,
     /// The IPv6 addresses that the kernel has not finished setting up.
     tentative: BTreeSet<(u32, IpNet)>,
+    /// Whether the addresses were too many to read them all.
+    pub(in crate::link) lacks_addresses: bool,
 }
 
 /// The routes of both IP versions in all tables.
@@ -39,9 +40,31 @@ pub(in crate::link) struct RawRoutes {
     pub(in crate::link) unicast: Vec<RawRoute>,
     /// The links and destinations of the routes that the kernel adds along with an address.
     receiving: BTreeSet<(u32, IpAddr)>,
+    /// The IP versions whose routes were too many to read them all.
+    pub(in crate::link) incomplete: Vec<IpVersion>,
 }
 
 impl LinkTable {
+    pub(super) fn of(links: impl IntoIterator<Item = RawLink>) -> Self {
+        Self {
+            links: links.into_iter().map(|link| (link.index, link)).collect(),
+            ..Self::default()
+        }
+    }
+
+    fn add_addresses(&mut self, addresses: Vec<RawAddress>) {
+        for raw in addresses {
+            let RawAddress { index, address, .. } = raw;
+            self.addresses.entry(index).or_default().insert(address);
+            if raw.is_tentative {
+                self.tentative.insert((index, address));
+            }
+            if raw.is_ours {
+                self.own_addresses.insert((index, address));
+            }
+        }
+    }
+
     pub(in crate::link) fn name(&self, index: u32) -> Option<&LinkName> {
         self.links.get(&index).map(|link| &link.name)
     }
@@ -73,6 +96,10 @@ impl LinkTable {
         routes: &RawRoutes,
     ) -> BTreeSet<(LinkName, IpNet)> {
         let mut unrouted = BTreeSet::new();
+        if !routes.incomplete.is_empty() {
+            return unrouted;
+        }
+
         for link in self.links.values().filter(|link| link.up) {
             for &address in self.addresses.get(&link.index).into_iter().flatten() {
                 let shared = match address {
@@ -118,50 +145,86 @@ pub(in crate::link) struct PolicyRules {
 
 impl Netlink {
     pub(in crate::link) fn link_table(&self) -> Result<LinkTable, LinkError> {
-        let mut table = LinkTable::default();
-        let links = self.list(&Message::GetLink(encode::all_links()), |message| {
-            if let Message::NewLink(message) = message {
-                decode::link(&message)
-            } else {
-                None
-            }
-        });
-        for link in links.map_err(|error| LinkError::new("list links", None, error))? {
-            table.links.insert(link.index, link);
-        }
+        let mut table = self.links_without_addresses()?;
 
-        for message in self.list_of("addresses", &Message::GetAddress(AddressMessage::default()))? {
-            if let Message::NewAddress(message) = message
-                && let Some((index, address)) = decode::address(&message)
-            {
-                table.addresses.entry(index).or_default().insert(address);
-                if message.header.flags.contains(AddressHeaderFlags::Tentative) {
-                    table.tentative.insert((index, address));
-                }
-
-                let ours = AddressAttribute::Protocol(Ownership::PROTOCOL.into());
-                if message.attributes.contains(&ours) {
-                    table.own_addresses.insert((index, address));
-                }
-            }
-        }
-
+        let dump = Dump::new("addresses", Message::GetAddress(AddressMessage::default()));
+        table.add_addresses(self.list_all(&dump, RawAddress::decode)?);
         Ok(table)
     }
 
-    pub(in crate::link) fn raw_routes(&self) -> Result<RawRoutes, LinkError> {
+    pub(in crate::link) fn links_without_addresses(&self) -> Result<LinkTable, LinkError> {
+        let dump = Dump::new("links", Message::GetLink(encode::all_links()));
+        Ok(LinkTable::of(self.list_all(&dump, link)?))
+    }
+
+    /// A table with just one link and its first addresses, which works however full the namespace is. IPv4
+    /// addresses come first, in the order in which they were added.
+    pub(in crate::link) fn table_of_link(&self, link: RawLink) -> Result<LinkTable, LinkError> {
+        let mut request = AddressMessage::default();
+        request.header.index = link.index;
+        let dump = Dump::new("addresses", Message::GetAddress(request)).filtered();
+        let addresses = self.list(&dump, RawAddress::decode)?;
+
+        let mut table = LinkTable::of([link]);
+        table.add_addresses(addresses.entries);
+        table.lacks_addresses = !addresses.is_complete;
+        Ok(table)
+    }
+
+    /// The routes of both IP versions. If they are too many, these are the first ones and those of `tables`.
+    pub(in crate::link) fn raw_routes(
+        &self,
+        tables: &BTreeSet<u32>,
+    ) -> Result<RawRoutes, LinkError> {
         let mut routes = RawRoutes::default();
         for ip_version in [IpVersion::V4, IpVersion::V6] {
-            let mut request = RouteMessage::default();
-            request.header.address_family = address_family(ip_version);
-            for message in self.list_of("routes", &Message::GetRoute(request))? {
-                if let Message::NewRoute(message) = message {
-                    routes.unicast.extend(decode::route(&message));
-                    routes.receiving.extend(decode::receiving_route(&message));
+            let mut listed = self.list_routes(ip_version, None)?;
+
+            if !listed.is_complete {
+                routes.incomplete.push(ip_version);
+                listed.entries.retain(|entry| {
+                    entry
+                        .unicast
+                        .as_ref()
+                        .is_none_or(|raw| !tables.contains(&raw.route.table))
+                });
+                for &table in tables {
+                    listed
+                        .entries
+                        .extend(self.list_routes(ip_version, Some(table))?.entries);
                 }
+            }
+
+            for entry in listed.entries {
+                routes.unicast.extend(entry.unicast);
+                routes.receiving.extend(entry.receiving);
             }
         }
         Ok(routes)
+    }
+
+    fn list_routes(
+        &self,
+        ip_version: IpVersion,
+        table: Option<u32>,
+    ) -> Result<Listed<RouteEntry>, LinkError> {
+        let mut request = RouteMessage::default();
+        request.header.address_family = address_family(ip_version);
+        request.attributes.extend(table.map(RouteAttribute::Table));
+
+        let mut dump = Dump::new("routes", Message::GetRoute(request)).with_max_len(MAX_ROUTES_LEN);
+        if table.is_some() {
+            dump = dump.filtered();
+        }
+        self.list(&dump, |message| {
+            let Message::NewRoute(message) = message else {
+                return None;
+            };
+            Some(RouteEntry {
+                unicast: decode::route(&message),
+                receiving: decode::receiving_route(&message),
+            })
+        })
     }
 
     /// The policy rules of both IP versions.
@@ -170,22 +233,14 @@ impl Netlink {
         for ip_version in [IpVersion::V4, IpVersion::V6] {
             let mut request = RuleMessage::default();
             request.header.family = address_family(ip_version);
-            for message in self.list_of("policy rules", &Message::GetRule(request))? {
-                let Message::NewRule(message) = message else {
-                    continue;
-                };
+            let dump = Dump::new("policy rules", Message::GetRule(request));
 
-                for attribute in &message.attributes {
-                    if let RuleAttribute::SourcePortRange(ports) = attribute {
-                        rules.source_ports.push(ports.start..=ports.end);
-                    }
-                }
-
-                let protocol = RuleAttribute::Protocol(Ownership::PROTOCOL.into());
-                if message.attributes.contains(&protocol) {
-                    rules.ours.extend(decode::rule(&message));
+            for raw in self.list(&dump, RawRule::decode)?.entries {
+                rules.source_ports.extend(raw.source_ports);
+                if raw.is_ours {
+                    rules.ours.extend(raw.rule);
                 } else {
-                    rules.others.extend(decode::rule(&message));
+                    rules.others.extend(raw.rule);
                 }
             }
         }
@@ -194,47 +249,97 @@ impl Netlink {
 
     /// The permanent neighbours.
     pub(in crate::link) fn neighbours(&self) -> Result<Vec<RawNeighbour>, LinkError> {
-        let list = self.list_of(
-            "neighbours",
-            &Message::GetNeighbour(NeighbourMessage::default()),
-        )?;
-        let neighbours = list.into_iter().filter_map(|message| {
-            if let Message::NewNeighbour(message) = message {
-                decode::neighbour(&message)
-            } else {
-                None
-            }
-        });
-        Ok(neighbours.collect())
+        self.list_neighbours(NeighbourMessage::default(), decode::neighbour)
     }
 
     /// The FDB entries of VXLAN devices.
     pub(in crate::link) fn forwarding_entries(&self) -> Result<Vec<RawFdb>, LinkError> {
         let mut request = NeighbourMessage::default();
         request.header.family = AddressFamily::Bridge;
-        let list = self.list_of("FDB entries", &Message::GetNeighbour(request))?;
-        let entries = list.into_iter().filter_map(|message| {
-            if let Message::NewNeighbour(message) = message {
-                decode::fdb(&message)
-            } else {
-                None
-            }
-        });
-        Ok(entries.collect())
+        self.list_neighbours(request, decode::fdb)
     }
 
-    /// Runs a dump, treating a protocol family that the kernel lacks as empty.
-    pub(in crate::link) fn list_of(
+    /// Lists the table that `request` selects, as far as the handle reads it.
+    pub(in crate::link) fn list_neighbours<T>(
         &self,
-        objects: &str,
-        request: &Message,
-    ) -> Result<Vec<Message>, LinkError> {
-        match self.list(request, Some) {
-            Err(RequestError::Rejected {
-                errno: Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT,
-                ..
-            }) => Ok(Vec::new()),
-            list => list.map_err(|error| LinkError::new(format!("list {objects}"), None, error)),
-        }
+        request: NeighbourMessage,
+        decode: impl Fn(&NeighbourMessage) -> Option<T>,
+    ) -> Result<Vec<T>, LinkError> {
+        let dump = Dump::new("neighbours", Message::GetNeighbour(request));
+        let listed = self.list(&dump, |message| {
+            let Message::NewNeighbour(message) = message else {
+                return None;
+            };
+            decode(&message)
+        })?;
+        Ok(listed.entries)
     }
 }
+
+pub(super) fn link(message: Message) -> Option<RawLink> {
+    let Message::NewLink(message) = message else {
+        return None;
+    };
+    decode::link(&message)
+}
+
+struct RawAddress {
+    index: u32,
+    address: IpNet,
+    is_tentative: bool,
+    is_ours: bool,
+}
+
+impl RawAddress {
+    fn decode(message: Message) -> Option<Self> {
+        let Message::NewAddress(message) = message else {
+            return None;
+        };
+        let (index, address) = decode::address(&message)?;
+
+        let ours = AddressAttribute::Protocol(Ownership::PROTOCOL.into());
+        Some(Self {
+            index,
+            address,
+            is_tentative: message.header.flags.contains(AddressHeaderFlags::Tentative),
+            is_ours: message.attributes.contains(&ours),
+        })
+    }
+}
+
+struct RouteEntry {
+    unicast: Option<RawRoute>,
+    receiving: Option<(u32, IpAddr)>,
+}
+
+struct RawRule {
+    /// `None` unless it selects a table.
+    rule: Option<Rule>,
+    source_ports: Option<RangeInclusive<u16>>,
+    is_ours: bool,
+}
+
+impl RawRule {
+    fn decode(message: Message) -> Option<Self> {
+        let Message::NewRule(message) = message else {
+            return None;
+        };
+
+        let mut source_ports = None;
+        for attribute in &message.attributes {
+            if let RuleAttribute::SourcePortRange(ports) = attribute {
+                source_ports = Some(ports.start..=ports.end);
+            }
+        }
+
+        let ours = RuleAttribute::Protocol(Ownership::PROTOCOL.into());
+        Some(Self {
+            rule: decode::rule(&message),
+            source_ports,
+            is_ours: message.attributes.contains(&ours),
+        })
+    }
+}
+
+/// Less than for other lists, because routes are read often and we can do without most of them.
+const MAX_ROUTES_LEN: usize = 256 << 10;

@@ -1,3 +1,4 @@
+pub(super) mod dump;
 pub(super) mod lists;
 pub(super) mod other_namespaces;
 pub(super) mod watch;
@@ -10,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::{LinkAttribute, LinkFlags};
+use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::rule::RuleAttribute;
 use nix::errno::Errno;
@@ -49,6 +50,8 @@ use crate::netns::NetNs;
 pub struct Netlink {
     netns: NetNs,
     socket: Mutex<Socket>,
+    /// Whether it reads only the beginning of long lists.
+    is_limited: bool,
     /// An LRU cache of sockets in other namespaces, most recent last. Opening one takes a new
     /// thread, but keeping them all would cost two descriptors per namespace.
     others: Mutex<Vec<Arc<Self>>>,
@@ -66,18 +69,26 @@ impl Netlink {
         Ok(Self {
             netns: NetNs::current()?,
             socket,
+            is_limited: false,
             others: Mutex::default(),
             watch: None,
         })
     }
 
-    /// Opens another namespace.
+    /// Opens another namespace, whose programs may have filled it with any number of entries.
+    ///
+    /// The handle reads about 700 links, 4,000 routes, and 13,000 entries of the other lists.
+    /// With more links or addresses, whatever needs them all fails with [`LinkError::TooMany`]. Further
+    /// neighbours, policy rules and [routes](Self::routes_including) are left out.
     ///
     /// # Errors
     ///
     /// See [`open`](Self::open) and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> io::Result<Self> {
-        netns.run(Self::open)?
+        Ok(Self {
+            is_limited: true,
+            ..netns.run(Self::open)??
+        })
     }
 
     /// The namespace.
@@ -221,8 +232,16 @@ impl Netlink {
 
     /// Looks up a link by name.
     pub(super) fn link_by_name(&self, name: &LinkName) -> Result<Option<RawLink>, RequestError> {
-        let request = RouteNetlinkMessage::GetLink(encode::named_link(name));
-        let reply = match self.request(&request, 0) {
+        self.find_link(encode::named_link(name))
+    }
+
+    pub(super) fn link_by_index(&self, index: u32) -> Result<Option<RawLink>, LinkError> {
+        self.find_link(encode::indexed_link(index))
+            .map_err(|error| LinkError::new(format!("link {index}: read"), None, error))
+    }
+
+    fn find_link(&self, link: LinkMessage) -> Result<Option<RawLink>, RequestError> {
+        let reply = match self.request(&RouteNetlinkMessage::GetLink(link), 0) {
             Err(RequestError::Rejected {
                 errno: Errno::ENODEV,
                 ..
@@ -263,6 +282,8 @@ impl Netlink {
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let other = match others.iter().position(|other| other.netns == *netns) {
             Some(position) => others.remove(position),
+            // Both ends of a veth pair may be in our own namespace, which is read in full.
+            None if *netns == self.netns => Arc::new(netns.run(Self::open)??),
             None => Arc::new(Self::open_in(netns)?),
         };
 
@@ -303,31 +324,6 @@ impl Netlink {
         })?;
         Ok(replies)
     }
-
-    /// Runs a dump, retrying if it is interrupted by a change. Messages are decoded as they arrive,
-    /// because a parsed link message takes several kilobytes.
-    pub(super) fn list<T>(
-        &self,
-        message: &RouteNetlinkMessage,
-        decode: impl Fn(RouteNetlinkMessage) -> Option<T>,
-    ) -> Result<Vec<T>, RequestError> {
-        let mut list = Vec::new();
-        let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
-
-        for _ in 0..MAX_LIST_ATTEMPTS {
-            list.clear();
-            let listed = socket.list(message.message_type(), &[&body(message)], |entry| {
-                list.extend(parse(entry).and_then(&decode));
-            });
-            match listed {
-                Ok(()) => break,
-                Err(RequestError::Interrupted) => {}
-                Err(error) => return Err(error),
-            }
-        }
-
-        Ok(list)
-    }
 }
 
 impl fmt::Debug for Netlink {
@@ -350,7 +346,4 @@ fn parse(message: netlink::Message<'_>) -> Option<RouteNetlinkMessage> {
     RouteNetlinkMessage::deserialize(&header, message.body).ok()
 }
 
-/// After this many interrupted dumps, we settle for the last one and let the next observation
-/// correct it.
-const MAX_LIST_ATTEMPTS: u32 = 5;
 const MAX_OPEN_OTHERS: usize = 4;

@@ -10,7 +10,8 @@ use netlink_packet_route::nsid::NsidMessage;
 use netlink_packet_route::route::RouteProtocol;
 
 use super::Netlink;
-use super::lists::LinkTable;
+use super::dump::Dump;
+use super::lists::{self, LinkTable};
 use crate::link::decode::{self, RawLink};
 use crate::link::desired::Desired;
 use crate::link::device::{LinkKind, Macvlan, NetnsLink};
@@ -18,7 +19,9 @@ use crate::link::encode;
 use crate::link::error::LinkError;
 use crate::link::group::LinkGroup;
 use crate::link::name::LinkName;
-use crate::link::observed::{ObservedKind, ObservedLink, ObservedNetnsLink, OrphanMacvlan};
+use crate::link::observed::{
+    Ipv6State, ObservedKind, ObservedLink, ObservedNetnsLink, OrphanMacvlan,
+};
 use crate::link::ownership::Ownership;
 use crate::link::route::Route;
 use crate::netns::NetNs;
@@ -31,9 +34,13 @@ pub(in crate::link) struct OtherNamespaces<'n> {
     namespaces: BTreeMap<u64, Arc<OtherNamespace>>,
 }
 
+#[derive(Default)]
 pub(in crate::link) struct OtherNamespace {
+    /// Whether it has too many links or addresses to list them, which leaves `table` empty.
+    is_crowded: bool,
     table: LinkTable,
-    routes: BTreeSet<Route>,
+    /// `None` if they were not read, or were too many.
+    routes: Option<BTreeSet<Route>>,
     unrouted: BTreeSet<(LinkName, IpNet)>,
     /// The nsid by which that namespace refers to ours.
     our_nsid: Option<i32>,
@@ -55,11 +62,18 @@ impl<'n> OtherNamespaces<'n> {
         veth: &RawLink,
         desired: &NetnsLink,
     ) -> Result<Option<ObservedNetnsLink>, LinkError> {
-        let namespace = self.namespace(&desired.netns)?;
-        let Some(peer) = veth
-            .other_end
-            .and_then(|index| namespace.table.links.get(&index))
-        else {
+        let Some(index) = veth.other_end else {
+            return Ok(None);
+        };
+
+        let ours = self.netlink;
+        let only_peer;
+        let mut namespace = self.namespace(&desired.netns)?;
+        if namespace.is_crowded {
+            only_peer = OtherNamespace::read_link(&*open(ours, &desired.netns)?, index)?;
+            namespace = &only_peer;
+        }
+        let Some(peer) = namespace.table.links.get(&index) else {
             return Ok(None);
         };
 
@@ -78,6 +92,11 @@ impl<'n> OtherNamespaces<'n> {
         desired: &NetnsLink,
     ) -> Result<Option<ObservedLink>, LinkError> {
         let namespace = self.namespace(&desired.netns)?;
+        if namespace.is_crowded {
+            let operation = format!("list the links of {:?}", desired.netns);
+            return Err(LinkError::TooMany { operation });
+        }
+
         let Some(raw) = namespace
             .table
             .links
@@ -182,28 +201,36 @@ impl<'n> OtherNamespaces<'n> {
         };
 
         let ours = self.netlink;
-        let content = ours.content_of(netns, || {
-            let other = ours
-                .other(netns)
-                .map_err(|error| LinkError::new(format!("open {netns:?}"), None, error))?;
-            OtherNamespace::read(&other, ours)
-        })?;
+        let content =
+            ours.content_of(netns, || OtherNamespace::read(&*open(ours, netns)?, ours))?;
         Ok(entry.insert(content))
     }
 }
 
 impl OtherNamespace {
     fn read(netlink: &Netlink, ours: &Netlink) -> Result<Self, LinkError> {
-        let table = netlink.link_table()?;
-        let routes = netlink.raw_routes()?;
+        let table = match netlink.link_table() {
+            Err(LinkError::TooMany { .. }) => {
+                return Ok(Self {
+                    is_crowded: true,
+                    nsid: ours.nsid(netlink.netns())?,
+                    ..Self::default()
+                });
+            }
+            table => table?,
+        };
+        let routes = netlink.raw_routes(&BTreeSet::new())?;
         let unrouted = table.unrouted_addresses(&routes);
 
         let protocol = RouteProtocol::from(Ownership::PROTOCOL);
-        let routes = table.owned_routes(routes.unicast, |raw, _| {
-            raw.protocol == protocol && is_route_of_link(&raw.route)
+        let routes = routes.incomplete.is_empty().then(|| {
+            table.owned_routes(routes.unicast, |raw, _| {
+                raw.protocol == protocol && is_route_of_link(&raw.route)
+            })
         });
 
         Ok(Self {
+            is_crowded: false,
             table,
             routes,
             unrouted,
@@ -212,18 +239,23 @@ impl OtherNamespace {
         })
     }
 
+    /// Reads one link of a crowded namespace.
+    fn read_link(netlink: &Netlink, index: u32) -> Result<Self, LinkError> {
+        let Some(link) = netlink.link_by_index(index)? else {
+            return Ok(Self::default());
+        };
+        Ok(Self {
+            table: netlink.table_of_link(link)?,
+            ..Self::default()
+        })
+    }
+
     /// Reads the macvlans of a namespace that we know only by its nsid.
     fn read_macvlans(nsid: i32, ours: &Netlink) -> Result<Self, LinkError> {
         let request = Message::GetLink(encode::macvlans_in(nsid));
-
-        let mut table = LinkTable::default();
-        for message in ours.list(&request, Some).unwrap_or_default() {
-            if let Message::NewLink(message) = message
-                && let Some(raw) = decode::link(&message)
-            {
-                table.links.insert(raw.index, raw);
-            }
-        }
+        let dump = Dump::new("macvlans", request).of_other_namespace();
+        let listed = ours.list(&dump, lists::link);
+        let table = LinkTable::of(listed.map(|listed| listed.entries).unwrap_or_default());
 
         // Look this up afterwards, because the dump may be what assigns our namespace an nsid for
         // itself.
@@ -235,10 +267,9 @@ impl OtherNamespace {
 
         Ok(Self {
             table,
-            routes: BTreeSet::new(),
-            unrouted: BTreeSet::new(),
             our_nsid,
             nsid: Some(nsid),
+            ..Self::default()
         })
     }
 
@@ -252,6 +283,13 @@ impl OtherNamespace {
             ..
         } = self.table.observed(raw);
 
+        // What we could not read counts as present. Otherwise each plan would add it again.
+        if self.table.lacks_addresses {
+            let is_possible =
+                |address: &&IpNet| address.addr().is_ipv4() || raw.ipv6 == Ipv6State::On;
+            addresses.extend(desired.addresses.iter().filter(is_possible));
+        }
+
         // Hide addresses that were added from inside the namespace, so that the plan does not
         // delete them.
         addresses.retain(|address| {
@@ -259,10 +297,22 @@ impl OtherNamespace {
                 || self.table.own_addresses.contains(&(raw.index, *address))
         });
 
-        let routes = self
-            .routes
-            .iter()
-            .filter(|route| route.dev.as_ref() == Some(&raw.name));
+        let dev = Some(raw.name.clone());
+        let routes = match &self.routes {
+            Some(routes) => routes
+                .iter()
+                .filter(|route| route.dev == dev)
+                .cloned()
+                .collect(),
+            None => desired
+                .routes
+                .iter()
+                .map(|route| Route {
+                    dev: dev.clone(),
+                    ..route.clone()
+                })
+                .collect(),
+        };
 
         ObservedNetnsLink {
             netns: Arc::clone(&desired.netns),
@@ -273,7 +323,7 @@ impl OtherNamespace {
             addresses,
             up,
             ipv6: raw.ipv6,
-            routes: routes.cloned().collect(),
+            routes,
         }
     }
 }
@@ -284,19 +334,30 @@ impl Netlink {
         let reply = self
             .request(&Message::GetNsId(encode::nsid_request(netns)), 0)
             .map_err(|error| LinkError::new("read the number of a namespace", None, error))?;
-        Ok(reply.iter().find_map(nsid))
+        Ok(reply.into_iter().find_map(nsid))
     }
 
     /// All nsids assigned in this namespace.
     fn nsids(&self) -> Result<Vec<i32>, LinkError> {
-        let list = self.list_of("namespaces", &Message::GetNsId(NsidMessage::default()))?;
-        Ok(list.iter().filter_map(nsid).collect())
+        let dump = Dump::new("namespaces", Message::GetNsId(NsidMessage::default()));
+        let mut nsids = self.list(&dump, nsid)?.entries;
+
+        // Each costs a further dump, and a workload may create namespaces of its own.
+        if self.is_limited {
+            nsids.truncate(MAX_NSIDS_OF_OTHERS);
+        }
+        Ok(nsids)
     }
 }
 
-fn nsid(message: &Message) -> Option<i32> {
+fn open(ours: &Netlink, netns: &NetNs) -> Result<Arc<Netlink>, LinkError> {
+    ours.other(netns)
+        .map_err(|error| LinkError::new(format!("open {netns:?}"), None, error))
+}
+
+fn nsid(message: Message) -> Option<i32> {
     if let Message::NewNsId(message) = message {
-        decode::nsid(message)
+        decode::nsid(&message)
     } else {
         None
     }
@@ -324,6 +385,8 @@ fn lower_device<'a>(
     }
     links.links.get(&macvlan.other_end?)
 }
+
+const MAX_NSIDS_OF_OTHERS: usize = 32;
 
 #[cfg(test)]
 mod tests {

@@ -51,22 +51,23 @@ impl Netlink {
         self
     }
 
+    /// Takes in the notifications that have arrived since the last call or observation. A namespace can cause
+    /// any number of them, so call this once before [`version_of`](Self::version_of), not once for each namespace.
+    pub fn refresh_versions(&self) {
+        drop(self.current_watch());
+    }
+
     /// Returns a token that changes whenever the links, addresses, routes or policy rules of
-    /// `netns` may have, at the cost of one system call. Returns `None` if the namespace is not
+    /// `netns` may have, as of the last [refresh](Self::refresh_versions). Returns `None` if the namespace is not
     /// [watched](Self::watching_other_namespaces) or contains no desired link.
     #[must_use]
     pub fn version_of(&self, netns: &NetNs) -> Option<NamespaceVersion> {
-        Some(
-            self.current_watch()?
-                .namespaces
-                .get(&netns.inode())?
-                .version,
-        )
+        Some(self.lock_watch()?.namespaces.get(&netns.inode())?.version)
     }
 
     /// Treats another namespace as changed.
     pub fn forget_namespace(&self, netns: &NetNs) {
-        if let Some(mut watch) = self.current_watch()
+        if let Some(mut watch) = self.lock_watch()
             && let Some(watched) = watch.namespaces.get_mut(&netns.inode())
         {
             watched.forget();

@@ -18,7 +18,8 @@ use overlay_core::wire::protocol::{TCP, UDP};
 use overlay_linux::{
     capture::{self, Capture},
     conntrack::Conntrack,
-    link::IpVersion,
+    link::{IpVersion, Netlink},
+    netns::NetNs,
 };
 use socket2::{Domain, Socket, Type};
 use swarm_state::spec::Protocol;
@@ -120,7 +121,9 @@ fn forget_closed_flows(flows: &Flows) {
     } else {
         TCP
     };
-    let own = examine::own_addresses();
+
+    // The namespace may be a workload's, so it is opened like any other that we do not trust.
+    let own = examine::addresses(NetNs::current().and_then(|netns| Netlink::open_in(&netns)));
     let Ok(conntrack) = Conntrack::open() else {
         return;
     };

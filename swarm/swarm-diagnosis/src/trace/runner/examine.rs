@@ -1,6 +1,6 @@
 //! Asks the host's kernel what it does with a packet that went missing there.
 
-use std::{fs, net::IpAddr, ops::RangeInclusive};
+use std::{fs, io, net::IpAddr, ops::RangeInclusive};
 
 use overlay_core::wire::protocol::{TCP, UDP};
 use overlay_dataplane::{
@@ -121,11 +121,9 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
     Some(Examination { cause, clue })
 }
 
-/// The addresses of the calling thread's namespace.
-pub(super) fn own_addresses() -> Vec<IpAddr> {
-    let interfaces = Netlink::open()
-        .ok()
-        .and_then(|netlink| netlink.interfaces().ok());
+/// The addresses of a namespace, or none if it cannot be read.
+pub(super) fn addresses(netlink: io::Result<Netlink>) -> Vec<IpAddr> {
+    let interfaces = netlink.ok().and_then(|netlink| netlink.interfaces().ok());
     let addresses = interfaces
         .into_iter()
         .flatten()

@@ -18,7 +18,7 @@ pub use {packet::fuzz as fuzz_packet, resolve::fuzz as fuzz_dns};
 use std::{io, sync::Arc};
 
 use overlay_dataplane::NetNs;
-use overlay_linux::firewall::Transport;
+use overlay_linux::{firewall::Transport, link::Netlink};
 use swarm_io::blocking;
 use swarm_state::{TaskId, spec::Protocol};
 
@@ -47,7 +47,7 @@ pub async fn run(
         Probe::Resolve(request) => resolve::run(node, name_files, request).await,
         Probe::HasAddress(addr) => {
             run_in(node, None, move || {
-                ProbeResult::HasAddress(examine::own_addresses().contains(&addr))
+                ProbeResult::HasAddress(examine::addresses(Netlink::open()).contains(&addr))
             })
             .await
         }

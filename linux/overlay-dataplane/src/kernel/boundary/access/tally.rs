@@ -80,6 +80,16 @@ impl Path {
         }
     }
 
+    /// A port scan creates a counter with each packet, and we keep a copy of all counters.
+    fn empty_set(self, ip: IpFields) -> Set {
+        let size = if self.set() == INCOMING {
+            MAX_COUNTERS_OF_WORKLOAD
+        } else {
+            MAX_COUNTERS_OF_HOST
+        };
+        Set::tally(key_type(ip), size, TIMEOUT)
+    }
+
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Overlay => "client",
@@ -179,7 +189,7 @@ fn rules_with_key(
 ) -> Vec<Rule> {
     let rules = IpFields::BOTH.map(|ip| {
         let set = ip.name(path.set());
-        table.set(set.clone(), Set::tally(key_type(ip), TIMEOUT));
+        table.set(set.clone(), path.empty_set(ip));
 
         let [client, server, protocol, port] = key(ip);
         let key = Expression::concat([event(path, outcome).into(), client, server, protocol, port]);
@@ -226,7 +236,7 @@ pub(crate) fn delete(nft: &mut Nft, counters: &[Observation]) -> Result<(), NftE
         let set = table
             .sets
             .entry(ip.name(seen.path.set()))
-            .or_insert_with(|| Set::tally(key_type(ip), TIMEOUT));
+            .or_insert_with(|| seen.path.empty_set(ip));
         set.elements.insert(key, ElementData::Nothing);
     }
 
@@ -251,6 +261,10 @@ const fn key_type(ip: IpFields) -> [Type; 5] {
 
 /// How long a counter stays after its last packet.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The size of each set.
+const MAX_COUNTERS_OF_WORKLOAD: u32 = 4096;
+const MAX_COUNTERS_OF_HOST: u32 = 65_535;
 
 /// The name of the tables, in the host's namespace and in those of workloads.
 pub(super) const TABLE: &str = "swarm-access";
