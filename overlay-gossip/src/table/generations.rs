@@ -3,10 +3,11 @@
 //! A record from a newer generation supersedes every version from older ones. When an owner starts
 //! a new generation, its old records become stale and are removed after a grace period.
 //!
-//! Any node can forge a generation or version for any owner, and a maximal value would lock the
-//! real owner out forever. We therefore only accept a bounded step beyond the last known generation
-//! (or the largest that a clock could produce), which leaves the owner room to overtake a false
-//! claim.
+//! Any holder of the key can forge a generation or version for any owner. We only accept a bounded step beyond the last
+//! known generation (or the largest that a clock could produce), so that the owner can overtake a single false claim.
+//! That does not stop a hostile member, because the step can be repeated, even within one message. The owner ignores a
+//! claim that has moved so far ahead, and its records are then ignored by every node that has accepted the claim. This
+//! outlasts the removal of the forger and a restart of the owner, and ends only when those nodes are restarted.
 
 use std::time::Instant;
 
