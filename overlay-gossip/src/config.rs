@@ -141,9 +141,14 @@ pub struct Config {
     pub user_messages: bool,
     /// The largest datagram to send. Defaults to 1400 bytes, as in memberlist.
     pub max_datagram_len: usize,
-    /// The largest TCP message to accept or send. Defaults to 8 MiB (memberlist allows 20 MiB).
+    /// The largest TCP message to accept or send. Defaults to 8 MiB (memberlist allows 20 MiB). The tokio driver
+    /// holds up to twice as much for all incoming connections together, and the same for the replies to its own.
     pub max_stream_len: usize,
-    /// The maximum number of members to track. Defaults to 1 million.
+    /// The maximum number of members to track, including this node and dead ones. Defaults to 10,000. A member takes
+    /// at most 1.5 KiB, and 5 KiB while it is suspected.
+    ///
+    /// At the limit, new members are ignored, [`Stats::is_member_list_full`](crate::Stats::is_member_list_full) is set,
+    /// and dead members are kept only as long as tombstones. Give all members the same limit.
     pub max_members: usize,
 
     /// How long to delay a changed record so that it can share a datagram with others. Defaults to

@@ -27,6 +27,7 @@ struct Connections {
     /// In the order in which they were opened.
     open: BTreeMap<u64, Connection>,
     max_open: usize,
+    max_total_len: usize,
     last_id: u64,
     evictions: u64,
 }
@@ -40,9 +41,10 @@ struct Connection {
 }
 
 impl Budget {
-    pub(super) fn new(max_open: usize) -> Self {
+    pub(super) fn new(max_open: usize, max_total_len: usize) -> Self {
         Self(Arc::new(Mutex::new(Connections {
             max_open,
+            max_total_len,
             ..Connections::default()
         })))
     }
@@ -87,7 +89,7 @@ impl Slot {
             connection.len = len;
         }
 
-        while connections.total_len() > MAX_TOTAL_LEN {
+        while connections.total_len() > connections.max_total_len {
             connections.evict(|connection| connection.len);
         }
         connections.open.contains_key(&self.id)
@@ -136,7 +138,6 @@ impl Connections {
     }
 }
 
-const MAX_TOTAL_LEN: usize = 64 << 20;
 /// Protects members from a stranger with many addresses. They are not exempt, because every user of
 /// a member's host has its address.
 const STRANGER_WEIGHT: usize = 16;
@@ -145,6 +146,8 @@ const STRANGER_WEIGHT: usize = 16;
 mod tests {
     use super::*;
 
+    const MAX_TOTAL_LEN: usize = 64 << 20;
+
     #[test]
     fn a_flood_displaces_only_itself() {
         // The flood's addresses, whether they are members', and whether the other peer is a member.
@@ -152,7 +155,7 @@ mod tests {
             [(1, false, false), (1, true, false), (250, false, true)]
         {
             for len in [0, 1 << 20] {
-                let budget = Budget::new(128);
+                let budget = Budget::new(128, MAX_TOTAL_LEN);
                 let honest = budget.open([10, 0, 1, 1].into(), is_member);
                 assert!(honest.resize(len));
 

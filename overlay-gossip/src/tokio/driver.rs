@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use ::tokio::net::{TcpListener, TcpStream, UdpSocket};
-use ::tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use ::tokio::sync::mpsc::{Receiver, UnboundedReceiver, channel};
 use ::tokio::sync::{oneshot, watch};
 use ::tokio::task::JoinSet;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ pub(super) struct Driver {
     tcp: TcpListener,
     handles: Handles,
     streams: Streams,
-    stream_events: UnboundedReceiver<StreamEvent>,
+    stream_events: Receiver<StreamEvent>,
     /// Tasks of the TCP connections.
     tasks: JoinSet<()>,
     replies: BTreeMap<StreamId, oneshot::Sender<Bytes>>,
@@ -69,7 +69,7 @@ impl Driver {
             config.generation = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
         }
 
-        let (sender, stream_events) = unbounded_channel();
+        let (sender, stream_events) = channel(1);
         let streams = Streams::new(sender, source, config.max_stream_len, config.tcp_timeout);
         let now = now();
         let mut driver = Self {
@@ -106,12 +106,7 @@ impl Driver {
             ::tokio::select! {
                 // Unlike `readable`, this yields to other tasks during a flood.
                 _ = poll_fn(|context| self.udp.poll_recv_ready(context)) => self.on_datagrams(&mut buf),
-                Some(event) = self.stream_events.recv() => {
-                    self.on_stream_event(event);
-                    while let Ok(event) = self.stream_events.try_recv() {
-                        self.on_stream_event(event);
-                    }
-                }
+                Some(event) = self.stream_events.recv() => self.on_stream_event(event),
                 command = self.handles.commands.recv() => {
                     let Some(command) = command else { return };
                     if let ControlFlow::Break(done) = self.on_commands(command) {
@@ -332,8 +327,11 @@ impl Driver {
         }
 
         for (network, table) in std::mem::take(&mut self.outdated_tables) {
-            let records = self.membership.records(&network, &table);
-            tables.push(((network, table), records.into()));
+            // Changes that list no records make it reread the whole table.
+            let mut records = self.handles.snapshot.records(&network, &table);
+            self.membership
+                .update_snapshot(&mut records, &network, &table, &Changes::default());
+            tables.push(((network, table), records));
         }
 
         // Spend at most a quarter of our time rereading whole tables.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ::tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use ::tokio::net::TcpStream;
-use ::tokio::sync::mpsc::UnboundedSender;
+use ::tokio::sync::mpsc::Sender;
 use ::tokio::sync::oneshot;
 use ::tokio::time::{Instant, timeout, timeout_at};
 use bytes::Bytes;
@@ -38,7 +38,8 @@ pub(super) enum StreamEvent {
 /// State that all connections share.
 #[derive(Clone, Debug)]
 pub(super) struct Streams {
-    events: UnboundedSender<StreamEvent>,
+    /// Has room for one event, so that the others wait in their connections, where the budgets cover them.
+    events: Sender<StreamEvent>,
     /// The source address for outgoing connections. If unspecified, the kernel chooses.
     source: IpAddr,
     pub(super) incoming: Budget,
@@ -50,16 +51,17 @@ pub(super) struct Streams {
 
 impl Streams {
     pub(super) fn new(
-        events: UnboundedSender<StreamEvent>,
+        events: Sender<StreamEvent>,
         source: IpAddr,
         max_message_len: usize,
         timeout: Duration,
     ) -> Self {
+        let max_total_len = max_message_len.saturating_mul(2);
         Self {
             events,
             source,
-            incoming: Budget::new(MAX_INCOMING),
-            replies: Budget::new(usize::MAX),
+            incoming: Budget::new(MAX_INCOMING, max_total_len),
+            replies: Budget::new(usize::MAX, max_total_len),
             max_message_len,
             timeout,
         }
@@ -82,7 +84,7 @@ impl Streams {
             payload,
             reply,
         };
-        if self.events.send(request).is_err() {
+        if self.events.send(request).await.is_err() {
             return;
         }
 
@@ -97,6 +99,11 @@ impl Streams {
                 Err(_) => return,
             },
         };
+
+        // A short request can ask for the whole member list, and then never read it.
+        if !slot.resize(reply.len()) {
+            return;
+        }
 
         let write = async {
             stream.write_all(&reply).await?;
@@ -116,7 +123,11 @@ impl Streams {
     ) {
         let deadline = Instant::now() + dial_timeout;
         let failed = |error| StreamEvent::Failed { id, error };
-        let event = match self.exchange(to, &payload, wants_reply, deadline).await {
+
+        // The slot covers the reply until the driver has room for it.
+        let slot = self.replies.open(to.ip(), true);
+        let reply_slot = wants_reply.then_some(&slot);
+        let event = match self.exchange(to, &payload, reply_slot, deadline).await {
             Ok(payload) => StreamEvent::Replied { id, payload },
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 failed(DialError::Refused)
@@ -124,14 +135,17 @@ impl Streams {
             Err(_) if deadline <= Instant::now() => failed(DialError::TimedOut),
             Err(_) => failed(DialError::Broken),
         };
-        let _ = self.events.send(event);
+
+        if slot.unless_evicted(self.events.send(event)).await.is_none() {
+            let _ = self.events.send(failed(DialError::Broken)).await;
+        }
     }
 
     async fn exchange(
         &self,
         to: SocketAddr,
         payload: &[u8],
-        wants_reply: bool,
+        reply_slot: Option<&Slot>,
         deadline: Instant,
     ) -> io::Result<Vec<u8>> {
         let mut stream = timeout_at(deadline, sockets::connect(self.source, to)).await??;
@@ -140,9 +154,8 @@ impl Streams {
         let deadline = deadline + self.time_to_send(payload);
         timeout_at(deadline, stream.write_all(payload)).await??;
 
-        if wants_reply {
-            let slot = self.replies.open(to.ip(), true);
-            let reply = slot.unless_evicted(self.read(&mut stream, deadline, &slot));
+        if let Some(slot) = reply_slot {
+            let reply = slot.unless_evicted(self.read(&mut stream, deadline, slot));
             return reply.await.ok_or(io::ErrorKind::OutOfMemory)?;
         }
 
@@ -200,15 +213,43 @@ const PROGRESS_LEN: usize = 16 << 10;
 
 #[cfg(test)]
 mod tests {
-    use ::tokio::{io::duplex, sync::mpsc::unbounded_channel, time::sleep};
+    use ::tokio::{io::duplex, net::TcpListener, sync::mpsc::channel, time::sleep};
 
     use super::*;
+
+    #[test]
+    #[::tokio::main(flavor = "current_thread", crate = "::tokio")]
+    async fn replies_that_are_not_read_count_towards_the_budget() {
+        let (sender, mut requests) = channel(1);
+        let streams = Streams::new(sender, [0; 4].into(), 8 << 20, Duration::from_secs(60));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let member_list = Bytes::from(vec![0; 7 << 20]);
+
+        let mut clients = Vec::new();
+        for _ in 0..5 {
+            let addr = listener.local_addr().unwrap();
+            let mut client = TcpStream::connect(addr).await.unwrap();
+            client.write_all(&[10, 0, 0, 0, 0]).await.unwrap();
+
+            let (stream, from) = listener.accept().await.unwrap();
+            let slot = streams.incoming.open(from.ip(), true);
+            ::tokio::spawn(streams.clone().serve(stream, from, slot));
+            let Some(StreamEvent::Request { reply, .. }) = requests.recv().await else {
+                panic!()
+            };
+
+            reply.send(member_list.clone()).unwrap();
+            client.read_u8().await.unwrap();
+            clients.push(client);
+        }
+        assert!(streams.incoming.evictions() > 0);
+    }
 
     #[test]
     #[::tokio::main(flavor = "current_thread", start_paused = true, crate = "::tokio")]
     async fn a_long_message_may_take_any_time_unless_it_only_trickles() {
         let limit = Duration::from_secs(5);
-        let streams = Streams::new(unbounded_channel().0, [0; 4].into(), 1 << 20, limit);
+        let streams = Streams::new(channel(1).0, [0; 4].into(), 1 << 20, limit);
 
         // An encrypted message of 256 KiB.
         let message = [vec![10, 0, 4, 0, 0], vec![0; 256 << 10]].concat();
