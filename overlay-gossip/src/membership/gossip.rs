@@ -141,7 +141,9 @@ impl Membership {
 
     pub(super) fn event(&mut self, event: Event) {
         #[cfg(feature = "tracing")]
-        super::log::event(&self.config.name, &event);
+        if self.log_limit.allows_event(&event) {
+            super::log::event(&self.config.name, &event);
+        }
         self.outputs.push_back(Output::Event(event));
     }
 

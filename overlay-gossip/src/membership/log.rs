@@ -3,12 +3,52 @@
 //! Failed joins, suspicions and deaths are logged at info level rather than as warnings. They
 //! accompany every ordinary restart, and only the application knows whether one was intended.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tracing::{debug, info, warn};
 
 use super::suspicion::Suspicion;
 use crate::{Event, Evidence, Member, NodeName};
+
+/// Limits the rate of log lines, because a hostile member can invent any number of joins and failures.
+#[derive(Debug)]
+pub(super) struct LogLimit {
+    period_start: Instant,
+    lines: u64,
+}
+
+impl LogLimit {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            period_start: now,
+            lines: 0,
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if now >= self.period_start + PERIOD {
+            *self = Self::new(now);
+        }
+    }
+
+    /// Counts a line, and returns whether to write it.
+    pub(super) fn allows_line(&mut self) -> bool {
+        self.lines += 1;
+        if self.lines == MAX_LINES + 1 {
+            warn!("members change too often; not logging them for up to a minute");
+        }
+        self.lines <= MAX_LINES
+    }
+
+    /// Messages are not counted, because a busy cluster has many, and they are logged only for debugging.
+    pub(super) fn allows_event(&mut self, event: &Event) -> bool {
+        #[cfg(feature = "serf")]
+        if matches!(event, Event::Serf(_)) {
+            return true;
+        }
+        matches!(event, Event::Message { .. }) || self.allows_line()
+    }
+}
 
 /// Logs an event. Suspicions and deaths are logged separately, along with their evidence.
 pub(super) fn event(node: &NodeName, event: &Event) {
@@ -154,6 +194,9 @@ pub(super) fn dead(
     );
 }
 
+const PERIOD: Duration = Duration::from_secs(60);
+const MAX_LINES: u64 = 2000;
+
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "a test needs some instant")]
 mod tests {
@@ -161,6 +204,19 @@ mod tests {
 
     use super::*;
     use crate::{Action, Config, DialError, Input, Membership, Output, Profile};
+
+    #[test]
+    fn a_flood_of_events_is_logged_only_up_to_a_limit_per_minute() {
+        let now = Instant::now();
+        let mut limit = LogLimit::new(now);
+        let lines = (0..10_000).filter(|_| limit.allows_event(&Event::Left));
+        assert_eq!(lines.count(), 2000);
+
+        limit.handle_timeout(now + PERIOD / 2);
+        assert!(!limit.allows_line());
+        limit.handle_timeout(now + PERIOD);
+        assert!(limit.allows_line());
+    }
 
     #[test]
     fn a_join_that_keeps_failing_is_reported_each_time_but_logged_once() {

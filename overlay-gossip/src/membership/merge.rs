@@ -141,7 +141,9 @@ impl Membership {
         let mut suspicion = Suspicion::new(now, by.clone(), timeouts);
         suspicion.add_report(now, &by, report, quorums);
         #[cfg(feature = "tracing")]
-        super::log::suspected(&self.config.name, member, &suspicion);
+        if self.log_limit.allows_line() {
+            super::log::suspected(&self.config.name, member, &suspicion);
+        }
 
         let suspect = Member {
             state: MemberState::Suspect,
@@ -236,7 +238,7 @@ impl Membership {
         }
 
         #[cfg(feature = "tracing")]
-        if !leaves {
+        if !leaves && self.log_limit.allows_line() {
             super::log::dead(
                 &self.config.name,
                 now,
@@ -285,7 +287,9 @@ impl Membership {
         let addr = new.addr;
 
         #[cfg(feature = "tracing")]
-        if let Some(suspicion) = self.suspicions.get(name.as_str()) {
+        if let Some(suspicion) = self.suspicions.get(name.as_str())
+            && self.log_limit.allows_line()
+        {
             super::log::refuted(&self.config.name, now, &new, suspicion);
         }
 

@@ -106,6 +106,8 @@ pub struct Membership {
     serf: Option<Box<crate::serf::Serf>>,
     decoder: Decoder,
     outputs: VecDeque<Output>,
+    #[cfg(feature = "tracing")]
+    log_limit: log::LogLimit,
     members_changed: bool,
     stats: Stats,
 }
@@ -190,6 +192,8 @@ impl Membership {
             serf: None,
             decoder: Decoder::default(),
             outputs: VecDeque::new(),
+            #[cfg(feature = "tracing")]
+            log_limit: log::LogLimit::new(now),
             members_changed: true,
             stats: Stats::default(),
             config,
@@ -220,6 +224,8 @@ impl Membership {
 
     /// Runs all timers that have expired by `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
+        #[cfg(feature = "tracing")]
+        self.log_limit.handle_timeout(now);
         #[cfg(feature = "serf")]
         self.run_leave_intent(now);
 
