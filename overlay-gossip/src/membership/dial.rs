@@ -10,6 +10,15 @@ use crate::wire::message::Message;
 use crate::wire::stream::{self, StreamMessage};
 use crate::{Action, DialError, DialId, Event, InputError, Output};
 
+/// An exchange that is under way.
+#[derive(Debug)]
+pub(super) struct Dial {
+    purpose: DialPurpose,
+    to: SocketAddr,
+    /// The length of the message, which the driver holds until the exchange ends.
+    len: usize,
+}
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum DialPurpose {
     /// Part of the probe with this sequence number.
@@ -35,7 +44,8 @@ impl Membership {
         self.last_dial += 1;
         let id = DialId(self.last_dial);
         self.stats.dials += 1;
-        self.dials.insert(id, purpose);
+        let len = message.len();
+        self.dials.insert(id, Dial { purpose, to, len });
 
         let payload = self.envelope.wrap_stream(message, true, &mut self.rng);
         let reply = !matches!(purpose, DialPurpose::TableMessage { .. });
@@ -49,14 +59,45 @@ impl Membership {
         id
     }
 
+    /// Whether there is room for another table message or push-pull. Any member can ask for these and then not read
+    /// them. If one is dropped, a later sync makes up for it.
+    pub(super) fn may_dial_in_bulk(&self, to: SocketAddr) -> bool {
+        let mut total = 0;
+        let mut to_peer = 0;
+        for dial in self.dials.values() {
+            total += dial.len;
+            if dial.to == to {
+                to_peer += dial.len;
+            }
+        }
+
+        // One slow peer must leave room for the others, and all of them for probes.
+        total < MAX_BYTES_IN_FLIGHT
+            && to_peer < MAX_BYTES_IN_FLIGHT / 2
+            && self.dials.len() < MAX_DIALS / 2
+    }
+
+    /// Whether there is room for another probe over TCP. Any member can invent others that never answer.
+    pub(super) fn may_dial_probe(&self) -> bool {
+        self.dials.len() < MAX_DIALS
+    }
+
     /// Sends a table message over TCP because it is too long for a datagram.
     pub(super) fn dial_with_table_message(&mut self, to: SocketAddr, body: &[u8]) {
+        if !self.may_dial_in_bulk(to) {
+            return;
+        }
+
         // On a slow link, each sync asks again for the records that are still on their way.
         let purpose = DialPurpose::TableMessage {
             to,
             hash: hash(&[body]),
         };
-        if self.dials.values().any(|running| *running == purpose) {
+        if self
+            .dials
+            .values()
+            .any(|running| running.purpose == purpose)
+        {
             return;
         }
 
@@ -70,7 +111,7 @@ impl Membership {
         id: DialId,
         payload: &[u8],
     ) -> Result<(), InputError> {
-        let purpose = self.dials.remove(&id).ok_or(InputError::UnknownDial)?;
+        let Dial { purpose, .. } = self.dials.remove(&id).ok_or(InputError::UnknownDial)?;
 
         let result = match purpose {
             DialPurpose::TableMessage { .. } => Ok(()),
@@ -101,7 +142,7 @@ impl Membership {
         id: DialId,
         error: DialError,
     ) -> Result<(), InputError> {
-        let purpose = self.dials.remove(&id).ok_or(InputError::UnknownDial)?;
+        let Dial { purpose, .. } = self.dials.remove(&id).ok_or(InputError::UnknownDial)?;
         self.stats.dials_failed += 1;
 
         match purpose {
@@ -173,3 +214,6 @@ impl Membership {
         }
     }
 }
+
+const MAX_DIALS: usize = 256;
+const MAX_BYTES_IN_FLIGHT: usize = 8 << 20;

@@ -79,6 +79,12 @@ impl Membership {
                 self.on_received(now, from);
             }
 
+            // A datagram can hold thousands of requests, each with a reply that is much longer.
+            if self.outputs.len() >= MAX_OUTPUTS {
+                self.stats.ignored += 1;
+                continue;
+            }
+
             match Message::parse(bytes) {
                 Ok(message) => self.on_message(now, from, message),
                 Err(error) => self.stats.count(error),
@@ -127,6 +133,9 @@ impl Membership {
         if let Err(error) = self.tables.handle_message(now, body, &self.members) {
             self.stats.count(error);
         }
+
+        // Apply the limits on sending now, before the next message of the datagram adds its own answer.
+        self.send_table_messages();
     }
 
     pub(super) fn on_request(
@@ -223,3 +232,6 @@ impl Stats {
         }
     }
 }
+
+/// Messages in datagrams are ignored while this many outputs have not been polled.
+const MAX_OUTPUTS: usize = 4096;

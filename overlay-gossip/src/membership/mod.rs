@@ -35,7 +35,7 @@ use rand::rngs::StdRng;
 use self::anti_entropy::AntiEntropy;
 use self::broadcast::BroadcastQueue;
 use self::connectivity::Connectivity;
-use self::dial::DialPurpose;
+use self::dial::Dial;
 use self::local_health::LocalHealth;
 use self::monitor::Monitors;
 use self::name_conflict::NameClaims;
@@ -97,7 +97,7 @@ pub struct Membership {
     push_pull_queue: BTreeSet<(Instant, NodeName)>,
     /// Members to compare the member list with.
     sync_queue: BTreeSet<(Instant, NodeName)>,
-    dials: BTreeMap<DialId, DialPurpose>,
+    dials: BTreeMap<DialId, Dial>,
     last_dial: u64,
     seeds: BTreeMap<SocketAddr, Seed>,
     leave_state: LeaveState,

@@ -190,6 +190,10 @@ impl Membership {
         };
 
         let to = entry.member.addr;
+        if !self.may_dial_in_bulk(to) {
+            return;
+        }
+
         let message = self.push_pull_message(false, entry.member.versions.has_extensions());
         let purpose = DialPurpose::PushPull { seed: None };
         self.dial(to, &message, purpose, self.config.tcp_timeout);

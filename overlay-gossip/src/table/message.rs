@@ -85,7 +85,10 @@ pub(super) fn parse(body: &[u8]) -> Result<(NodeName, TableMessage), WireError> 
     }
 
     let rest = body.strip_prefix(MAGIC).ok_or(WireError::UnknownType(0))?;
-    let mut r = Reader(rest);
+    let mut r = Reader {
+        rest,
+        memory: MAX_PARSED_BYTES,
+    };
     let version = r.byte()?;
     if version != VERSION {
         return Err(WireError::UnknownType(version));
@@ -95,7 +98,7 @@ pub(super) fn parse(body: &[u8]) -> Result<(NodeName, TableMessage), WireError> 
     let from = r.node_name()?;
     let message = match kind {
         RECORDS => TableMessage::Records(r.until_end(Reader::batch)?),
-        SUMMARY => TableMessage::Summary(r.until_end(|r| Ok((r.network_id()?, r.u64()?)))?),
+        SUMMARY => TableMessage::Summary(r.until_end(Reader::network_hash)?),
         DIGEST => {
             let is_complete = r.byte()? != 0;
             TableMessage::Digest {
@@ -269,7 +272,11 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-struct Reader<'a>(&'a [u8]);
+struct Reader<'a> {
+    rest: &'a [u8],
+    /// How much more memory the parsed message may take, apart from the contents of its names and values.
+    memory: usize,
+}
 
 impl<'a> Reader<'a> {
     fn until_end<T>(
@@ -277,15 +284,21 @@ impl<'a> Reader<'a> {
         mut parse: impl FnMut(&mut Self) -> Result<T, WireError>,
     ) -> Result<Vec<T>, WireError> {
         let mut items = Vec::new();
-        while !self.0.is_empty() {
+        while !self.rest.is_empty() {
             items.push(parse(self)?);
         }
         Ok(items)
     }
 
+    /// Accounts for an item, which can take a hundred times more memory than space on the wire.
+    fn charge(&mut self, bytes: usize) -> Result<(), WireError> {
+        self.memory = self.memory.checked_sub(bytes).ok_or(WireError::Limit)?;
+        Ok(())
+    }
+
     fn byte(&mut self) -> Result<u8, WireError> {
-        let (&byte, rest) = self.0.split_first().ok_or(WireError::Truncated)?;
-        self.0 = rest;
+        let (&byte, rest) = self.rest.split_first().ok_or(WireError::Truncated)?;
+        self.rest = rest;
         Ok(byte)
     }
 
@@ -304,17 +317,20 @@ impl<'a> Reader<'a> {
 
     fn u64(&mut self) -> Result<u64, WireError> {
         let (bytes, rest) = self
-            .0
+            .rest
             .split_first_chunk::<8>()
             .ok_or(WireError::Truncated)?;
-        self.0 = rest;
+        self.rest = rest;
         Ok(u64::from_be_bytes(*bytes))
     }
 
     fn bytes(&mut self) -> Result<&'a [u8], WireError> {
         let len = usize::try_from(self.int()?).map_err(|_| WireError::Truncated)?;
-        let (bytes, rest) = self.0.split_at_checked(len).ok_or(WireError::Truncated)?;
-        self.0 = rest;
+        let (bytes, rest) = self
+            .rest
+            .split_at_checked(len)
+            .ok_or(WireError::Truncated)?;
+        self.rest = rest;
         Ok(bytes)
     }
 
@@ -338,7 +354,13 @@ impl<'a> Reader<'a> {
         }
     }
 
+    fn network_hash(&mut self) -> Result<(NetworkId, u64), WireError> {
+        self.charge(HASH_BYTES)?;
+        Ok((self.network_id()?, self.u64()?))
+    }
+
     fn batch(&mut self) -> Result<RecordBatch, WireError> {
+        self.charge(LIST_BYTES)?;
         let network = self.network_id()?;
         let owner = self.node_name()?;
         let generation = self.int()?;
@@ -347,6 +369,7 @@ impl<'a> Reader<'a> {
         // The count is untrusted, so do not use it to preallocate.
         let mut records = Vec::new();
         for _ in 0..count {
+            self.charge(RECORD_BYTES)?;
             records.push(RecordUpdate {
                 table: self.text()?.to_owned(),
                 key: self.text()?.to_owned(),
@@ -365,6 +388,7 @@ impl<'a> Reader<'a> {
     }
 
     fn network_digest(&mut self) -> Result<(NetworkId, NetworkDigest), WireError> {
+        self.charge(LIST_BYTES)?;
         let network = self.network_id()?;
         let mut owners = BTreeMap::new();
         for _ in 0..self.int()? {
@@ -374,9 +398,11 @@ impl<'a> Reader<'a> {
     }
 
     fn owner_digest(&mut self) -> Result<OwnerDigest, WireError> {
+        self.charge(LIST_BYTES)?;
         let generation = self.int()?;
         let mut buckets = BTreeMap::new();
         for _ in 0..self.int()? {
+            self.charge(HASH_BYTES)?;
             let bucket = Bucket(self.int()?);
             let digest = BucketDigest {
                 wants_reply: self.byte()? != 0,
@@ -392,8 +418,14 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Bounds the memory used for parsing. Well-behaved nodes stay below it.
+/// These two bound the memory used for parsing. Well-behaved nodes stay below them.
 const MAX_BODY_LEN: usize = 4 << 20;
+const MAX_PARSED_BYTES: usize = 12 << 20;
+
+/// The memory of a parsed batch or digest, without its items.
+const LIST_BYTES: usize = 448;
+const RECORD_BYTES: usize = 256;
+const HASH_BYTES: usize = 80;
 
 /// Distinguishes table messages from serf's, none of which start with these bytes.
 const MAGIC: &[u8] = &[0xc7, b'o', b'g'];

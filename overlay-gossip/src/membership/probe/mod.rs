@@ -344,7 +344,7 @@ impl Membership {
         // memberlist supports TCP pings since protocol version 3.
         let timeout = deadline.saturating_duration_since(now);
         let mut tcp_dial = None;
-        if self.config.tcp_ping && member.versions.protocol_max >= 3 {
+        if self.config.tcp_ping && member.versions.protocol_max >= 3 && self.may_dial_probe() {
             tcp_dial = Some(self.ping_over_tcp(&member, seq, timeout.max(MIN_PROBE_TIMEOUT)));
         }
 
