@@ -159,15 +159,20 @@ pub struct Config {
     /// Once no record or member has changed for 15 intervals, only every 15th comparison is made.
     /// While members keep joining, one is skipped for every 25 members, up to four in a row.
     pub table_sync_interval: Duration,
-    /// How long the tombstone of a withdrawn record is kept. Defaults to 10 minutes.
+    /// How long the tombstone of a withdrawn record is kept. Defaults to 10 minutes. While the tables are full, those of
+    /// other members are kept for only 15 s.
     pub tombstone_retention: Duration,
     /// How long a restarted owner's old records are kept, marked as stale, so that it has time to
     /// republish those that are still valid. Defaults to 10 s.
     pub old_generation_retention: Duration,
-    /// The maximum number of records to store. Defaults to 1 million. Give all members the same limit,
-    /// because a record that one of them refuses is sent to it again in every sync.
-    pub max_records: usize,
-    /// The maximum length of a record's value. Defaults to 64 KiB. It must be the same on all members, too.
+    /// The most memory that the tables may take, including the overhead of each record and one snapshot of each table.
+    /// Defaults to 48 MiB, which holds about 80,000 small records.
+    ///
+    /// At the limit, other members' records are refused if they are new or have grown, and
+    /// [`Stats::are_tables_full`](crate::Stats::are_tables_full) is set. They arrive later if there is room again.
+    /// This node's own records count too, but are never refused. Give all members the same limit.
+    pub max_table_bytes: usize,
+    /// The maximum length of a record's value. Defaults to 64 KiB. It must be the same on all members.
     pub max_value_len: usize,
     /// A rule of the protocol to violate, to test the simulator's checks.
     #[cfg(feature = "sim-hooks")]
@@ -346,13 +351,13 @@ impl Config {
             user_messages: false,
             max_datagram_len: 1400,
             max_stream_len: 8 << 20,
-            max_members: 1_000_000,
+            max_members: 10_000,
 
             table_batch_delay: Duration::from_millis(5),
             table_sync_interval: Duration::from_secs(2),
             tombstone_retention: Duration::from_secs(600),
             old_generation_retention: Duration::from_secs(10),
-            max_records: 1_000_000,
+            max_table_bytes: 48 << 20,
             max_value_len: 64 << 10,
             #[cfg(feature = "sim-hooks")]
             broken_rule: None,

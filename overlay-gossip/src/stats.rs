@@ -65,4 +65,10 @@ pub struct Stats {
     pub records_refused: u64,
     /// Records stored, including withdrawn ones.
     pub records: usize,
+    /// The memory that counts towards [`Config::max_table_bytes`](crate::Config::max_table_bytes).
+    pub table_bytes: usize,
+    /// Whether the tables are so close to that limit that other members' records may be refused.
+    pub are_tables_full: bool,
+    /// Whether the member list has reached [`Config::max_members`](crate::Config::max_members).
+    pub is_member_list_full: bool,
 }

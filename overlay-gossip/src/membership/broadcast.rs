@@ -164,6 +164,11 @@ impl BroadcastQueue {
 
     /// Queues a suspicion raised by `by`, keeping those raised by other members.
     pub(super) fn add_suspicion(&mut self, name: &NodeName, by: &NodeName, update: MemberUpdate) {
+        // A member has only one other message, but a suspicion for each reporter, whose names anyone can invent.
+        if self.len() >= MAX_LEN_FOR_SUSPICIONS && self.has_suspicion_of(name) {
+            return;
+        }
+
         let topic = Topic {
             member: name.clone(),
             suspected_by: Some(by.clone()),
@@ -299,6 +304,13 @@ impl BroadcastQueue {
         self.order.insert(rank, id);
     }
 
+    fn has_suspicion_of(&self, name: &NodeName) -> bool {
+        self.by_topic
+            .range(Topic::state_of(name)..)
+            .take_while(|(topic, _)| topic.member == *name)
+            .any(|(topic, _)| topic.suspected_by.is_some())
+    }
+
     fn remove_all(&mut self, name: &NodeName) {
         // All topics of a member are adjacent, starting with its state.
         let first = Topic::state_of(name);
@@ -388,6 +400,9 @@ impl Rank {
 fn to_usize(id: u32) -> usize {
     usize::try_from(id).unwrap_or(usize::MAX)
 }
+
+/// A queue with this many messages takes only the first suspicion of each member.
+const MAX_LEN_FOR_SUSPICIONS: usize = 4096;
 
 /// Compound messages have at most this many parts.
 const MAX_PER_DATAGRAM: usize = 255;

@@ -57,10 +57,10 @@ impl Membership {
             versions,
         };
         let Some(entry) = entry else {
-            if self.members.len() < self.config.max_members {
-                self.accept_alive(now, new, None);
-            } else {
+            if self.is_member_list_full() {
                 self.stats.ignored += 1;
+            } else {
+                self.accept_alive(now, new, None);
             }
             return;
         };

@@ -335,7 +335,7 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`PublishError`] if a limit is exceeded or the record would go back to [`Phase::Starting`].
+    /// [`PublishError`] if a name or the value is too long, or the record would go back to [`Phase::Starting`].
     pub fn publish(
         &mut self,
         now: Instant,
@@ -393,7 +393,7 @@ impl Membership {
     /// Returns a table's records, ordered by owner and key. Withdrawn records are omitted.
     #[must_use]
     pub fn records(&self, network: &NetworkId, table: &str) -> Vec<Record> {
-        self.tables.records(network, table, &self.members)
+        self.tables.records(network, table, &self.members).collect()
     }
 
     /// Looks up a single record, as it would appear in [`records`](Self::records).
@@ -413,7 +413,7 @@ impl Membership {
     ) {
         // If the changes do not list the individual records, reread the whole table.
         let Some(records) = changes.records(network, table) else {
-            *snapshot = self.records(network, table).into();
+            snapshot.replace_all(self.tables.records(network, table, &self.members));
             return;
         };
 
@@ -459,10 +459,17 @@ impl Membership {
             members_up: self.members.up(),
             queued_broadcasts: self.broadcasts.len(),
             records: tables.records,
+            table_bytes: tables.bytes,
+            are_tables_full: tables.is_full,
+            is_member_list_full: self.is_member_list_full(),
             records_in: tables.records_in,
             records_refused: self.stats.records_refused + tables.records_refused,
             ..self.stats
         }
+    }
+
+    fn is_member_list_full(&self) -> bool {
+        self.members.len() >= self.config.max_members
     }
 
     /// Delays periodic work slightly if it can then share a wakeup with the next probe. On an idle

@@ -263,7 +263,8 @@ impl Serf {
     }
 }
 
-pub(super) const MAX_STATUSES: usize = 65_536;
+/// Each takes at most 400 bytes.
+pub(super) const MAX_STATUSES: usize = 16_384;
 /// Rate-limits pruning, which frees nothing if there really are more than [`MAX_STATUSES`] members.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 

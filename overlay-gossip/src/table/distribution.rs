@@ -19,6 +19,8 @@ pub(super) struct DistributionQueue {
     /// Ordered by the number of times that each record was sent.
     order: BTreeSet<(u32, RecordId)>,
     transmits: BTreeMap<RecordId, u32>,
+    /// The memory that the entries take.
+    bytes: usize,
     due: Option<Instant>,
     pacer: Pacer,
 }
@@ -30,7 +32,20 @@ pub(super) struct RecordId {
     pub(super) key: TableKey,
 }
 
+impl RecordId {
+    /// The memory of an entry in the queue, which keeps the names alive even if the record is removed.
+    fn bytes(&self) -> usize {
+        let names = self.owner.as_str().len() + self.key.table.len() + self.key.key.len();
+        ENTRY_BYTES + names
+    }
+}
+
 impl DistributionQueue {
+    /// Whether only the application's own writes may still be added.
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= MAX_QUEUE_BYTES
+    }
+
     /// Time at which records must be sent.
     pub(super) fn due(&self) -> Option<Instant> {
         self.due.map(|due| self.pacer.allowed(due))
@@ -44,12 +59,14 @@ impl DistributionQueue {
     }
 
     fn insert(&mut self, id: RecordId, transmits: u32) {
+        self.bytes += id.bytes();
         self.order.insert((transmits, id.clone()));
         self.transmits.insert(id, transmits);
     }
 
     fn remove(&mut self, id: &RecordId) {
         if let Some(transmits) = self.transmits.remove(id) {
+            self.bytes -= id.bytes();
             self.order.remove(&(transmits, id.clone()));
         }
     }
@@ -218,6 +235,10 @@ pub(super) fn has_tables(entry: &Entry) -> bool {
     entry.member.versions.has_extensions() && entry.member.state.is_up()
 }
 
+/// About 10,000 records with short names.
+const MAX_QUEUE_BYTES: usize = 4 << 20;
+/// The memory of an entry in both trees, without its names.
+const ENTRY_BYTES: usize = 352;
 /// Spreads a record over enough rounds to survive a brief outage.
 const MIN_ROUNDS: u32 = 3;
 /// The most datagrams sent to one node per round before switching to TCP.

@@ -104,6 +104,10 @@ impl Tables {
                 .map(|(key, record)| (key.clone(), record.clone()))
                 .collect();
             for (key, record) in records {
+                // Other members can make us write any number of tombstones, which must not all be queued at once.
+                if record.phase == Phase::Gone && self.distribution.is_full() {
+                    continue;
+                }
                 self.write(now, &network, key, record.phase, record.value);
             }
         }
@@ -117,11 +121,6 @@ impl Tables {
         owner: &NodeName,
         generation: u64,
     ) -> bool {
-        let is_full = self.generations.len() >= self.settings.max_records;
-        if is_full && !self.generations.contains_key(owner) {
-            return false;
-        }
-
         let generations = self.generations.entry(owner.clone()).or_default();
         if !generations.accepts(generation) {
             return false;
@@ -154,10 +153,11 @@ impl Tables {
     pub(super) fn remove_expired_records(&mut self, now: Instant, members: &MemberList) {
         self.next_cleanup = now + CLEANUP_INTERVAL;
 
+        let is_full = self.is_full();
         let networks: Vec<NetworkId> = self.store.networks().cloned().collect();
         for network in networks {
             for owner in self.store.owner_names(&network) {
-                self.remove_expired_records_of(now, &network, &owner, members);
+                self.remove_expired_records_of(now, &network, &owner, members, is_full);
             }
         }
 
@@ -179,8 +179,17 @@ impl Tables {
         network: &NetworkId,
         owner: &NodeName,
         members: &MemberList,
+        is_full: bool,
     ) {
+        // Live records need the room more than other members' tombstones do. If a withdrawn record comes back as a
+        // result, its owner withdraws it again.
         let retention = self.settings.tombstone_retention;
+        let tombstone_retention = if is_full && *owner != self.local_name {
+            retention.min(CLEANUP_INTERVAL)
+        } else {
+            retention
+        };
+
         let current = self.generation_of(owner);
         let remove_older_at = self
             .generations
@@ -195,8 +204,11 @@ impl Tables {
                 return true;
             }
 
-            let is_removable = record.phase == Phase::Gone || is_unknown;
-            is_removable && now.saturating_duration_since(record.changed_at) > retention
+            let age = now.saturating_duration_since(record.changed_at);
+            if record.phase == Phase::Gone {
+                return age > tombstone_retention;
+            }
+            is_unknown && age > retention
         });
     }
 

@@ -6,7 +6,9 @@ use bytes::Bytes;
 
 use super::distribution::RecordId;
 use super::generations::{MARGIN, MAX_GENERATION, max_next, max_version};
+use super::memory::OWNER_BYTES;
 use super::message::{RecordBatch, RecordUpdate};
+use super::store::record_bytes;
 use super::{ATTACHMENT_TABLE, PRESENCE_TABLE, Phase, StoredRecord, TableKey, Tables};
 use crate::config::ProtocolRule;
 use crate::member_list::MemberList;
@@ -16,7 +18,7 @@ impl Tables {
     pub(super) fn merge_batch(&mut self, now: Instant, batch: RecordBatch, members: &MemberList) {
         let RecordBatch {
             network,
-            owner,
+            mut owner,
             generation,
             records,
         } = batch;
@@ -25,6 +27,11 @@ impl Tables {
             self.records_refused += records.len() as u64;
             return;
         }
+
+        // Names are replaced by the copies that we already have, so that no record keeps one of its own alive.
+        let Some(network) = self.joined.get(&network).cloned() else {
+            return;
+        };
 
         // Only we may write our records, so a copy from elsewhere is checked but never stored.
         if owner == self.local_name {
@@ -37,7 +44,14 @@ impl Tables {
         let has_left = members
             .member(owner.as_str())
             .is_some_and(|member| member.state == MemberState::Left);
-        if has_left || !self.joined.contains(&network) {
+        if has_left {
+            return;
+        }
+
+        if let Some((known, _)) = self.generations.get_key_value(&owner) {
+            owner = known.clone();
+        } else if !self.has_room(OWNER_BYTES) {
+            self.records_refused += records.len() as u64;
             return;
         }
         if !self.accept_generation(now, &owner, generation) {
@@ -66,8 +80,13 @@ impl Tables {
                 owner: owner.clone(),
                 key: TableKey::new(&record.table, &record.key),
             };
-            if self.accept_record(&id, generation, &record) {
-                self.store_record(now, &id, generation, record, members);
+            if !self.accept_record(&id, generation, &record) {
+                continue;
+            }
+
+            // If records arrive faster than we can relay them, the others get the rest through anti-entropy.
+            self.store_record(now, &id, generation, record, members);
+            if !self.distribution.is_full() {
                 self.distribution.add(id, transmits, due);
             }
         }
@@ -85,12 +104,14 @@ impl Tables {
 
         if let Some(old) = self.store.get(&id.network, &id.owner, &id.key) {
             let is_newer = (generation, record.version) > (old.generation, old.version);
-            return is_newer || self.breaks(ProtocolRule::ReplaceOnlyOlderRecords);
+            if !is_newer && !self.breaks(ProtocolRule::ReplaceOnlyOlderRecords) {
+                return false;
+            }
         }
 
-        // The limit applies only to new keys, so that a full store still accepts updates and
-        // withdrawals.
-        if self.store.len() >= self.settings.max_records {
+        let size = record_bytes(&id.network, &id.key, record.phase, record.value.len());
+        let growth = self.store.growth(&id.network, &id.owner, &id.key, size);
+        if !self.has_room(growth) {
             self.records_refused += 1;
             return false;
         }
@@ -118,6 +139,11 @@ impl Tables {
         } = record;
         if self.breaks(ProtocolRule::RelayRecordsUnchanged) {
             value = Bytes::from_static(b"changed");
+        }
+
+        // Tombstones are not charged for a value, so they must not keep one.
+        if phase == Phase::Gone {
+            value = Bytes::new();
         }
 
         self.records_in += 1;
@@ -182,8 +208,14 @@ impl Tables {
         // since expired. Write a new one.
         let key = TableKey::new(&record.table, &record.key);
         let is_stored = self.store.get(network, &self.local_name, &key).is_some();
-        let has_space = self.store.len() < self.settings.max_records;
-        if !is_stored && record.phase != Phase::Gone && has_space {
+        if is_stored || record.phase == Phase::Gone || self.distribution.is_full() {
+            return;
+        }
+
+        // The sender may have invented the key, so this tombstone needs room like one of its own records.
+        let size = record_bytes(network, &key, Phase::Gone, 0);
+        let growth = self.store.growth(network, &self.local_name, &key, size);
+        if self.has_room(growth) {
             self.write(now, network, key, Phase::Gone, Bytes::new());
         }
     }

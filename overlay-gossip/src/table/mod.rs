@@ -14,6 +14,7 @@ mod changes;
 mod diff;
 mod distribution;
 mod generations;
+mod memory;
 mod merge;
 mod message;
 mod queries;
@@ -76,6 +77,10 @@ pub(crate) struct Tables {
     new_peers: BTreeMap<NetworkId, BTreeSet<NodeName>>,
     new_peers_due: Option<Instant>,
     changes: Changes,
+    /// The sync intervals in a row in which the tables were full.
+    full_intervals: u64,
+    /// Selects the owner with which the answer to a digest starts.
+    answer_offset: usize,
     records_in: u64,
     records_refused: u64,
 }
@@ -100,9 +105,6 @@ pub enum PublishError {
     /// The value is longer than [`Config::max_value_len`].
     #[error("the value is {len} bytes long; the limit is {max}")]
     ValueTooLong { len: usize, max: usize },
-    /// The node already stores [`Config::max_records`] records.
-    #[error("the limit of {max} records is reached")]
-    TooManyRecords { max: usize },
     /// A record cannot go back to [`Phase::Starting`] unless it is withdrawn first.
     #[error("the record is {from} and cannot become {to}")]
     PhaseBackwards { from: Phase, to: Phase },
@@ -115,7 +117,7 @@ pub enum PublishError {
 #[derive(Clone, Copy, Debug)]
 struct Settings {
     max_message_len: usize,
-    max_records: usize,
+    max_bytes: usize,
     max_value_len: usize,
     tombstone_retention: Duration,
     old_generation_retention: Duration,
@@ -136,7 +138,7 @@ impl Settings {
                 .max_datagram_len
                 .saturating_sub(40 + config.label.len())
                 .max(256),
-            max_records: config.max_records,
+            max_bytes: config.max_table_bytes,
             max_value_len: config.max_value_len,
             tombstone_retention: config.tombstone_retention,
             old_generation_retention: config.old_generation_retention,
@@ -176,6 +178,8 @@ impl Tables {
             new_peers: BTreeMap::new(),
             new_peers_due: None,
             changes: Changes::default(),
+            full_intervals: 0,
+            answer_offset: 0,
             records_in: 0,
             records_refused: 0,
         }
@@ -279,13 +283,11 @@ impl Tables {
 
         let key = TableKey::new(table, key);
 
-        // A withdrawn record may restart in any phase. It replaces its tombstone, so it does not
-        // count against the limit.
+        // A withdrawn record may restart in any phase.
         let stored = self.store.get(network, &self.local_name, &key);
-        let is_full = self.store.len() >= self.settings.max_records;
         match stored.filter(|stored| stored.phase != Phase::Gone) {
             // An unknown key still gets a tombstone, because peers may have it from before our restart.
-            None if phase == Phase::Gone && (stored.is_some() || is_full) => return Ok(()),
+            None if phase == Phase::Gone && stored.is_some() => return Ok(()),
             Some(old) if phase == Phase::Starting && old.phase != Phase::Starting => {
                 return Err(PublishError::PhaseBackwards {
                     from: old.phase,
@@ -293,11 +295,6 @@ impl Tables {
                 });
             }
             Some(old) if old.phase == phase && old.value == value => return Ok(()),
-            None if stored.is_none() && is_full => {
-                return Err(PublishError::TooManyRecords {
-                    max: self.settings.max_records,
-                });
-            }
             Some(_) | None => {}
         }
 

@@ -9,6 +9,8 @@ use crate::{NetworkId, NodeName};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TableStats {
     pub(crate) records: usize,
+    pub(crate) bytes: usize,
+    pub(crate) is_full: bool,
     pub(crate) records_in: u64,
     pub(crate) records_refused: u64,
 }
@@ -17,24 +19,25 @@ impl Tables {
     pub(crate) fn stats(&self) -> TableStats {
         TableStats {
             records: self.store.len(),
+            bytes: self.bytes(),
+            is_full: self.is_full(),
             records_in: self.records_in,
             records_refused: self.records_refused,
         }
     }
 
-    /// The records of a table that are not withdrawn.
+    /// The records of a table that are not withdrawn, ordered by owner and key.
     pub(crate) fn records(
         &self,
         network: &NetworkId,
         table: &str,
         members: &MemberList,
-    ) -> Vec<Record> {
+    ) -> impl Iterator<Item = Record> {
         self.store
             .owners(network)
-            .flat_map(|(owner, records)| {
+            .flat_map(move |(owner, records)| {
                 self.visible(network, owner, records.table(table), members)
             })
-            .collect()
     }
 
     /// Looks up a single record, as it would appear in [`records`](Self::records).
@@ -48,7 +51,8 @@ impl Tables {
             .store
             .owner(key.network, owner)?
             .records
-            .get_key_value(&TableKey::new(key.table, key.key));
+            .get_key_value(&TableKey::new(key.table, key.key))
+            .map(|(key, record)| (key, &**record));
         self.visible(key.network, owner, stored.into_iter(), members)
             .next()
     }

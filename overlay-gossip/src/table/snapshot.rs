@@ -22,13 +22,19 @@ use crate::{NodeName, Record};
 #[derive(Clone, Debug, Default)]
 pub struct TableSnapshot {
     /// Sorted runs of records. No chunk is empty.
-    chunks: Arc<Vec<Arc<Vec<Record>>>>,
+    chunks: Arc<Vec<Chunk>>,
 }
+
+/// The records are shared too. Otherwise changes all over a table would make each snapshot a full copy.
+type Chunk = Arc<Vec<Arc<Record>>>;
 
 impl TableSnapshot {
     /// All records.
     pub fn iter(&self) -> impl Iterator<Item = &Record> + Clone {
-        self.chunks.iter().flat_map(|chunk| chunk.iter())
+        self.chunks
+            .iter()
+            .flat_map(|chunk| chunk.iter())
+            .map(Arc::as_ref)
     }
 
     /// The number of records.
@@ -47,12 +53,15 @@ impl TableSnapshot {
     #[must_use]
     pub fn get(&self, owner: &NodeName, key: &str) -> Option<&Record> {
         let chunk = self.chunks.get(self.chunk_of(owner, key))?;
-        let position = chunk.binary_search_by_key(&(owner, key), id).ok()?;
-        chunk.get(position)
+        let position = chunk
+            .binary_search_by_key(&(owner, key), |record| id(record))
+            .ok()?;
+        chunk.get(position).map(Arc::as_ref)
     }
 
     /// Adds a record, replacing any with the same owner and key.
     pub fn set(&mut self, record: Record) {
+        let record = Arc::new(record);
         let index = self.chunk_of(&record.owner, &record.key);
         let chunks = Arc::make_mut(&mut self.chunks);
 
@@ -62,7 +71,7 @@ impl TableSnapshot {
             return;
         };
 
-        match chunk.binary_search_by_key(&id(&record), id) {
+        match chunk.binary_search_by_key(&id(&record), |record| id(record)) {
             Ok(position) => {
                 if let Some(old) = chunk.get_mut(position) {
                     *old = record;
@@ -74,6 +83,7 @@ impl TableSnapshot {
         // Split a full chunk, so that copying one on write stays cheap.
         if chunk.len() > MAX_CHUNK_LEN {
             let second_half = chunk.split_off(MAX_CHUNK_LEN / 2);
+            chunk.shrink_to_fit();
             chunks.insert(index + 1, Arc::new(second_half));
         }
     }
@@ -87,8 +97,41 @@ impl TableSnapshot {
         };
 
         chunk.retain(|record| id(record) != (owner, key));
+        chunk.shrink_to_fit();
         if chunk.is_empty() {
             chunks.remove(index);
+        }
+    }
+
+    /// Replaces all records with these, which must be sorted. Those that have not changed stay shared with older
+    /// snapshots.
+    pub(crate) fn replace_all(&mut self, records: impl Iterator<Item = Record>) {
+        let former = std::mem::take(self);
+        let mut old_records = former
+            .chunks
+            .iter()
+            .flat_map(|chunk| chunk.iter())
+            .peekable();
+
+        *self = Self::from_sorted(records.map(|record| {
+            while old_records.next_if(|old| id(old) < id(&record)).is_some() {}
+
+            match old_records.next_if(|old| ***old == record) {
+                Some(unchanged) => Arc::clone(unchanged),
+                None => Arc::new(record),
+            }
+        }));
+    }
+
+    fn from_sorted(records: impl Iterator<Item = Arc<Record>>) -> Self {
+        let mut remaining = records.peekable();
+        let mut chunks = Vec::new();
+        while remaining.peek().is_some() {
+            chunks.push(Arc::new(remaining.by_ref().take(MAX_CHUNK_LEN).collect()));
+        }
+
+        Self {
+            chunks: Arc::new(chunks),
         }
     }
 
@@ -99,12 +142,13 @@ impl TableSnapshot {
             .iter()
             .filter(move |chunk| !shared.contains(&Arc::as_ptr(chunk)))
             .flat_map(|chunk| chunk.iter())
+            .map(Arc::as_ref)
     }
 
     /// The index of the chunk into which this record belongs.
     fn chunk_of(&self, owner: &NodeName, key: &str) -> usize {
         self.chunks
-            .partition_point(|chunk| chunk.first().map(id) <= Some((owner, key)))
+            .partition_point(|chunk| chunk.first().map(|record| id(record)) <= Some((owner, key)))
             .saturating_sub(1)
     }
 }
@@ -112,16 +156,7 @@ impl TableSnapshot {
 impl From<Vec<Record>> for TableSnapshot {
     fn from(mut records: Vec<Record>) -> Self {
         records.sort_by(|a, b| id(a).cmp(&id(b)));
-
-        let mut remaining = records.into_iter();
-        let mut chunks = Vec::new();
-        while remaining.len() > 0 {
-            chunks.push(Arc::new(remaining.by_ref().take(MAX_CHUNK_LEN).collect()));
-        }
-
-        Self {
-            chunks: Arc::new(chunks),
-        }
+        Self::from_sorted(records.into_iter().map(Arc::new))
     }
 }
 
@@ -193,5 +228,25 @@ mod tests {
             );
         }
         assert!(snapshot.is_empty());
+    }
+
+    #[test]
+    fn rereading_a_table_copies_only_the_records_that_have_changed() {
+        let network = NetworkId::new("web").unwrap();
+        let owner = NodeName::new("a").unwrap();
+        let record = |key| Record::new(network.clone(), "t", key, owner.clone());
+        let mut changed = record("2");
+        changed.version = 1;
+
+        let old = TableSnapshot::from(["1", "2", "4"].map(record).to_vec());
+        let records = [changed, record("3"), record("4")];
+        let mut new = old.clone();
+        new.replace_all(records.iter().cloned());
+
+        assert!(new.iter().eq(&records));
+        assert!(std::ptr::eq(
+            old.get(&owner, "4").unwrap(),
+            new.get(&owner, "4").unwrap()
+        ));
     }
 }

@@ -26,6 +26,24 @@ struct Answer<'a> {
     records: RecordPacker<'a>,
     /// How many buckets have been split.
     splits: usize,
+    /// The estimated length of the records.
+    len: usize,
+}
+
+impl Answer<'_> {
+    /// Adds a record unless the answer is full. The next sync finds what was left out.
+    fn push(
+        &mut self,
+        network: &NetworkId,
+        owner: &NodeName,
+        key: &TableKey,
+        record: &StoredRecord,
+    ) {
+        if self.len < MAX_ANSWER_LEN {
+            self.len += key.table.len() + key.key.len() + record.value.len() + RECORD_FIELDS_LEN;
+            self.records.push(network, owner, key, record);
+        }
+    }
 }
 
 impl Tables {
@@ -38,6 +56,12 @@ impl Tables {
     ///
     /// A node that has missed a change stays slow, but all nodes that have received it speed up and soon find that one.
     pub(super) fn count_interval(&mut self, members: &MemberList) -> bool {
+        if self.is_full() {
+            self.full_intervals += 1;
+            return !self.is_sync_paused();
+        }
+        self.full_intervals = 0;
+
         let hash = self
             .joined
             .iter()
@@ -57,6 +81,12 @@ impl Tables {
 
         self.quiet_intervals += 1;
         self.quiet_intervals < IDLE_INTERVALS || self.quiet_intervals.is_multiple_of(IDLE_INTERVALS)
+    }
+
+    /// Each comparison makes the peer send the records that we have refused, so full tables are compared only as often
+    /// as idle ones.
+    fn is_sync_paused(&self) -> bool {
+        self.is_full() && !self.full_intervals.is_multiple_of(IDLE_INTERVALS)
     }
 
     /// Compares each network with a random node.
@@ -144,6 +174,10 @@ impl Tables {
     }
 
     pub(super) fn on_summary(&mut self, from: &NodeName, hashes: &[(NetworkId, u64)]) {
+        if self.is_sync_paused() {
+            return;
+        }
+
         // Deduplicate, so that repeating a network in the request cannot inflate our reply.
         let hashes: BTreeMap<&NetworkId, u64> = hashes
             .iter()
@@ -151,9 +185,19 @@ impl Tables {
             .collect();
 
         let mut digests = BTreeMap::new();
+        let mut owners = 0;
         for (network, hash) in hashes {
-            if self.joined.contains(network) && self.store.hash(network) != hash {
-                digests.insert(network.clone(), self.digest(network));
+            if !self.joined.contains(network) || self.store.hash(network) == hash {
+                continue;
+            }
+
+            let digest = self.digest(network);
+            owners += digest.owners.len();
+            digests.insert(network.clone(), digest);
+
+            // The peer would refuse a digest that is too large. The other networks follow in a later sync.
+            if owners >= MAX_DIGEST_OWNERS {
+                break;
             }
         }
 
@@ -172,12 +216,49 @@ impl Tables {
         networks: BTreeMap<NetworkId, NetworkDigest>,
         members: &MemberList,
     ) {
+        let mut owners = self.owners_to_compare(is_complete, networks);
+        let first = self.answer_offset % owners.len().max(1);
+        owners.rotate_left(first);
+
         let mut answer = Answer {
             records: RecordPacker::new(&self.local_name, MAX_STREAM_MESSAGE_LEN),
             splits: 0,
+            len: 0,
         };
         let mut replies: BTreeMap<NetworkId, NetworkDigest> = BTreeMap::new();
 
+        for (network, owner, remote) in owners {
+            let reply = self.compare_owner(&network, &owner, &remote, members, &mut answer);
+            if !reply.buckets.is_empty() {
+                replies
+                    .entry(network)
+                    .or_default()
+                    .owners
+                    .insert(owner, reply);
+            }
+        }
+
+        // Start elsewhere next time. Otherwise records that the peer keeps refusing would hold up those behind them.
+        if answer.len >= MAX_ANSWER_LEN {
+            self.answer_offset = self.rng.random_range(0..usize::MAX);
+        }
+
+        for body in answer.records.finish() {
+            self.send(from.clone(), body);
+        }
+        if !replies.is_empty() {
+            let reply = message::emit_digest(&self.local_name, false, &replies);
+            self.send(from.clone(), reply);
+        }
+    }
+
+    /// The peer's digest of each owner in our networks.
+    fn owners_to_compare(
+        &self,
+        is_complete: bool,
+        networks: BTreeMap<NetworkId, NetworkDigest>,
+    ) -> Vec<(NetworkId, NodeName, OwnerDigest)> {
+        let mut owners = Vec::new();
         for (network, mut digest) in networks {
             if !self.joined.contains(&network) {
                 continue;
@@ -192,24 +273,10 @@ impl Tables {
             }
 
             for (owner, remote) in digest.owners {
-                let reply = self.compare_owner(&network, &owner, &remote, members, &mut answer);
-                if !reply.buckets.is_empty() {
-                    replies
-                        .entry(network.clone())
-                        .or_default()
-                        .owners
-                        .insert(owner, reply);
-                }
+                owners.push((network.clone(), owner, remote));
             }
         }
-
-        for body in answer.records.finish() {
-            self.send(from.clone(), body);
-        }
-        if !replies.is_empty() {
-            let reply = message::emit_digest(&self.local_name, false, &replies);
-            self.send(from.clone(), reply);
-        }
+        owners
     }
 
     /// Either splits each bucket that differs, or packs its records and lets the peer keep the newer ones.
@@ -276,7 +343,7 @@ impl Tables {
             for (key, record) in records {
                 let is_useful = with_tombstones || record.phase != Phase::Gone;
                 if may_send && is_useful && record.generation == generation {
-                    answer.records.push(network, owner, key, record);
+                    answer.push(network, owner, key, record);
                 }
             }
 
@@ -347,6 +414,12 @@ const MAX_SKIPS: usize = 4;
 const MAX_BUCKET_LEN: usize = 512;
 /// Keeps a reply at about 1 MiB. Any further buckets that differ are sent whole.
 const MAX_SPLITS: usize = 4096;
+/// A digest of a few bytes can ask for all records. This is enough for about 50,000 small ones.
+const MAX_ANSWER_LEN: usize = 3 << 20;
+/// The length of a record's version, phase and length fields.
+const RECORD_FIELDS_LEN: usize = 16;
+/// No further network is added to a digest with this many owners.
+const MAX_DIGEST_OWNERS: usize = 8192;
 /// Average number of nodes that compare with a new one.
 const SYNCS_WITH_NEW_PEER: usize = 4;
 /// Number of nodes that a node asks for records when it joins a network.

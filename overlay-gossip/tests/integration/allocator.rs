@@ -18,6 +18,11 @@ pub fn measure_peak<T>(work: impl FnOnce() -> T) -> (T, isize) {
     (result, PEAK.get() - before)
 }
 
+/// What the current thread has allocated and not freed, including the overhead of glibc's allocator.
+pub fn heap_size() -> isize {
+    HEAP.get()
+}
+
 #[test]
 fn allocations_and_their_peak_are_measured() {
     assert_eq!(count_allocations(allocate_100_bytes), 1);
@@ -26,6 +31,12 @@ fn allocations_and_their_peak_are_measured() {
 
 fn allocate_100_bytes() {
     std::hint::black_box(vec![7u8; 100]);
+}
+
+/// glibc adds a header of 8 bytes, and rounds up to a multiple of 16.
+fn chunk_size(layout: Layout) -> isize {
+    let size = (layout.size() + 8).next_multiple_of(16);
+    size.max(32).cast_signed()
 }
 
 #[global_allocator]
@@ -37,6 +48,7 @@ thread_local! {
     static COUNT: Cell<usize> = const { Cell::new(0) };
     static ALLOCATED: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
+    static HEAP: Cell<isize> = const { Cell::new(0) };
 }
 
 // SAFETY: all calls are forwarded unchanged to the system's allocator. The default `realloc` calls
@@ -46,6 +58,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
         COUNT.set(COUNT.get() + 1);
         ALLOCATED.set(ALLOCATED.get() + layout.size().cast_signed());
         PEAK.set(PEAK.get().max(ALLOCATED.get()));
+        HEAP.set(HEAP.get() + chunk_size(layout));
 
         // SAFETY: the caller guarantees what the system's allocator requires.
         unsafe { System.alloc(layout) }
@@ -53,6 +66,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         ALLOCATED.set(ALLOCATED.get() - layout.size().cast_signed());
+        HEAP.set(HEAP.get() - chunk_size(layout));
 
         // SAFETY: as above; `pointer` was returned by `alloc`.
         unsafe { System.dealloc(pointer, layout) }

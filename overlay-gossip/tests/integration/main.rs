@@ -19,6 +19,7 @@ mod allocator;
 mod driver;
 mod fuzz;
 mod interop;
+mod limits;
 mod serde;
 mod serf;
 #[path = "../vectors/mod.rs"]

@@ -213,6 +213,7 @@ impl World {
         let mut config = self.config.clone();
         config.name = name(node);
         config.advertise = state.addr;
+        config.max_members = usize::MAX; // the largest simulations exceed the default
         config.generation = 1_000_000 * state.generation;
         state.membership = Some(Membership::new(config, self.now, seed));
         state.is_powered = true;

@@ -34,11 +34,17 @@ impl Membership {
             .tombstone_retention
             .max(self.config.gossip_to_the_dead_time);
 
+        // Invented members soon die, and must not keep real ones out for a day.
+        let mut dead_retention = self.config.dead_retention;
+        if self.is_member_list_full() {
+            dead_retention = dead_retention.min(left_retention);
+        }
+
         let mut expired = Vec::new();
         for entry in self.members.iter() {
             let retention = match entry.member.state {
                 MemberState::Alive | MemberState::Suspect => continue,
-                MemberState::Dead => self.config.dead_retention,
+                MemberState::Dead => dead_retention,
                 MemberState::Left => left_retention,
             };
             let is_local = entry.member.name == self.config.name;

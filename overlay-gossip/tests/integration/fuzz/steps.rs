@@ -16,7 +16,7 @@ pub fn run(mut bytes: &[u8]) -> usize {
     let mut now = Instant::now();
     let mut config = Config::new(NodeName::new("me").unwrap(), Profile::Fast);
     config.max_members = 1000;
-    config.max_records = 1000;
+    config.max_table_bytes = 512 << 10;
     let mut node = Membership::with_serf(config, Options::default(), now, 1);
     node.join_network(now, &network());
 

@@ -1,0 +1,8 @@
+//! What other members can make a node hold is bounded, even if they have the key.
+
+mod members;
+mod node;
+mod records;
+mod traffic;
+
+const MIB: usize = 1 << 20;
