@@ -53,6 +53,7 @@ pub struct HostProfile {
     /// The number of the host's [`GroPort`].
     pub(crate) gro_port: Option<u16>,
     /// The addresses at which other machines may reach it, up to [`Self::MAX_ADDRESSES`].
+    #[cfg_attr(feature = "serde", serde(deserialize_with = "limited_addresses"))]
     pub(crate) addresses: BTreeSet<IpAddr>,
 }
 
@@ -116,5 +117,34 @@ impl Host {
     pub const fn with_ingress_addr(mut self, addr: Ipv4Addr) -> Self {
         self.ingress_addr = Some(addr);
         self
+    }
+}
+
+/// A profile comes from another host, which may not have kept to the limit.
+#[cfg(feature = "serde")]
+fn limited_addresses<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeSet<IpAddr>, D::Error> {
+    let addresses: Vec<IpAddr> = serde::Deserialize::deserialize(deserializer)?;
+    Ok(addresses
+        .into_iter()
+        .take(HostProfile::MAX_ADDRESSES)
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_received_profile_has_a_limited_number_of_addresses() {
+        let sent = HostProfile {
+            addresses: (0..5000).map(|n| Ipv4Addr::from_bits(n).into()).collect(),
+            ..HostProfile::default()
+        };
+
+        let json = serde_json::to_vec(&sent).unwrap();
+        let received: HostProfile = serde_json::from_slice(&json).unwrap();
+        assert_eq!(received.addresses.len(), HostProfile::MAX_ADDRESSES);
     }
 }
