@@ -598,6 +598,7 @@ impl Described {
         }
 
         // Endpoints and workloads refer to hosts and networks, so these come first.
+        self.profiles.set_nodes(assignment);
         describe::set_ports(state, assignment, config);
         describe::set_hosts(state, assignment, &self.profiles, config);
         self.has_new_profiles = false;

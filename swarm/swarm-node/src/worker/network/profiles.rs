@@ -1,21 +1,20 @@
 //! Exchanges each node's [`HostProfile`] through the ingress network's gossip tables.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use overlay_dataplane::HostProfile;
-use overlay_gossip::{NetworkId, Phase, RecordChange, TableDiff, tokio::Agent};
+use overlay_gossip::{NetworkId, NodeName, Phase, RecordChange, TableDiff, tokio::Agent};
 use swarm_state::{Assignment, NodeId};
 
-/// The profiles of all nodes.
+/// The profiles of the assigned nodes. Those of other owners are not parsed, because any node can invent them.
 #[derive(Debug, Default)]
 pub(super) struct Profiles {
     /// The network that `records` reads.
     network: Option<NetworkId>,
     records: Option<TableDiff>,
+    /// A node keeps its last profile while its record is missing, because the isolation rules depend on
+    /// knowing its addresses.
     by_node: BTreeMap<NodeId, HostProfile>,
-    /// Nodes that currently have no record. Their last profile is kept for as long as they are in the
-    /// assignment, because the isolation rules depend on knowing their addresses.
-    without_record: BTreeSet<NodeId>,
 }
 
 /// How the profiles of the assigned nodes have changed, in the order of urgency.
@@ -37,7 +36,6 @@ impl Profiles {
         if self.network.as_ref() != Some(&network) {
             self.network = Some(network.clone());
             self.records = None;
-            self.without_record.extend(self.by_node.keys());
         }
 
         let mut most_urgent = None;
@@ -45,45 +43,57 @@ impl Profiles {
             .records
             .get_or_insert_with(|| TableDiff::new(&network, TABLE));
         for change in diff.update(agent.records(&network, TABLE)) {
-            let (owner, profile) = match change {
-                RecordChange::Added(new) | RecordChange::Changed { new, .. } => (
-                    new.owner,
-                    serde_json::from_slice::<HostProfile>(&new.value).ok(),
-                ),
-                RecordChange::Removed(old) => (old.owner, None),
+            let (RecordChange::Added(record) | RecordChange::Changed { new: record, .. }) = change
+            else {
+                continue;
             };
-            let Ok(node) = owner.as_str().parse() else {
+            let Ok(node) = record.owner.as_str().parse() else {
+                continue;
+            };
+            if !is_assigned(assignment, node) {
+                continue;
+            }
+            let Ok(profile) = serde_json::from_slice::<HostProfile>(&record.value) else {
                 continue;
             };
 
-            if let Some(profile) = profile {
-                self.without_record.remove(&node);
-                let former = self.by_node.insert(node, profile.clone());
-                if is_assigned(assignment, node) && former != Some(profile) {
-                    let change = former.map_or(ProfileChange::Added, |_| ProfileChange::Replaced);
-                    most_urgent = most_urgent.max(Some(change));
-                }
-            } else {
-                self.without_record.insert(node);
+            let former = self.by_node.insert(node, profile.clone());
+            if former != Some(profile) {
+                let change = former.map_or(ProfileChange::Added, |_| ProfileChange::Replaced);
+                most_urgent = most_urgent.max(Some(change));
             }
         }
 
-        // A node keeps its last profile while its record is missing, until it leaves the assignment too.
-        self.without_record.retain(|node| {
-            let is_kept = is_assigned(assignment, *node);
-            if !is_kept {
-                self.by_node.remove(node);
-            }
-            is_kept
-        });
-
         most_urgent
+    }
+
+    /// Forgets the nodes that have left the assignment, and reads the records that arrived ahead of it.
+    pub(super) fn set_nodes(&mut self, assignment: &Assignment) {
+        self.by_node
+            .retain(|node, _| is_assigned(assignment, *node));
+
+        for node in &assignment.nodes {
+            if !self.by_node.contains_key(&node.id)
+                && let Some(profile) = self.published_by(node.id)
+            {
+                self.by_node.insert(node.id, profile);
+            }
+        }
+    }
+
+    fn published_by(&self, node: NodeId) -> Option<HostProfile> {
+        let owner = NodeName::new(node.as_str()).ok()?;
+        let record = self
+            .records
+            .as_ref()?
+            .records()
+            .get(&owner, node.as_str())?;
+        serde_json::from_slice(&record.value).ok()
     }
 
     /// Adds the profiles saved by the previous daemon, without overwriting live ones.
     pub(super) fn set_saved(&mut self, mut saved: BTreeMap<NodeId, HostProfile>) {
         saved.retain(|node, _| !self.by_node.contains_key(node));
-        self.without_record.extend(saved.keys());
         self.by_node.extend(saved);
     }
 

@@ -154,6 +154,49 @@ fn a_saved_profile_gives_the_boundary_the_addresses_of_a_node_without_gossip() {
 }
 
 #[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_profile_is_kept_only_while_its_node_is_assigned() {
+    let swarm = Swarm::new();
+    let without_other = Arc::new(swarm.assignment());
+    swarm.network.set_assignment(&without_other);
+
+    let other = NodeId::from_random([9; 16]);
+    let mut with_other = swarm.assignment();
+    let node = json!({"id": other, "hostname": "b", "down": false, "data_path_addr": "192.0.2.2"});
+    with_other.nodes.push(serde_json::from_value(node).unwrap());
+    with_other.nodes.sort_by_key(|node| node.id);
+
+    let name = NodeName::new(other.as_str()).unwrap();
+    let gossip = overlay_gossip::Config::new(name, Profile::Fast);
+    let loopback = ([127, 0, 0, 1], 0).into();
+    let (agent, _events) = Agent::bind(gossip, loopback, loopback).await.unwrap();
+
+    let mut published_by_other = with_other.clone();
+    published_by_other.node = other;
+    let mut changed = agent.changed();
+    changed.mark_unchanged();
+    profiles::publish(&agent, &published_by_other, &HostProfile::default());
+    changed.changed().await.unwrap();
+
+    let has_profile = || {
+        swarm
+            .network
+            .described()
+            .profiles
+            .to_save()
+            .contains_key(&other)
+    };
+    swarm.network.read_gossip(&agent);
+    assert!(!has_profile());
+
+    swarm.network.set_assignment(&Arc::new(with_other));
+    assert!(has_profile());
+
+    swarm.network.set_assignment(&without_other);
+    assert!(!has_profile());
+}
+
+#[test]
 fn a_record_counts_as_soon_as_its_node_has_an_address() {
     let swarm = Swarm::new();
     let other = NodeId::from_random([9; 16]);
