@@ -95,6 +95,8 @@ pub enum Cause {
     StuckPromotion,
     /// Sockets may not stay open while the daemon restarts. Lasts until that restart.
     SocketsNotKept,
+    /// Gossip has reached its limit for the records or members that other nodes announce.
+    FullGossip,
     /// The file system of the data directory will soon be full.
     NearlyFullDisk,
     /// The host's firewall drops traffic of the swarm.

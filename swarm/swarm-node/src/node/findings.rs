@@ -36,6 +36,10 @@ impl RawNode {
             let keeper_failure = node.worker.data_plane().keeper_failure();
             findings.extend(keeper_failure.as_deref().map(unkept_sockets));
 
+            if let Some(agent) = node.worker.gossip() {
+                findings.extend(full_gossip(&agent.stats()));
+            }
+
             findings.extend(node.worker.diagnostics().duplicates.findings());
             findings.extend(node.worker.diagnostics().network_findings());
 
@@ -90,6 +94,24 @@ fn unkept_sockets(reason: &str) -> Finding {
         ),
         "Check that the daemon has /bin/sh, sleep, CAP_SYS_PTRACE and a high enough open-file limit, then restart it",
     )
+}
+
+fn full_gossip(stats: &overlay_gossip::Stats) -> Option<Finding> {
+    let problem = if stats.are_tables_full {
+        "gossip has reached its memory limit and refuses new records, so this node may not reach \
+         new workloads of other nodes"
+    } else if stats.is_member_list_full {
+        "gossip has reached its limit of members, so this node may not reach new nodes"
+    } else {
+        return None;
+    };
+
+    Some(Finding::new(
+        Cause::FullGossip,
+        problem,
+        "If the swarm has thousands of nodes or tens of thousands of workloads, make it smaller. \
+         Otherwise a node may be compromised: remove that node, then restart every daemon",
+    ))
 }
 
 async fn watch_disk(node: RawNode) {
@@ -168,4 +190,21 @@ fn publish(node: &RawNode) -> Vec<Finding> {
         node.worker.diagnostics().findings.set(findings.clone());
     }
     findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gossip_is_reported_for_as_long_as_it_is_full() {
+        let mut stats = overlay_gossip::Stats::default();
+        for (tables, members) in [(true, false), (false, true), (false, false)] {
+            stats.are_tables_full = tables;
+            stats.is_member_list_full = members;
+
+            let cause = full_gossip(&stats).map(|finding| finding.cause);
+            assert_eq!(cause, (tables || members).then_some(Cause::FullGossip));
+        }
+    }
 }

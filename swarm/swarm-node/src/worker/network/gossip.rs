@@ -42,6 +42,8 @@ const CHANGE_DEBOUNCE: Duration = Duration::from_millis(2);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time allowed for receiving the first peer's tables and republishing adopted tasks.
 const TABLE_SYNC_TIME: Duration = Duration::from_millis(300);
+/// Far more than a swarm has, because nodes that have failed or were removed are remembered for a day.
+const MAX_MEMBERS: usize = 4096;
 /// Queue length for peers' reports and probes. Overflow is dropped, since the senders repeat them.
 pub(in crate::worker) const MAX_WAITING_MESSAGES: usize = 1024;
 
@@ -103,6 +105,7 @@ async fn start(network: &NodeNetwork, assignment: &Assignment) -> io::Result<(Ag
     gossip.generation = saved::next_generation(&config.node.data_dir, clock::now()).await;
     gossip.keys = keys(assignment);
     gossip.user_messages = true;
+    gossip.max_members = MAX_MEMBERS;
 
     // Bind to the specific address. With a wildcard, the routing table would pick each datagram's source and
     // peers might not recognize it. Nothing is lost, as they only send to the advertised address.
@@ -266,7 +269,9 @@ async fn handle_events(
         } else if let Event::Lagged { missed } = event {
             // No state is lost: we read members and records from the agent's snapshot, and the
             // messages above are datagrams, whose senders expect loss.
-            tracing::warn!(missed, "dropped gossip events that arrived too fast");
+            if is_new_failure(assignment.node, "lagged") {
+                tracing::warn!(missed, "dropped gossip events that arrived too fast");
+            }
         }
     }
 }
