@@ -100,6 +100,10 @@ pub(crate) fn clean_task_status(status: &mut TaskStatus) {
         port.name = clean(&port.name);
     }
 
+    // A task chooses its sockets, and an image its volumes. The state would truncate these lists too, but a
+    // status that does not fit into the Raft log never gets there, and ends each of its node's sessions.
+    *status = status.truncated();
+
     // The state limits the number of ports but not their size, and every snapshot includes them.
     let mut total = 0;
     status.port_status.retain(|port| {
@@ -142,6 +146,7 @@ const MAX_QUOTED_LEN: usize = 64;
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use swarm_state::object::TaskPort;
 
     use super::*;
 
@@ -217,6 +222,19 @@ mod tests {
             clean_task_status(&mut status);
             assert_eq!(status.port_status.len(), kept);
         }
+    }
+
+    #[test]
+    fn a_task_cannot_make_its_status_too_long_for_the_log() {
+        let mut status = TaskStatus {
+            listening: (1..=u16::MAX).map(TaskPort::tcp).collect(),
+            new_volumes: vec!["/v".repeat(500); 5000],
+            ..TaskStatus::default()
+        };
+
+        clean_task_status(&mut status);
+        let len = serde_json::to_vec(&status).unwrap().len();
+        assert!(len < 8 << 10, "{len}");
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl State {
             return false;
         }
 
-        let reported = truncated(&update.status);
+        let reported = update.status.truncated();
         if task.status == reported {
             return true;
         }
@@ -476,21 +476,27 @@ impl State {
     }
 }
 
-/// Truncates the strings and lists in a node's report, so that a node cannot bloat the state.
-fn truncated(status: &TaskStatus) -> TaskStatus {
-    let container = status.container.as_ref();
-    let listening = status.listening.iter().copied();
-    TaskStatus {
-        message: truncated_text(&status.message),
-        err: truncated_text(&status.err),
-        container: container.map(|container| ContainerStatus {
-            id: truncated_text(&container.id),
-            ..container.clone()
-        }),
-        port_status: status.port_status.iter().take(MAX_PORTS).cloned().collect(),
-        listening: listening.take(MAX_LISTENING_PORTS).collect(),
-        new_volumes: truncated_list(&status.new_volumes),
-        ..status.clone()
+impl TaskStatus {
+    /// Maximum number of listening ports that are stored for one task.
+    pub(crate) const MAX_LISTENING_PORTS: usize = 64;
+
+    /// Truncates the strings and lists in a node's report, so that a node cannot bloat the state.
+    #[must_use]
+    pub fn truncated(&self) -> Self {
+        let container = self.container.as_ref();
+        let listening = self.listening.iter().copied();
+        Self {
+            message: truncated_text(&self.message),
+            err: truncated_text(&self.err),
+            container: container.map(|container| ContainerStatus {
+                id: truncated_text(&container.id),
+                ..container.clone()
+            }),
+            port_status: self.port_status.iter().take(MAX_PORTS).cloned().collect(),
+            listening: listening.take(Self::MAX_LISTENING_PORTS).collect(),
+            new_volumes: truncated_list(&self.new_volumes),
+            ..*self
+        }
     }
 }
 
@@ -525,5 +531,3 @@ fn status(timestamp: Timestamp, state: TaskState, message: &str) -> TaskStatus {
 const MAX_TEXT: usize = 1024;
 /// Maximum number of ports that a node reports for one task.
 const MAX_PORTS: usize = 1024;
-/// Maximum number of listening ports that are stored for one task.
-const MAX_LISTENING_PORTS: usize = 64;

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::AssignedTask;
-use crate::object::{TaskPort, UNPUBLISHED_PORT_TIMEOUT};
+use crate::object::{TaskPort, TaskStatus, UNPUBLISHED_PORT_TIMEOUT};
 use crate::spec::Protocol;
 
 /// The ports that a task is listening on.
@@ -106,17 +106,23 @@ impl Listeners {
         verdict
     }
 
-    /// The ports that later tasks can be expected to have.
+    /// The ports that later tasks can be expected to have. The state keeps only a few, so the published ones
+    /// go first.
     pub(super) fn to_report(&self, assigned: &AssignedTask) -> BTreeSet<TaskPort> {
         let published = published_ports(assigned);
 
         // A UDP client's socket is indistinguishable from a server's, so ignore ephemeral ports unless
         // they are published.
-        let mut ports = self.ports.clone();
-        ports.retain(|port| {
-            port.protocol != Protocol::Udp || !port.is_ephemeral() || published.contains(port)
-        });
+        let unpublished = self
+            .ports
+            .difference(&published)
+            .filter(|port| port.protocol != Protocol::Udp || !port.is_ephemeral());
+
+        let ports = self.ports.intersection(&published).chain(unpublished);
         ports
+            .take(TaskStatus::MAX_LISTENING_PORTS)
+            .copied()
+            .collect()
     }
 
     /// The published ports on which nothing listens.

@@ -337,6 +337,23 @@ fn a_task_whose_start_is_always_interrupted_is_rejected_in_the_end() {
     assert_eq!(run.outputs().last().unwrap(), "Finish Rejected");
 }
 
+#[test]
+fn a_task_with_thousands_of_ports_reports_few_and_among_them_the_published_one() {
+    let mut assigned = assigned_task();
+    Arc::make_mut(&mut assigned.task.endpoint_spec).ports[0].target_port = 40_000;
+
+    let mut run = Run::started(assigned);
+    run.listen(&[40_000]);
+    run.assert_runs();
+
+    run.listen(&Vec::from_iter(1..=u16::MAX));
+    let Some(TaskOutput::Report(status)) = run.supervisor.poll_output() else {
+        panic!("the ports were not reported");
+    };
+    assert_eq!(status.listening.len(), 64);
+    assert!(status.listening.contains(&TaskPort::tcp(40_000)));
+}
+
 const STOP: &str = r#"Stop { signal: "", grace: 10s }"#;
 
 /// A task in the network `front` that publishes its port 80.
