@@ -1,6 +1,6 @@
 //! Reads the files of `/proc/net` for the network namespace of the calling thread.
 
-use std::{collections::BTreeMap, fs, io};
+use std::{collections::BTreeMap, fs::File, io};
 
 /// The kernel's counters of dropped packets in one network namespace, by name.
 ///
@@ -78,8 +78,13 @@ pub fn snmp_counter(text: &str, group: &str, column: &str) -> Option<u64> {
 /// # Errors
 /// The kernel lacks the file, or `/proc` is not mounted.
 pub fn read(name: &str) -> io::Result<String> {
+    io::read_to_string(open(name)?)
+}
+
+/// Opens a file that may be too long to [`read`] at once.
+pub(crate) fn open(name: &str) -> io::Result<File> {
     // `/proc/net` would show the main thread's namespace.
-    fs::read_to_string(format!("/proc/thread-self/net/{name}"))
+    File::open(format!("/proc/thread-self/net/{name}"))
 }
 
 /// Sums a counter from `/proc/net/stat/TABLE`, such as `nf_conntrack`, over all CPUs. Returns

@@ -3,10 +3,12 @@
 //! We prefer `sock_diag`, which can visit just the listeners. Without the `tcp_diag` and `udp_diag`
 //! modules we fall back to `/proc/net/tcp` and its siblings, which takes milliseconds because the
 //! kernel walks every connection on the host.
+//!
+//! A workload can open any number of sockets, so the lists of listeners end after 65,536 for each IP version.
 
 use std::{
     collections::BTreeSet,
-    io,
+    io::{self, BufRead, BufReader},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
@@ -21,6 +23,8 @@ struct Selection {
     states: u32,
     /// The name of the protocol's file in `/proc/net`.
     file: &'static str,
+    /// How many sockets of each IP version are looked at.
+    limit: usize,
 }
 
 /// The local addresses of the listening TCP sockets in the calling thread's namespace.
@@ -39,7 +43,8 @@ pub fn udp_listeners() -> io::Result<BTreeSet<SocketAddr>> {
     UDP_UNCONNECTED.list()
 }
 
-/// The local addresses of all UDP sockets, since a connected one occupies its port too.
+/// The local addresses of all UDP sockets, since a connected one occupies its port too. This list has no
+/// limit, so it is not meant for a workload's namespace.
 ///
 /// # Errors
 /// As [`tcp_listeners`].
@@ -60,21 +65,36 @@ impl Selection {
         for family in [AF_INET, AF_INET6] {
             // `struct inet_diag_req_v2`, without the id of a socket.
             let request: [&[u8]; 3] = [&[family, self.protocol, 0, 0], &states, &[0; 48]];
+            let mut count = 0;
             socket.list_checked(SOCK_DIAG_BY_FAMILY, &request, |message| {
-                addresses.extend(parse_message(message.body));
+                count += 1;
+                if count <= self.limit {
+                    addresses.extend(parse_message(message.body));
+                }
             })?;
         }
         Ok(addresses)
     }
 
     fn read_proc(&self) -> io::Result<BTreeSet<SocketAddr>> {
-        let ipv4 = proc_net::read(self.file)?;
+        let mut addresses = BTreeSet::new();
+        self.read_file(self.file, &mut addresses)?;
 
         // The file is missing if IPv6 is disabled.
-        let ipv6 = proc_net::read(&format!("{}6", self.file)).unwrap_or_default();
+        let _ = self.read_file(&format!("{}6", self.file), &mut addresses);
 
-        let lines = ipv4.lines().chain(ipv6.lines());
-        Ok(lines.filter_map(|line| self.parse_line(line)).collect())
+        Ok(addresses)
+    }
+
+    fn read_file(&self, name: &str, addresses: &mut BTreeSet<SocketAddr>) -> io::Result<()> {
+        let lines = BufReader::new(proc_net::open(name)?).lines();
+
+        // The first line has the column names. The kernel lists TCP listeners before connections, so the
+        // clients of a busy server cannot push its port beyond the limit.
+        for line in lines.skip(1).take(self.limit) {
+            addresses.extend(self.parse_line(&line?));
+        }
+        Ok(())
     }
 
     /// The local address in `   0: 00000000:1F90 00000000:0000 0A …`, if the state is the right one.
@@ -124,21 +144,26 @@ fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
+/// Enough for a server that listens on every port.
+const MAX_LISTENERS: usize = 1 << 16;
 
 /// `IPPROTO_TCP` in the state `TCP_LISTEN`.
 const TCP_LISTENING: Selection = Selection {
     protocol: 6,
     states: 1 << 10,
     file: "tcp",
+    limit: MAX_LISTENERS,
 };
 /// `IPPROTO_UDP` in the state `TCP_CLOSE`.
 const UDP_UNCONNECTED: Selection = Selection {
     protocol: 17,
     states: 1 << 7,
     file: "udp",
+    limit: MAX_LISTENERS,
 };
 const UDP_ALL: Selection = Selection {
     states: u32::MAX,
+    limit: usize::MAX,
     ..UDP_UNCONNECTED
 };
 
@@ -163,6 +188,21 @@ mod tests {
 
             let connected = (Ipv4Addr::LOCALHOST, client.local_addr().unwrap().port()).into();
             assert!(udp_sockets().unwrap().contains(&connected));
+        }
+    }
+
+    #[test]
+    fn both_sources_stop_at_the_limit() {
+        let _servers = [(); 10].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let selection = Selection {
+            limit: 3,
+            ..TCP_LISTENING
+        };
+
+        // Other programs may add up to three IPv6 sockets.
+        for listed in [selection.read_proc(), selection.list()] {
+            let len = listed.unwrap().len();
+            assert!((1..=6).contains(&len), "{len}");
         }
     }
 
