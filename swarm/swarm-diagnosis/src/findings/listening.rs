@@ -36,7 +36,9 @@ pub(crate) struct ListeningSocket {
 pub struct Unreachable {
     /// The published ports whose target port is not open to clients.
     closed: Vec<PortConfig>,
+    /// At most [`MAX_KEPT_SOCKETS`] of the `listener_count` sockets.
     listeners: Vec<ListeningSocket>,
+    listener_count: usize,
     /// The ports that clients could use, and that are not the target of a published port.
     unused: BTreeSet<TaskPort>,
     /// Whether another published port works.
@@ -75,9 +77,21 @@ pub(crate) fn examine(
     });
     unused.retain(|port| !is_ephemeral_udp(*port) && !targets.contains(port));
 
+    // The result lives as long as the problem, and a task can open any number of sockets. Keep those that
+    // explain a closed port, and make no guess about which of so many ports was meant.
+    let listener_count = listeners.len();
+    if listener_count > MAX_KEPT_SOCKETS {
+        let closed_targets: BTreeSet<TaskPort> = closed.iter().map(target).collect();
+        listeners.sort_by_key(|listener| !closed_targets.contains(&listener.port()));
+        listeners.truncate(MAX_KEPT_SOCKETS);
+        unused.clear();
+    }
+    listeners.shrink_to_fit();
+
     Some(Unreachable {
         closed,
         listeners,
+        listener_count,
         unused,
         is_serving,
     })
@@ -188,6 +202,11 @@ impl fmt::Display for Unreachable {
         if self.listeners.is_empty() {
             return write!(f, "; the task has no listening socket");
         }
+        if self.listener_count > self.listeners.len() {
+            let count = self.listener_count;
+            return write!(f, "; the task has {count} listening sockets");
+        }
+
         let sockets = self
             .listeners
             .iter()
@@ -225,6 +244,7 @@ fn is_ephemeral_udp(port: TaskPort) -> bool {
     port.protocol == Protocol::Udp && is_ephemeral(port)
 }
 
+const MAX_KEPT_SOCKETS: usize = 64;
 const LISTEN_EVERYWHERE: &str =
     "Configure the program to listen on 0.0.0.0 or :: instead of a loopback address";
 
@@ -310,6 +330,20 @@ mod tests {
             let problem = examine(&[80, 443].map(published), listeners).unwrap();
             assert_eq!(problem.finding("web", &["web.1"]).severity, expected);
         }
+    }
+
+    #[test]
+    fn a_problem_keeps_few_of_a_tasks_sockets() {
+        let mut listeners =
+            Vec::from_iter((100..20_100).map(|port| listener(&format!("0.0.0.0:{port}/tcp"))));
+        listeners.push(listener("127.0.0.1:80/tcp"));
+
+        let problem = examine(&[published(80)], listeners).unwrap();
+        assert!(problem.listeners.capacity() + problem.unused.len() <= MAX_KEPT_SOCKETS);
+        assert_eq!(
+            problem.to_string(),
+            "only loopback listens on the target port 80/tcp; the task has 20001 listening sockets"
+        );
     }
 
     fn published(target_port: u16) -> PortConfig {
