@@ -184,3 +184,18 @@ fn enter(dir: &TaskDir, program: &Program) -> io::Result<std::process::Command> 
         .map_or_else(|| dir.work_dir(), Into::into);
     Ok(init::command(program, &launch, &work_dir, user))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn a_health_checks_output_is_drained_but_only_its_beginning_is_kept() {
+        let mut written = tokio::io::repeat(b'x').take(1 << 20);
+        let mut kept = Vec::new();
+
+        read_beginning(&mut written, &mut kept).await;
+        assert_eq!((kept.len(), written.limit()), (ExecOutput::MAX_LEN, 0));
+    }
+}

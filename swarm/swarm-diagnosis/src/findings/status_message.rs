@@ -66,6 +66,13 @@ mod tests {
         assert_eq!(message.update(later, &[]).unwrap(), "");
     }
 
+    #[test]
+    fn a_long_message_is_truncated() {
+        let findings = slow(&"a".repeat(100_000), 1);
+        let text = StatusMessage::default().update(clock::instant(), &findings);
+        assert_eq!(text.unwrap().len(), MAX_MESSAGE_LEN);
+    }
+
     fn slow(object: &str, seconds: u8) -> [Finding; 1] {
         let problem = format!("{object} took {seconds} s");
         [Finding::new(Cause::SlowDisk, problem, "Wait").about(object)]
