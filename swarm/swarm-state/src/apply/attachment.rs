@@ -69,12 +69,23 @@ impl State {
         reports: &[(TaskId, AttachmentReport)],
     ) -> ReplyValue {
         for (id, report) in reports {
+            if self.attachment_of(node, *id).is_none() {
+                continue;
+            }
+
+            let other_ranges: usize = self
+                .grants(&Key::Node(node))
+                .filter(|grant| grant.id != *id)
+                .map(|grant| grant.report.host_ports.len())
+                .sum();
+            let room = MAX_PORT_RANGES_PER_NODE.saturating_sub(other_ranges);
+            let mut report = report.clone();
+            report.host_ports.truncate(room);
+
             // Don't bump the version: the node relies on it to tell whether a grant has been
             // repurposed.
-            if self.attachment_of(node, *id).is_some() {
-                self.attachments
-                    .update(id, |attachment| attachment.report.clone_from(report));
-            }
+            self.attachments
+                .update(id, |attachment| attachment.report = report);
         }
         ReplyValue::Done
     }
@@ -133,6 +144,7 @@ impl State {
         }
 
         request.check()?;
+        self.check_room_for_names(node, request)?;
 
         // The request reuses addresses that the node already holds. If the workload is already running on
         // them, record that even when the request is rejected, because they are in use either way.
@@ -213,6 +225,26 @@ impl State {
         }
         if self.grants(&Key::Node(node)).count() >= MAX_ATTACHMENTS_PER_NODE {
             let text = format!("the node has {MAX_ATTACHMENTS_PER_NODE} attachments, the limit");
+            return Err(RequestError::new(RequestErrorKind::ResourceExhausted, text));
+        }
+        Ok(())
+    }
+
+    /// Checks that the node's names stay within their limit, without those that the request replaces.
+    fn check_room_for_names(
+        &self,
+        node: NodeId,
+        request: &AttachRequest,
+    ) -> Result<(), RequestError> {
+        let kept_names = self
+            .grants(&Key::Node(node))
+            .filter(|grant| grant.id != request.id && Some(grant.id) != request.replaces)
+            .flat_map(|grant| &grant.requested_names);
+        let names = kept_names.chain(request.names());
+
+        let size: usize = names.map(|name| name.len() + NAME_OVERHEAD).sum();
+        if size > MAX_NAMES_SIZE_PER_NODE {
+            let text = "the names and aliases of the node's attachments exceed 2 MiB, the limit";
             return Err(RequestError::new(RequestErrorKind::ResourceExhausted, text));
         }
         Ok(())
@@ -442,3 +474,10 @@ const fn kind_of(error: &IpamError) -> RequestErrorKind {
 
 /// An IPv6 subnet would let one node fill the memory of all others.
 const MAX_ATTACHMENTS_PER_NODE: usize = 4096;
+/// Each name is stored twice, and sent to all nodes of its network. This is enough for seven names of 40 bytes on
+/// each of the node's attachments, or for 500 proxies with 64 aliases.
+const MAX_NAMES_SIZE_PER_NODE: usize = 2 << 20;
+/// About what a string takes besides its text, so that short names count too.
+const NAME_OVERHEAD: usize = 32;
+/// Four separate ranges of host ports for each of the node's attachments.
+const MAX_PORT_RANGES_PER_NODE: usize = 4 * MAX_ATTACHMENTS_PER_NODE;

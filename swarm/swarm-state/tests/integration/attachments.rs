@@ -9,7 +9,8 @@ use swarm_state::spec::{
     EndpointSpec, NetworkTarget, NodeState, PortConfig, Protocol, ServiceSpec,
 };
 use swarm_state::{
-    AttachRequest, NetworkId, Operation, RequestErrorKind, ServiceId, TaskId, assignment,
+    AttachRequest, NetworkId, Operation, ReplyValue, RequestErrorKind, ServiceId, TaskId,
+    assignment,
 };
 
 use crate::support::{World, web};
@@ -419,6 +420,73 @@ fn a_full_subnet_is_refused_and_a_removed_node_frees_it() {
     world.ok(Operation::RemoveNode { id, force: true });
     assert!(world.state.attachments().is_empty());
     assert_eq!(world.state.audit(), Vec::<String>::new());
+}
+
+#[test(slow)]
+fn a_node_has_at_most_4096_attachments_with_ordinary_names() {
+    let mut world = large_swarm();
+    let (count, error) = fill_node(&mut world, 4, 40);
+    assert_eq!(count, 4096);
+    assert!(error.contains("4096 attachments"), "{error}");
+}
+
+#[test]
+fn the_names_of_a_nodes_attachments_are_limited_in_bytes() {
+    for (alias_len, expected) in [(253, 100..120), (30, 500..600), (2, 900..1000)] {
+        let mut world = large_swarm();
+        let (count, error) = fill_node(&mut world, 64, alias_len);
+        assert!(expected.contains(&count), "{count} with {alias_len} bytes");
+        assert!(error.contains("names and aliases"), "{error}");
+
+        attach(&mut world, 1, "neighbour", |_| {});
+    }
+}
+
+#[test]
+fn the_host_ports_of_a_nodes_attachments_are_limited() {
+    let mut world = large_swarm();
+    let ports = BTreeSet::from_iter((1..=128).map(|number| (Protocol::Tcp, 2 * number)));
+    let scattered = AttachmentReport::new(ports, Readiness::Ready);
+    for number in 0..150 {
+        let id = attach(&mut world, 0, &format!("w{number}"), |_| {}).id;
+        report(&mut world, 0, id, scattered.clone());
+    }
+
+    let attachments = world.state.attachments().values();
+    let ranges = attachments.map(|attachment| attachment.report.host_ports.len());
+    assert_eq!(ranges.sum::<usize>(), 16_384);
+}
+
+fn large_swarm() -> World {
+    let mut world = World::new(2);
+    let ipam = json!({"Config": [{"Subnet": "10.9.0.0/16"}]});
+    world.create_network(json!({"Name": "app", "Attachable": true, "IPAM": ipam}));
+    world
+}
+
+/// Attaches workloads to the first node until one is refused. Returns their number and the reason.
+fn fill_node(world: &mut World, aliases: usize, alias_len: usize) -> (usize, String) {
+    loop {
+        let mut attach = Vec::new();
+        for _ in 0..AttachRequest::MAX_PER_OPERATION {
+            let id = TaskId::from_random(world.bits());
+            let mut request = AttachRequest::new(id, id.as_str(), "app");
+            request.aliases =
+                Vec::from_iter((0..aliases).map(|alias| format!("{alias:0alias_len$}")));
+            attach.push(request);
+        }
+
+        let update = Operation::UpdateAttachments {
+            node: world.nodes[0],
+            detach: Vec::new(),
+            attach,
+        };
+        if let ReplyValue::Refused(refused) = world.ok(update).value
+            && let Some((_, error)) = refused.first()
+        {
+            return (world.state.attachments().len(), error.message.clone());
+        }
+    }
 }
 
 /// Three nodes, and the network `app` with IPv4 and IPv6.
