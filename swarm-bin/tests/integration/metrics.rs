@@ -151,11 +151,19 @@ fn the_port_is_closed_by_default_and_has_nothing_but_metrics() {
 
     // If each of these had to wait for a turn of its own, the last would take a minute.
     let urls = format!("http://{}:9323/metrics?[1-300]", cluster.nodes[0].addr);
-    let flood = format!(
-        "timeout 30 curl -fsZ --parallel-immediate --parallel-max 300 '{urls}' > /dev/null"
-    );
+    let flood =
+        format!("timeout 30 curl -fsZ --parallel-immediate --parallel-max 30 '{urls}' > /dev/null");
     cluster
         .run_in_network(cluster.client_pid, &["sh", "-c", &flood])
+        .expect_success();
+
+    // The 33rd connection displaces the first, well before that one would time out.
+    let port = format!("/dev/tcp/{}/9323", cluster.nodes[0].addr);
+    let idle = format!(
+        "exec 3<>{port}; for _ in $(seq 32); do exec {{fd}}<>{port}; done; timeout 20 cat <&3"
+    );
+    cluster
+        .run_in_network(cluster.client_pid, &["bash", "-c", &idle])
         .expect_success();
 }
 

@@ -19,6 +19,8 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct Connections {
     table: Mutex<Table>,
+    /// A lower limit for the clients that have not shown a certificate.
+    max_anonymous: Option<usize>,
 }
 
 /// One connection. It counts as open until it is dropped.
@@ -52,6 +54,7 @@ struct Table {
 struct Entry {
     /// The client's address, unless it uses a unix socket.
     source: Option<IpAddr>,
+    has_certificate: bool,
     /// When each wait began. Empty when it is the server's turn, such as during a quiet event stream.
     waits: BTreeMap<Wait, Instant>,
     /// Bytes currently buffered.
@@ -69,10 +72,23 @@ struct CloseSignal {
 }
 
 impl Connections {
+    pub(super) fn new(max_anonymous: Option<usize>) -> Self {
+        Self {
+            table: Mutex::default(),
+            max_anonymous,
+        }
+    }
+
     /// Registers a connection, evicting the slowest client if the table is full. Returns `None` if there is
     /// none to evict.
     pub(super) fn add(self: &Arc<Self>, source: Option<IpAddr>) -> Option<Connection> {
         let mut table = self.lock();
+        if let Some(max) = self.max_anonymous
+            && table.anonymous_count() >= max
+            && !table.close_slowest(|entry| !entry.has_certificate)
+        {
+            return None;
+        }
         if table.entries.len() >= MAX_CONNECTIONS && !table.close_slowest(|_| true) {
             return None;
         }
@@ -109,6 +125,13 @@ impl Connections {
 }
 
 impl Connection {
+    /// Records that the client's certificate was verified.
+    pub(super) fn record_certificate(&self) {
+        if let Some(entry) = self.all.lock().entries.get_mut(&self.id) {
+            entry.has_certificate = true;
+        }
+    }
+
     /// Starts the timer for `wait`, unless it is already running.
     pub(super) fn start_wait(&self, wait: Wait) {
         let mut table = self.all.lock();
@@ -198,6 +221,11 @@ impl Table {
 
     fn memory(&self) -> usize {
         self.entries.values().map(Entry::memory).sum()
+    }
+
+    fn anonymous_count(&self) -> usize {
+        let anonymous = self.entries.values().filter(|entry| !entry.has_certificate);
+        anonymous.count()
     }
 
     /// Closes the slowest candidate of the address that has the most. Returns whether there was one.
@@ -310,6 +338,24 @@ mod tests {
 
         assert!(!is_closed(&client));
         assert_eq!(flood.iter().rposition(is_closed), Some(0));
+    }
+
+    #[test]
+    fn clients_without_a_certificate_have_few_connections_and_displace_no_others() {
+        let all = Arc::new(Connections::new(Some(8)));
+        let mut clients = Vec::new();
+        for _ in 0..MAX_CONNECTIONS / 2 {
+            let client = all.add(None).unwrap();
+            client.record_certificate();
+            clients.push(client);
+        }
+
+        let flood = Vec::from_iter((0..MAX_CONNECTIONS).map(|_| all.add(None).unwrap()));
+        assert_eq!(
+            flood.iter().filter(|stranger| !is_closed(stranger)).count(),
+            8
+        );
+        assert!(!clients.iter().any(is_closed));
     }
 
     #[test]

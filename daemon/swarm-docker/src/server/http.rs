@@ -65,6 +65,7 @@ impl HttpServer {
         });
         if let Access::Certificate(tls) = &self.access {
             socket = accept_tls(socket, tls).await?;
+            connection.record_certificate();
         }
 
         // hyper drops the future of a request when its client hangs up, so the handlers run beside it.
@@ -178,6 +179,15 @@ pub(super) async fn log_request<B, F: Future<Output = Response>>(
 }
 
 impl Access {
+    /// How many connections the clients without a certificate may have, if they are not trusted anyway.
+    pub(super) const fn max_anonymous_connections(&self) -> Option<usize> {
+        match self {
+            Self::FilePermissions | Self::Loopback => None,
+            Self::Certificate(_) | Self::Token => Some(MAX_ANONYMOUS_CONNECTIONS),
+            Self::Public => Some(MAX_METRICS_CONNECTIONS),
+        }
+    }
+
     /// Rejects requests from web pages, since a browser can reach loopback addresses and may hold the user's
     /// certificate.
     fn check(&self, headers: &HeaderMap) -> Result<(), ApiError> {
@@ -214,6 +224,11 @@ async fn accept_tls(socket: Box<dyn Socket>, tls: &MutualTls) -> io::Result<Box<
     Ok(Box::new(acceptor.accept(socket).await?))
 }
 
+/// Strangers must leave most of the process's descriptors, of which it may have only 1,024, but a client that
+/// makes its requests in parallel starts many handshakes at once.
+const MAX_ANONYMOUS_CONNECTIONS: usize = 128;
+/// A scraper needs one.
+const MAX_METRICS_CONNECTIONS: usize = 32;
 /// The connection buffer size, which also limits the size of request headers.
 const MAX_BUFFER_LEN: usize = 64 << 10;
 /// The record type that starts every TLS connection.

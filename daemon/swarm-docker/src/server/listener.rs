@@ -70,7 +70,15 @@ impl Listener {
     ///
     /// The address cannot be bound.
     pub async fn metrics(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self(Transport::Metrics(TcpListener::bind(address).await?)))
+        let listener = TcpListener::bind(address).await?;
+
+        // The kernel would otherwise buffer megabytes for each client that sends requests and never reads.
+        // Accepted sockets inherit these sizes.
+        let socket = SockRef::from(&listener);
+        socket.set_send_buffer_size(METRICS_BUFFER_LEN)?;
+        socket.set_recv_buffer_size(METRICS_BUFFER_LEN)?;
+
+        Ok(Self(Transport::Metrics(listener)))
     }
 
     /// The path of a unix socket.
@@ -154,3 +162,34 @@ fn invalid(path: &Path, reason: impl ToString) -> TlsFileError {
 
 /// The TCP keepalive idle time and interval, matching Go's default.
 const KEEPALIVE: Duration = Duration::from_secs(15);
+/// Linux doubles this. It is enough for a megabyte per second at a round trip of 100 ms.
+const METRICS_BUFFER_LEN: usize = 64 << 10;
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::net::TcpStream;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn little_is_buffered_for_a_scraper_that_does_not_read() {
+        let listener = Listener::metrics(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let Transport::Metrics(port) = &listener.0 else {
+            panic!("{listener:?}");
+        };
+        let _client = TcpStream::connect(port.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (mut socket, _) = listener.accept().await.unwrap();
+
+        // This includes the client's receive buffer.
+        let mut buffered = 0;
+        while let Ok(len) = timeout(Duration::from_millis(200), socket.write(&[0; 4096])).await {
+            buffered += len.unwrap();
+        }
+        assert!(buffered < 1 << 20, "{buffered} bytes");
+    }
+}

@@ -102,7 +102,8 @@ pub async fn serve(
 ///
 /// To keep slow clients from exhausting the node, each listener allows 1,024 connections and buffers about 32
 /// MiB of bodies. At either limit it disconnects the client that has kept it waiting the longest. Headers
-/// must arrive within 30 s, and a body may stall for at most 10 minutes.
+/// must arrive within 30 s, and a body may stall for at most 10 minutes. Only 128 connections may be in their
+/// TLS handshake, and a listener for metrics allows 32 in all.
 ///
 /// # Errors
 ///
@@ -222,7 +223,7 @@ async fn serve_to_browsers(
 
 /// Serves the connections of a listener until the shutdown.
 async fn accept_connections(listener: Listener, mut server: HttpServer) {
-    let connections = Arc::new(Connections::default());
+    let connections = Arc::new(Connections::new(server.access.max_anonymous_connections()));
     let mut tasks = JoinSet::new();
     let mut timeout_checks = interval(TIMEOUT_CHECK_INTERVAL);
 

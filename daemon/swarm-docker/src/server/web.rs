@@ -72,7 +72,7 @@ impl WebServer {
     }
 
     /// Serves the [`page`] until `shutdown` completes, with the limits of
-    /// [`serve_all`](crate::serve_all).
+    /// [`serve_all`](crate::serve_all), but at most 128 connections.
     pub async fn serve(self, api: Router, shutdown: impl Future<Output = ()>) {
         serve_to_browsers(self.listener, page(api, self.token), shutdown).await;
     }

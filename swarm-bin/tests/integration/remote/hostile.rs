@@ -83,7 +83,7 @@ fn thousands_of_slow_clients_take_bounded_memory_and_descriptors() {
     assert_manager_works(&daemon, TLS_CLIENT, "handshakes");
 
     let added = descriptor_count(&daemon) - descriptors;
-    assert!(added <= 2 * 1024 + 16, "{added} descriptors");
+    assert!(added <= 1024 + 128 + 16, "{added} descriptors");
     let added = peak_memory(&daemon) - memory;
     assert!(added < 150 << 20, "{added} bytes");
 
