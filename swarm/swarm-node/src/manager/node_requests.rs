@@ -25,7 +25,7 @@ pub(super) struct NodeRequests {
 #[derive(Debug)]
 struct SessionRequests {
     session: SessionId,
-    messages: mpsc::UnboundedSender<LeaderMessage>,
+    messages: mpsc::Sender<LeaderMessage>,
     logs: LogClient,
     progress: Progress,
     questions: BTreeMap<u64, oneshot::Sender<Answer>>,
@@ -37,8 +37,8 @@ impl NodeRequests {
         &self,
         session: SessionId,
         logs: LogClient,
-    ) -> mpsc::UnboundedReceiver<LeaderMessage> {
-        let (messages, receiver) = mpsc::unbounded_channel();
+    ) -> mpsc::Receiver<LeaderMessage> {
+        let (messages, receiver) = mpsc::channel(MAX_UNSENT_QUESTIONS);
         let requests = SessionRequests {
             session,
             messages,
@@ -76,7 +76,7 @@ impl NodeRequests {
             .unwrap_or_default()
     }
 
-    /// Sends a question to a node. Returns `None` if the node has no session.
+    /// Sends a question to a node. Returns `None` if the node has no session, or is not reading from it.
     pub(super) fn ask(
         &self,
         node: NodeId,
@@ -86,7 +86,7 @@ impl NodeRequests {
         let mut by_node = self.by_node();
         let requests = by_node.get_mut(&node)?;
         let message = LeaderMessage::Question { request, question };
-        requests.messages.send(message).ok()?;
+        requests.messages.try_send(message).ok()?;
 
         // Prune questions whose caller has timed out, or an unresponsive node would make the map grow forever.
         let (sender, receiver) = oneshot::channel();
@@ -106,5 +106,29 @@ impl NodeRequests {
 
     fn by_node(&self) -> LockGuard<'_, BTreeMap<NodeId, SessionRequests>> {
         self.by_node.lock()
+    }
+}
+
+/// Enough for every node of a large swarm to ask for a diagnosis at the same moment.
+const MAX_UNSENT_QUESTIONS: usize = 1024;
+
+#[cfg(test)]
+mod tests {
+    use swarm_state::leader::Leader;
+
+    use super::*;
+    use crate::clock;
+
+    #[test]
+    fn questions_do_not_pile_up_for_a_node_that_does_not_read() {
+        let (node, now) = (NodeId::from_random([1; 16]), clock::instant());
+        let session = Leader::new(node, now).open_session(now, node);
+        let requests = NodeRequests::default();
+        let unsent = requests.open(session, LogClient::new().0);
+
+        for _ in 0..2 * MAX_UNSENT_QUESTIONS {
+            drop(requests.ask(node, Question::Report));
+        }
+        assert_eq!(unsent.len(), MAX_UNSENT_QUESTIONS);
     }
 }

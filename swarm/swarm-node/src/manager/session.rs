@@ -429,7 +429,7 @@ async fn write_loop(
     manager: &ManagerCore,
     mut writer: FrameWriter,
     session: SessionId,
-    mut messages: mpsc::UnboundedReceiver<LeaderMessage>,
+    mut messages: mpsc::Receiver<LeaderMessage>,
     mut responses: mpsc::Receiver<LeaderMessage>,
     mut logs: LogOutbox,
     feed: &StoreFeed,

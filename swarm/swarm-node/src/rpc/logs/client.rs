@@ -32,7 +32,7 @@ pub(crate) struct LogOutbox {
 
 /// Routes received batches to their readers. Dropping both this and the [`LogOutbox`] cancels all requests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LogInbox(Arc<Lock<BTreeMap<u64, mpsc::Sender<LogBatch>>>>);
+pub(crate) struct LogInbox(Arc<Lock<BTreeMap<u64, Reader>>>);
 
 /// The batches of one request. Dropping this cancels the request.
 #[derive(Debug)]
@@ -40,6 +40,13 @@ pub(crate) struct RemoteLogs {
     request: u64,
     batches: mpsc::Receiver<LogBatch>,
     client: LogClient,
+}
+
+#[derive(Debug)]
+struct Reader {
+    batches: mpsc::Sender<LogBatch>,
+    /// The credits that have left the outbox and are not used yet.
+    credits: usize,
 }
 
 #[derive(Debug)]
@@ -107,10 +114,18 @@ impl LogOutbox {
         // Register the reader before `Start` goes out, so that the first batch cannot arrive without one.
         match (&request, batches) {
             (LogRequest::Start { request, .. }, Some(batches)) => {
-                self.inbox.readers().insert(*request, batches);
+                let credits = WINDOW;
+                self.inbox
+                    .readers()
+                    .insert(*request, Reader { batches, credits });
+            }
+            (LogRequest::Credit { request }, _) => {
+                if let Some(reader) = self.inbox.readers().get_mut(request) {
+                    reader.credits += 1;
+                }
             }
             (LogRequest::Stop { request }, _) => drop(self.inbox.readers().remove(request)),
-            (LogRequest::Start { .. } | LogRequest::Credit { .. }, _) => {}
+            (LogRequest::Start { .. }, None) => {}
         }
         Some(request)
     }
@@ -121,16 +136,19 @@ impl LogInbox {
     pub(crate) fn deliver(&self, batch: LogBatch) {
         let request = batch.request;
         let mut readers = self.readers();
+        let Some(reader) = readers.get_mut(&request) else {
+            return;
+        };
 
-        // The channel has room for every credit, so it is full only if the peer ignores them.
-        if let Some(reader) = readers.get(&request)
-            && reader.try_send(batch).is_err()
-        {
+        // Room in the channel is not enough: a peer that sends without reading would fill the outbox with credits.
+        if reader.credits > 0 && reader.batches.try_send(batch).is_ok() {
+            reader.credits -= 1;
+        } else {
             readers.remove(&request);
         }
     }
 
-    fn readers(&self) -> LockGuard<'_, BTreeMap<u64, mpsc::Sender<LogBatch>>> {
+    fn readers(&self) -> LockGuard<'_, BTreeMap<u64, Reader>> {
         self.0.lock()
     }
 }

@@ -206,6 +206,26 @@ mod tests {
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
+    async fn credits_do_not_pile_up_for_a_peer_that_sends_without_reading() {
+        let (client, mut outbox, inbox) = LogClient::new();
+        let mut remote = client.start(Vec::new(), LogOptions::default());
+        let Some(LogRequest::Start { request, .. }) = outbox.next().await else {
+            panic!("no request was sent");
+        };
+
+        // The reader keeps up, but none of its credits is sent.
+        for count in 0..=WINDOW {
+            inbox.deliver(LogBatch {
+                request,
+                items: vec![line(0)],
+                is_last: false,
+            });
+            assert_eq!(remote.next().await.is_some(), count < WINDOW);
+        }
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn logs_are_merged_by_time_without_reading_them_to_their_end() {
         let sources = vec![
             stream::iter((10..).step_by(10)).map(line).boxed(),
