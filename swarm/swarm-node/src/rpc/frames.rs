@@ -10,13 +10,15 @@
 //! `more` is 1 if the message continues in the next frame, and 0 in its last frame. The receiver
 //! allocates memory only as bytes arrive, and decides how long a message from this peer may be.
 //!
-//! Only silence ends a transfer. A read's timeout starts again whenever bytes arrive. A write has none of
+//! Only silence ends a manager's transfer. A read's timeout starts again whenever bytes arrive. A write has none of
 //! its own, because only the kernel sees whether a full socket is draining; it fails the connection if not.
+//! A peer whose messages are limited in length must also finish each of them within ten minutes.
 
 use std::{fmt, io, pin::pin, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Serialize, de::DeserializeOwned};
+use swarm_diagnosis::untrusted_text::printable;
 use swarm_io::blocking;
 use swarm_state::worker::HEARTBEAT_INTERVAL;
 use tokio::{
@@ -80,6 +82,9 @@ pub enum FrameError {
         /// The timeout.
         after: Duration,
     },
+    /// A message kept arriving for longer than this peer may take.
+    #[error("message not finished within {MAX_MESSAGE_TIME:?}")]
+    TooSlow,
     /// The socket or TLS failed.
     #[error("connection failed: {0}")]
     Io(#[source] io::Error),
@@ -185,6 +190,7 @@ impl<S: AsyncRead> FrameReader<S> {
             return Ok(message);
         }
 
+        let mut started = None;
         loop {
             let frame = self.recv_frame(timeout).await?;
             if self.partial.len().saturating_add(frame.payload.len()) > self.limit {
@@ -199,6 +205,12 @@ impl<S: AsyncRead> FrameReader<S> {
             self.partial.extend_from_slice(&frame.payload);
             if !frame.has_more {
                 return Ok(std::mem::take(&mut self.partial).freeze());
+            }
+
+            // Even an empty frame restarts the timeout, so the peer could make us keep its bytes for ever.
+            let started = started.get_or_insert_with(time::Instant::now);
+            if self.limit != usize::MAX && started.elapsed() > MAX_MESSAGE_TIME {
+                return Err(FrameError::TooSlow);
             }
             progress(&self.partial);
         }
@@ -381,7 +393,11 @@ fn check_value_count(json: &[u8], max: usize) -> Result<(), FrameError> {
 }
 
 fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, FrameError> {
-    let decoded = serde_json::from_slice(message).map_err(FrameError::Malformed)?;
+    // The error quotes an unexpected string in full, and ends up in the log.
+    let decoded = serde_json::from_slice(message).map_err(|error| {
+        let text = printable(&error.to_string(), MAX_ERROR_LEN);
+        FrameError::Malformed(serde::de::Error::custom(text))
+    })?;
     tracing::trace!(
         kind = kind_in(message),
         len = message.len(),
@@ -393,7 +409,11 @@ fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, FrameError> {
 /// A message may have one value for this many bytes of its sender's limit.
 const BYTES_PER_VALUE: usize = 16;
 const HEADER_LEN: usize = 4;
+/// Enough for an error that lists the variants of a message.
+const MAX_ERROR_LEN: usize = 500;
 const MAX_FRAME_LEN: usize = 64 << 10;
+/// Enough for 4 MiB, about the longest message of a worker, at 56 kbit/s.
+const MAX_MESSAGE_TIME: Duration = Duration::from_secs(600);
 const MIN_READ_LEN: usize = 4 << 10;
 /// Progress reports stand in for session heartbeats, so they use the same interval.
 const PROGRESS_INTERVAL: Duration = HEARTBEAT_INTERVAL;
@@ -462,6 +482,37 @@ mod tests {
 
         let ((), received) = tokio::join!(trickle, reader.recv::<u32>(Duration::from_secs(3)));
         assert_eq!(received.unwrap(), 123_456_789);
+    }
+
+    #[test]
+    fn an_error_quotes_only_the_beginning_of_a_malformed_message() {
+        let message = serde_json::to_vec(&"x".repeat(1 << 20)).unwrap();
+        let text = decode::<u32>(&message).unwrap_err().to_string();
+        assert!(text.contains("invalid type") && text.len() < 1000);
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    async fn only_a_manager_may_take_longer_than_ten_minutes_for_a_message() {
+        for (limit, seconds, is_received) in [
+            (4 << 20, 590, true),
+            (4 << 20, 610, false),
+            (usize::MAX, 6000, true),
+        ] {
+            let (mut link, end) = tokio::io::duplex(1 << 20);
+            let mut reader = Frames::new(end).reader;
+            reader.set_limit(limit);
+            let trickle = async {
+                for _ in 0..seconds {
+                    link.write_all(&[1, 0, 0, 0]).await.unwrap();
+                    time::sleep(Duration::from_secs(1)).await;
+                }
+                link.write_all(&[0, 0, 0, 0]).await.unwrap();
+            };
+
+            let ((), received) = tokio::join!(trickle, reader.recv_bytes(Duration::from_secs(3)));
+            assert_eq!(received.is_ok(), is_received, "{seconds} s");
+        }
     }
 
     fn pipe() -> (FrameWriter<DuplexStream>, FrameReader<DuplexStream>) {
