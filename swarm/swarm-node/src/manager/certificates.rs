@@ -36,7 +36,7 @@ pub(super) async fn renew(
 
     // Each renewal appends a small entry. Waiting here holds up one of the node's few connections, whereas
     // background tasks could pile up.
-    manager.log_throttle.pace(node, 0).await;
+    manager.throttle.pace_entry(node, 0).await;
     let has_expired = !peer.is_valid_at(clock::system_now());
 
     // Stale state is dangerous in these two cases. It could grant rights that the node has lost, or wrongly

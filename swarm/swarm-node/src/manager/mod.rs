@@ -32,10 +32,10 @@ mod joins;
 mod leader;
 #[cfg(feature = "unstable")]
 mod log_reader;
-mod log_throttle;
 mod logs;
 mod nat;
 mod node_requests;
+mod node_throttle;
 mod peers;
 mod questions;
 mod raft_group;

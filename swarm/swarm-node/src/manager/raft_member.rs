@@ -30,8 +30,8 @@ use tokio::{
 
 use super::{
     catalog_cache::CatalogCache,
-    log_throttle::LogThrottle,
     node_requests::NodeRequests,
+    node_throttle::NodeThrottle,
     state_machine::{MemberContext, ReplicatedState, admit, decode_reply},
     store_freshness::Freshness,
     store_throttle::StoreThrottle,
@@ -80,7 +80,7 @@ pub(crate) struct ManagerCore {
     pub(super) catalog: CatalogCache,
     pub(super) address_book: Lock<AddressBook>,
     pub(super) node_requests: NodeRequests,
-    pub(super) log_throttle: LogThrottle,
+    pub(super) throttle: NodeThrottle,
     pub(super) store_throttle: StoreThrottle,
     pub(super) store_freshness: Freshness,
     /// The commit index at the start, up to which the log is replayed even without a leader.
@@ -163,7 +163,7 @@ impl ManagerCore {
             catalog: CatalogCache::default(),
             address_book: Lock::default(),
             node_requests: NodeRequests::default(),
-            log_throttle: LogThrottle::default(),
+            throttle: NodeThrottle::default(),
             store_throttle: StoreThrottle::new(),
             store_freshness: Freshness::default(),
             #[cfg(feature = "unstable")]
@@ -372,7 +372,7 @@ impl ManagerCore {
         operation: Operation,
     ) -> Result<Reply, RequestError> {
         let entry = encode(&operation.at(clock::now()).with_random(clock::random))?;
-        self.log_throttle.pace(node, entry.len()).await;
+        self.throttle.pace_entry(node, entry.len()).await;
         self.propose_entry(entry).await
     }
 

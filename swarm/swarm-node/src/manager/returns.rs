@@ -39,7 +39,7 @@ pub(super) async fn serve(manager: &ManagerCore, mut connection: Connection, nod
     match answer(manager, node, &request).await {
         Ok(reply) => drop(connection.send(&reply).await),
         Err(error) => {
-            if is_new_failure(node, &error) {
+            if is_new_failure(node, &error) && manager.throttle.may_log(node) {
                 tracing::info!(%node, %error, "a node's return was interrupted");
             }
         }

@@ -64,17 +64,25 @@ enum SessionEnd {
 }
 
 impl SessionEnd {
-    fn log(&self, node: NodeId) {
+    fn log(&self, manager: &ManagerCore, node: NodeId) {
         // Connections break whenever a node restarts, but these reasons are likely to recur.
         let needs_attention = matches!(
             self,
             Self::Store(_)
-                | Self::Receive(FrameError::TooLong { .. } | FrameError::Malformed(_))
+                | Self::Receive(
+                    FrameError::TooLong { .. } | FrameError::TooSlow | FrameError::Malformed(_)
+                )
                 | Self::Send(FrameError::Malformed(_))
         );
         if needs_attention && !is_new_failure(node, self) {
             return;
         }
+
+        // A worker can open sessions as often as it likes, and give each a different reason to fail.
+        if !manager.throttle.may_log(node) {
+            return;
+        }
+
         if needs_attention {
             tracing::warn!(%node, reason = %self, "session ended");
         } else {
@@ -97,7 +105,7 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         .await
     {
         Ok(first) => first,
-        Err(error) => return SessionEnd::Receive(error).log(node),
+        Err(error) => return SessionEnd::Receive(error).log(&manager, node),
     };
     let WorkerMessage::Register {
         mut description,
@@ -129,7 +137,7 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         })
     });
     if let Err(error) = checked {
-        if is_new_failure(node, &error) {
+        if is_new_failure(node, &error) && manager.throttle.may_log(node) {
             tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
         }
         return refuse(&mut connection, &LeaderMessage::Rejected(error)).await;
@@ -177,14 +185,16 @@ async fn run(
         error = keep_alive(&mut connection) => Err(RequestError::new(RequestErrorKind::Unavailable, error.to_string())),
     };
     if let Err(error) = registered {
-        if is_new_failure(node, &error) {
+        if is_new_failure(node, &error) && manager.throttle.may_log(node) {
             tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
         }
         return;
     }
 
-    let addr = manager.read(|state| state.node(node)?.status.addr);
-    tracing::info!(%node, addr = addr.map(tracing::field::display), "session started");
+    if manager.throttle.may_log(node) {
+        let addr = manager.read(|state| state.node(node)?.status.addr);
+        tracing::info!(%node, addr = addr.map(tracing::field::display), "session started");
+    }
 
     // Store the routes before sending an assignment, because the node's subnets must not overlap them.
     if let Some(routes) = routes {
@@ -207,7 +217,7 @@ async fn run(
         Some(never) = catalog_feed::serve(manager, node, subscriptions, responses.clone()) => match never {},
         () = answer_loop(manager, node, &feed, inbox, responses) => SessionEnd::Stopping,
     };
-    end.log(node);
+    end.log(manager, node);
 }
 
 /// Returns whether we have all that the node has seen. Otherwise an assignment would roll it back.
@@ -406,12 +416,14 @@ async fn report_findings(
 async fn report_routes(manager: &ManagerCore, node: NodeId, networks: HostNetworks) {
     // `State::apply` would reject this too, but only after it had been written to the log.
     if networks.max_list_len() > HostNetworks::MAX_LEN {
-        tracing::warn!(
-            %node,
-            routes = networks.max_list_len(),
-            max = HostNetworks::MAX_LEN,
-            "ignoring the node's routes: too many"
-        );
+        if manager.throttle.may_log(node) {
+            tracing::warn!(
+                %node,
+                routes = networks.max_list_len(),
+                max = HostNetworks::MAX_LEN,
+                "ignoring the node's routes: too many"
+            );
+        }
         return;
     }
 
@@ -420,7 +432,9 @@ async fn report_routes(manager: &ManagerCore, node: NodeId, networks: HostNetwor
     }
 
     let report = Operation::ReportRoutes { node, networks };
-    if let Err(error) = manager.propose_for(node, report).await {
+    if let Err(error) = manager.propose_for(node, report).await
+        && manager.throttle.may_log(node)
+    {
         tracing::warn!(%node, error = %wording().message(&error), "ignoring the node's routes");
     }
 }

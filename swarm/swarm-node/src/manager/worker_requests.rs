@@ -3,7 +3,7 @@
 //! networks and services, and findings.
 
 use swarm_state::{
-    AttachRequest, NetworkId, NodeId, Operation, ReplyValue, RequestError, RequestErrorKind,
+    AttachRequest, NetworkId, NodeId, Operation, ReplyValue, RequestError, RequestErrorKind, State,
     TaskId, object::AttachmentReport, reconcile,
 };
 
@@ -22,6 +22,14 @@ pub(super) async fn answer(
     request: Request,
 ) -> Result<Response, RequestError> {
     tracing::debug!(request = kind_of(&request), "answering a request");
+
+    // These cost us far more than the worker, which could repeat them without a pause.
+    if matches!(request, Request::Catalog) {
+        let objects = manager.read(catalog_sources);
+        manager.throttle.pace_catalog(node, objects).await;
+    } else if matches!(request, Request::Diagnose) {
+        manager.throttle.pace_diagnosis(node).await;
+    }
 
     // The state may be stale if we have only just been elected or have lost the quorum.
     if needs_latest_state(&request) {
@@ -72,6 +80,12 @@ pub(super) async fn answer(
             update_attachments(manager, node, detach, attach).await
         }
     }
+}
+
+/// The number of objects from which the catalog is built.
+fn catalog_sources(state: &State) -> usize {
+    let workloads = state.tasks().len() + state.attachments().len();
+    workloads + state.services().len() + state.networks().len()
 }
 
 /// Lookups are returned straight to a caller, so they must be current. Other requests either go through the
