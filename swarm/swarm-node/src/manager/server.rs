@@ -44,16 +44,12 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut listener: Listener) {
     loop {
         let accepted = listener.accept().await;
 
-        // Only managers may have any number of connections. Those without a certificate are limited by the listener.
         let mut slot = None;
-        if let Some(peer) = accepted.connection.peer()
-            && (accepted.hello.required_role() != Some(CertRole::Manager)
-                || !is_raft_member(&manager, peer))
-        {
-            slot = workers.admit(peer.node_id);
+        if let Some(node) = charged_node(&manager, &accepted) {
+            slot = workers.admit(node);
             if slot.is_none() {
-                if is_new_failure(manager.node, peer.node_id) {
-                    tracing::warn!(node = %peer.node_id, "rejected a connection: the node has too many");
+                if is_new_failure(manager.node, node) {
+                    tracing::warn!(%node, "rejected a connection: the node has too many");
                 }
                 continue;
             }
@@ -71,6 +67,21 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut listener: Listener) {
             drop(slot);
         });
     }
+}
+
+/// The node whose limit a connection counts against. Only managers may have any number of connections. Those
+/// without a certificate are limited by the listener.
+fn charged_node(manager: &ManagerCore, accepted: &Accepted) -> Option<NodeId> {
+    let peer = accepted.connection.peer()?;
+    if accepted.hello.required_role() != Some(CertRole::Manager) || !is_raft_member(manager, peer) {
+        return Some(peer.node_id);
+    }
+
+    // Otherwise a worker could have as many sessions again through each follower.
+    if let Hello::SessionOf { node } = accepted.hello {
+        return Some(node);
+    }
+    None
 }
 
 /// Counts the open connections of each node, as references to one `Arc` per node.
@@ -194,7 +205,13 @@ async fn dispatch(manager: Arc<ManagerCore>, mut connection: Connection, hello: 
                 () = loses_control(&manager, &peer) => {}
             }
         }
-        (Hello::Return, Some(peer)) => returns::serve(&manager, connection, peer.node_id).await,
+        (Hello::Return, Some(peer)) => {
+            let is_member = || access::check(&manager, Some(&peer), &Hello::Return).is_ok();
+            tokio::select! {
+                () = returns::serve(&manager, connection, peer.node_id) => {}
+                () = manager.wait_while(is_member) => {}
+            }
+        }
         (Hello::Withdraw, Some(peer)) => joins::withdraw(&manager, connection, peer.node_id).await,
         (Hello::Greet, Some(_)) => {}
         (Hello::Duplicate, Some(peer)) => {

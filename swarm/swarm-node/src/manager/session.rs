@@ -42,6 +42,8 @@ use crate::{
 /// Rate limit for a node's route and finding reports, which are written to the Raft log. Well-behaved workers
 /// report less often.
 const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a session that is over may take to tell its worker why.
+const END_GRACE: Duration = Duration::from_secs(5);
 
 /// Why a session has ended.
 #[derive(Debug, thiserror::Error)]
@@ -216,8 +218,30 @@ async fn run(
         Some(never) = feed.serve(manager, node, responses.clone()) => match never {},
         Some(never) = catalog_feed::serve(manager, node, subscriptions, responses.clone()) => match never {},
         () = answer_loop(manager, node, &feed, inbox, responses) => SessionEnd::Stopping,
+        end = overdue_end(manager, session) => end,
     };
     end.log(manager, node);
+}
+
+/// Returns a while after [`write_loop`] should have ended the session. That loop notices nothing during a write,
+/// which a worker that reads slowly can prolong at will.
+async fn overdue_end(manager: &ManagerCore, session: SessionId) -> SessionEnd {
+    let mut end = None;
+    loop {
+        // This polls, because waking every session for each entry of the log would cost more.
+        sleep(END_GRACE).await;
+        if let Some(end) = end {
+            return end;
+        }
+
+        if !manager.is_leader() {
+            end = Some(SessionEnd::NotLeader);
+        } else if manager.read(|state| state.node(session.node()).is_none()) {
+            end = Some(SessionEnd::Removed);
+        } else if manager.decide(|leader| leader.next_heartbeat(session).is_none()) {
+            end = Some(SessionEnd::Superseded);
+        }
+    }
 }
 
 /// Returns whether we have all that the node has seen. Otherwise an assignment would roll it back.

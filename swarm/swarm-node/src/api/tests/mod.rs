@@ -1,6 +1,7 @@
 //! Who may say what on the manager port. These tests run real nodes, and are inside the crate because the
-//! table has to name the private message types. `lost_managers` shares their helpers.
+//! table has to name the private message types. `limits` and `lost_managers` share their helpers.
 
+mod limits;
 mod lost_managers;
 mod peer;
 mod table;

@@ -144,7 +144,7 @@ impl Peer {
         }
     }
 
-    async fn send(&self, mut hello: Value, messages: &[Value]) -> Connection {
+    pub(super) async fn send(&self, mut hello: Value, messages: &[Value]) -> Connection {
         let config = Arc::clone(&self.config);
         let mut connection = Connection::dial(self.manager, config, tls::SERVER_NAME, TIMEOUT)
             .await
