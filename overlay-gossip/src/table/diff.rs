@@ -1,12 +1,14 @@
 //! Changes between two snapshots of a table.
 
+use std::sync::Arc;
+
 use super::snapshot::id;
 use crate::{NetworkId, Record, TableSnapshot};
 
 /// Computes the changes between consecutive snapshots of a table.
 ///
 /// Applying the changes in order always reproduces the latest snapshot, even if intermediate states
-/// were skipped. Only changed records are cloned.
+/// were skipped. The changes share their records with the snapshots, so even a long list takes little memory.
 ///
 /// ```
 /// use overlay_gossip::{NetworkId, RecordChange, TableDiff};
@@ -35,16 +37,16 @@ pub struct TableDiff {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum RecordChange {
     /// The record is new.
-    Added(Record),
+    Added(Arc<Record>),
     /// The record's value, phase, version or staleness changed.
     Changed {
         /// In the older snapshot.
-        old: Record,
+        old: Arc<Record>,
         /// In the newer snapshot.
-        new: Record,
+        new: Arc<Record>,
     },
     /// The record was withdrawn, or its owner was removed.
-    Removed(Record),
+    Removed(Arc<Record>),
 }
 
 impl TableDiff {
@@ -96,7 +98,7 @@ impl TableDiff {
         &'a self,
         snapshot: &'a TableSnapshot,
         other: &TableSnapshot,
-    ) -> impl Iterator<Item = &'a Record> + use<'a> {
+    ) -> impl Iterator<Item = &'a Arc<Record>> + use<'a> {
         snapshot
             .not_shared_with(other)
             .filter(|record| record.network == self.network && record.table == self.table)

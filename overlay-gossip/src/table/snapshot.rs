@@ -136,13 +136,15 @@ impl TableSnapshot {
     }
 
     /// The records in chunks that are not shared with `other`.
-    pub(super) fn not_shared_with(&self, other: &Self) -> impl Iterator<Item = &Record> + use<'_> {
+    pub(super) fn not_shared_with(
+        &self,
+        other: &Self,
+    ) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
         let shared: BTreeSet<_> = other.chunks.iter().map(Arc::as_ptr).collect();
         self.chunks
             .iter()
             .filter(move |chunk| !shared.contains(&Arc::as_ptr(chunk)))
             .flat_map(|chunk| chunk.iter())
-            .map(Arc::as_ref)
     }
 
     /// The index of the chunk into which this record belongs.

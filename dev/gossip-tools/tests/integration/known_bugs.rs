@@ -1,6 +1,7 @@
 //! Bugs of other projects, each as a scenario that works here.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gossip_tools::sim::scenario::{Outcome, Plan, Scenario};
@@ -113,7 +114,7 @@ fn the_changes_of_a_table_lead_to_its_content() {
     let mut world = joined(8, 4, Profile::Fast);
     world.join_network_all("net");
     let mut diff = TableDiff::new(&network_id("net"), "t");
-    let mut replayed: BTreeMap<(NodeName, String), Record> = BTreeMap::new();
+    let mut replayed: BTreeMap<(NodeName, String), Arc<Record>> = BTreeMap::new();
     let id = |record: &Record| (record.owner.clone(), record.key.clone());
     let (mut added, mut changed, mut removed) = (0, 0, 0);
     world.network.link.loss = 0.2;
@@ -150,7 +151,12 @@ fn the_changes_of_a_table_lead_to_its_content() {
                 }
             }
         }
-        assert!(replayed.values().eq(world.records(0, "net").iter()));
+        assert!(
+            replayed
+                .values()
+                .map(Arc::as_ref)
+                .eq(world.records(0, "net").iter())
+        );
     }
     assert!(
         added > 0 && changed > 0 && removed > 0,

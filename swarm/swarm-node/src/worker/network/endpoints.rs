@@ -245,7 +245,7 @@ impl EndpointIndex {
         self.saved.retain(|_, saved| {
             let is_outdated = nodes.contains(&saved.node);
             if is_outdated {
-                removals.extend(to_record(saved).map(RecordChange::Removed));
+                removals.extend(to_record(saved).map(Arc::new).map(RecordChange::Removed));
             }
             !is_outdated && self.workloads.contains_key(&saved.workload)
         });
