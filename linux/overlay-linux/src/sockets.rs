@@ -61,6 +61,9 @@ impl Selection {
         let mut socket = Socket::open(libc::NETLINK_SOCK_DIAG)?;
         let states = self.states.to_ne_bytes();
 
+        // A dump of many more sockets than we look at fails, and `/proc` is read instead.
+        socket.limit_lists(self.limit.saturating_mul(2 * MESSAGE_LEN));
+
         let mut addresses = BTreeSet::new();
         for family in [AF_INET, AF_INET6] {
             // `struct inet_diag_req_v2`, without the id of a socket.
@@ -144,6 +147,8 @@ fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
+/// About the length of the message for one socket.
+const MESSAGE_LEN: usize = 128;
 /// Enough for a server that listens on every port.
 const MAX_LISTENERS: usize = 1 << 16;
 
