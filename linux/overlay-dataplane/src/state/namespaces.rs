@@ -43,6 +43,20 @@ impl State {
             .filter_map(|id| self.workloads.get_key_value(id))
     }
 
+    /// Reads what is already in the namespace of a workload.
+    pub(super) fn inventory(
+        &self,
+        netns: &NetNs,
+        workload: &Workload,
+        devices: &[Device],
+    ) -> Result<Inventory, UpdateError> {
+        let gateway_interface = wanted_gateway_interface(workload, devices);
+        let mut names: Vec<_> = devices.iter().map(|device| &device.name).collect();
+        names.push(&gateway_interface);
+
+        Inventory::read(netns, self.gateway.subnet(), &names).map_err(UpdateError::namespace)
+    }
+
     /// Chooses the name of the gateway interface. Renaming means recreating the device, so it
     /// happens only if this workload has the namespace to itself and its new description calls for
     /// it.
@@ -223,7 +237,7 @@ impl State {
 }
 
 /// The chosen name, or the first free `ethN` after the workload's devices.
-pub(super) fn wanted_gateway_interface(workload: &Workload, devices: &[Device]) -> LinkName {
+fn wanted_gateway_interface(workload: &Workload, devices: &[Device]) -> LinkName {
     if let Some(name) = &workload.gateway_interface_name {
         return name.clone();
     }

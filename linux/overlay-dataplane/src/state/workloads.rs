@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{State, UpdateError, check_bypass, claims, namespaces::wanted_gateway_interface};
+use super::{State, UpdateError, check_bypass, claims};
 use crate::{
     LinkName, NetNs, NetworkId, NetworkKind, ObjectId, PublishedPort, Workload, WorkloadId,
     WorkloadKind,
@@ -140,19 +140,6 @@ impl State {
         self.join_namespace(id, attached, gateway_interface, &inventory);
         self.topology_version += 1;
         Ok(())
-    }
-
-    fn inventory(
-        &self,
-        netns: &NetNs,
-        workload: &Workload,
-        devices: &[Device],
-    ) -> Result<Inventory, UpdateError> {
-        let gateway_interface = wanted_gateway_interface(workload, devices);
-        let mut names: Vec<_> = devices.iter().map(|device| &device.name).collect();
-        names.push(&gateway_interface);
-
-        Inventory::read(netns, self.gateway.subnet(), &names).map_err(UpdateError::namespace)
     }
 
     /// Rejects a workload while a few descriptors are still free. If it took the very last ones, its
