@@ -7,7 +7,8 @@
 //! known generation (or the largest that a clock could produce), so that the owner can overtake a single false claim.
 //! That does not stop a hostile member, because the step can be repeated, even within one message. The owner ignores a
 //! claim that has moved so far ahead, and its records are then ignored by every node that has accepted the claim. This
-//! outlasts the removal of the forger and a restart of the owner, and ends only when those nodes are restarted.
+//! outlasts the removal of the forger and a restart of the owner, and passes to any node that starts beside one of them. It ends only
+//! when they have all been stopped at the same time.
 
 use std::time::Instant;
 

@@ -110,7 +110,8 @@ fn full_gossip(stats: &overlay_gossip::Stats) -> Option<Finding> {
         Cause::FullGossip,
         problem,
         "If the swarm has thousands of nodes or tens of thousands of workloads, make it smaller. \
-         Otherwise a node may be compromised: remove that node, then restart every daemon",
+         Otherwise a node may be compromised: remove that node, then stop every daemon before \
+         you start any again",
     ))
 }
 
