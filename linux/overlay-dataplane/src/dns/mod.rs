@@ -11,6 +11,7 @@
 //! DNAT rules redirect queries to the real port.
 
 mod host;
+mod incoming;
 mod limits;
 mod origin;
 mod port_rules;

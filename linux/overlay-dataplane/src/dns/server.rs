@@ -10,7 +10,7 @@ use std::{
 
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
-    sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, recv, sendmmsg},
+    sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, sendmmsg},
 };
 use overlay_lb::swarm::dns::{Answer, Query, Question, ResponseCode, answer_without_upstream};
 use overlay_linux::{
@@ -28,6 +28,7 @@ use tokio::{
 
 use super::{
     ServerId,
+    incoming::Incoming,
     limits::{Limits, MAX_QUERY_LEN},
     sockets::{Listeners, ServerSockets},
     stats::{Outcome, QueryCounters},
@@ -38,8 +39,10 @@ use super::{
 const MAX_BATCH: usize = 32;
 /// How long a TCP client may take to send its next query, or to read an answer.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it may take to begin its next query while other clients wait for their turn.
+/// How long it may take to begin its next query while the limit of clients is reached.
 const TCP_CROWDED_TIMEOUT: Duration = Duration::from_millis(500);
+/// Over TCP, each message begins with its length (RFC 1035 §4.2.2).
+const PREFIX_LEN: usize = 2;
 /// Back-off after a socket error, so that a persistent error does not spin.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
@@ -236,43 +239,46 @@ async fn serve_client(
     let _ = SockRef::from(&stream).shutdown(Shutdown::Write);
 }
 
-/// Serves one TCP connection. Each query is only peeked at until it has been answered, so that
-/// after a restart the next data plane still finds it in the socket.
+/// Serves one TCP connection.
 async fn answer_queries(server: &Server, stream: &mut TcpStream) -> io::Result<()> {
-    // Over TCP, each message has a two-byte length prefix (RFC 1035 §4.2.2).
-    while let Some(prefix) = next_prefix(stream, &server.limits).await? {
-        let len = usize::from(u16::from_be_bytes(prefix));
+    let mut message = Incoming::default();
+    while let Some(len) = next_len(stream, &mut message, &server.limits).await? {
         if len > MAX_QUERY_LEN {
             server.counters.count(Outcome::Malformed);
             break;
         }
-        let mut message = vec![0; prefix.len() + len];
-        timeout(TCP_IDLE_TIMEOUT, peek_exact(stream, &mut message)).await??;
+        let whole = timeout(TCP_IDLE_TIMEOUT, message.peek(stream, PREFIX_LEN + len)).await??;
 
-        let (_, packet) = message.split_at(prefix.len());
+        let (_, packet) = whole.split_at(PREFIX_LEN);
         let bytes = match server.handle_packet(packet, false) {
             Verdict::Reply(bytes) => bytes,
             Verdict::Forward(query) => server.forward(query, packet, false).await,
             Verdict::Ignore => break,
         };
 
+        message.look_ahead(stream);
+
         let len = u16::try_from(bytes.len()).map_err(io::Error::other)?;
         let answer = [&len.to_be_bytes(), bytes.as_slice()].concat();
         timeout(TCP_IDLE_TIMEOUT, stream.write_all(&answer)).await??;
         // The answer is on its way, so the query can finally be consumed.
-        recv(stream.as_raw_fd(), &mut message, MsgFlags::empty())?;
+        message.consume(stream)?;
     }
     Ok(())
 }
 
-/// Waits for the next query to begin. Returns `None` if the client has been idle for too long, which is
-/// much sooner while others wait (RFC 7766 §6.2.3).
-async fn next_prefix(stream: &TcpStream, limits: &Limits) -> io::Result<Option<[u8; 2]>> {
+/// Waits for the length of the next query. Returns `None` if the client has been idle for too long, which is
+/// much sooner while there is no room for another (RFC 7766 §6.2.3).
+async fn next_len(
+    stream: &TcpStream,
+    message: &mut Incoming,
+    limits: &Limits,
+) -> io::Result<Option<usize>> {
     let deadline = Instant::now() + TCP_IDLE_TIMEOUT;
-    let mut prefix = [0; 2];
     loop {
-        if let Ok(peeked) = timeout(TCP_CROWDED_TIMEOUT, peek_exact(stream, &mut prefix)).await {
-            return peeked.map(|()| Some(prefix));
+        if let Ok(peeked) = timeout(TCP_CROWDED_TIMEOUT, message.peek(stream, PREFIX_LEN)).await {
+            let prefix = peeked?.try_into().expect("this many bytes were asked for");
+            return Ok(Some(u16::from_be_bytes(prefix).into()));
         }
         if limits.tcp_clients.available_permits() == 0 || Instant::now() >= deadline {
             return Ok(None);
@@ -291,29 +297,6 @@ async fn flush(stream: &TcpStream) {
         }
     };
     let _ = stream.async_io(Interest::WRITABLE, is_writable).await;
-}
-
-/// Like `read_exact`, but without consuming the bytes.
-async fn peek_exact(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<()> {
-    loop {
-        let ready = stream.ready(Interest::READABLE).await?;
-        let peeked = stream.try_io(Interest::READABLE, || {
-            // Treat a short read as `WouldBlock`, so that tokio clears readiness and waits for more
-            // data.
-            if recv(stream.as_raw_fd(), buffer, MsgFlags::MSG_PEEK)? < buffer.len() {
-                return Err(io::ErrorKind::WouldBlock.into());
-            }
-            Ok(())
-        });
-
-        match peeked {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            done => return done,
-        }
-        if ready.is_read_closed() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
 }
 
 impl Server {

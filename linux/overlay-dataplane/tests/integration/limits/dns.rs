@@ -146,6 +146,29 @@ fn tcp_clients_beyond_the_limit_wait_for_idle_ones_and_are_served() {
     }
 }
 
+#[test(namespaces)]
+fn a_tcp_client_may_send_more_queries_at_once_than_our_socket_holds() {
+    let (_cluster, [busy, _]) = cluster_with_workloads();
+    let mut client = connect(&busy, 1).remove(0);
+    client.set_read_timeout(Some(answer_timeout())).unwrap();
+
+    let mut sender = client.try_clone().unwrap();
+    thread::spawn(move || {
+        for id in (0..5000).step_by(1000) {
+            let questions = (id..id + 1000).flat_map(|id| framed(&query(id, &["w12"])));
+            sender.write_all(&Vec::from_iter(questions)).unwrap();
+        }
+    });
+
+    for id in 0..5000_u16 {
+        let mut len = [0; 2];
+        client.read_exact(&mut len).unwrap();
+        let mut answer = vec![0; u16::from_be_bytes(len).into()];
+        client.read_exact(&mut answer).unwrap();
+        assert_eq!(answer[..2], id.to_be_bytes());
+    }
+}
+
 #[test(slow, namespaces)]
 fn a_tcp_client_that_never_reads_leaves_little_in_our_socket_and_is_reset() {
     let (_cluster, [hostile, _]) = cluster_with_workloads();
