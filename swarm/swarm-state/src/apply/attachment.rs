@@ -68,19 +68,22 @@ impl State {
         node: NodeId,
         reports: &[(TaskId, AttachmentReport)],
     ) -> ReplyValue {
-        for (id, report) in reports {
-            if self.attachment_of(node, *id).is_none() {
-                continue;
-            }
+        let mut ranges: usize = self
+            .grants(&Key::Node(node))
+            .map(|grant| grant.report.host_ports.len())
+            .sum();
 
-            let other_ranges: usize = self
-                .grants(&Key::Node(node))
-                .filter(|grant| grant.id != *id)
-                .map(|grant| grant.report.host_ports.len())
-                .sum();
-            let room = MAX_PORT_RANGES_PER_NODE.saturating_sub(other_ranges);
+        for (id, report) in reports {
+            let Some(grant) = self.attachment_of(node, *id) else {
+                continue;
+            };
+
+            ranges -= grant.report.host_ports.len();
             let mut report = report.clone();
-            report.host_ports.truncate(room);
+            report
+                .host_ports
+                .truncate(MAX_PORT_RANGES_PER_NODE.saturating_sub(ranges));
+            ranges += report.host_ports.len();
 
             // Don't bump the version: the node relies on it to tell whether a grant has been
             // repurposed.
