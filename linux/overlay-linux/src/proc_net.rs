@@ -1,6 +1,10 @@
 //! Reads the files of `/proc/net` for the network namespace of the calling thread.
 
-use std::{collections::BTreeMap, fs::File, io};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read},
+};
 
 /// The kernel's counters of dropped packets in one network namespace, by name.
 ///
@@ -76,9 +80,14 @@ pub fn snmp_counter(text: &str, group: &str, column: &str) -> Option<u64> {
 /// The content of a file such as `snmp`.
 ///
 /// # Errors
-/// The kernel lacks the file, or `/proc` is not mounted.
+/// The kernel lacks the file, `/proc` is not mounted, or the file exceeds 256 KiB. A workload can make `dev`
+/// that long with 2,000 links.
 pub fn read(name: &str) -> io::Result<String> {
-    io::read_to_string(open(name)?)
+    let text = io::read_to_string(open(name)?.take(MAX_LEN))?;
+    if text.len() as u64 == MAX_LEN {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(text)
 }
 
 /// Opens a file that may be too long to [`read`] at once.
@@ -104,6 +113,7 @@ fn column_sum(text: &str, column: &str) -> Option<u64> {
     values.sum()
 }
 
+const MAX_LEN: u64 = 256 << 10;
 /// The name of each drop counter, with its group and column in the kernel's files.
 const DROP_COUNTERS: [(&str, &str, &str); 13] = [
     ("IpInHdrErrors", "Ip", "InHdrErrors"),

@@ -63,6 +63,7 @@ impl Inventory {
 
         Ok(Self {
             is_crowded: true,
+            other_networks: OtherNetworks::read_only_dns(netlink.netns())?,
             ..Self::of_interfaces(interfaces, gateway)
         })
     }

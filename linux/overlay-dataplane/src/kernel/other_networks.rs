@@ -25,15 +25,23 @@ impl OtherNetworks {
         let interfaces = netlink.interfaces()?;
         let routes = netlink.routes_of_all_tables()?;
 
-        // Docker's server has the same address as ours, and a random port.
+        Ok(Self {
+            bypass: find_bypass(&interfaces, &routes),
+            ..Self::read_only_dns(netns)?
+        })
+    }
+
+    /// Works however many links the namespace has.
+    pub(crate) fn read_only_dns(netns: &NetNs) -> Result<Self, LinkError> {
         let sockets = netns.run(sockets::udp_listeners).flatten();
+
+        // Docker's server has the same address as ours, and a random port.
         let has_docker_dns = sockets
             .map_err(netlink::open_error)?
             .iter()
             .any(|socket| socket.ip() == dns::SERVER_ADDR && socket.port() != dns::SERVER_PORT);
-
         Ok(Self {
-            bypass: find_bypass(&interfaces, &routes),
+            bypass: None,
             has_docker_dns,
         })
     }

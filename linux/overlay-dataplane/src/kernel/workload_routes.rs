@@ -20,6 +20,7 @@ use std::{
 use ipnet::IpNet;
 use overlay_linux::link::{
     self, Change, Desired, IpVersion, LinkError, LinkName, NeighbourKey, Netlink, Op, Route,
+    RouteList,
 };
 
 use crate::{
@@ -72,7 +73,10 @@ pub(crate) fn sync(
 
     let mut own_tables = BTreeSet::from([GIVEN_ROUTES, ADDRESS_OWNERS]);
     own_tables.extend(delivery::tables(namespace));
-    let present = netlink.routes_including(&own_tables)?;
+    let RouteList {
+        routes: present,
+        is_complete,
+    } = netlink.routes_including(&own_tables)?;
 
     // A missing record means that its link was recreated. In that case the kernel has removed the
     // routes with a source address on the old link from the main table, but left their copies.
@@ -82,6 +86,10 @@ pub(crate) fn sync(
     let without_ipv6 = WithoutIpv6::read(&netlink, namespace)?;
     let mut routes = initial_routes(topology, namespace, &present);
     routes.retain(|route| without_ipv6.allows(route));
+    let is_recorded = |record| same_destination(&present, record).is_some();
+    if !is_complete && records.iter().all(is_recorded) {
+        remove_withheld(&mut routes, namespace, &present);
+    }
     let mut withdrawals = withdrawals(&routes, &present);
     withdrawals.extend(gateway_subnet_route(topology, namespace, &present));
 
@@ -147,6 +155,7 @@ pub(crate) fn clear(netlink: &Netlink) -> Result<usize, LinkError> {
 pub(crate) fn address_owners(netlink: &Netlink) -> Result<Vec<(Ipv4Addr, LinkName)>, LinkError> {
     let owners = netlink
         .routes_including(&[ADDRESS_OWNERS].into())?
+        .routes
         .into_iter()
         .filter(|route| route.table == ADDRESS_OWNERS)
         .filter_map(|route| match route.dest {
@@ -337,6 +346,17 @@ fn initial_routes(
         }
     }
     routes
+}
+
+/// Removes the default and multicast routes that we have not installed so far. They were withheld because the
+/// workload has a default route of its own, which may be among the routes that were too many to read.
+fn remove_withheld(routes: &mut Vec<Route>, namespace: &LocalNamespace, present: &[Route]) {
+    let multicast = multicast::routes(namespace);
+    routes.retain(|route| {
+        let competes = route.dest.prefix_len() == 0 || multicast.contains(route);
+        let copy = route.clone().in_table(GIVEN_ROUTES);
+        !competes || same_destination(present, &copy).is_some()
+    });
 }
 
 /// The addresses at which connections to published ports arrive through the gateway interface.

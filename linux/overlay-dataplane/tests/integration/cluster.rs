@@ -292,9 +292,20 @@ impl Cluster {
         networks: &[u8],
         service: Option<&str>,
     ) -> Arc<NetNs> {
-        let id = format!("w{number}");
         let netns = Arc::new(NetNs::create().unwrap());
+        self.add_workload_in(netns, host, number, networks, service)
+    }
 
+    /// Like [`add_workload`](Self::add_workload), in a namespace that the caller has prepared.
+    pub(crate) fn add_workload_in(
+        &self,
+        netns: Arc<NetNs>,
+        host: usize,
+        number: u8,
+        networks: &[u8],
+        service: Option<&str>,
+    ) -> Arc<NetNs> {
+        let id = format!("w{number}");
         let mut workload = Workload::new(Arc::clone(&netns), []);
         workload.service = service.map(Into::into);
         for &network in networks {

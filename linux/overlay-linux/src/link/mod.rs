@@ -56,4 +56,5 @@ pub use op::{Change, Op};
 pub use overlay_core::MacAddr;
 pub use ownership::Ownership;
 pub use plan::plan;
+pub use query::RouteList;
 pub use route::{IpVersion, Mark, Route, Rule};

@@ -8,6 +8,15 @@ use super::interface::Interface;
 use super::name::LinkName;
 use super::route::{Route, Rule};
 
+/// The result of [`Netlink::routes_including`].
+#[derive(Clone, Debug)]
+pub struct RouteList {
+    /// Ordered by destination and metric.
+    pub routes: Vec<Route>,
+    /// Whether these are all of the namespace's routes.
+    pub is_complete: bool,
+}
+
 impl Netlink {
     /// All interfaces, ordered by index.
     ///
@@ -70,20 +79,21 @@ impl Netlink {
     ///
     /// Fails if the netlink dump does.
     pub fn routes_of_all_tables(&self) -> Result<Vec<Route>, LinkError> {
-        self.routes_including(&BTreeSet::new())
+        Ok(self.routes_including(&BTreeSet::new())?.routes)
     }
 
     /// Like [`routes_of_all_tables`](Self::routes_of_all_tables). If [another namespace](Self::open_in) has too
-    /// many, as a BGP router does, both return the first ones and the default route that is in use. This also
+    /// many, as a BGP router does, both return the first ones and the route to [anywhere](super::RouteQuery::to_anywhere). This also
     /// returns those of `tables`.
     ///
     /// # Errors
     ///
     /// Fails if the netlink dump does.
-    pub fn routes_including(&self, tables: &BTreeSet<u32>) -> Result<Vec<Route>, LinkError> {
+    pub fn routes_including(&self, tables: &BTreeSet<u32>) -> Result<RouteList, LinkError> {
         let table = self.links_without_addresses()?;
         let listed = self.raw_routes(tables)?;
 
+        let is_complete = listed.incomplete.is_empty();
         let mut routes = listed.unicast;
         for version in listed.incomplete {
             if let Some(default) = self.default_route(version)?
@@ -94,7 +104,11 @@ impl Netlink {
         }
 
         routes.sort_by_key(|raw| (raw.route.dest, raw.metric));
-        Ok(routes.into_iter().map(|raw| table.route(raw)).collect())
+        let routes = routes.into_iter().map(|raw| table.route(raw)).collect();
+        Ok(RouteList {
+            routes,
+            is_complete,
+        })
     }
 }
 

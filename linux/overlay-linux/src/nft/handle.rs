@@ -565,7 +565,7 @@ const DEFAULT_OWNER: &str = "overlay";
 const APPLY: &str = "change nf_tables";
 /// How many times to try when racing with other changes to the ruleset.
 pub(super) const MAX_ATTEMPTS: usize = 8;
-/// About 5,000 rules or 30,000 elements.
+/// About 5,000 rules, or 30,000 to 100,000 elements.
 const READ_LIMIT: usize = 2 << 20;
 /// Room for the errors of a large transaction.
 const RECEIVE_BUFFER_LEN: usize = 4 << 20;

@@ -15,15 +15,16 @@ use crate::{
 
 #[test(slow, namespaces, programs("ip", "awk"))]
 fn a_router_with_a_full_table_is_treated_like_any_other_workload() {
-    let mut host = Host::new();
-
-    // Its default routes lead through a network of its own, so ours must not come back.
-    let _uplink = add_neighbour(&host.crowded, "up0");
+    // Its default routes lead through a network of its own, and a lookup finds neither.
+    let netns = Arc::new(NetNs::create().unwrap());
+    let _uplink = add_neighbour(&netns, "up0");
     shell(
-        &host.crowded,
-        "ip route replace default dev up0; ip -6 route replace default dev up0",
+        &netns,
+        "ip route add default dev up0; ip route add 203.0.113.0/24 dev up0
+         ip -6 route add default dev up0; ip -6 route add 2000::/3 dev up0",
     );
-    let defaults = "ip route show default; ip -6 route show default";
+    let mut host = Host::with_namespace(netns);
+    let defaults = "ip route show default; ip -6 route show default; ip route show 224.0.0.0/4";
     let before = shell(&host.crowded, defaults);
 
     // The kernel lists the table 7 before the main one, and the IPv6 default route last.
@@ -46,7 +47,7 @@ fn a_router_with_a_full_table_is_treated_like_any_other_workload() {
 fn many_neighbours_and_policy_rules_do_no_harm() {
     let mut host = Host::new();
     host.fill(
-        100_000,
+        200_000,
         "neigh add 100.%d.%d.%d dev eth0 lladdr 02:00:00:00:00:01",
     );
     host.fill(20_000, "rule add pref 40000 to 100.%d.%d.%d table 7");
@@ -97,15 +98,21 @@ fn a_workload_with_too_many_links_or_addresses_is_reported_and_stays_connected()
 #[test(slow, namespaces, programs("nft", "awk"))]
 fn our_tables_are_replaced_if_the_rules_are_too_many_to_read() {
     for (first, count, line) in [
-        ("add table ip own", 30_000, "add chain ip own c%d-%d-%d"),
+        (
+            "add chain ip swarm-vips junk",
+            50_000,
+            "add chain ip swarm-vips junk%d-%d-%d",
+        ),
         (
             "add set ip swarm-vips junk { type ipv4_addr; }",
-            100_000,
+            200_000,
             "add element ip swarm-vips junk { 100.%d.%d.%d }",
         ),
     ] {
         let mut host = Host::new();
         block_on(host.cluster.planes[0].stop());
+        let handle = "nft -at list table ip swarm-vips | sed -n 1p";
+        let handle_before = shell(&host.crowded, handle);
 
         // Without root, a transaction has to fit into an ordinary socket buffer.
         let dir = tempfile::tempdir().unwrap();
@@ -116,9 +123,9 @@ fn our_tables_are_replaced_if_the_rules_are_too_many_to_read() {
         );
         shell(&host.crowded, &script);
 
-        host.cluster.replace_stopped_plane(0, |_| {});
         assert_eq!(host.survives().check(), Ok(()));
-        assert!(!shell(&host.crowded, "nft -t list sets").contains("junk"));
+        assert_ne!(shell(&host.crowded, handle), handle_before);
+        assert!(!shell(&host.crowded, "nft -t list ruleset").contains("junk"));
     }
 }
 
@@ -153,6 +160,10 @@ struct Host {
 
 impl Host {
     fn new() -> Self {
+        Self::with_namespace(Arc::new(NetNs::create().unwrap()))
+    }
+
+    fn with_namespace(crowded: Arc<NetNs>) -> Self {
         let mut cluster = Cluster::new(1);
         cluster.restart_plane_with(0, check_often);
         cluster.add_network(1, |_| {});
@@ -161,7 +172,7 @@ impl Host {
             .with_port(Protocol::Tcp, 8080, 80)
             .with_port(Protocol::Udp, 8080, 80);
         cluster.update_all(|state| state.set_service("crowded", published.clone()));
-        let crowded = cluster.add_workload(0, 11, &[0, 1], Some("crowded"));
+        cluster.add_workload_in(Arc::clone(&crowded), 0, 11, &[0, 1], Some("crowded"));
         let other = cluster.add_workload(0, 12, &[1], None);
         serve(&crowded, "crowded");
 
@@ -208,8 +219,8 @@ impl Host {
             ask_udp(&udp_socket(&self.cluster.client, ip("192.0.2.10"), 8080))
         });
 
-        let grown = peak_memory() - memory_before;
-        assert!(grown < 25, "{grown} MB");
+        let grown = peak_memory().saturating_sub(memory_before);
+        assert!(grown < 20, "{grown} MB");
         assert_eq!(shell(&self.crowded, links), links_before);
         self.cluster.sync(0)
     }
