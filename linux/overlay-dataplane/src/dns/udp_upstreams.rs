@@ -109,21 +109,32 @@ impl UdpUpstreams {
         let count = sockets.len();
         let own_port = Arc::clone(&self.own_ports.0).try_acquire_owned().ok();
 
-        // Near the limit, a server keeps its socket however many queries that has carried. The remaining
-        // ones are for other servers.
-        let is_near_limit = count + SOCKETS_FOR_OTHER_SERVERS >= self.max_sockets;
-        if let Some(newest) = sockets.iter_mut().rfind(|open| open.upstream == *upstream)
-            && (is_near_limit || own_port.is_none() && newest.queries < QUERIES_PER_SOCKET)
-            && let Some(socket) = newest.socket.upgrade()
+        // Near the limit, a server makes do with the sockets that it has, and the remaining ones are for other
+        // servers. A few lost queries can keep them all open, so most have plenty of room.
+        let mut of_server = sockets.iter_mut().filter(|open| open.upstream == *upstream);
+        let to_share = if count + SOCKETS_FOR_OTHER_SERVERS >= self.max_sockets {
+            of_server.min_by_key(|open| open.socket.strong_count())
+        } else if own_port.is_none() {
+            of_server
+                .next_back()
+                .filter(|newest| newest.queries < QUERIES_PER_SOCKET)
+        } else {
+            None
+        };
+        if let Some(open) = to_share
+            && let Some(socket) = open.socket.upgrade()
         {
-            newest.queries += 1;
+            open.queries += 1;
             return Ok(Pending::new(socket, Id(rand::random())));
         }
+
         if count == self.max_sockets {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
 
-        let socket = UdpSocket::from_std(upstream.open(netns, true).await?.into())?;
+        let socket = upstream.open(netns, true).await?;
+        socket.set_recv_buffer_size(RECEIVE_BUFFER_LEN)?;
+        let socket = UdpSocket::from_std(socket.into())?;
         socket.connect(upstream.addr).await?;
         let socket = Arc::new(SharedSocket {
             socket,
@@ -229,8 +240,10 @@ impl SharedSocket {
 
 /// While the node has fewer sockets to upstream servers, no query shares one.
 const MAX_OWN_PORTS: usize = 32;
-/// After this many queries, the next gets a new port. Their responses fit into a default receive buffer.
-const QUERIES_PER_SOCKET: usize = 64;
+/// After this many queries, the next gets a new port.
+const QUERIES_PER_SOCKET: usize = 48;
+/// The kernel doubles this, which leaves room for that many of the longest responses.
+const RECEIVE_BUFFER_LEN: usize = 208 << 10;
 const SOCKETS_FOR_OTHER_SERVERS: usize = 8;
 const MAX_RESPONSE_LEN: usize = 4096;
 /// The TC bit, in the third byte of a DNS header.

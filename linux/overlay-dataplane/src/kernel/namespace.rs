@@ -134,7 +134,7 @@ impl Inventory {
 }
 
 /// Why a namespace is neither connected to further networks nor has its routes repaired.
-pub(crate) const CROWDED: &str = "its network namespace has more links or addresses than the node reads, which is about 700 links and 13,000 addresses";
+pub(crate) const CROWDED: &str = "its network namespace has more links or addresses than the node reads, which is about 1,000 links and 13,000 addresses";
 
 /// Prepares the namespace of a workload for its first interface.
 pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {

@@ -53,7 +53,7 @@ impl State {
     /// - an address is outside its network's subnets
     /// - an interface name or host port is taken
     /// - the namespace is the host's, or cannot be configured
-    /// - the workload is new, and its namespace has more than about 700 links or 13,000 addresses
+    /// - the workload is new, and its namespace has more than about 1,000 links or 13,000 addresses
     /// - the workload is new, and its policy [cannot be enforced](crate::check_policy)
     /// - the gateway bridge has no free address
     /// - a TAP device is missing, in use or unsuitable

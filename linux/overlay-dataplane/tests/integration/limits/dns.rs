@@ -85,9 +85,9 @@ fn queries_that_share_a_socket_get_their_own_responses() {
         forwarded.push((question, buffer[..len].to_vec(), from));
     }
 
-    // The first 32 have a port each, and the others change theirs after 64 queries.
+    // The first 32 have a port each, and the others change theirs after 48 queries.
     let ports = BTreeSet::from_iter(forwarded.iter().map(|(.., from)| from.port()));
-    assert_eq!(ports.len(), 32 + 2);
+    assert_eq!(ports.len(), 32 + 3);
 
     for (mut question, mut packet, from) in forwarded.into_iter().rev() {
         packet[2] |= IS_RESPONSE;
@@ -125,6 +125,36 @@ fn a_workload_whose_queries_are_sometimes_lost_stays_within_its_sockets() {
         }
         assert!(descriptors() <= before + 72);
     }
+}
+
+/// Otherwise the responses to a burst would overflow one receive buffer.
+#[test(namespaces)]
+fn at_the_limit_a_burst_is_spread_over_all_sockets() {
+    let (cluster, [busy, _]) = cluster_with_workloads();
+    let upstream = bind_upstream(&cluster);
+    let client = udp_socket(&busy, SERVER_ADDR.into(), 53);
+    let forward = |is_answered: bool| {
+        let mut buffer = [0; 512];
+        client.send(&query(1, &["name", "test"])).unwrap();
+        let (len, from) = upstream.recv_from(&mut buffer).unwrap();
+        if is_answered {
+            buffer[2] |= IS_RESPONSE;
+            upstream.send_to(&buffer[..len], from).unwrap();
+        }
+        from.port()
+    };
+
+    // Every 48th query is lost, and keeps its socket open.
+    for _ in 0..32 {
+        forward(false);
+    }
+    for number in 0..48 * 40 {
+        forward(number % 48 != 0);
+    }
+
+    let ports = Vec::from_iter((0..500).map(|_| forward(false)));
+    let count = |port| ports.iter().filter(|other| *other == port).count();
+    assert!(ports.iter().all(|port| count(port) <= 48));
 }
 
 #[test(namespaces)]

@@ -77,7 +77,7 @@ impl Netlink {
 
     /// Opens another namespace, whose programs may have filled it with any number of entries.
     ///
-    /// The handle reads about 700 links, 4,000 routes, and 13,000 entries of the other lists.
+    /// The handle reads about 1,000 links, 4,000 routes, and 13,000 entries of the other lists.
     /// With more links or addresses, whatever needs them all fails with [`LinkError::TooMany`]. Further
     /// neighbours, policy rules and [routes](Self::routes_including) are left out.
     ///
