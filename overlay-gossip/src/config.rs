@@ -166,7 +166,7 @@ pub struct Config {
     /// republish those that are still valid. Defaults to 10 s.
     pub old_generation_retention: Duration,
     /// The most memory that the tables may take, including the overhead of each record and one snapshot of each table.
-    /// Defaults to 48 MiB, which holds about 80,000 small records.
+    /// Defaults to 40 MiB, which holds about 65,000 small records.
     ///
     /// At the limit, other members' records are refused if they are new or have grown, and
     /// [`Stats::are_tables_full`](crate::Stats::are_tables_full) is set. They arrive later if there is room again.
@@ -357,7 +357,7 @@ impl Config {
             table_sync_interval: Duration::from_secs(2),
             tombstone_retention: Duration::from_secs(600),
             old_generation_retention: Duration::from_secs(10),
-            max_table_bytes: 48 << 20,
+            max_table_bytes: 40 << 20,
             max_value_len: 64 << 10,
             #[cfg(feature = "sim-hooks")]
             broken_rule: None,

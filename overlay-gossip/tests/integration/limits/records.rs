@@ -203,7 +203,7 @@ fn everything_that_was_charged_is_released() {
 /// Tombstones are the first to go at the limit, so it is the share of the live records that decides what fits.
 #[test]
 fn a_swarm_of_200_nodes_with_10_000_workloads_stays_well_below_the_limit() {
-    for (networks_per_workload, max_live, max_with_tombstones) in [(1, 20, 25), (3, 45, 60)] {
+    for (networks_per_workload, max_live, max_with_tombstones) in [(1, 25, 30), (3, 50, 70)] {
         let [live, with_tombstones] = percent_used_by_swarm(networks_per_workload);
         println!(
             "{networks_per_workload} networks each: {live}%, with tombstones {with_tombstones}%"
