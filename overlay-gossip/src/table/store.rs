@@ -341,7 +341,7 @@ fn allocation(len: usize) -> usize {
     (len + 8).next_multiple_of(16).max(32)
 }
 
-/// The same for an `Arc`, which has two counters.
+/// Like [`allocation`], for an `Arc` with its two reference counts.
 fn shared_allocation(len: usize) -> usize {
     allocation(2 * size_of::<usize>() + len)
 }

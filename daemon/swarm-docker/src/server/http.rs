@@ -179,7 +179,7 @@ pub(super) async fn log_request<B, F: Future<Output = Response>>(
 }
 
 impl Access {
-    /// How many connections the clients without a certificate may have, if they are not trusted anyway.
+    /// The limit on connections without a client certificate, or `None` if every client is trusted.
     pub(super) const fn max_anonymous_connections(&self) -> Option<usize> {
         match self {
             Self::FilePermissions | Self::Loopback => None,
@@ -227,7 +227,7 @@ async fn accept_tls(socket: Box<dyn Socket>, tls: &MutualTls) -> io::Result<Box<
 /// Strangers must leave most of the process's descriptors, of which it may have only 1,024, but a client that
 /// makes its requests in parallel starts many handshakes at once.
 const MAX_ANONYMOUS_CONNECTIONS: usize = 128;
-/// A scraper needs one.
+/// Each scraper needs only one connection.
 const MAX_METRICS_CONNECTIONS: usize = 32;
 /// The connection buffer size, which also limits the size of request headers.
 const MAX_BUFFER_LEN: usize = 64 << 10;

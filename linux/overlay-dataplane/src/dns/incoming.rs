@@ -1,5 +1,6 @@
 //! Reads the queries of a TCP client. Each stays in the socket until it has been answered, so that after a
-//! restart the next data plane still finds it there.
+//! restart the next data plane still finds it there. The exception is a query that arrives in pieces from a client
+//! that pipelines.
 #![expect(
     clippy::indexing_slicing,
     reason = "less is consumed than the buffer holds"
@@ -10,7 +11,7 @@ use std::{io, os::fd::AsRawFd};
 use nix::sys::socket::{MsgFlags, recv};
 use tokio::{io::Interest, net::TcpStream};
 
-/// The query that a connection is at.
+/// The query that is being read from a connection.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
     buffer: Vec<u8>,
@@ -52,7 +53,7 @@ impl Incoming {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
-    /// Notes whether more follows the query, which must be complete and not answered yet.
+    /// Detects pipelining. Call this once the query is complete, and before it is answered.
     pub(super) fn look_ahead(&mut self, stream: &TcpStream) {
         let mut longer = vec![0; self.buffer.len() - self.consumed + 1];
         self.is_pipelining |=

@@ -2,15 +2,15 @@
 //!
 //! The sockets belong to our process, so neither a container's memory limit nor its limit on open files
 //! covers them. Together the limits below allow about 220 sockets, which is less than a quarter of the usual
-//! `RLIMIT_NOFILE` of 1,024. A busy workload that reaches them has to share or wait, but is not refused.
+//! `RLIMIT_NOFILE` of 1,024. Once they are all open, UDP queries share sockets and TCP clients wait.
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use super::udp_upstreams::{OwnPorts, UdpUpstreams};
+use super::udp_upstreams::{DedicatedPorts, UdpUpstreams};
 
-/// What a namespace has left. All of its servers share one value.
+/// The remaining capacity of a namespace, which all of its servers share.
 #[derive(Debug)]
 pub(super) struct Limits {
     pub(super) forwarded_queries: Arc<Semaphore>,
@@ -20,12 +20,12 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    pub(super) fn new(own_ports: &OwnPorts) -> Self {
+    pub(super) fn new(dedicated_ports: &DedicatedPorts) -> Self {
         Self {
             forwarded_queries: Arc::new(Semaphore::new(MAX_FORWARDED_QUERIES)),
             tcp_clients: Arc::new(Semaphore::new(MAX_TCP_CLIENTS)),
             tcp_upstreams: Semaphore::new(MAX_TCP_UPSTREAMS),
-            udp_upstreams: UdpUpstreams::new(MAX_UDP_UPSTREAMS, own_ports),
+            udp_upstreams: UdpUpstreams::new(MAX_UDP_UPSTREAMS, dedicated_ports),
         }
     }
 }

@@ -40,7 +40,7 @@ pub use self::resolv_conf::{host_servers, resolv_conf};
 pub(crate) use self::stats::QueryCounters;
 use self::{
     limits::Limits,
-    udp_upstreams::OwnPorts,
+    udp_upstreams::DedicatedPorts,
     upstream::{External, Upstreams},
 };
 use crate::{Config, NetNs, Workload, pace::Pace};
@@ -85,7 +85,7 @@ pub(crate) struct DnsServers {
     running: BTreeMap<ServerId, RunningServer>,
     keeper: SocketKeeper,
     host_servers: watch::Sender<Vec<IpAddr>>,
-    own_ports: OwnPorts,
+    dedicated_ports: DedicatedPorts,
 }
 
 #[derive(Debug)]
@@ -110,7 +110,7 @@ impl DnsServers {
             running: BTreeMap::new(),
             keeper: keeper.clone(),
             host_servers: watch::Sender::default(),
-            own_ports: OwnPorts::default(),
+            dedicated_ports: DedicatedPorts::default(),
         }
     }
 
@@ -158,7 +158,7 @@ impl DnsServers {
         let mut servers = self.running.iter();
         match servers.find(|(id, _)| id.namespace == namespace) {
             Some((_, server)) => Arc::clone(&server.limits),
-            None => Arc::new(Limits::new(&self.own_ports)),
+            None => Arc::new(Limits::new(&self.dedicated_ports)),
         }
     }
 }

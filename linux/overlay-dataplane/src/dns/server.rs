@@ -391,7 +391,7 @@ mod tests {
     use super::*;
     use crate::{
         Config,
-        dns::{DnsClient, OwnPorts, SERVER_ADDR, SERVER_PORT},
+        dns::{DedicatedPorts, DnsClient, SERVER_ADDR, SERVER_PORT},
     };
 
     #[test(namespaces)]
@@ -415,7 +415,7 @@ mod tests {
             own_addresses: Vec::new(),
         };
         let config = Config::new("host", [192, 0, 2, 1].into(), "/unused");
-        let limits = Arc::new(Limits::new(&OwnPorts::default()));
+        let limits = Arc::new(Limits::new(&DedicatedPorts::default()));
         let upstreams = client.upstreams(&config, &watch::Sender::default(), &limits);
         let _never_polled = start(
             id,

@@ -27,13 +27,13 @@ pub(super) struct UdpUpstreams {
     /// The newest comes last. The lock is held while a socket is opened, so a burst of queries takes one thread.
     sockets: AsyncMutex<Vec<OpenSocket>>,
     max_sockets: usize,
-    own_ports: OwnPorts,
+    dedicated_ports: DedicatedPorts,
 }
 
 /// How many more queries may have a socket of their own. All namespaces share this, because a silent server
 /// usually affects them all at once.
 #[derive(Clone, Debug)]
-pub(super) struct OwnPorts(Arc<Semaphore>);
+pub(super) struct DedicatedPorts(Arc<Semaphore>);
 
 #[derive(Debug)]
 struct OpenSocket {
@@ -50,7 +50,7 @@ struct SharedSocket {
     waiting: Mutex<BTreeMap<Id, Option<oneshot::Sender<Vec<u8>>>>>,
     /// Held by the one query that reads for all, so that a response does not wake them all.
     reader: AsyncMutex<()>,
-    _own_port: Option<OwnedSemaphorePermit>,
+    _dedicated_port: Option<OwnedSemaphorePermit>,
 }
 
 /// A query that waits for its response.
@@ -64,18 +64,18 @@ struct Pending {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Id([u8; 2]);
 
-impl Default for OwnPorts {
+impl Default for DedicatedPorts {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(MAX_OWN_PORTS)))
+        Self(Arc::new(Semaphore::new(MAX_DEDICATED_PORTS)))
     }
 }
 
 impl UdpUpstreams {
-    pub(super) fn new(max_sockets: usize, own_ports: &OwnPorts) -> Self {
+    pub(super) fn new(max_sockets: usize, dedicated_ports: &DedicatedPorts) -> Self {
         Self {
             sockets: AsyncMutex::default(),
             max_sockets,
-            own_ports: own_ports.clone(),
+            dedicated_ports: dedicated_ports.clone(),
         }
     }
 
@@ -107,14 +107,14 @@ impl UdpUpstreams {
         let mut sockets = self.sockets.lock().await;
         sockets.retain(|open| open.socket.strong_count() > 0);
         let count = sockets.len();
-        let own_port = Arc::clone(&self.own_ports.0).try_acquire_owned().ok();
+        let dedicated_port = Arc::clone(&self.dedicated_ports.0).try_acquire_owned().ok();
 
-        // Near the limit, a server makes do with the sockets that it has, and the remaining ones are for other
-        // servers. A few lost queries can keep them all open, so most have plenty of room.
+        // Near the limit, reuse this server's least busy socket, and leave the remaining ones to other servers.
+        // A single lost query keeps a socket open, so most of them are nearly idle.
         let mut of_server = sockets.iter_mut().filter(|open| open.upstream == *upstream);
         let to_share = if count + SOCKETS_FOR_OTHER_SERVERS >= self.max_sockets {
             of_server.min_by_key(|open| open.socket.strong_count())
-        } else if own_port.is_none() {
+        } else if dedicated_port.is_none() {
             of_server
                 .next_back()
                 .filter(|newest| newest.queries < QUERIES_PER_SOCKET)
@@ -140,7 +140,7 @@ impl UdpUpstreams {
             socket,
             waiting: Mutex::default(),
             reader: AsyncMutex::default(),
-            _own_port: own_port,
+            _dedicated_port: dedicated_port,
         });
 
         sockets.push(OpenSocket {
@@ -189,7 +189,7 @@ impl Pending {
             biased;
             response = &mut self.response => response.map_err(io::Error::other),
             failure = send_and_read => {
-                // The kernel reports an ICMP error only once, but it is news for all who wait for this server.
+                // The kernel reports an ICMP error only once, but it applies to every query on this socket.
                 shared.fail_all();
                 failure
             }
@@ -238,12 +238,13 @@ impl SharedSocket {
     }
 }
 
-/// While the node has fewer sockets to upstream servers, no query shares one.
-const MAX_OWN_PORTS: usize = 32;
+/// Queries begin to share sockets once the node has this many open to upstream servers.
+const MAX_DEDICATED_PORTS: usize = 32;
 /// After this many queries, the next gets a new port.
 const QUERIES_PER_SOCKET: usize = 48;
 /// The kernel doubles this, which leaves room for that many of the longest responses.
 const RECEIVE_BUFFER_LEN: usize = 208 << 10;
+/// Reserved so that one silent server cannot keep queries from reaching the others.
 const SOCKETS_FOR_OTHER_SERVERS: usize = 8;
 const MAX_RESPONSE_LEN: usize = 4096;
 /// The TC bit, in the third byte of a DNS header.

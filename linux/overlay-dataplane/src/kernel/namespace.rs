@@ -43,7 +43,7 @@ impl Inventory {
         let netlink = Netlink::open_in(netns)?;
 
         let inventory = match netlink.interfaces() {
-            Ok(interfaces) => Self::of_interfaces(interfaces, gateway).complete(&netlink),
+            Ok(interfaces) => Self::of_interfaces(interfaces, gateway).with_routes(&netlink),
             Err(LinkError::TooMany { .. }) => Self::of_crowded(&netlink, gateway, names),
             Err(error) => Err(error),
         };
@@ -63,7 +63,7 @@ impl Inventory {
 
         Ok(Self {
             is_crowded: true,
-            other_networks: OtherNetworks::read_only_dns(netlink.netns())?,
+            other_networks: OtherNetworks::read_without_links(netlink.netns())?,
             ..Self::of_interfaces(interfaces, gateway)
         })
     }
@@ -98,8 +98,8 @@ impl Inventory {
         inventory
     }
 
-    /// Adds what the routes say.
-    fn complete(mut self, netlink: &Netlink) -> Result<Self, LinkError> {
+    /// Adds the other networks and the owners of addresses, which are both derived from the routes.
+    fn with_routes(mut self, netlink: &Netlink) -> Result<Self, LinkError> {
         self.other_networks = OtherNetworks::read(netlink.netns())?;
 
         // The previous data plane recorded the owner of each address in an unused routing table.

@@ -27,12 +27,12 @@ impl OtherNetworks {
 
         Ok(Self {
             bypass: find_bypass(&interfaces, &routes),
-            ..Self::read_only_dns(netns)?
+            ..Self::read_without_links(netns)?
         })
     }
 
-    /// Works however many links the namespace has.
-    pub(crate) fn read_only_dns(netns: &NetNs) -> Result<Self, LinkError> {
+    /// Looks only for Docker's DNS server, which works however many links the namespace has.
+    pub(crate) fn read_without_links(netns: &NetNs) -> Result<Self, LinkError> {
         let sockets = netns.run(sockets::udp_listeners).flatten();
 
         // Docker's server has the same address as ours, and a random port.

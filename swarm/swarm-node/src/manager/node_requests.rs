@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn questions_do_not_pile_up_for_a_node_that_does_not_read() {
-        let (node, now) = (NodeId::from_random([1; 16]), clock::instant());
+        let node = NodeId::from_random([1; 16]);
+        let now = clock::instant();
         let session = Leader::new(node, now).open_session(now, node);
         let requests = NodeRequests::default();
         let unsent = requests.open(session, LogClient::new().0);

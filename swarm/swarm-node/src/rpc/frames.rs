@@ -207,7 +207,7 @@ impl<S: AsyncRead> FrameReader<S> {
                 return Ok(std::mem::take(&mut self.partial).freeze());
             }
 
-            // Even an empty frame restarts the timeout, so the peer could make us keep its bytes for ever.
+            // Even an empty frame restarts the timeout, so the peer could make us keep its bytes forever.
             let started = started.get_or_insert_with(time::Instant::now);
             if self.limit != usize::MAX && started.elapsed() > MAX_MESSAGE_TIME {
                 return Err(FrameError::TooSlow);

@@ -53,7 +53,8 @@ async fn a_superseded_session_ends_although_its_worker_does_not_read() {
     let manager = found(dir.path()).await;
     let identity = former_node(dir.path(), &manager, Sender::Worker).await;
     let peer = Peer::new(&manager, Sender::Worker, Some(identity)).await;
-    let (hello, register) = (json!({"hello": "session"}), [peer.registration()]);
+    let hello = json!({"hello": "session"});
+    let register = [peer.registration()];
 
     // The responses repeat the image's name, so together they are more than the sockets can buffer.
     let mut stalled = peer.send(hello.clone(), &register).await;
