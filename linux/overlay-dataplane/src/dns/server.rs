@@ -429,4 +429,22 @@ mod tests {
         let bound = netns.run(|| std::net::UdpSocket::bind((SERVER_ADDR, SERVER_PORT)));
         assert_eq!(bound.unwrap().unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    async fn an_idle_client_is_closed_early_only_while_there_is_no_room_for_another() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let limits = Limits::new(&DedicatedPorts::default());
+
+        for (new_clients, expected_millis) in [(63, 10_000), (1, 500)] {
+            limits.tcp_clients.forget_permits(new_clients);
+
+            let start = Instant::now();
+            let len = next_len(&stream, &mut Incoming::default(), &limits).await;
+            assert_eq!(len.unwrap(), None);
+            assert_eq!(start.elapsed(), Duration::from_millis(expected_millis));
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::{fs, net::UdpSocket, sync::Arc, time::Duration};
 use overlay_dataplane::{
     Config, FailedObject, Interface, LinkName, NetNs, Protocol, Report, Service, Workload,
 };
+use overlay_linux::link::Netlink;
 use test_harness::wait_until;
 
 use super::peak_memory;
@@ -52,6 +53,15 @@ fn many_neighbours_and_policy_rules_do_no_harm() {
     );
     host.fill(20_000, "rule add pref 40000 to 100.%d.%d.%d table 7");
     assert_eq!(host.survives().check(), Ok(()));
+
+    // Even all of them would take too little memory to notice, so check that both lists are cut short.
+    let netlink = Netlink::open_in(&host.crowded).unwrap();
+    let rules = netlink.rules_of_others().unwrap().len();
+    assert!((10_000..20_000).contains(&rules), "{rules} rules");
+
+    let eth0 = LinkName::new("eth0").unwrap();
+    let mut samples = (1..=20).map(|number| [100, 0, number, 1].into());
+    assert!(samples.any(|addr| netlink.neighbour_mac(&eth0, addr).unwrap().is_none()));
 }
 
 #[test(slow, namespaces, programs("ip", "awk"))]
