@@ -64,7 +64,6 @@ fn silent_servers_cost_less_than_a_quarter_of_the_usual_descriptors() {
         thread::sleep(Duration::from_millis(20));
     }
 
-    println!("{most} descriptors");
     assert!((100..=256).contains(&most), "{most} descriptors");
     assert!(cluster.planes[0].stats().dns_queries["overloaded"] > 0);
 }
