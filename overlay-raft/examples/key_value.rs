@@ -77,7 +77,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(addr).await?;
     let dir = env::temp_dir().join(format!("key_value-{id}"));
     println!("member {id}: {how:?}, log in {}", dir.display());
-    let (raft, outgoing) = start(Config::new(id), &dir, how, Store::default())
+    let mut config = Config::new(id);
+    config.context = Some(addr.as_str().into());
+    let (raft, outgoing) = start(config, &dir, how, Store::default())
         .map_err(|error| format!("{error} (a new member needs `init` or `join`)"))?;
     tokio::spawn(TcpTransport::new(listener).run(raft.clone(), outgoing));
     tokio::spawn(print_changes(raft.clone()));

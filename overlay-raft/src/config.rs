@@ -1,3 +1,5 @@
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,9 +25,11 @@ pub struct Config {
     /// If it is set, the member does not start from another cluster's log, join another cluster or
     /// found a new one. Set it if several of your clusters use the same member ids.
     pub cluster: Option<u64>,
-    /// Overrides the context recorded for this member in the log, for example because its address
-    /// has changed. Other members switch to it when they receive a request from this one. At most
-    /// [`MAX_CONTEXT_LEN`] bytes.
+    /// This member's current context, usually its address, of at most [`MAX_CONTEXT_LEN`] bytes.
+    ///
+    /// Whenever the log has a different context for this member, the member has the cluster record this one. That
+    /// needs a leader, and one member that is still reachable at the address in this member's log. Wait until
+    /// [`Status::members`](crate::Status::members) shows the change before you move the next member.
     pub context: Option<Vec<u8>>,
     /// The length of a tick, the unit of the timings below. Defaults to 100 ms (SwarmKit uses 1 s).
     pub tick: Duration,
@@ -58,11 +62,17 @@ pub struct Config {
     /// four writes is added, and on a slow link it counts from the last progress of a long message.
     /// Defaults to 25 s, as in SwarmKit.
     pub proposal_timeout: Duration,
-    /// A hook that lets the leader inspect or rewrite commands forwarded by other members, for
-    /// example to insert its own timestamp. Returning `None` rejects the command with
-    /// [`ProposeError::Refused`](crate::ProposeError::Refused). The default accepts everything
-    /// unchanged.
-    pub admit: fn(Bytes) -> Option<Bytes>,
+    pub(crate) admit: AdmitHook,
+}
+
+/// See [`Config::set_admit`].
+#[derive(Clone)]
+pub(crate) struct AdmitHook(pub(crate) Arc<dyn Fn(MemberId, Bytes) -> Option<Bytes> + Send + Sync>);
+
+impl fmt::Debug for AdmitHook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AdmitHook")
+    }
 }
 
 impl Config {
@@ -81,8 +91,31 @@ impl Config {
             snapshot_every: 10_000,
             keep_entries: 500,
             proposal_timeout: Duration::from_secs(25),
-            admit: Some,
+            admit: AdmitHook(Arc::new(|_, command| Some(command))),
         }
+    }
+
+    /// Sets a hook with which this member, while it leads, validates or rewrites each command before appending it
+    /// to the log. Without a hook, all commands are accepted unchanged.
+    ///
+    /// The hook gets the member that proposed the command, which may be the leader itself. Returning `None`, or more
+    /// than [`MAX_COMMAND_LEN`](crate::MAX_COMMAND_LEN) bytes, fails the proposal with
+    /// [`ProposeError::Refused`](crate::ProposeError::Refused). The hook must not block, and it sees a command again
+    /// if the proposal is retried. Give every member the same one, since any of them may lead.
+    ///
+    /// ```
+    /// use overlay_raft::{Config, MemberId};
+    ///
+    /// let max_len = 4096;
+    /// let mut config = Config::new(MemberId::new(1)?);
+    /// config.set_admit(move |_, command| (command.len() <= max_len).then_some(command));
+    /// # Ok::<(), overlay_raft::MemberIdError>(())
+    /// ```
+    pub fn set_admit(
+        &mut self,
+        admit: impl Fn(MemberId, Bytes) -> Option<Bytes> + Send + Sync + 'static,
+    ) {
+        self.admit = AdmitHook(Arc::new(admit));
     }
 
     pub(crate) fn proposal_ticks(&self) -> u64 {

@@ -30,7 +30,7 @@ pub enum DecodeError {
 pub enum InputError {
     /// The bytes are not a message.
     #[error("invalid message: {0}")]
-    Malformed(#[from] DecodeError),
+    Malformed(DecodeError),
     /// The message is for another member.
     #[error("the message is for member {to}")]
     WrongReceiver {
@@ -68,6 +68,12 @@ pub enum InputError {
     /// This member has lost its log; see [`Event::LogLost`](crate::Event::LogLost).
     #[error("this member has lost its log")]
     LogLost,
+}
+
+impl From<DecodeError> for InputError {
+    fn from(error: DecodeError) -> Self {
+        Self::Malformed(error)
+    }
 }
 
 /// Why a proposal, membership change or read failed.
@@ -114,7 +120,7 @@ pub enum ProposeError {
         "the disk or the state machine of this member hangs; a proposal may still be committed"
     )]
     Hanging,
-    /// The leader's [`Config::admit`](crate::Config::admit) hook rejected the command.
+    /// The leader's [admission hook](crate::Config::set_admit) rejected the command.
     #[error("the leader rejected the command")]
     Refused,
     /// The id belonged to a removed member. Add the member with a new id.
@@ -123,7 +129,7 @@ pub enum ProposeError {
         /// The id.
         id: MemberId,
     },
-    /// The member to remove does not exist.
+    /// The member to remove does not exist, or the intended leader is not a voter.
     #[error("{id} is not a member")]
     MemberNotFound {
         /// The id.

@@ -1,17 +1,50 @@
 //! A durable replicated log based on Raft. Every member applies the same commands in the same
 //! order, and a command only succeeds once a majority has it on disk.
 //!
-//! ```text
-//!                                  ┌───────────┐ ── Transmit ──▶ other members
-//!  other members ─ Input::Message ▶│           │ ── Persist ───▶ LogStore ── Input::Persisted ─┐
-//!  caller ──── Input::Proposal ──▶ │ Consensus │ ── Apply ─────▶ StateMachine                  │
-//!  clock ───── handle_timeout ───▶ │           │ ── Event ─────▶ caller                        │
-//!                                  └───────────┘ ◀──────────────────────────────────────────────┘
+//! Implement [`StateMachine`] for your state, run it with [`tokio::start`](crate::tokio::start), and propose commands
+//! through the [`Raft`](crate::tokio::Raft) handle. This needs the features `redb` and `tcp`:
+//!
+//! ```
+//! use overlay_raft::tokio::{Start, TcpListener, TcpTransport, start};
+//! use overlay_raft::{ApplyError, Config, MemberId, RestoreError, StateMachine};
+//!
+//! /// The replicated state: all commands so far, one after the other.
+//! struct Text(Vec<u8>);
+//!
+//! impl StateMachine for Text {
+//!     fn apply(&mut self, _: u64, command: &[u8]) -> Result<Vec<u8>, ApplyError> {
+//!         self.0.extend(command);
+//!         Ok(Vec::new()) // the reply to the proposer
+//!     }
+//!     fn snapshot(&self) -> Vec<u8> {
+//!         self.0.clone()
+//!     }
+//!     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+//!         self.0 = snapshot.to_vec();
+//!         Ok(())
+//!     }
+//! }
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let temporary = tempfile::tempdir()?;
+//! # let dir = temporary.path();
+//! // Found a cluster. Other members use `Start::Join`, and restarts `Start::Resume`.
+//! let listener = TcpListener::bind("127.0.0.1:0").await?;
+//! let how = Start::Bootstrap { context: listener.local_addr()?.to_string().into() };
+//! let (raft, outgoing) = start(Config::new(MemberId::new(1)?), dir, how, Text(vec![]))?;
+//! tokio::spawn(TcpTransport::new(listener).run(raft.clone(), outgoing));
+//!
+//! raft.propose(b"hello".to_vec()).await?; // returns when a majority has it on disk
+//! assert_eq!(raft.with(|text| text.0.clone()), b"hello");
+//! # raft.shutdown().await;
+//! # Ok(())
+//! # }
 //! ```
 //!
-//! Implement [`StateMachine`] for your state and run it with `tokio::start`. For simulations or
-//! other runtimes, drive [`Consensus`] yourself: it does no I/O and is deterministic for a given
-//! seed. Each member has a *context*, a few opaque bytes that usually hold its address.
+//! Each member has a *context*, a few opaque bytes that usually hold its address. For simulations
+//! or other runtimes, drive [`Consensus`] yourself: it does no I/O and is deterministic for a given
+//! seed.
 //!
 //! The core algorithm comes from TiKV's [`raft`](https://docs.rs/raft), whose types are not
 //! exposed.
@@ -24,6 +57,10 @@
 //! - `tls`: mutual TLS for that transport.
 //! - `serde`: serialisation of members, status and counters.
 //! - `tracing`: logs elections, leader changes and stalled members.
+#![cfg_attr(
+    not(all(feature = "redb", feature = "tokio")),
+    allow(rustdoc::broken_intra_doc_links)
+)]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

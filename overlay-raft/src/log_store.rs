@@ -32,7 +32,7 @@ pub trait LogStore: Send + 'static {
 #[non_exhaustive]
 pub enum StoreError {
     /// The directory or file cannot be opened.
-    #[error("cannot open the log {path}: {source}")]
+    #[error("cannot open the log {path}")]
     Open {
         /// The file.
         path: String,
@@ -55,7 +55,7 @@ pub enum StoreError {
     #[error("the disk is full")]
     Full,
     /// Reading or writing failed.
-    #[error("cannot read or write the log: {source}")]
+    #[error("cannot read or write the log")]
     Io {
         /// The underlying error.
         source: SharedIoError,
@@ -71,7 +71,13 @@ pub enum StoreError {
     },
     /// A stored record cannot be decoded.
     #[error("the stored log is damaged: {0}")]
-    Damaged(#[from] crate::DecodeError),
+    Damaged(crate::DecodeError),
+}
+
+impl From<crate::DecodeError> for StoreError {
+    fn from(error: crate::DecodeError) -> Self {
+        Self::Damaged(error)
+    }
 }
 
 /// An [`io::Error`] that can be cloned. Create it with `into`.

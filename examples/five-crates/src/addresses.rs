@@ -16,7 +16,7 @@ impl Addresses {
     /// Founds the cluster if this host is the founder, which is member 1, and otherwise joins it.
     pub(crate) async fn start(number: u8, host: IpAddr, founder: IpAddr) -> Result<Self> {
         let mut config = Config::new(MemberId::new(number.into())?);
-        config.admit = restamp;
+        config.set_admit(|_, entry| restamp(entry));
         let how = if host == founder {
             Start::Bootstrap {
                 context: context(host),
@@ -100,7 +100,7 @@ fn stamp(command: &Command) -> Result<Vec<u8>> {
     Ok(serde_json::to_vec(&(at_ms, command))?)
 }
 
-/// Runs on the leader for each forwarded entry, so that all timestamps come from one clock.
+/// Runs on the leader for each entry, so that all timestamps come from one clock.
 fn restamp(entry: Bytes) -> Option<Bytes> {
     let (_, command): (u64, Command) = serde_json::from_slice(&entry).ok()?;
     stamp(&command).ok().map(Bytes::from)

@@ -7,6 +7,7 @@ mod forward;
 mod hand_over;
 mod health;
 mod late_votes;
+mod moved;
 mod peers;
 mod propose;
 mod ready;
@@ -23,7 +24,7 @@ use raft::eraftpb::Message;
 use raft::{RawNode, SnapshotStatus, StateRole};
 
 use self::early_election::{EarlyElection, LeaderContact};
-use self::forward::{Inbox, Outbox};
+use self::forward::{Inbox, Outbox, Requester};
 use self::hand_over::Transfer;
 pub use self::health::Health;
 use self::health::Waits;
@@ -32,9 +33,7 @@ use self::peers::Peer;
 use self::propose::Proposer;
 use crate::election_timer::{ElectionTimer, mix};
 use crate::engine_storage::EngineStorage;
-use crate::log::{
-    HardState, MAX_SNAPSHOT_LEN, MemberChange, Members, Payload, PersistentState, Snapshot,
-};
+use crate::log::{HardState, MAX_SNAPSHOT_LEN, MemberChange, Members, PersistentState, Snapshot};
 use crate::output::{
     Action, Event, Input, Output, PersistId, ProposalId, Role, Stats, Status, Transmit,
 };
@@ -44,6 +43,15 @@ use crate::{Config, InputError, MemberId, ProposeError, ResumeError};
 
 /// One member of a Raft cluster, as a state machine without I/O. The caller supplies the network,
 /// disk and clock, and owns the replicated [`StateMachine`](crate::StateMachine).
+///
+/// ```text
+///                         ┌───────────┐
+///  Input::Message ──────▶ │           │ ── Transmit ─▶ other members
+///  Input::Proposal ─────▶ │ Consensus │ ── Apply ────▶ StateMachine
+///  handle_timeout ──────▶ │           │ ── Event ────▶ caller
+///  Input::Persisted ────▶ │           │ ── Persist ──▶ LogStore
+///                         └───────────┘
+/// ```
 ///
 /// ```
 /// use std::time::Instant;
@@ -84,7 +92,7 @@ pub struct Consensus {
     pub(crate) pending_writes: VecDeque<PendingWrite>,
     pub(crate) next_persist: u64,
     /// Proposals that are not in the log yet.
-    pub(crate) queued_commands: Vec<(Proposer, Payload)>,
+    pub(crate) queued_commands: Vec<(Proposer, Bytes)>,
     pub(crate) queued_changes: VecDeque<(Proposer, MemberChange)>,
     /// Proposals in the log, by index.
     pub(crate) pending_proposals: BTreeMap<u64, PendingProposal>,
@@ -115,6 +123,8 @@ pub struct Consensus {
     candidacy: Option<Candidacy>,
     /// The tick at which we last started an election.
     last_campaign: u64,
+    /// The tick from which a changed context may be announced again.
+    next_announcement: u64,
     timer: ElectionTimer,
     next_tick: Instant,
     pub(crate) ticks: u64,
@@ -214,6 +224,7 @@ impl Consensus {
             transfer: None,
             candidacy: None,
             last_campaign: 0,
+            next_announcement: 0,
             queued_commands: Vec::new(),
             queued_changes: VecDeque::new(),
             pending_proposals: BTreeMap::new(),
@@ -264,12 +275,18 @@ impl Consensus {
             Input::Message(bytes) => return self.handle_message(bytes, false),
             Input::FormerMemberMessage(bytes) => return self.handle_message(bytes, true),
             Input::PartialMessage(start) => self.handle_partial_message(start),
-            Input::Proposal { id, command } => self.queue_proposal(id, Proposal::Command(command)),
-            Input::ChangeMembers { id, change } => {
-                self.queue_proposal(id, Proposal::Change(change))
+            Input::Proposal { id, command } => {
+                self.queue_proposal(Proposer::Local(id), Proposal::Command(command))
             }
-            Input::Forward { id, command } => self.forward(Some(id), Proposal::Command(command)),
-            Input::ForwardChange { id, change } => self.forward(Some(id), Proposal::Change(change)),
+            Input::ChangeMembers { id, change } => {
+                self.queue_proposal(Proposer::Local(id), Proposal::Change(change))
+            }
+            Input::Forward { id, command } => {
+                self.forward(Requester::Caller(id), Proposal::Command(command))
+            }
+            Input::ForwardChange { id, change } => {
+                self.forward(Requester::Caller(id), Proposal::Change(change))
+            }
             Input::Join {
                 context,
                 peer,
@@ -349,6 +366,7 @@ impl Consensus {
         }
 
         self.hand_over_if_due();
+        self.announce_context();
         self.repeat_forwards();
         self.resend_snapshots();
         self.report_stalled_members();

@@ -40,17 +40,14 @@ impl Proposal {
 }
 
 impl Consensus {
-    pub(crate) fn queue_proposal(&mut self, id: ProposalId, proposal: Proposal) {
+    pub(crate) fn queue_proposal(&mut self, proposer: Proposer, proposal: Proposal) {
         if let Err(error) = proposal.check_len() {
-            self.fail_proposal(id, error);
+            self.refuse(proposer, error);
             return;
         }
 
-        let proposer = Proposer::Local(id);
         match proposal {
-            Proposal::Command(command) => self
-                .queued_commands
-                .push((proposer, Payload::Command(command))),
+            Proposal::Command(command) => self.queued_commands.push((proposer, command)),
             Proposal::Change(change) => self.queued_changes.push_back((proposer, change)),
         }
     }
@@ -65,11 +62,14 @@ impl Consensus {
 
         let mut batch = Vec::new();
         let mut size = 0;
-        for (proposer, payload) in std::mem::take(&mut self.queued_commands) {
-            if let Err(error) = self.check_leadership(proposer) {
-                self.refuse(proposer, error);
-                continue;
-            }
+        for (proposer, command) in std::mem::take(&mut self.queued_commands) {
+            let payload = match self.admit(proposer, command) {
+                Ok(payload) => payload,
+                Err(error) => {
+                    self.refuse(proposer, error);
+                    continue;
+                }
+            };
 
             size += payload.command().map_or(0, Bytes::len);
             batch.push((proposer, payload));
@@ -114,6 +114,24 @@ impl Consensus {
         for proposal in std::mem::take(&mut self.pending_proposals).into_values() {
             self.fail_proposal(proposal.id, ProposeError::LeadershipLost);
         }
+    }
+
+    /// Turns a command into the payload of its entry. Every command passes here, whoever proposed it and how.
+    fn admit(&self, proposer: Proposer, command: Bytes) -> Result<Payload, ProposeError> {
+        self.check_leadership(proposer)?;
+
+        let from = match proposer {
+            Proposer::Local(_) => self.config.id,
+            Proposer::Forwarded { from, .. } => from,
+        };
+        let command = (self.config.admit.0)(from, command)
+            .filter(|command| command.len() <= MAX_COMMAND_LEN)
+            .ok_or(ProposeError::Refused)?;
+
+        Ok(match proposer {
+            Proposer::Local(_) => Payload::Command(command),
+            Proposer::Forwarded { origin, .. } => Payload::Forwarded { origin, command },
+        })
     }
 
     fn check_change(&self, proposer: Proposer, change: &MemberChange) -> Result<(), ProposeError> {

@@ -5,6 +5,7 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{GetEntriesContext, StateRole};
 
 use super::Consensus;
+use super::forward::Requester;
 use crate::output::{Output, Transmit};
 use crate::read_index::RemoteReads;
 use crate::wire::{Content, Delays, Frame, Traffic, decode, encode_removed, traffic_of};
@@ -87,13 +88,21 @@ impl Consensus {
             }
             Content::Relayed(message) => return self.handle_relayed(from, message),
             Content::Receiving { leader_term } => self.handle_receiving(from, leader_term, relay),
-            Content::Join(context) => self.handle_join(from, context.to_vec()),
-            Content::Removed | Content::Forward(_) | Content::Refusal { .. }
+            Content::Join(context) => {
+                self.forward_context(Requester::NewMember, from, context.to_vec())
+            }
+            Content::Removed
+            | Content::Moved(_)
+            | Content::Forward(_)
+            | Content::Refusal { .. }
                 if !self.membership.members.contains_key(&from) =>
             {
                 return Err(InputError::UnknownSender { from });
             }
             Content::Removed => self.stop_as_removed(),
+            Content::Moved(context) => {
+                self.forward_context(Requester::MovedMember, from, context.to_vec())
+            }
             Content::Forward(forward) => self.handle_forward(from, forward),
             Content::Refusal {
                 term,

@@ -11,7 +11,7 @@ use super::applier::{Applier, Job};
 use super::disk_writer::DiskWriter;
 use super::request::{Applied, FatalError, Reply, Request, Shared, lock};
 use crate::output::{Action, Event, Input, Output, ProposalId, Status, Transmit};
-use crate::{Consensus, Health, ProposeError, Role, Snapshot, StateMachine, StoreError};
+use crate::{Consensus, Health, MemberId, ProposeError, Role, Snapshot, StateMachine, StoreError};
 
 /// The task that connects the [`Consensus`] to the handles, the disk and the clock.
 pub(super) struct Driver<S> {
@@ -180,10 +180,7 @@ impl<S: StateMachine> Driver<S> {
             }
             Request::Snapshot { reply } => self.waiting.snapshots.push(reply),
             Request::TransferLeadership { to, reply } => {
-                // Tell the caller how long to wait for the transfer, allowing for a slow disk.
-                let writes = self.consensus.health().write_time * 4;
-                let _ = reply.send(self.consensus.election_timeout() * 2 + writes);
-                self.input(Input::TransferLeadership { to });
+                let _ = reply.send(self.transfer_leadership(to));
             }
             Request::Receive {
                 message,
@@ -201,6 +198,28 @@ impl<S: StateMachine> Driver<S> {
             Request::Input(input) => self.input(input),
             Request::Stop { .. } => {} // handled by the caller
         }
+    }
+
+    /// Starts a transfer, and returns how long the caller should wait for it.
+    fn transfer_leadership(&mut self, to: MemberId) -> Result<Duration, ProposeError> {
+        let Status {
+            leader,
+            role,
+            voters,
+            ..
+        } = self.consensus.status();
+        if role != Role::Leader && leader != Some(to) {
+            return Err(ProposeError::NotLeader { leader });
+        }
+        if !voters.contains(&to) {
+            return Err(ProposeError::MemberNotFound { id: to });
+        }
+
+        self.input(Input::TransferLeadership { to });
+
+        // Allow for a slow disk.
+        let writes = self.consensus.health().write_time * 4;
+        Ok(self.consensus.election_timeout() * 2 + writes)
     }
 
     fn handle_outputs(&mut self) -> Result<(), FatalError> {

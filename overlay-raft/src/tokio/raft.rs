@@ -198,21 +198,28 @@ impl<S: StateMachine> Raft<S> {
         self.change_members(MemberChange::Remove { id }).await
     }
 
-    /// Tries to transfer leadership to `to`, and waits until it has taken over. Gives up after two
-    /// election timeouts (longer on a slow disk), so check [`status`](Self::status) for the
-    /// outcome.
+    /// Transfers leadership to `to`, and waits until it has taken over. Call this on the leader.
+    ///
+    /// # Errors
+    ///
+    /// `NotLeader` if neither this member nor `to` leads, `MemberNotFound` if `to` is not a voter, and `Stopped`.
+    /// After two election timeouts (longer on a slow disk) it gives up with `Timeout`.
     #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
-    pub async fn transfer_leadership(&self, to: MemberId) {
+    pub async fn transfer_leadership(&self, to: MemberId) -> Result<(), ProposeError> {
         let (reply, limit) = oneshot::channel();
         let request = Request::TransferLeadership { to, reply };
-        if self.requests.send(request).is_err() {
-            return;
-        }
-        let limit = limit.await.unwrap_or_default();
+        self.requests
+            .send(request)
+            .map_err(|_| ProposeError::Stopped)?;
+        let limit = limit.await.unwrap_or(Err(ProposeError::Stopped))?;
 
         let mut status = self.status.clone();
         let leads = status.wait_for(|status| status.leader == Some(to));
-        let _ = timeout(limit, leads).await;
+        match timeout(limit, leads).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(ProposeError::Stopped),
+            Err(_) => Err(ProposeError::Timeout),
+        }
     }
 
     /// Waits until this member has applied every command committed before the call, which makes a
@@ -250,11 +257,16 @@ impl<S: StateMachine> Raft<S> {
         read(&self.shared.state_machine())
     }
 
-    /// Waits until this member has applied this index, or has stopped.
+    /// Waits until this member has applied this index.
+    ///
+    /// # Errors
+    ///
+    /// This member has stopped before that.
     #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
-    pub async fn wait_applied(&self, index: u64) {
+    pub async fn wait_applied(&self, index: u64) -> Result<(), ProposeError> {
         let mut applied = self.applied.clone();
-        let _ = applied.wait_for(|applied| *applied >= index).await;
+        let reached = applied.wait_for(|applied| *applied >= index).await;
+        reached.map(drop).map_err(|_| ProposeError::Stopped)
     }
 
     /// Stops the member, waiting for pending writes to finish and the log to close. Gives up on an

@@ -95,7 +95,7 @@ pub(super) enum Request {
     /// The reply tells the caller how long to wait for the transfer.
     TransferLeadership {
         to: MemberId,
-        reply: oneshot::Sender<Duration>,
+        reply: Reply<Duration>,
     },
     Receive {
         message: Bytes,

@@ -26,13 +26,13 @@ pub struct Tls {
 #[non_exhaustive]
 pub enum TlsError {
     /// A certificate is invalid, or the key does not belong to it.
-    #[error("invalid certificate or key: {0}")]
+    #[error("invalid certificate or key")]
     Certificate(#[from] rustls::Error),
     /// The CA certificate is invalid.
-    #[error("invalid CA certificate: {0}")]
+    #[error("invalid CA certificate")]
     Authority(#[from] VerifierBuilderError),
     /// The name is not a DNS name.
-    #[error("invalid name: {0}")]
+    #[error("invalid name")]
     Name(#[from] InvalidDnsNameError),
 }
 
@@ -176,7 +176,7 @@ mod tests {
             .await
             .unwrap();
         let index = first.propose(vec![]).await.unwrap().index;
-        second.wait_applied(index).await;
+        second.wait_applied(index).await.unwrap();
         assert_eq!(second.with(|count| count.0), 1);
     }
 

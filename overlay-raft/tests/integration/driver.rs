@@ -130,7 +130,7 @@ async fn two_of_three_members_continue_without_their_leader() {
     assert_eq!(reply, b"11:after");
     let follower = if leader == 2 { 3 } else { 2 };
     let index = cluster.member(follower).read_barrier().await.unwrap();
-    cluster.member(follower).wait_applied(index).await;
+    cluster.member(follower).wait_applied(index).await.unwrap();
     assert_eq!(
         cluster.member(follower).with(|journal| journal.lines.len()),
         11
@@ -161,7 +161,9 @@ async fn a_new_member_starts_with_a_snapshot() {
     }
     wait_until(|| cluster.member(1).stats().snapshots_taken > 0).await;
     let index = in_time(cluster.add(2)).await;
-    in_time(cluster.member(2).wait_applied(index)).await;
+    in_time(cluster.member(2).wait_applied(index))
+        .await
+        .unwrap();
     assert!(cluster.member(2).stats().snapshots_restored > 0);
     assert_eq!(
         cluster.member(2).with(|journal| journal.lines.clone()),
@@ -197,7 +199,7 @@ async fn one_of_three_members_continues_alone_and_the_others_keep_their_state() 
     let cluster = Cluster::new(3).await;
     cluster.member(1).propose(b"a".to_vec()).await.unwrap();
     let index = cluster.member(3).read_barrier().await.unwrap();
-    cluster.member(3).wait_applied(index).await;
+    cluster.member(3).wait_applied(index).await.unwrap();
     for n in [1, 2, 3] {
         cluster.member(n).shutdown().await;
         cluster.kill(n);
@@ -302,7 +304,9 @@ impl LogStore for LimitedLog {
 #[tokio::main(flavor = "current_thread")]
 async fn a_leadership_transfer_needs_no_election_timeout() {
     let cluster = Cluster::with_election_ticks(3, TICKS_PER_HOUR).await;
-    in_time(cluster.member(1).transfer_leadership(id(2))).await;
+    in_time(cluster.member(1).transfer_leadership(id(2)))
+        .await
+        .unwrap();
     cluster
         .member(2)
         .status()

@@ -22,10 +22,44 @@ async fn members_join_through_any_member_and_propose_there() {
         assert_eq!(applied.reply, [count]);
         assert_eq!(member.raft.with(|counter| counter.count), count);
     }
+}
 
-    members[0].raft.transfer_leadership(id(1)).await;
-    let refused = members[1].raft.propose(REFUSED.to_vec()).await;
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn the_admission_hook_sees_a_command_whoever_proposes_it() {
+    let members = cluster().await;
+    for member in &members {
+        let refused = member.raft.propose(REFUSED.to_vec()).await;
+        assert_eq!(refused, Err(ProposeError::Refused));
+    }
+
+    let sole = sole_member().await;
+    let refused = sole.propose_as_leader(REFUSED.to_vec()).await;
     assert_eq!(refused, Err(ProposeError::Refused));
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn calls_that_wait_report_when_they_give_up() {
+    let members = cluster().await;
+    members[2].raft.shutdown().await;
+    members[0].raft.propose(vec![]).await.unwrap();
+    members[0]
+        .raft
+        .transfer_leadership(id(3))
+        .await
+        .unwrap_err();
+
+    let raft = sole_member().await;
+    let not_found = ProposeError::MemberNotFound { id: id(2) };
+    assert_eq!(raft.transfer_leadership(id(2)).await, Err(not_found));
+
+    raft.shutdown().await;
+    assert_eq!(
+        raft.transfer_leadership(id(2)).await,
+        Err(ProposeError::Stopped)
+    );
+    assert_eq!(raft.wait_applied(1000).await, Err(ProposeError::Stopped));
 }
 
 /// hashicorp/raft#503, consul#22064.
@@ -69,7 +103,6 @@ async fn a_leader_whose_state_machine_hangs_hands_over_and_says_so() {
 async fn a_follower_whose_state_machine_hangs_takes_no_more_entries_and_catches_up_later() {
     let members = cluster().await;
     let (leader, follower) = (&members[0].raft, &members[2].raft);
-    leader.transfer_leadership(id(1)).await;
 
     // This is twice the limit of the backlog.
     members[2].fault.set(Some(Fault::ApplyHangs));
@@ -101,7 +134,9 @@ async fn a_panic_or_a_write_error_stops_only_its_member() {
         let error = first.fatal_error().unwrap();
         let is_panic = matches!(error, FatalError::Panic(_));
         assert_eq!(is_panic, fault != Fault::DiskFails);
-        assert!(error.to_string().ends_with("on purpose"), "{error}");
+        let source = std::error::Error::source(&error).map(ToString::to_string);
+        let text = format!("{error}: {source:?}");
+        assert_eq!(text.matches("on purpose").count(), 1, "{text}");
     }
 }
 
@@ -146,7 +181,6 @@ async fn a_large_snapshot_gets_more_time_before_it_is_sent_again() {
 
 /// Returns when a command has caused the fault, and another member leads.
 async fn fail_leader(members: &[Member], fault: Fault) {
-    members[0].raft.transfer_leadership(id(1)).await;
     members[0].fault.set(Some(fault));
     members[1].raft.propose(vec![]).await.unwrap();
 
@@ -277,11 +311,21 @@ async fn cluster() -> Vec<Member> {
     members
 }
 
+/// A cluster of one, whose leadership is certain.
+async fn sole_member() -> Raft<Counter> {
+    let how = Start::Bootstrap { context: vec![] };
+    let (raft, _) =
+        start_with_store(config(1), MemoryLog::default(), how, Counter::default()).unwrap();
+    raft.read_barrier().await.unwrap();
+    raft
+}
+
 /// Times are a quarter of the default.
 fn config(number: u64) -> Config {
     let mut config = Config::new(id(number));
     config.tick = Duration::from_millis(25);
-    config.admit = |command| (command != REFUSED).then_some(command);
+    let refused = REFUSED.to_vec();
+    config.set_admit(move |_, command| (command != refused).then_some(command));
     config
 }
 

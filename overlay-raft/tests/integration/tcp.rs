@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use overlay_raft::tokio::{Raft, Start, TcpTransport, start};
-use overlay_raft::{ApplyError, Config, MemberId, RestoreError, StateMachine};
+use overlay_raft::{ApplyError, Config, MemberId, ProposeError, RestoreError, StateMachine};
 use test_harness::scaled;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -32,7 +32,7 @@ async fn a_restarted_member_gets_what_it_has_missed() {
         .await
         .unwrap();
     let index = first.raft.propose(b"a".to_vec()).await.unwrap().index;
-    second.raft.wait_applied(index).await;
+    second.raft.wait_applied(index).await.unwrap();
     // With two voters, the leader needs the other one.
     first
         .raft
@@ -45,8 +45,63 @@ async fn a_restarted_member_gets_what_it_has_missed() {
     let proposal = tokio::spawn(async move { leader.propose(b"b".to_vec()).await });
     let second = Member::run(2, dir.path(), listener, Start::Resume);
     let index = proposal.await.unwrap().unwrap().index;
-    second.raft.wait_applied(index).await;
+    second.raft.wait_applied(index).await.unwrap();
     assert_eq!(second.raft.with(|lines| lines.0.clone()), ["a", "b"]);
+}
+
+/// redisraft#196. The followers do not talk to each other until the leader fails.
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn members_that_have_moved_elect_a_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second, third] = cluster(dir.path()).await;
+
+    let _old = second.shutdown().await;
+    let second = Member::resume_elsewhere(2, dir.path()).await;
+    let _old = third.shutdown().await;
+    let third = Member::resume_elsewhere(3, dir.path()).await;
+    second.wait_for_address_of(&third).await;
+
+    // After a restart, nothing is left of what the members have learned from messages.
+    first.shutdown().await;
+    let second = Member::run(2, dir.path(), second.shutdown().await, Start::Resume);
+    let _third = Member::run(3, dir.path(), third.shutdown().await, Start::Resume);
+    second.raft.propose(b"a".to_vec()).await.unwrap();
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_member_can_move_while_its_log_has_an_old_address_of_the_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second, third] = cluster(dir.path()).await;
+    let _old = third.shutdown().await;
+    let _old = first.shutdown().await;
+    let first = Member::resume_elsewhere(1, dir.path()).await;
+    if second.raft.status().borrow().leader == Some(id(2)) {
+        second.raft.transfer_leadership(id(1)).await.unwrap();
+    }
+
+    let third = Member::resume_elsewhere(3, dir.path()).await;
+    third.wait_for_address_of(&first).await;
+}
+
+/// A cluster whose members all move at once stays down.
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn members_that_cannot_find_each_other_record_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut old = Vec::new();
+    for member in cluster(dir.path()).await {
+        old.push(member.shutdown().await);
+    }
+
+    let moved = [1, 2, 3].map(|n| Member::run(n, dir.path(), any_listener(), Start::Resume));
+    let error = moved[0].raft.read_barrier().await.unwrap_err();
+    assert_eq!(error, ProposeError::Timeout);
+    assert_eq!(
+        moved[0].raft.status().borrow().members[&id(1)],
+        context(&old[0])
+    );
 }
 
 #[test]
@@ -145,7 +200,7 @@ struct Member {
 impl Member {
     /// Member 1 begins a cluster, and the others wait to be added.
     fn start(n: u64, dir: &Path) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = any_listener();
         let how = match n {
             1 => Start::Bootstrap {
                 context: context(&listener),
@@ -155,9 +210,28 @@ impl Member {
         Self::run(n, dir, listener, how)
     }
 
+    /// Restarts a member on another port, and waits until its log has the new address.
+    async fn resume_elsewhere(n: u64, dir: &Path) -> Self {
+        let member = Self::run(n, dir, any_listener(), Start::Resume);
+        member.wait_for_address_of(&member).await;
+        member
+    }
+
+    async fn wait_for_address_of(&self, other: &Self) {
+        let id = other.raft.status().borrow().id;
+        let mut status = self.raft.status();
+        let is_recorded = status.wait_for(|status| status.members.get(&id) == Some(&other.addr));
+        tokio::time::timeout(scaled(TIMEOUT), is_recorded)
+            .await
+            .expect("the address is never recorded")
+            .unwrap();
+    }
+
     fn run(n: u64, dir: &Path, listener: TcpListener, how: Start) -> Self {
         let dir = dir.join(n.to_string());
-        let (raft, outgoing) = start(Config::new(id(n)), &dir, how, Lines::default()).unwrap();
+        let mut config = Config::new(id(n));
+        config.context = Some(context(&listener));
+        let (raft, outgoing) = start(config, &dir, how, Lines::default()).unwrap();
 
         listener.set_nonblocking(true).unwrap();
         let copy = tokio::net::TcpListener::from_std(listener.try_clone().unwrap()).unwrap();
@@ -176,6 +250,25 @@ impl Member {
         self.transport.await.unwrap();
         self.listener
     }
+}
+
+/// Three members that all know that all of them have a vote.
+async fn cluster(dir: &Path) -> [Member; 3] {
+    let members = [1, 2, 3].map(|n| Member::start(n, dir));
+    for member in &members[1..] {
+        let joined = member
+            .raft
+            .join(member.addr.clone(), id(1), members[0].addr.clone());
+        joined.await.unwrap();
+    }
+    for member in &members {
+        member.raft.read_barrier().await.unwrap();
+    }
+    members
+}
+
+fn any_listener() -> TcpListener {
+    TcpListener::bind("127.0.0.1:0").unwrap()
 }
 
 fn context(listener: &TcpListener) -> Vec<u8> {

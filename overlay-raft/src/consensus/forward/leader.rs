@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::consensus::Consensus;
 use crate::consensus::propose::Proposer;
-use crate::log::{MAX_COMMAND_LEN, Origin, Payload};
-use crate::wire::{Forward, Proposal, Traffic, encode_refusal};
+use crate::log::Origin;
+use crate::wire::{Forward, Traffic, encode_refusal};
 use crate::{MemberId, ProposeError};
 
 /// The proposals that this member has accepted as the leader of `term`, by [`Origin::run`].
@@ -76,19 +76,7 @@ impl Consensus {
             origin,
             is_join,
         };
-        let command = match forward.proposal {
-            Proposal::Change(change) => return self.queued_changes.push_back((proposer, change)),
-            Proposal::Command(command) if from == self.config.id => Some(command),
-            Proposal::Command(command) => (self.config.admit)(command),
-        };
-
-        match command {
-            Some(command) if command.len() <= MAX_COMMAND_LEN => {
-                let payload = Payload::Forwarded { origin, command };
-                self.queued_commands.push((proposer, payload));
-            }
-            Some(_) | None => self.refuse(proposer, ProposeError::Refused),
-        }
+        self.queue_proposal(proposer, forward.proposal);
     }
 
     /// Tells the proposer that its proposal was rejected. For temporary errors we stay silent

@@ -11,4 +11,4 @@ mod leader;
 mod proposer;
 
 pub(crate) use leader::Inbox;
-pub(crate) use proposer::Outbox;
+pub(crate) use proposer::{Outbox, Requester};

@@ -22,11 +22,30 @@ pub(crate) struct Outbox {
     term: u64,
 }
 
+/// On whose behalf this member forwards a proposal.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Requester {
+    /// A local caller, which waits for the result.
+    Caller(ProposalId),
+    /// A node that has asked to join.
+    NewMember,
+    /// A member, possibly this one, whose context has changed.
+    MovedMember,
+}
+
+impl Requester {
+    fn caller(self) -> Option<ProposalId> {
+        match self {
+            Self::Caller(id) => Some(id),
+            Self::NewMember | Self::MovedMember => None,
+        }
+    }
+}
+
 /// An outstanding proposal. All times are in ticks.
 #[derive(Debug)]
 struct Pending {
-    /// `None` for a join, whose result no caller waits for.
-    id: Option<ProposalId>,
+    requester: Requester,
     proposal: Proposal,
     since: u64,
     repeat_at: u64,
@@ -69,9 +88,9 @@ impl Outbox {
 }
 
 impl Consensus {
-    pub(crate) fn forward(&mut self, id: Option<ProposalId>, proposal: Proposal) {
+    pub(crate) fn forward(&mut self, requester: Requester, proposal: Proposal) {
         let pending = Pending {
-            id,
+            requester,
             proposal,
             since: self.ticks,
             repeat_at: 0,
@@ -85,17 +104,19 @@ impl Consensus {
         self.outbox.next_number += 1;
     }
 
-    /// Proposes adding a member that has asked to join. The request is repeated until it succeeds,
-    /// so duplicates are ignored.
-    pub(crate) fn handle_join(&mut self, id: MemberId, context: Vec<u8>) {
+    /// Proposes to record the context of a member that is joining or has moved. It repeats its request until that
+    /// succeeds, so duplicates are ignored.
+    pub(crate) fn forward_context(&mut self, requester: Requester, id: MemberId, context: Vec<u8>) {
         let is_known = self.membership.members.get(&id) == Some(&context);
         let proposal = Proposal::Change(MemberChange::Add { id, context });
 
         let pending = self.outbox.unsent.values().chain(self.outbox.sent.values());
-        let joins: Vec<&Pending> = pending.filter(|pending| pending.id.is_none()).collect();
-        let is_repeated = joins.iter().any(|join| join.proposal == proposal);
-        if !is_known && !is_repeated && joins.len() < MAX_JOINS {
-            self.forward(None, proposal);
+        let similar: Vec<&Pending> = pending
+            .filter(|pending| pending.requester == requester)
+            .collect();
+        let is_repeated = similar.iter().any(|other| other.proposal == proposal);
+        if !is_known && !is_repeated && similar.len() < MAX_CONTEXT_REQUESTS {
+            self.forward(requester, proposal);
         }
     }
 
@@ -183,7 +204,7 @@ impl Consensus {
         };
         #[cfg(feature = "tracing")]
         crate::trace::forward_committed(self.config.id, number, entry.index);
-        outbox.sent.remove(&number)?.id
+        outbox.sent.remove(&number)?.requester.caller()
     }
 
     /// Fails a proposal that the leader of `term` has rejected.
@@ -217,7 +238,7 @@ impl Consensus {
                 .push_back(Output::Action(Action::UpdateMembers {
                     index: self.applied,
                     members,
-                    proposal: removal.id,
+                    proposal: removal.requester.caller(),
                 }));
         }
 
@@ -256,7 +277,7 @@ impl Consensus {
             },
             oldest,
             proposal: pending.proposal.clone(),
-            is_join: pending.id.is_none(),
+            is_join: pending.requester == Requester::NewMember,
         };
         if leader == self.config.id {
             self.handle_forward(leader, forward);
@@ -269,7 +290,7 @@ impl Consensus {
     }
 
     fn fail_forward(&mut self, pending: &Pending, error: ProposeError) {
-        if let Some(id) = pending.id {
+        if let Some(id) = pending.requester.caller() {
             self.fail_proposal(id, error);
         }
     }
@@ -281,5 +302,5 @@ fn pop_expired(pending: &mut BTreeMap<u64, Pending>, now: u64, timeout: u64) -> 
     (now - oldest.get().since >= timeout).then(|| oldest.remove())
 }
 
-/// The most join requests that a member forwards concurrently.
-const MAX_JOINS: usize = 16;
+/// The most joins that a member forwards concurrently, and likewise the most moves.
+const MAX_CONTEXT_REQUESTS: usize = 16;

@@ -9,10 +9,7 @@ use swarm_state::{
     spec::{Availability, NodeRole},
 };
 
-use super::{
-    DEFAULT_SUBNET_SIZE, Manager, MemberContext,
-    raft_group::{self, RaftMember},
-};
+use super::{DEFAULT_SUBNET_SIZE, Manager, MemberContext, raft_group, registration::RaftMember};
 use crate::{
     clock,
     config::{InitRequest, NodeConfig},

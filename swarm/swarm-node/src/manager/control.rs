@@ -64,8 +64,7 @@ fn reply_to(result: Result<(), ControlReply>) -> ControlReply {
     }
 }
 
-/// Adds a node to the Raft group, or updates its address. A new member becomes a voter once it has caught up
-/// with the log.
+/// Adds a node to the Raft group. It becomes a voter once it has caught up with the log.
 async fn add_member(
     manager: &ManagerCore,
     node: NodeId,
@@ -84,9 +83,7 @@ async fn add_member(
     let context = MemberContext { node, addr };
     match raft_id_of(manager, node) {
         // The reply to an earlier request was lost.
-        Some(known) if known == raft_id && manager.members().contains(&context) => return Ok(()),
-        // The node's address has changed, and adding it again updates that.
-        Some(known) if known == raft_id => {}
+        Some(known) if known == raft_id => return Ok(()),
         // The node has a new Raft id because it lost its log or an earlier join failed. Drop the stale member
         // first.
         Some(former) => {

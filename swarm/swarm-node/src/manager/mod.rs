@@ -42,6 +42,7 @@ mod raft_group;
 pub(crate) mod raft_health;
 mod raft_member;
 mod raft_transport;
+mod registration;
 mod relay;
 mod returns;
 mod role;

@@ -1,24 +1,27 @@
 //! Starts this node's manager: in a new Raft group, in an existing one, or again after a restart.
 
-use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{fmt::Display, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use overlay_raft::{
     MemberId, RedbLog, ResumeError, Role, StoreError,
     tokio::{FatalError, Start, StartError},
 };
 use swarm_diagnosis::wording::wording;
-use swarm_io::{files, is_new_failure};
-use swarm_state::{
-    NodeId, Operation, RequestError, RequestErrorKind, State, spec::NodeRole, worker::ManagerState,
-};
+use swarm_io::files;
+use swarm_state::{RequestError, RequestErrorKind, worker::ManagerState};
 use tokio::time::sleep;
 
-use super::{Manager, ManagerConfig, ManagerCore, store_freshness};
+use super::{
+    Manager, ManagerConfig,
+    registration::{self, RaftMember},
+    store_freshness,
+};
 use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
     errors::{host_error, internal, listen_error, unavailable},
+    kind::kind_of,
     launch::Launch,
     manager,
     rpc::{
@@ -36,8 +39,6 @@ const LOG_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const LOG_RELEASE_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_REQUESTS: usize = 20;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
-/// Delay between attempts to register a new address.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Binds the manager port.
 pub(crate) async fn listen(
@@ -94,42 +95,6 @@ pub(crate) fn open_log(
             Err(error) => return Err(StartError::from(error).into()),
         }
         std::thread::sleep(LOG_RELEASE_INTERVAL);
-    }
-}
-
-/// This node as a member of the Raft group.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RaftMember {
-    pub(crate) id: MemberId,
-    /// The advertised address.
-    pub(crate) addr: SocketAddr,
-}
-
-impl RaftMember {
-    /// A member with an id that was never used before.
-    pub(crate) fn new(state: &StateFile) -> Result<Self, RequestError> {
-        Ok(Self {
-            id: MemberId::new(clock::random_raft_id()).map_err(internal)?,
-            addr: state.manager_addr(),
-        })
-    }
-
-    /// Builds the operation that records this member in the cluster state.
-    pub(crate) fn set_manager(self, node: NodeId) -> Operation {
-        Operation::SetManager {
-            node,
-            raft_id: self.id.get(),
-            addr: self.addr,
-        }
-    }
-
-    /// Builds the request that adds this member to the Raft group or updates its address.
-    fn join_request(self, node: NodeId) -> ControlRequest {
-        ControlRequest::JoinRaft {
-            node,
-            raft_id: self.id.get(),
-            addr: self.addr,
-        }
     }
 }
 
@@ -194,9 +159,7 @@ pub(crate) async fn resume(
     );
     match started.await {
         Ok(manager) => {
-            manager.spawn("address announcement", |core| {
-                announce_address(core, member)
-            });
+            manager.spawn("registration", |core| registration::complete(core, member));
             Ok(Some(manager))
         }
         Err(error) if error.is_log_lost() => {
@@ -237,90 +200,6 @@ async fn continue_as_worker(
     state
         .save_with_identity(&config.data_dir, &credentials.identity)
         .await
-}
-
-/// Brings this manager's address up to date in both the Raft configuration and the cluster state.
-async fn announce_address(manager: Arc<ManagerCore>, member: RaftMember) {
-    // Update the Raft group first, because a manager that the others cannot reach cannot propose.
-    while has_outdated_address(&manager, member.addr) {
-        announce_to_group(&manager, member).await;
-        sleep(ANNOUNCE_INTERVAL).await;
-    }
-
-    // After a crash during its join, this manager's state may not know of the promotion yet.
-    while manager.raft.read_barrier().await.is_err() {
-        sleep(ANNOUNCE_INTERVAL).await;
-    }
-
-    // A forced new cluster was interrupted after it had saved its epoch. Only a sole manager gets here then.
-    if manager.read(|state| {
-        state
-            .cluster()
-            .is_some_and(|cluster| cluster.epoch != manager.epoch)
-    }) && manager.members().len() == 1
-    {
-        let finish = Operation::ForceNewCluster {
-            node: manager.node,
-            raft_id: member.id.get(),
-            addr: member.addr,
-            epoch: manager.epoch,
-            rehearsal: None,
-        };
-        if let Err(error) = manager.propose(finish).await {
-            tracing::error!(%error, "cannot finish forcing a new cluster; repeat the command");
-        }
-    }
-
-    while !manager.read(|state| is_announced(state, manager.node, member)) {
-        if let Err(error) = manager.propose(member.set_manager(manager.node)).await {
-            if is_new_failure(manager.node, &error) {
-                tracing::warn!(
-                    addr = %member.addr,
-                    error = %wording().message(&error),
-                    "cannot store the new address of this manager; trying again"
-                );
-            }
-            sleep(ANNOUNCE_INTERVAL).await;
-        }
-    }
-}
-
-/// Whether the Raft configuration lists this manager under a different address.
-fn has_outdated_address(manager: &ManagerCore, addr: SocketAddr) -> bool {
-    manager
-        .members()
-        .iter()
-        .any(|member| member.node == manager.node && member.addr != addr)
-}
-
-/// Sends our address to each manager in turn until one accepts it, trying ourselves last.
-async fn announce_to_group(manager: &ManagerCore, member: RaftMember) {
-    let mut peers: Vec<SocketAddr> = manager
-        .members()
-        .into_iter()
-        .filter(|other| other.node != manager.node)
-        .filter_map(|other| manager.locate(&other))
-        .collect();
-    peers.push(member.addr);
-
-    let join = member.join_request(manager.node);
-    for peer in peers {
-        if let Some(ControlReply::Done) = request(&manager.credentials(), peer, &join).await {
-            tracing::info!(addr = %member.addr, "registered this manager's new address");
-            return;
-        }
-    }
-}
-
-/// Whether the cluster state has this member's Raft id and address, or the node is no longer meant to be a manager.
-fn is_announced(state: &State, node: NodeId, member: RaftMember) -> bool {
-    let Some(node) = state.node(node) else {
-        return true;
-    };
-    match &node.manager {
-        Some(stored) => stored.raft_id == member.id.get() && stored.addr == member.addr,
-        None => node.spec.role == NodeRole::Worker,
-    }
 }
 
 /// Starts a manager and adds it to the Raft group of the manager at `peer`. On error, the group does not
@@ -387,9 +266,7 @@ async fn try_join(
 
         // The others may need this vote for their next leader, so the manager keeps running and
         // completes its registration later.
-        manager.spawn("address announcement", |core| {
-            announce_address(core, member)
-        });
+        manager.spawn("registration", |core| registration::complete(core, member));
     }
 
     Ok(manager)
@@ -414,7 +291,12 @@ async fn join_raft(
     peer: SocketAddr,
     member: RaftMember,
 ) -> Result<(), RequestError> {
-    request_membership(credentials, peer, &member.join_request(manager.node)).await?;
+    let join = ControlRequest::JoinRaft {
+        node: manager.node,
+        raft_id: member.id.get(),
+        addr: member.addr,
+    };
+    request_membership(credentials, peer, &join).await?;
 
     manager.catching_up.note();
     tokio::select! {
@@ -465,12 +347,22 @@ async fn request_membership(
     Err(RequestError::rpc(RequestErrorKind::Unavailable, reason))
 }
 
+/// Sends a request to the manager at `peer`. Without a reply, it may or may not have been carried out.
 async fn request(
     credentials: &Credentials,
     peer: SocketAddr,
     request: &ControlRequest,
 ) -> Option<ControlReply> {
-    let mut connection = credentials.dial(peer, &Hello::Control).await.ok()?;
-    connection.send(request).await.ok()?;
-    connection.recv(REQUEST_TIMEOUT).await.ok()
+    let log_failure = |error: &dyn Display| {
+        tracing::debug!(%peer, request = kind_of(request), %error, "no reply from a manager");
+    };
+
+    let dialed = credentials.dial(peer, &Hello::Control).await;
+    let mut connection = dialed.inspect_err(|error| log_failure(error)).ok()?;
+
+    let exchange = async {
+        connection.send(request).await?;
+        connection.recv(REQUEST_TIMEOUT).await
+    };
+    exchange.await.inspect_err(|error| log_failure(error)).ok()
 }

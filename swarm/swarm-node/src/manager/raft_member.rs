@@ -146,7 +146,14 @@ impl ManagerCore {
         raft_config.tick = ELECTION_TIME / (2 * raft_config.election_ticks);
         raft_config.context = Some(context.to_bytes());
         raft_config.proposal_timeout = PROPOSE_TIMEOUT;
-        raft_config.admit = admit;
+        raft_config.set_admit(move |from, entry| {
+            // Our own commands have this version and this clock already.
+            if from == config.raft_id {
+                Some(entry)
+            } else {
+                admit(entry)
+            }
+        });
         let state = ReplicatedState::new(config.changes);
         let (raft, outgoing) =
             overlay_raft::tokio::start_with_store(raft_config, config.log, config.start, state)?;

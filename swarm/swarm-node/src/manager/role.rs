@@ -87,7 +87,7 @@ async fn transfer_leadership(manager: Option<&Manager>) {
     if let Some(manager) = manager
         && let Some(successor) = manager.reachable_successor()
     {
-        manager.raft.transfer_leadership(successor).await;
+        manager.transfer_leadership(successor).await;
     }
 }
 

@@ -50,8 +50,15 @@ impl Manager {
 
         // Subscribe before the transfer, so that a quick reconnect is not missed.
         let mut sessions = worker.watch_sessions();
-        self.raft.transfer_leadership(successor).await;
+        self.transfer_leadership(successor).await;
         let _ = timeout(HANDOVER_TIMEOUT, sessions.changed()).await;
+    }
+
+    /// Tries to make `successor` the leader. If that fails, the others elect one once this manager has stopped.
+    pub(super) async fn transfer_leadership(&self, successor: MemberId) {
+        if let Err(error) = self.raft.transfer_leadership(successor).await {
+            tracing::debug!(%successor, %error, "cannot transfer the leadership");
+        }
     }
 
     /// Leaves the Raft group. The leader hands over its leadership first.
@@ -62,7 +69,7 @@ impl Manager {
         };
 
         if self.is_leader() {
-            self.raft.transfer_leadership(successor).await;
+            self.transfer_leadership(successor).await;
             let mut status = self.watch_raft();
             let _ = status
                 .try_wait_until(|status| status.leader.is_some_and(|leader| leader != status.id))

@@ -11,8 +11,7 @@ use super::questions::{Answer, Question};
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ControlRequest {
-    /// Adds the sender to the Raft group under a fresh id, replacing any earlier member for the same node. If
-    /// `raft_id` is already a member, this updates its address instead.
+    /// Adds the sender to the Raft group under a fresh id, replacing any earlier member for the same node.
     JoinRaft {
         node: NodeId,
         raft_id: u64,
