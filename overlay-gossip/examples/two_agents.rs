@@ -9,13 +9,12 @@ use overlay_gossip::{Config, Event, NetworkId, NodeName, Phase, Profile};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // Port 0 picks a free port. On a real network, the second address passed to `bind` is the one
-    // that other members should use to reach this one.
+    // Port 0 picks a free port. On a real network, bind to the host's address and port 7946.
     let addr = "127.0.0.1:0".parse()?;
     let config_a = Config::new(NodeName::new("a")?, Profile::Fast);
     let config_b = Config::new(NodeName::new("b")?, Profile::Fast);
-    let (a, mut events_of_a) = Agent::bind(config_a, addr, addr).await?;
-    let (b, _events_of_b) = Agent::bind(config_b, addr, addr).await?;
+    let (a, mut events_of_a) = Agent::bind(config_a, addr).await?;
+    let (b, _events_of_b) = Agent::bind(config_b, addr).await?;
     b.join(vec![a.local_addr()]);
 
     // A record reaches only the members that have joined its network.
@@ -27,7 +26,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         "task-1",
         Phase::Ready,
         "10.0.9.2".into(),
-    );
+    )
+    .await?;
 
     while a.records(&web, "endpoints").is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;

@@ -3,12 +3,15 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::{Key, Metadata, NodeName, ProtocolVersions};
+use crate::tuning::Tuning;
+use crate::{Key, Metadata, NodeName};
 
 /// The configuration of a member. Start from [`Config::new`] and adjust the fields you need.
 ///
-/// The defaults given below are for [`Profile::Lan`]. Settings marked as extensions have no
-/// counterpart in memberlist; [`without_extensions`](Self::without_extensions) disables them.
+/// The defaults given below are for [`Profile::Lan`]. The profile also tunes our extensions to memberlist's
+/// protocol. Some of those declare a member dead before its suspicion timeout ends, once several others have failed to
+/// reach it. If members must survive long pauses, choose [`Profile::Wan`] or call
+/// [`without_extensions`](Self::without_extensions).
 ///
 /// ```
 /// use std::time::Duration;
@@ -24,12 +27,11 @@ use crate::{Key, Metadata, NodeName, ProtocolVersions};
 pub struct Config {
     /// The member's name, unique in the cluster.
     pub name: NodeName,
-    /// The address at which other members reach this one. The tokio driver fills this in.
+    /// The address at which other members reach this one. By default both its IP address and its port are unspecified,
+    /// and the tokio driver takes the unspecified parts from its socket.
     pub advertise: SocketAddr,
     /// Application data that all members see.
     pub metadata: Metadata,
-    /// The protocol versions to announce. Defaults to [`ProtocolVersions::MEMBERLIST`].
-    pub versions: ProtocolVersions,
     /// The cluster's keys. The first is used to encrypt, and all are tried when decrypting.
     ///
     /// Without keys, messages are sent in plaintext and anyone who can reach the port can declare
@@ -51,7 +53,7 @@ pub struct Config {
     /// driver uses the current Unix time in milliseconds.
     ///
     /// When other members see a newer generation, they mark the node's older records as stale and
-    /// remove them after [`old_generation_retention`](Self::old_generation_retention).
+    /// remove those that it has not published again within 10 s.
     pub generation: u64,
 
     /// The time between probes. Defaults to 1 s, as in memberlist.
@@ -69,39 +71,10 @@ pub struct Config {
     /// How many times longer the suspicion timeout is while no other member has confirmed the
     /// suspicion. Defaults to 6, as in memberlist.
     pub suspicion_max_multiplier: u32,
-    /// How many confirmations bring the suspicion timeout down to its minimum. Defaults to
-    /// `suspicion_multiplier - 2`, as in memberlist.
-    pub expected_confirmations: u32,
-    /// How many members, on average, ping a suspect as soon as they hear of the suspicion rather
-    /// than waiting for its turn to be probed. An extension; defaults to 8.
-    pub suspicion_verifiers: u32,
-    /// The suspicion timeout once [`refusal_quorum`](Self::refusal_quorum) members have had a
-    /// connection refused, which suggests that the suspect's process has exited. An extension;
-    /// defaults to 500 ms, and zero disables it.
-    pub refusal_timeout: Duration,
-    /// How many members must report a refused connection, capped at the number of other members.
-    /// Defaults to 3.
-    pub refusal_quorum: usize,
-    /// How many members must fail to reach a suspect over both UDP and TCP before
-    /// [`probe_failure_timeout`](Self::probe_failure_timeout) applies, capped at the number of
-    /// other members. Defaults to 4.
-    pub probe_failure_quorum: usize,
-    /// The suspicion timeout once [`probe_failure_quorum`](Self::probe_failure_quorum) members have
-    /// failed to reach the suspect. An extension; defaults to 1.5 s, and zero disables it.
-    pub probe_failure_timeout: Duration,
-    /// Whether to hold off declaring members dead while this node hears from none of them, since
-    /// its own network is then the likelier culprit. The delay is limited to the maximum suspicion
-    /// timeout. An extension; on by default.
-    pub detect_isolation: bool,
-    /// Whether to attach a digest of the member list to each ping and repair any differences. An
-    /// extension; on by default.
-    pub anti_entropy: bool,
     /// How many members to hold an idle TCP connection to, in order to notice immediately when
-    /// their process exits. An extension; defaults to 3.
+    /// their process exits. Defaults to 3. Set it to 0 if your own driver or a firewall cannot keep
+    /// idle connections open.
     pub monitored_members: usize,
-    /// How many more members a node compares its member list with shortly after joining. An
-    /// extension; defaults to 2.
-    pub join_sync_peers: usize,
     /// The maximum factor by which poor local health stretches the probe interval. Defaults to 8,
     /// as in memberlist.
     pub max_health_factor: u32,
@@ -122,9 +95,6 @@ pub struct Config {
     /// support them. Above 32 members it grows logarithmically with the cluster size. Defaults to
     /// 30 s, as in memberlist, and zero disables it.
     pub push_pull_interval: Duration,
-    /// How often to retry dead members and unresponsive seeds, so that partitions heal. An
-    /// extension; defaults to 5 s, and zero disables it.
-    pub reconnect_interval: Duration,
     /// The timeout for a TCP exchange, which the tokio driver grants again for every 16 KiB. Defaults to 10 s,
     /// as in memberlist.
     pub tcp_timeout: Duration,
@@ -135,8 +105,8 @@ pub struct Config {
     pub dead_reclaim_time: Duration,
     /// How long a dead member and its stale records are kept. Defaults to 24 hours.
     pub dead_retention: Duration,
-    /// Whether to report application messages as [`Event::Message`](crate::Event::Message). Ignored
-    /// when serf is enabled. Off by default, because the application must then consume events as
+    /// Whether to report application messages as [`Event::Message`](crate::Event::Message). It cannot be
+    /// combined with serf, which uses those messages itself. Off by default, because the application must then consume events as
     /// fast as other members can send them.
     pub user_messages: bool,
     /// The largest datagram to send. Defaults to 1400 bytes, as in memberlist.
@@ -151,20 +121,6 @@ pub struct Config {
     /// and dead members are kept only as long as tombstones. Give all members the same limit.
     pub max_members: usize,
 
-    /// How long to delay a changed record so that it can share a datagram with others. Defaults to
-    /// 5 ms.
-    pub table_batch_delay: Duration,
-    /// How often each network's tables are compared with a random member. Defaults to 2 s.
-    ///
-    /// Once no record or member has changed for 15 intervals, only every 15th comparison is made.
-    /// While members keep joining, one is skipped for every 25 members, up to four in a row.
-    pub table_sync_interval: Duration,
-    /// How long the tombstone of a withdrawn record is kept. Defaults to 10 minutes. While the tables are full, those of
-    /// other members are kept for only 15 s.
-    pub tombstone_retention: Duration,
-    /// How long a restarted owner's old records are kept, marked as stale, so that it has time to
-    /// republish those that are still valid. Defaults to 10 s.
-    pub old_generation_retention: Duration,
     /// The most memory that the tables may take, including the overhead of each record and one snapshot of each table.
     /// Defaults to 40 MiB, which holds about 65,000 small records.
     ///
@@ -174,6 +130,8 @@ pub struct Config {
     pub max_table_bytes: usize,
     /// The maximum length of a record's value. Defaults to 64 KiB. It must be the same on all members.
     pub max_value_len: usize,
+
+    pub(crate) tuning: Tuning,
     /// A rule of the protocol to violate, to test the simulator's checks.
     #[cfg(feature = "sim-hooks")]
     #[doc(hidden)]
@@ -236,23 +194,18 @@ impl Config {
                 probe_interval: ms(5000),
                 probe_timeout: ms(3000),
                 suspicion_multiplier: 6,
-                expected_confirmations: 4,
                 gossip_interval: ms(500),
                 gossip_nodes: 4,
                 gossip_to_the_dead_time: ms(60_000),
                 push_pull_interval: ms(60_000),
-                reconnect_interval: ms(10_000),
                 tcp_timeout: ms(30_000),
-                refusal_timeout: ms(2000),
-                probe_failure_timeout: ms(7500),
                 leave_timeout: ms(3000),
-                table_sync_interval: ms(5000),
+                tuning: Tuning::WAN,
                 ..lan
             },
             Profile::Local => Self {
                 probe_timeout: ms(200),
                 suspicion_multiplier: 3,
-                expected_confirmations: 1,
                 indirect_checks: 1,
                 retransmit_multiplier: 2,
                 gossip_interval: ms(100),
@@ -265,14 +218,11 @@ impl Config {
                 probe_interval: ms(500),
                 probe_timeout: ms(200),
                 suspicion_multiplier: 2,
-                expected_confirmations: 1,
                 gossip_interval: ms(100),
                 push_pull_interval: ms(15_000),
-                reconnect_interval: ms(2000),
                 tcp_timeout: ms(5000),
-                probe_failure_timeout: ms(750),
                 leave_timeout: ms(600),
-                table_sync_interval: ms(1000),
+                tuning: Tuning::FAST,
                 ..lan
             },
         }
@@ -283,16 +233,23 @@ impl Config {
     #[must_use]
     pub fn without_extensions(self) -> Self {
         Self {
-            suspicion_verifiers: 0,
-            refusal_timeout: Duration::ZERO,
-            probe_failure_timeout: Duration::ZERO,
-            detect_isolation: false,
-            anti_entropy: false,
             monitored_members: 0,
-            join_sync_peers: 0,
-            reconnect_interval: Duration::ZERO,
+            tuning: self.tuning.without_extensions(),
             ..self
         }
+    }
+
+    /// Lets the simulator measure what each extension contributes.
+    #[cfg(feature = "sim-hooks")]
+    #[doc(hidden)]
+    pub fn tuning_mut(&mut self) -> &mut Tuning {
+        &mut self.tuning
+    }
+
+    /// How many confirmations bring the suspicion timeout down to its minimum. As in memberlist, except that at least one
+    /// is needed.
+    pub(crate) fn expected_confirmations(&self) -> u32 {
+        self.suspicion_multiplier.saturating_sub(2).max(1)
     }
 
     /// Whether this node violates a rule on purpose.
@@ -310,9 +267,8 @@ impl Config {
     fn lan(name: NodeName) -> Self {
         Self {
             name,
-            advertise: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7946),
+            advertise: SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
             metadata: Metadata::default(),
-            versions: ProtocolVersions::MEMBERLIST,
             keys: Vec::new(),
             verify_incoming: true,
             verify_outgoing: true,
@@ -326,16 +282,7 @@ impl Config {
             tcp_ping: true,
             suspicion_multiplier: 4,
             suspicion_max_multiplier: 6,
-            expected_confirmations: 2,
-            suspicion_verifiers: 8,
-            refusal_timeout: Duration::from_millis(500),
-            refusal_quorum: 3,
-            probe_failure_quorum: 4,
-            probe_failure_timeout: Duration::from_millis(1500),
-            detect_isolation: true,
-            anti_entropy: true,
             monitored_members: 3,
-            join_sync_peers: 2,
             max_health_factor: 8,
 
             gossip_interval: Duration::from_millis(200),
@@ -343,7 +290,6 @@ impl Config {
             retransmit_multiplier: 4,
             gossip_to_the_dead_time: Duration::from_secs(30),
             push_pull_interval: Duration::from_secs(30),
-            reconnect_interval: Duration::from_secs(5),
             tcp_timeout: Duration::from_secs(10),
             leave_timeout: Duration::from_secs(1),
             dead_reclaim_time: Duration::ZERO,
@@ -353,12 +299,10 @@ impl Config {
             max_stream_len: 8 << 20,
             max_members: 10_000,
 
-            table_batch_delay: Duration::from_millis(5),
-            table_sync_interval: Duration::from_secs(2),
-            tombstone_retention: Duration::from_secs(600),
-            old_generation_retention: Duration::from_secs(10),
             max_table_bytes: 40 << 20,
             max_value_len: 64 << 10,
+
+            tuning: Tuning::LAN,
             #[cfg(feature = "sim-hooks")]
             broken_rule: None,
         }

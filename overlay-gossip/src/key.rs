@@ -33,6 +33,9 @@ pub enum KeyError {
     /// The string is not valid base64.
     #[error("not base64")]
     Base64,
+    /// This build cannot encrypt.
+    #[error("overlay-gossip was built without its feature `encryption`, so it cannot use keys")]
+    Unsupported,
 }
 
 impl Key {
@@ -40,8 +43,14 @@ impl Key {
     ///
     /// # Errors
     ///
-    /// [`KeyError::Length`] unless the key is 16, 24 or 32 bytes long.
+    /// [`KeyError::Length`] unless the key is 16, 24 or 32 bytes long, and
+    /// [`KeyError::Unsupported`] for every key if the feature `encryption` is off.
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, KeyError> {
+        // Every key is created here, so a member can never have one and still send plaintext for lack of a cipher.
+        if !cfg!(feature = "encryption") {
+            return Err(KeyError::Unsupported);
+        }
+
         let bytes = bytes.as_ref();
         match bytes.len() {
             16 | 24 | 32 => Ok(Self(bytes.to_vec())),

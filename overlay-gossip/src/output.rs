@@ -236,7 +236,7 @@ pub enum Evidence {
     /// The member did not refute the suspicion in time.
     Unresponsive {
         /// Number of members that suspected it, up to
-        /// [`Config::expected_confirmations`](crate::Config) plus one.
+        /// [`Config::suspicion_multiplier`](crate::Config::suspicion_multiplier) minus one, or two if that is more.
         suspected_by: usize,
         /// Number of members that failed to reach it over both UDP and TCP.
         probed_by: usize,

@@ -26,7 +26,7 @@ impl Node {
         // A node is named after its address, so the owner of a record is also where to send frames.
         let config = Config::new(NodeName::new(host.to_string())?, Profile::Fast);
         let gossip_addr = (host, GOSSIP_PORT).into();
-        let (gossip, _events) = Agent::bind(config, gossip_addr, gossip_addr).await?;
+        let (gossip, _events) = Agent::bind(config, gossip_addr).await?;
         gossip.join_network(NetworkId::new(NETWORK)?);
         gossip.join(vec![(founder, GOSSIP_PORT).into()]);
 
@@ -47,7 +47,7 @@ impl Node {
         let network = NetworkId::new(NETWORK)?;
         let key = addr.to_string();
         self.gossip
-            .try_publish(network, ENDPOINTS, &key, Phase::Ready, service.into())
+            .publish(network, ENDPOINTS, &key, Phase::Ready, service.into())
             .await?;
         Ok(Workload { addr, port })
     }

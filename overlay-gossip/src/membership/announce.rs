@@ -80,7 +80,7 @@ impl Membership {
 
         // The refutation must reach the others before their suspicion times out.
         match self.members.local() {
-            Some(entry) if self.config.anti_entropy => {
+            Some(entry) if self.config.tuning.anti_entropy => {
                 let update = MemberUpdate::Alive(Arc::clone(&entry.member));
                 self.broadcasts.replace_urgently(&self.config.name, update);
             }
@@ -102,7 +102,7 @@ impl Membership {
         from: SocketAddr,
         report: &FailureReport<'_>,
     ) {
-        if report.node != self.config.name.as_str() || !self.config.anti_entropy {
+        if report.node != self.config.name.as_str() || !self.config.tuning.anti_entropy {
             return;
         }
         let Some(member) = self.members.local().map(|entry| Arc::clone(&entry.member)) else {

@@ -62,7 +62,7 @@ impl Membership {
         let gossip_is_sent = self.broadcasts.all_sent(self.max_transmits() / 2);
         let gossip_is_slow = self.gossip_backlog() > self.config.probe_interval / 2;
         let is_gossip_pending = !gossip_is_sent && !gossip_is_slow;
-        if is_gossip_pending || !self.config.anti_entropy {
+        if is_gossip_pending || !self.config.tuning.anti_entropy {
             return;
         }
 
@@ -93,7 +93,7 @@ impl Membership {
         let Some(entry) = self.members.get(name.as_str()) else {
             return;
         };
-        if !entry.member.versions.has_extensions() || !self.config.anti_entropy {
+        if !entry.member.versions.has_extensions() || !self.config.tuning.anti_entropy {
             self.push_pull_queue.insert((now, name.clone()));
             return;
         }
@@ -131,7 +131,7 @@ impl Membership {
         reply_to: Option<u32>,
     ) {
         let count = buckets.len() / BUCKET_LEN;
-        if !self.config.anti_entropy || !is_valid_count(count) || !self.may_reply(now) {
+        if !self.config.tuning.anti_entropy || !is_valid_count(count) || !self.may_reply(now) {
             return;
         }
         let Some(to) = self.members.addr_of(name.as_str()) else {
@@ -180,7 +180,7 @@ impl Membership {
         seq: u32,
     ) {
         let count = buckets.len() / BUCKET_LEN;
-        if self.config.anti_entropy && is_valid_count(count) && self.may_reply(now) {
+        if self.config.tuning.anti_entropy && is_valid_count(count) && self.may_reply(now) {
             let buckets = self.digest_buckets(count);
             let ack = Message::Ack(Ack {
                 buckets: Some(&buckets),

@@ -42,7 +42,7 @@ impl Membership {
 
     /// Whether messages have arrived without a gap for a while.
     pub(super) fn is_connected(&self, now: Instant) -> bool {
-        if !self.config.detect_isolation {
+        if !self.config.tuning.detect_isolation {
             return true;
         }
 
@@ -54,7 +54,7 @@ impl Membership {
     /// Whether we have heard nothing since `then` and should still assume that the fault is ours.
     pub(super) fn is_isolated_since(&self, now: Instant, then: Instant) -> bool {
         // With one other member, its silence and this node's isolation look the same.
-        if !self.config.detect_isolation || self.members.up() <= 2 {
+        if !self.config.tuning.detect_isolation || self.members.up() <= 2 {
             return false;
         }
 
@@ -72,7 +72,7 @@ impl Membership {
     /// Gives suspects another chance after a gap, during which we may have missed their
     /// refutations.
     fn probe_suspects(&mut self, now: Instant) {
-        if !self.config.detect_isolation {
+        if !self.config.tuning.detect_isolation {
             return;
         }
 

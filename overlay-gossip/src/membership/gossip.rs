@@ -67,7 +67,7 @@ impl Membership {
         }
 
         // While members keep joining, the news may wait until it fills a datagram.
-        let may_wait = self.config.anti_entropy
+        let may_wait = self.config.tuning.anti_entropy
             && self.broadcasts.total_len() < self.compound_room()
             && self.broadcasts.is_routine();
         Some(if may_wait {

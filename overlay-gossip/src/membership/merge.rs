@@ -313,7 +313,7 @@ impl Membership {
                 || (old_state == Some(MemberState::Alive) && !is_updated);
             if self.config.breaks(ProtocolRule::ReplaceOlderBroadcasts) {
                 self.broadcasts.push_without_replacing(&name, update);
-            } else if self.config.anti_entropy && is_refutation {
+            } else if self.config.tuning.anti_entropy && is_refutation {
                 self.broadcasts.replace_urgently(&name, update);
             } else {
                 self.broadcasts.replace(&name, update);

@@ -15,6 +15,7 @@ mod monitor;
 mod name_conflict;
 mod probe;
 mod push_pull;
+mod reconnect;
 #[cfg(feature = "serf")]
 mod serf;
 #[cfg(feature = "sim-hooks")]
@@ -40,7 +41,8 @@ use self::local_health::LocalHealth;
 use self::monitor::Monitors;
 use self::name_conflict::NameClaims;
 use self::probe::Probes;
-use self::push_pull::{Seed, next_time, random_part};
+use self::push_pull::{next_time, random_part};
+use self::reconnect::Seed;
 use self::suspicion::Suspicions;
 pub use self::user_message::SendError;
 use self::verdict::SuspicionReason;
@@ -56,6 +58,14 @@ use crate::{
 
 /// The membership protocol and replicated tables of one node, as a state machine without I/O.
 ///
+/// ```text
+///                            ┌────────────┐
+///   handle_input ──────────▶ │            │ ─▶ poll_output
+///   handle_timeout ────────▶ │ Membership │ ─▶ poll_timeout
+///   join, publish, leave ──▶ │            │ ─▶ members, records, peers
+///                            └────────────┘
+/// ```
+///
 /// Feed received data to [`handle_input`](Self::handle_input), and call
 /// [`handle_timeout`](Self::handle_timeout) when the deadline from
 /// [`poll_timeout`](Self::poll_timeout) passes. After each call, drain
@@ -65,8 +75,11 @@ use crate::{
 /// use std::time::{Duration, Instant};
 /// use overlay_gossip::{Config, Membership, NodeName, Output, Profile};
 ///
+/// let mut config = Config::new(NodeName::new("a")?, Profile::Lan);
+/// config.advertise = "127.0.0.1:7946".parse()?;
+///
 /// let now = Instant::now();
-/// let mut node = Membership::new(Config::new(NodeName::new("a")?, Profile::Lan), now, 7);
+/// let mut node = Membership::new(config, now, 7);
 /// node.join(now, "127.0.0.1:7947".parse()?);
 /// assert!(matches!(node.poll_output(), Some(Output::Action(_)))); // dial the seed
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -119,10 +132,16 @@ pub struct Membership {
 pub enum InputError {
     /// The data is malformed or belongs to a different cluster.
     #[error("invalid gossip message: {0}")]
-    Wire(#[from] WireError),
+    Wire(WireError),
     /// No exchange with this [`DialId`] is pending.
     #[error("reply matches no pending request")]
     UnknownDial,
+}
+
+impl From<WireError> for InputError {
+    fn from(error: WireError) -> Self {
+        Self::Wire(error)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -138,7 +157,8 @@ enum LeaveState {
 }
 
 impl Membership {
-    /// Creates a node that has not joined a cluster yet.
+    /// Creates a node that has not joined a cluster yet. Set [`Config::advertise`] first, because there is no
+    /// socket to take the address from.
     ///
     /// `seed` determines all random choices, and should be different on every run. If it repeats,
     /// encryption stays safe, except that equal messages may get equal ciphertexts.
@@ -157,7 +177,7 @@ impl Membership {
             state: MemberState::Alive,
             incarnation: 1,
             metadata: config.metadata.clone(),
-            versions: config.versions,
+            versions: config.tuning.versions,
         };
         members.update(now, Arc::new(local), &mut rng);
 
@@ -171,7 +191,7 @@ impl Membership {
             last_gossip: now,
             gossip_pacer: Pacer::default(),
             next_push_pull: next_time(now, random_part(&mut rng, config.push_pull_interval)),
-            next_reconnect: next_time(now, config.reconnect_interval),
+            next_reconnect: next_time(now, config.tuning.reconnect_interval),
             tables: Tables::new(&config, now, StdRng::from_rng(&mut rng)),
             health: LocalHealth::new(config.max_health_factor),
             overload: LocalHealth::new(MAX_SLOWDOWN),
@@ -287,6 +307,9 @@ impl Membership {
     }
 
     /// Joins a cluster through the node at `peer`, retrying until it replies.
+    ///
+    /// The address is remembered as a *seed*, up to 64 of them. Whenever no member is up there, it is contacted again
+    /// now and then, and any node that answers with our keys and label is merged into this cluster.
     pub fn join(&mut self, now: Instant, peer: SocketAddr) {
         if self.leave_state != LeaveState::Member {
             self.leave_state = LeaveState::Member;
@@ -335,7 +358,8 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`PublishError`] if a name or the value is too long, or the record would go back to [`Phase::Starting`].
+    /// [`PublishError`] if a name or the value is too long, the record would go back to [`Phase::Starting`], or
+    /// this node has left.
     pub fn publish(
         &mut self,
         now: Instant,
@@ -343,6 +367,10 @@ impl Membership {
         phase: Phase,
         value: Bytes,
     ) -> Result<(), PublishError> {
+        if self.has_left() {
+            return Err(PublishError::Stopped);
+        }
+
         let result = self.tables.publish(now, key, phase, value);
         if result.is_err() {
             self.stats.records_refused += 1;

@@ -6,49 +6,15 @@ use std::time::{Duration, Instant};
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use rand::seq::IteratorRandom;
 
 use super::Membership;
 use super::dial::DialPurpose;
 use crate::wire::WireError;
-use crate::wire::message::{Alive, FailureReport, IpBytes, Message, Ping, Source};
+use crate::wire::message::{Alive, FailureReport, IpBytes};
 use crate::wire::stream::{NodeState, PushPull};
 use crate::{Event, MemberState, NodeName, ProtocolVersions};
 
-/// A node that this node was told to join.
-#[derive(Debug, Default)]
-pub(super) struct Seed {
-    has_replied: bool,
-    /// An exchange is under way.
-    pub(super) is_dialled: bool,
-    /// The last exchange failed.
-    pub(super) has_failed: bool,
-}
-
 impl Membership {
-    pub(super) fn add_seed(&mut self, now: Instant, peer: SocketAddr) {
-        let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        if peer == self.config.advertise {
-            return;
-        }
-
-        // Make room by evicting an idle seed, preferably one that has already replied and so has
-        // done its job.
-        if self.seeds.len() >= MAX_SEEDS && !self.seeds.contains_key(&peer) {
-            let idle = self.seeds.iter().filter(|(_, seed)| !seed.is_dialled);
-            let Some((&former, _)) = idle.max_by_key(|(_, seed)| seed.has_replied) else {
-                return;
-            };
-            self.seeds.remove(&former);
-        }
-
-        self.seeds.entry(peer).or_default().has_replied = false;
-        self.dial_seed(peer);
-        self.next_reconnect = self
-            .next_reconnect
-            .or(next_time(now, self.config.reconnect_interval));
-    }
-
     /// Starts the exchanges that are due.
     pub(super) fn run_push_pulls(&mut self, now: Instant) {
         if self.next_push_pull.is_some_and(|at| at <= now) {
@@ -67,7 +33,7 @@ impl Membership {
         }
 
         if self.next_reconnect.is_some_and(|at| at <= now) {
-            self.next_reconnect = next_time(now, self.config.reconnect_interval);
+            self.next_reconnect = next_time(now, self.config.tuning.reconnect_interval);
             self.reconnect();
         }
     }
@@ -177,7 +143,7 @@ impl Membership {
         self.send_join_intent(now);
         self.announce();
 
-        for name in self.random_alive_members(self.config.join_sync_peers) {
+        for name in self.random_alive_members(self.config.tuning.join_sync_peers) {
             let jitter = random_part(&mut self.rng, self.config.probe_interval * 3 / 4);
             let at = now + self.config.gossip_interval * 2 + jitter;
             self.sync_queue.insert((at, name));
@@ -189,12 +155,16 @@ impl Membership {
             return;
         };
 
-        let to = entry.member.addr;
+        self.push_pull_to(entry.member.addr, entry.member.versions.has_extensions());
+    }
+
+    /// Set `with_tables` unless the receiver is known not to understand table digests.
+    pub(super) fn push_pull_to(&mut self, to: SocketAddr, with_tables: bool) {
         if !self.may_dial_in_bulk(to) {
             return;
         }
 
-        let message = self.push_pull_message(false, entry.member.versions.has_extensions());
+        let message = self.push_pull_message(false, with_tables);
         let purpose = DialPurpose::PushPull { seed: None };
         self.dial(to, &message, purpose, self.config.tcp_timeout);
     }
@@ -203,50 +173,6 @@ impl Membership {
         self.members.random(&mut self.rng, count, |entry| {
             entry.member.state == MemberState::Alive
         })
-    }
-
-    fn dial_seed(&mut self, peer: SocketAddr) {
-        let Some(seed) = self.seeds.get_mut(&peer).filter(|seed| !seed.is_dialled) else {
-            return;
-        };
-        seed.is_dialled = true;
-
-        let message = self.push_pull_message(true, true);
-        let purpose = DialPurpose::PushPull { seed: Some(peer) };
-        self.dial(peer, &message, purpose, self.config.tcp_timeout);
-    }
-
-    /// Retries a few unresponsive seeds (or any seeds, if we are alone) and occasionally a dead
-    /// member.
-    fn reconnect(&mut self) {
-        // After a long partition, the seeds may be the only way back.
-        let is_alone = self.members.up() <= 1;
-        let seeds: Vec<SocketAddr> = self
-            .seeds
-            .iter()
-            .filter(|(_, seed)| is_alone || !seed.has_replied)
-            .map(|(peer, _)| *peer)
-            .choose_multiple(&mut self.rng, SEEDS_PER_RECONNECT);
-        for peer in seeds {
-            self.dial_seed(peer);
-        }
-
-        // Every member runs this, so scale the probability to keep the number of attempts per dead
-        // member independent of the cluster size.
-        let dials_in_cluster = self.members.dead().saturating_mul(DIALS_PER_DEAD_MEMBER);
-        if self.rng.random_range(0..self.members.up().max(1)) >= dials_in_cluster {
-            return;
-        }
-        let Some(name) = self.members.random_dead(&mut self.rng) else {
-            return;
-        };
-        let Some(to) = self.members.addr_of(name.as_str()) else {
-            return;
-        };
-
-        let ping = Message::Ping(Ping::new(0, name.as_str(), Source::default())).to_vec();
-        let purpose = DialPurpose::Reconnect { to };
-        self.dial(to, &ping, purpose, self.config.tcp_timeout);
     }
 
     /// Whether every live member in both lists speaks a version that all the others understand.
@@ -310,10 +236,3 @@ fn interval_factor(members: usize) -> u32 {
         .checked_ilog2()
         .map_or(1, |log| log.saturating_sub(3).max(1))
 }
-
-const MAX_SEEDS: usize = 64;
-/// Kept low because each exchange carries the whole member list, and one success is enough.
-const SEEDS_PER_RECONNECT: usize = 4;
-
-/// Average number of members that dial a dead one in each reconnect interval.
-const DIALS_PER_DEAD_MEMBER: usize = 4;

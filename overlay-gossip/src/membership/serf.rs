@@ -11,12 +11,15 @@ use crate::wire::packet::{COMPOUND_OVERHEAD, parts_len};
 use crate::{Config, Event, MemberState, NodeName, ProtocolVersions};
 
 impl Membership {
-    /// Like [`new`](Self::new), but the node also speaks serf. It announces
-    /// [`ProtocolVersions::SERF`] and uses its tags as metadata.
+    /// Like [`new`](Self::new), but the node also speaks serf. To give it tags, set
+    /// [`Config::metadata`] to [`Tags::to_metadata`].
     #[must_use]
     pub fn with_serf(mut config: Config, options: Options, now: Instant, seed: u64) -> Self {
-        config.versions = ProtocolVersions::SERF;
-        config.metadata = options.tags.to_metadata();
+        config.tuning.versions = ProtocolVersions::SERF;
+        if config.metadata.is_empty() {
+            // serf would take empty metadata for an empty `role` tag.
+            config.metadata = Tags::new().to_metadata();
+        }
         let local_name = config.name.clone();
 
         let mut node = Self::new(config, now, seed);
@@ -30,7 +33,7 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`EventError`] if the name and payload together exceed 512 bytes, or serf is not enabled.
+    /// [`EventError`] if the name and payload together exceed 512 bytes, serf is not enabled, or this node has left.
     pub fn send_event(
         &mut self,
         now: Instant,
@@ -38,6 +41,10 @@ impl Membership {
         payload: &[u8],
         coalesce: bool,
     ) -> Result<(), EventError> {
+        if self.has_left() {
+            return Err(EventError::Stopped);
+        }
+
         let serf = self.serf.as_mut().ok_or(EventError::Disabled)?;
         let effects = serf.send_event(now, name, payload, coalesce)?;
 
@@ -163,7 +170,7 @@ impl Membership {
 
         // serf relies on periodic push-pulls to recover lost messages. Anti-entropy replaces those,
         // so we compensate with extra retransmissions.
-        let additional = if self.config.anti_entropy {
+        let additional = if self.config.tuning.anti_entropy {
             ADDITIONAL_TRANSMITS
         } else {
             0

@@ -239,7 +239,7 @@ impl SuspicionTimeouts {
     pub(super) fn new(members: usize, config: &Config) -> Self {
         // The suspect and the member that suspected it first cannot confirm. If too few others
         // remain, waiting for confirmations is pointless.
-        let confirmations = usize::try_from(config.expected_confirmations).unwrap_or(usize::MAX);
+        let confirmations = usize::try_from(config.expected_confirmations()).unwrap_or(usize::MAX);
         let expected_confirmations = if members.saturating_sub(2) < confirmations {
             0
         } else {

@@ -99,16 +99,16 @@ impl Membership {
         // members that can report, which is everyone but the suspect.
         let other_members = self.members.up().saturating_sub(1);
         Quorums {
-            refusals: self.config.refusal_quorum.min(other_members).max(1),
-            refusal_timeout: self.config.refusal_timeout,
-            probe_failures: self.config.probe_failure_quorum.min(other_members),
-            probe_failure_timeout: self.config.probe_failure_timeout * self.health.factor(),
+            refusals: self.config.tuning.refusal_quorum.min(other_members).max(1),
+            refusal_timeout: self.config.tuning.refusal_timeout,
+            probe_failures: self.config.tuning.probe_failure_quorum.min(other_members),
+            probe_failure_timeout: self.config.tuning.probe_failure_timeout * self.health.factor(),
         }
     }
 
     /// Returns how much longer to wait if there is reason to doubt that an expired suspect is dead.
     fn defer_verdict(&mut self, now: Instant, name: &NodeName) -> Option<Duration> {
-        if !self.config.detect_isolation {
+        if !self.config.tuning.detect_isolation {
             return None;
         }
 
@@ -138,7 +138,7 @@ impl Membership {
         let Some(to) = self.members.addr_of(report.node) else {
             return;
         };
-        if self.config.detect_isolation && self.health.score() > 0 {
+        if self.config.tuning.detect_isolation && self.health.score() > 0 {
             self.transmit(to, &Message::Dead(*report).to_vec(), false);
         }
     }

@@ -23,6 +23,9 @@ pub enum EventError {
         "serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`"
     )]
     Disabled,
+    /// This node has left the cluster, or has been shut down.
+    #[error("this node has left the cluster or has been shut down")]
+    Stopped,
 }
 
 /// The events of the last [`MAX_AGE`] ticks, for deduplication, and those held back for coalescing.
@@ -225,7 +228,7 @@ impl Events {
 }
 
 /// Checks whether serf nodes accept an event.
-pub(crate) fn check_event(name: &str, payload: &[u8]) -> Result<(), EventError> {
+pub(super) fn check_event(name: &str, payload: &[u8]) -> Result<(), EventError> {
     let len = name.len() + payload.len();
     if len > MAX_SENT_LEN {
         Err(EventError::TooLong {

@@ -9,6 +9,8 @@
 //! Create such a node with [`Membership::with_serf`](crate::Membership::with_serf) or
 //! `Agent::bind_serf`. Queries, including those behind `serf keys`, are not supported: they are
 //! neither answered nor relayed, only counted in [`Stats::ignored`](crate::Stats::ignored).
+//!
+//! This module, and the methods that its feature adds, are exempt from semver.
 
 mod clock;
 mod events;
@@ -27,8 +29,6 @@ use crate::ProtocolVersions;
 pub use self::events::EventError;
 pub use self::tags::{Tags, TagsError};
 
-#[cfg(feature = "tokio")]
-pub(crate) use self::events::check_event;
 pub(crate) use self::push_pull::after_serf_state;
 pub(crate) use self::state::{Effect, Serf};
 
@@ -36,8 +36,6 @@ pub(crate) use self::state::{Effect, Serf};
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Options {
-    /// The node's tags. They replace [`Config::metadata`](crate::Config::metadata).
-    pub tags: Tags,
     /// How long to hold a coalescable event in case a newer one with the same name follows. The
     /// default of zero disables coalescing, as in the serf library; the serf agent uses 1 s.
     pub quiescent_period: Duration,

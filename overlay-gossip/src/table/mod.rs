@@ -106,10 +106,10 @@ pub enum PublishError {
     #[error("the value is {len} bytes long; the limit is {max}")]
     ValueTooLong { len: usize, max: usize },
     /// A record cannot go back to [`Phase::Starting`] unless it is withdrawn first.
-    #[error("the record is {from} and cannot become {to}")]
+    #[error("the record is {from} and cannot become {to}; withdraw it first")]
     PhaseBackwards { from: Phase, to: Phase },
-    /// The agent has been shut down.
-    #[error("this node has been shut down")]
+    /// This node has left the cluster, or has been shut down.
+    #[error("this node has left the cluster or has been shut down")]
     Stopped,
 }
 
@@ -140,10 +140,10 @@ impl Settings {
                 .max(256),
             max_bytes: config.max_table_bytes,
             max_value_len: config.max_value_len,
-            tombstone_retention: config.tombstone_retention,
-            old_generation_retention: config.old_generation_retention,
-            sync_interval: config.table_sync_interval,
-            batch_delay: config.table_batch_delay,
+            tombstone_retention: config.tuning.tombstone_retention,
+            old_generation_retention: config.tuning.old_generation_retention,
+            sync_interval: config.tuning.table_sync_interval,
+            batch_delay: config.tuning.table_batch_delay,
             gossip_interval: config.gossip_interval,
             gossip_nodes: config.gossip_nodes.max(1),
             retransmit_multiplier: config.retransmit_multiplier.max(1),

@@ -16,12 +16,13 @@ use bytes::Bytes;
 
 use super::Command;
 use super::events::EventSender;
+use super::publication::{Publication, Report};
 use super::receive::try_receive;
 use super::snapshot::SharedSnapshot;
 use super::stream::{StreamEvent, Streams};
 use crate::{
     Action, Changes, Config, Event, Input, Member, Membership, NetworkId, NodeName, Output,
-    StreamId, TableSnapshot,
+    RecordKey, StreamId, TableSnapshot,
 };
 
 pub(super) struct Driver {
@@ -37,6 +38,8 @@ pub(super) struct Driver {
     last_stream: u64,
     /// Callers that wait until this node has left.
     leave_waiters: Vec<oneshot::Sender<()>>,
+    /// Callers whose record is published, and that wait until the snapshot of its table shows it.
+    publishers: Vec<((NetworkId, String), Report)>,
     /// Tables whose snapshot is outdated.
     outdated_tables: BTreeSet<(NetworkId, String)>,
     /// When whole tables may next be reread. This bounds the CPU time spent on large, busy tables.
@@ -83,6 +86,7 @@ impl Driver {
             replies: BTreeMap::new(),
             last_stream: 0,
             leave_waiters: Vec::new(),
+            publishers: Vec::new(),
             outdated_tables: BTreeSet::new(),
             next_snapshot: now,
         };
@@ -101,6 +105,7 @@ impl Driver {
             let events = self.handle_outputs().await;
             self.update_snapshot();
             self.send_events(events);
+            self.confirm_publications();
 
             let deadline = self.deadline();
             ::tokio::select! {
@@ -192,6 +197,7 @@ impl Driver {
             match command {
                 Command::Shutdown(done) => return ControlFlow::Break(done),
                 Command::Leave(done) => self.leave(done),
+                Command::Publish(publication) => self.publish(publication),
                 Command::Call(operation) => operation(&mut self.membership, now()),
             }
             next = self.handles.commands.try_recv().ok();
@@ -253,6 +259,36 @@ impl Driver {
         let slot = self.streams.incoming.open(peer, is_member);
         self.tasks
             .spawn(self.streams.clone().serve(stream, from, slot));
+    }
+
+    fn publish(&mut self, publication: Publication) {
+        let Publication {
+            network,
+            table,
+            key,
+            phase,
+            value,
+            report,
+        } = publication;
+        let key = RecordKey {
+            network: &network,
+            table: &table,
+            key: &key,
+        };
+
+        match self.membership.publish(now(), key, phase, value) {
+            Ok(()) => self.publishers.push(((network, table), report)),
+            Err(error) => report.send(Err(error)),
+        }
+    }
+
+    fn confirm_publications(&mut self) {
+        let visible = self
+            .publishers
+            .extract_if(.., |(table, _)| !self.outdated_tables.contains(table));
+        for (_, report) in visible {
+            report.send(Ok(()));
+        }
     }
 
     fn leave(&mut self, done: oneshot::Sender<()>) {

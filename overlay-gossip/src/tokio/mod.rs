@@ -5,7 +5,7 @@
 //! use overlay_gossip::{Config, NodeName, Profile, tokio::Agent};
 //!
 //! let config = Config::new(NodeName::new("a")?, Profile::Fast);
-//! let (agent, mut events) = Agent::bind(config, "0.0.0.0:7946".parse()?, "10.0.0.1:7946".parse()?).await?;
+//! let (agent, mut events) = Agent::bind(config, "10.0.0.1:7946".parse()?).await?;
 //! agent.join(vec!["10.0.0.2:7946".parse()?]);
 //! while let Some(event) = events.recv().await {
 //!     println!("{event:?}");
@@ -17,6 +17,7 @@
 mod budget;
 mod driver;
 mod events;
+mod publication;
 mod receive;
 #[cfg(feature = "serf")]
 mod serf;
@@ -39,12 +40,14 @@ use bytes::Bytes;
 
 use self::driver::{Driver, Handles};
 pub use self::events::Events;
+use self::publication::{Publication, Report};
 use self::snapshot::SharedSnapshot;
 pub use self::task::AgentError;
 use self::task::DriverTask;
+use crate::wire::packet::MAX_LABEL_LEN;
 use crate::{
-    Config, Key, Member, Membership, Metadata, NetworkId, NodeName, Phase, PublishError, RecordKey,
-    SendError, Stats, TableSnapshot,
+    Config, Key, Member, Membership, Metadata, NetworkId, NodeName, Phase, PublishError, SendError,
+    Stats, TableSnapshot,
 };
 
 /// A handle to a member running in a background task, which listens on one port for UDP and TCP.
@@ -67,6 +70,7 @@ type Operation = Box<dyn FnOnce(&mut Membership, Instant) + Send>;
 /// A request to the task.
 enum Command {
     Call(Operation),
+    Publish(Publication),
     Leave(oneshot::Sender<()>),
     Shutdown(oneshot::Sender<()>),
 }
@@ -74,8 +78,8 @@ enum Command {
 impl Agent {
     /// Binds the sockets and starts a member. Call [`join`](Self::join) to connect it to a cluster.
     ///
-    /// `advertise` is the address at which other members reach this one. An unspecified IP address
-    /// or a port of 0 is filled in from the bound socket. [`Events`] reports on members and
+    /// Other members reach this one at `addr`, unless [`Config::advertise`] says otherwise, which it
+    /// must behind NAT or if `addr` is a wildcard. [`Events`] reports on members and
     /// messages; to follow records, use [`changed`](Self::changed).
     ///
     /// On a host with several addresses, bind to a specific one. It is then used as the source of
@@ -84,32 +88,32 @@ impl Agent {
     /// # Errors
     ///
     /// Fails if the sockets cannot be bound, or with `InvalidInput` if both addresses are
-    /// unspecified.
+    /// unspecified or the label is too long.
     ///
     /// # Panics
     ///
     /// Panics if called outside a tokio runtime with I/O and time enabled.
-    pub async fn bind(
-        config: Config,
-        bind: SocketAddr,
-        advertise: SocketAddr,
-    ) -> io::Result<(Self, Events)> {
-        Self::start(config, bind, advertise, Membership::new).await
+    pub async fn bind(config: Config, addr: SocketAddr) -> io::Result<(Self, Events)> {
+        Self::start(config, addr, Membership::new).await
     }
 
     async fn start(
         mut config: Config,
-        bind: SocketAddr,
-        advertise: SocketAddr,
+        addr: SocketAddr,
         new_membership: impl FnOnce(Config, Instant, u64) -> Membership,
     ) -> io::Result<(Self, Events)> {
-        let (udp, tcp) = sockets::bind(bind).await?;
-        let addr = tcp.local_addr()?;
-        config.advertise = advertised_addr(addr, advertise);
-        if config.advertise.ip().is_unspecified() {
-            let error = format!("no address to advertise: {bind} and {advertise} are unspecified");
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, error));
+        if addr.ip().is_unspecified() && config.advertise.ip().is_unspecified() {
+            return Err(invalid_input(
+                "other members cannot reach a wildcard address; set `Config::advertise`, or bind to a specific address",
+            ));
         }
+        if config.label.len() > MAX_LABEL_LEN {
+            return Err(invalid_input("`Config::label` is longer than 255 bytes"));
+        }
+
+        let (udp, tcp) = sockets::bind(addr).await?;
+        let addr = tcp.local_addr()?;
+        config.advertise = advertised_addr(addr, config.advertise);
 
         let name = config.name.clone();
         let snapshot = Arc::new(SharedSnapshot::default());
@@ -147,7 +151,7 @@ impl Agent {
         self.addr
     }
 
-    /// Joins a cluster through `peers`, retrying each until it replies.
+    /// Joins a cluster through `peers`, retrying each until it replies; see [`Membership::join`].
     pub fn join(&self, peers: Vec<SocketAddr>) {
         self.call(move |membership, now| {
             for peer in peers {
@@ -203,27 +207,13 @@ impl Agent {
     /// Creates or updates one of this node's records, joining its network if necessary. Publish
     /// [`Phase::Gone`] to withdraw the record, even one from before a restart.
     ///
-    /// Failures are only counted in [`Stats::records_refused`]. Use
-    /// [`try_publish`](Self::try_publish) if you need the error.
-    pub fn publish(&self, network: NetworkId, table: &str, key: &str, phase: Phase, value: Bytes) {
-        let table = table.to_owned();
-        let key = key.to_owned();
-        self.call(move |membership, now| {
-            let key = RecordKey {
-                network: &network,
-                table: &table,
-                key: &key,
-            };
-            let _ = membership.publish(now, key, phase, value);
-        });
-    }
-
-    /// Like [`publish`](Self::publish), but waits for the result.
+    /// On success, [`records`](Self::records) shows the change on this node, and gossip takes it to
+    /// the others.
     ///
     /// # Errors
     ///
-    /// [`PublishError`] when the record cannot be published, or this node has been shut down.
-    pub async fn try_publish(
+    /// [`PublishError`]; the record is unchanged.
+    pub async fn publish(
         &self,
         network: NetworkId,
         table: &str,
@@ -231,19 +221,34 @@ impl Agent {
         phase: Phase,
         value: Bytes,
     ) -> Result<(), PublishError> {
-        let table = table.to_owned();
-        let key = key.to_owned();
         let (done, published) = oneshot::channel();
-        self.call(move |membership, now| {
-            let key = RecordKey {
-                network: &network,
-                table: &table,
-                key: &key,
-            };
-            let _ = done.send(membership.publish(now, key, phase, value));
-        });
-
+        let report = move |result| drop(done.send(result));
+        self.publish_in_background(network, table, key, phase, value, report);
         published.await.unwrap_or(Err(PublishError::Stopped))
+    }
+
+    /// Like [`publish`](Self::publish), for code that cannot await. The result is passed to `report`,
+    /// which usually runs on the agent's task and must not block.
+    pub fn publish_in_background(
+        &self,
+        network: NetworkId,
+        table: &str,
+        key: &str,
+        phase: Phase,
+        value: Bytes,
+        report: impl FnOnce(Result<(), PublishError>) + Send + 'static,
+    ) {
+        let publication = Publication {
+            network,
+            table: table.to_owned(),
+            key: key.to_owned(),
+            phase,
+            value,
+            report: Report::new(report),
+        };
+
+        // If the task has stopped, the publication is dropped, which reports that.
+        let _ = self.commands.send(Command::Publish(publication));
     }
 
     /// Sends a message to one member; see [`Membership::send_message`].
@@ -314,6 +319,10 @@ impl Agent {
     }
 }
 
+fn invalid_input(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, message)
+}
+
 /// Fills in the unspecified parts of `advertise` from the bound address.
 fn advertised_addr(bound: SocketAddr, advertise: SocketAddr) -> SocketAddr {
     let mut addr = SocketAddr::new(advertise.ip(), advertise.port());
@@ -365,6 +374,6 @@ mod tests {
     async fn start() -> Agent {
         let config = Config::new(NodeName::new("a").unwrap(), Profile::Fast);
         let any_port = "127.0.0.1:0".parse().unwrap();
-        Agent::bind(config, any_port, any_port).await.unwrap().0
+        Agent::bind(config, any_port).await.unwrap().0
     }
 }

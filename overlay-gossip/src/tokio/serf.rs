@@ -3,10 +3,11 @@
 use std::io;
 use std::net::SocketAddr;
 
+use ::tokio::sync::oneshot;
 use bytes::Bytes;
 
-use super::{Agent, Events};
-use crate::serf::{EventError, Options, Tags, check_event};
+use super::{Agent, Events, invalid_input};
+use crate::serf::{EventError, Options, Tags};
 use crate::{Config, Membership};
 
 impl Agent {
@@ -15,14 +16,19 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// See [`bind`](Self::bind).
+    /// As for [`bind`](Self::bind), and `InvalidInput` if [`Config::user_messages`] is set.
     pub async fn bind_serf(
         config: Config,
         options: Options,
-        bind: SocketAddr,
-        advertise: SocketAddr,
+        addr: SocketAddr,
     ) -> io::Result<(Self, Events)> {
-        Self::start(config, bind, advertise, |config, now, seed| {
+        if config.user_messages {
+            return Err(invalid_input(
+                "`Config::user_messages` cannot be combined with serf",
+            ));
+        }
+
+        Self::start(config, addr, |config, now, seed| {
             Membership::with_serf(config, options, now, seed)
         })
         .await
@@ -32,15 +38,19 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// [`EventError::TooLong`] if the name and payload together exceed 512 bytes. If serf is not
-    /// enabled, the event is silently discarded.
-    pub fn send_event(&self, name: &str, payload: Bytes, coalesce: bool) -> Result<(), EventError> {
-        check_event(name, &payload)?;
+    /// [`EventError`]; nothing was sent.
+    pub async fn send_event(
+        &self,
+        name: &str,
+        payload: Bytes,
+        coalesce: bool,
+    ) -> Result<(), EventError> {
         let name = name.to_owned();
+        let (done, sent) = oneshot::channel();
         self.call(move |membership, now| {
-            let _ = membership.send_event(now, &name, &payload, coalesce); // checked above
+            let _ = done.send(membership.send_event(now, &name, &payload, coalesce));
         });
-        Ok(())
+        sent.await.unwrap_or(Err(EventError::Stopped))
     }
 
     /// Changes the tags of this node.

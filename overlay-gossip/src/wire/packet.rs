@@ -11,7 +11,7 @@ use crate::{Config, Key};
 /// applies none of them.
 #[derive(Debug)]
 pub struct Envelope {
-    pub(super) keyring: Keyring,
+    pub(super) keyring: Option<Keyring>,
     pub(super) label: Vec<u8>,
     /// Reject plain text if there are keys.
     pub(crate) verify_incoming: bool,
@@ -33,7 +33,7 @@ impl Envelope {
     #[must_use]
     pub fn new(keys: &[Key], label: &str) -> Self {
         let mut label = label.as_bytes().to_vec();
-        label.truncate(255);
+        label.truncate(MAX_LABEL_LEN);
         Self {
             keyring: Keyring::new(keys),
             label,
@@ -64,7 +64,7 @@ impl Envelope {
         } else {
             self.label.len() + 2
         };
-        let encryption = if self.encrypts() {
+        let encryption = if self.outgoing_keyring().is_some() {
             keyring::OVERHEAD
         } else {
             0
@@ -72,8 +72,9 @@ impl Envelope {
         label + encryption + CHECKSUM_LEN
     }
 
-    pub(super) fn encrypts(&self) -> bool {
-        self.verify_outgoing && !self.keyring.is_empty()
+    /// The keyring to encrypt with, unless the configuration asks for plaintext.
+    pub(super) fn outgoing_keyring(&self) -> Option<&Keyring> {
+        self.keyring.as_ref().filter(|_| self.verify_outgoing)
     }
 
     /// Wraps a message for sending as a datagram. Set `checksum` if the receiver supports
@@ -94,10 +95,8 @@ impl Envelope {
         }
         body.extend_from_slice(message);
 
-        if self.encrypts()
-            && let Some(sealed) = self.keyring.seal(&body, &self.label, rng)
-        {
-            body = sealed;
+        if let Some(keyring) = self.outgoing_keyring() {
+            body = keyring.seal(&body, &self.label, rng);
         }
 
         if self.label.is_empty() {
@@ -125,7 +124,8 @@ impl Envelope {
     ///
     /// [`WireError::Undecryptable`] when no key decrypts it.
     pub fn open(&self, body: &[u8], header: &[u8]) -> Result<Vec<u8>, WireError> {
-        self.keyring.open(body, header)
+        let keyring = self.keyring.as_ref().ok_or(WireError::Undecryptable)?;
+        keyring.open(body, header)
     }
 
     /// Decrypts a datagram's body into `decrypted`. Returns `false` if it should be treated as
@@ -135,11 +135,11 @@ impl Envelope {
         body: &[u8],
         decrypted: &mut Vec<u8>,
     ) -> Result<bool, WireError> {
-        if self.keyring.is_empty() {
+        let Some(keyring) = &self.keyring else {
             return Ok(false);
-        }
+        };
 
-        match self.keyring.open_into(body, &self.label, decrypted) {
+        match keyring.open_into(body, &self.label, decrypted) {
             Ok(()) => Ok(true),
             // While encryption is being rolled out, some members still send plaintext.
             Err(_) if !self.verify_incoming => Ok(false),
@@ -227,6 +227,9 @@ pub(super) fn strip_label<'a>(payload: &'a [u8], expected: &[u8]) -> Result<&'a 
 
 /// Length that each part adds to a compound message.
 pub(crate) const COMPOUND_OVERHEAD: usize = 2;
+
+/// A label's length is sent as one byte.
+pub(crate) const MAX_LABEL_LEN: usize = 255;
 
 /// The type byte and a CRC-32.
 const CHECKSUM_LEN: usize = 5;

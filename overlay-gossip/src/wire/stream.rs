@@ -204,20 +204,19 @@ impl Envelope {
             Vec::new()
         };
 
-        if self.encrypts() {
-            // The header and the label are sent in plaintext, but authenticated as associated data.
-            let len = u32::try_from(message.len() + keyring::OVERHEAD).unwrap_or(u32::MAX);
-            let mut header = vec![tag::ENCRYPT];
-            header.extend_from_slice(&len.to_be_bytes());
-            let aad = [&*header, &*self.label].concat();
-            if let Some(sealed) = self.keyring.seal(message, &aad, rng) {
-                out.append(&mut header);
-                out.extend_from_slice(&sealed);
-                return out.into();
-            }
-        }
+        let Some(keyring) = self.outgoing_keyring() else {
+            out.extend_from_slice(message);
+            return out.into();
+        };
 
-        out.extend_from_slice(message);
+        // The header and the label are sent in plaintext, but authenticated as associated data.
+        let len = u32::try_from(message.len() + keyring::OVERHEAD).unwrap_or(u32::MAX);
+        let mut header = vec![tag::ENCRYPT];
+        header.extend_from_slice(&len.to_be_bytes());
+        let aad = [&*header, &*self.label].concat();
+
+        out.append(&mut header);
+        out.append(&mut keyring.seal(message, &aad, rng));
         out.into()
     }
 
@@ -241,14 +240,11 @@ impl Envelope {
 
         let mut plain = match body {
             [tag::ENCRYPT, a, b, c, d, sealed @ ..] => {
-                if self.keyring.is_empty() {
-                    return Err(WireError::Undecryptable);
-                }
                 let header = [tag::ENCRYPT, *a, *b, *c, *d];
                 let aad = [&header, &*self.label].concat();
-                self.keyring.open(sealed, &aad)?
+                self.open(sealed, &aad)?
             }
-            _ if !self.keyring.is_empty() && self.verify_incoming => {
+            _ if self.keyring.is_some() && self.verify_incoming => {
                 return Err(WireError::Undecryptable);
             }
             _ => body.to_vec(),

@@ -85,14 +85,10 @@ fn encrypted_datagrams_are_encrypted_to_the_same_bytes() {
             continue;
         }
 
-        let ring = Keyring::new(&[Key::new(vector.key().unwrap()).unwrap()]);
+        let ring = Keyring::new(&[Key::new(vector.key().unwrap()).unwrap()]).unwrap();
         let plain = ring.open(payload, &[]).unwrap();
         let nonce = <[u8; 12]>::try_from(&payload[1..13]).unwrap();
-        assert_eq!(
-            ring.seal_with(&plain, &[], nonce).unwrap(),
-            *payload,
-            "{name}"
-        );
+        assert_eq!(ring.seal_with(&plain, &[], nonce), *payload, "{name}");
     }
 }
 

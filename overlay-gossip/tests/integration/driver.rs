@@ -3,19 +3,18 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use overlay_gossip::serf::Options;
+use overlay_gossip::serf::{EventError, Options};
 use overlay_gossip::tokio::{Agent, Events};
 use overlay_gossip::{
-    Config, Event, Evidence, Key, MemberState, NetworkId, NodeName, Phase, Profile, serf,
+    Config, Event, Evidence, Key, MemberState, Metadata, NetworkId, NodeName, Phase, Profile,
+    PublishError, serf,
 };
 use test_harness::scaled;
 use tokio::io::AsyncWriteExt;
 
 async fn start_agent(name: &str, keys: &[Key]) -> (Agent, Events) {
     let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    Agent::bind(config(name, keys), any_port, any_port)
-        .await
-        .unwrap()
+    Agent::bind(config(name, keys), any_port).await.unwrap()
 }
 
 fn config(name: &str, keys: &[Key]) -> Config {
@@ -73,7 +72,9 @@ async fn agents_join_share_records_leave_and_fail() {
     .await;
     let mut changed = b.changed();
     changed.mark_unchanged();
-    a.publish(network.clone(), "t", "k", Phase::Ready, "v".into());
+    a.publish(network.clone(), "t", "k", Phase::Ready, "v".into())
+        .await
+        .unwrap();
     let has_records = |table: &str, count| {
         agents
             .iter()
@@ -83,18 +84,15 @@ async fn agents_join_share_records_leave_and_fail() {
     println!("all have the record after {time:?}");
     assert!(changed.has_changed().unwrap());
     for i in 0..2000 {
-        a.publish(
-            network.clone(),
-            "burst",
-            &format!("k{i}"),
-            Phase::Ready,
-            vec![1; 60].into(),
-        );
+        let (key, value) = (format!("k{i}"), vec![1; 60].into());
+        a.publish_in_background(network.clone(), "burst", &key, Phase::Ready, value, drop);
     }
     let time = wait_until("all have 2000 records", || has_records("burst", 2000)).await;
     println!("all have 2000 records after {time:?}");
 
-    b.publish(network.clone(), "of_b", "k", Phase::Ready, "v".into());
+    b.publish(network.clone(), "of_b", "k", Phase::Ready, "v".into())
+        .await
+        .unwrap();
     wait_until("all have the record of b", || has_records("of_b", 1)).await;
 
     c.leave().await;
@@ -131,16 +129,20 @@ async fn an_agent_can_restart_at_the_same_address() {
     let addr = b.local_addr();
     b.join(vec![a.local_addr()]);
     a.join_network(network.clone());
-    b.publish(network.clone(), "t", "k", Phase::Draining, "old".into());
+    b.publish(network.clone(), "t", "k", Phase::Draining, "old".into())
+        .await
+        .unwrap();
     wait_until("a has the old record", || {
         a.records(&network, "t").len() == 1
     })
     .await;
     let old_version = a.records(&network, "t").iter().next().unwrap().version;
     b.shutdown().await;
-    let (b, _) = Agent::bind(config("b", &[]), addr, addr).await.unwrap();
+    let (b, _) = Agent::bind(config("b", &[]), addr).await.unwrap();
     b.join(vec![a.local_addr()]);
-    b.publish(network.clone(), "t", "k", Phase::Starting, "new".into());
+    b.publish(network.clone(), "t", "k", Phase::Starting, "new".into())
+        .await
+        .unwrap();
     wait_until("a has the new record", || {
         let records = a.records(&network, "t");
         records
@@ -208,7 +210,7 @@ async fn a_dropped_agent_closes_its_sockets() {
     let addr = a.local_addr();
     drop(a);
     let start = Instant::now();
-    while Agent::bind(config("a", &[]), addr, addr).await.is_err() {
+    while Agent::bind(config("a", &[]), addr).await.is_err() {
         assert!(start.elapsed() < scaled(TIMEOUT));
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -224,7 +226,7 @@ async fn no_message_is_lost_while_keys_are_rotated() {
     for name in ["a", "b", "c", "d"] {
         let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let config = config(name, &[key(0)]);
-        let (agent, received) = Agent::bind_serf(config, Options::default(), any_port, any_port)
+        let (agent, received) = Agent::bind_serf(config, Options::default(), any_port)
             .await
             .unwrap();
         agents.push(agent);
@@ -249,15 +251,13 @@ async fn no_message_is_lost_while_keys_are_rotated() {
         ] {
             for agent in &agents {
                 for sender in &agents {
-                    sender.publish(
-                        network.clone(),
-                        "t",
-                        &format!("k{sent}"),
-                        Phase::Ready,
-                        "v".into(),
-                    );
+                    let key = format!("k{sent}");
+                    let record =
+                        sender.publish(network.clone(), "t", &key, Phase::Ready, "v".into());
+                    record.await.unwrap();
                     sender
                         .send_event("tick", sent.to_string().into(), false)
+                        .await
                         .unwrap();
                     sent += 1;
                 }
@@ -309,7 +309,7 @@ async fn unfinished_requests_of_strangers_do_not_keep_a_node_from_joining() {
         let mut patient = config("seed", &keys);
         patient.tcp_timeout = Duration::from_secs(3600);
         let any_port = "127.0.0.1:0".parse().unwrap();
-        let (seed, _events) = Agent::bind(patient, any_port, any_port).await.unwrap();
+        let (seed, _events) = Agent::bind(patient, any_port).await.unwrap();
 
         let mut strangers = Vec::new();
         for n in 0..140 {
@@ -325,6 +325,129 @@ async fn unfinished_requests_of_strangers_do_not_keep_a_node_from_joining() {
             assert!(!matches!(event, Event::JoinFailed { .. }), "{event:?}");
         }
         assert!(seed.stats().streams_refused >= 12);
+    }
+}
+
+/// serf#301.
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_replaced_seed_does_not_found_a_second_cluster() {
+    for has_left in [false, true] {
+        let (seed, _) = start_agent("seed-1", &[]).await;
+        let addr = seed.local_addr();
+        let (b, _) = start_agent("b", &[]).await;
+        let (c, _) = start_agent("c", &[]).await;
+        b.join(vec![addr]);
+        c.join(vec![addr]);
+        wait_until("all join", || alive(&b) == 3 && alive(&c) == 3).await;
+
+        if has_left {
+            seed.leave().await;
+        }
+        seed.shutdown().await;
+        let (seed, _) = Agent::bind(config("seed-2", &[]), addr).await.unwrap();
+        let (newcomer, _) = start_agent("d", &[]).await;
+        newcomer.join(vec![addr]);
+
+        let all = [&seed, &b, &c, &newcomer];
+        wait_until("the clusters merge", || {
+            all.iter().all(|agent| {
+                ["seed-2", "b", "c", "d"]
+                    .iter()
+                    .all(|name| state(agent, name) == Some(MemberState::Alive))
+            })
+        })
+        .await;
+    }
+}
+
+#[test]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn a_published_record_can_be_read_at_once() {
+    let (a, _) = start_agent("a", &[]).await;
+    let network = NetworkId::new("net").unwrap();
+    let publish = async |key: &str| {
+        a.publish(network.clone(), "t", key, Phase::Ready, "v".into())
+            .await
+    };
+
+    // A burst makes the driver reread the whole table, which it does only now and then.
+    for round in 0..20 {
+        for key in 0..300 {
+            let key = format!("{round}-{key}");
+            a.publish_in_background(network.clone(), "t", &key, Phase::Ready, "v".into(), drop);
+        }
+        publish(&round.to_string()).await.unwrap();
+        assert_eq!(a.records(&network, "t").len(), 301 * (round + 1));
+    }
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn what_cannot_be_sent_is_reported_to_the_caller() {
+    let (a, _) = start_agent("a", &[]).await;
+    let network = NetworkId::new("net").unwrap();
+    let publish = async |phase, len| {
+        a.publish(network.clone(), "t", "k", phase, vec![0; len].into())
+            .await
+    };
+
+    let too_long = publish(Phase::Ready, 70_000).await;
+    assert!(matches!(too_long, Err(PublishError::ValueTooLong { .. })));
+    publish(Phase::Ready, 1).await.unwrap();
+    let backwards = publish(Phase::Starting, 1).await;
+    assert!(matches!(
+        backwards,
+        Err(PublishError::PhaseBackwards { .. })
+    ));
+    assert_eq!(
+        a.send_event("x", "".into(), false).await,
+        Err(EventError::Disabled)
+    );
+
+    a.leave().await;
+    assert_eq!(publish(Phase::Ready, 2).await, Err(PublishError::Stopped));
+    assert_eq!(
+        a.send_event("x", "".into(), false).await,
+        Err(EventError::Stopped)
+    );
+
+    a.shutdown().await;
+    let (done, result) = tokio::sync::oneshot::channel();
+    let report = |result| done.send(result).unwrap();
+    a.publish_in_background(network.clone(), "t", "k", Phase::Ready, "".into(), report);
+    assert_eq!(result.await.unwrap(), Err(PublishError::Stopped));
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn an_agent_honours_or_refuses_each_setting() {
+    let any_port = "127.0.0.1:0".parse().unwrap();
+    let mut behind_nat = config("a", &[]);
+    behind_nat.advertise = "192.0.2.1:17946".parse().unwrap();
+    behind_nat.metadata = Metadata::new("web").unwrap();
+    let (agent, _) = Agent::bind_serf(behind_nat.clone(), Options::default(), any_port)
+        .await
+        .unwrap();
+    assert_eq!(agent.members()[0].addr, behind_nat.advertise);
+    assert_eq!(agent.members()[0].metadata, behind_nat.metadata);
+
+    let (agent, _) = start_agent("a", &[]).await;
+    assert_eq!(agent.members()[0].addr, agent.local_addr());
+
+    let mut long_label = config("a", &[]);
+    long_label.label = "x".repeat(256);
+    let mut with_messages = config("a", &[]);
+    with_messages.user_messages = true;
+    for (config, addr, setting) in [
+        (config("a", &[]), "0.0.0.0:0".parse().unwrap(), "advertise"),
+        (long_label, any_port, "label"),
+        (with_messages, any_port, "user_messages"),
+    ] {
+        let error = Agent::bind_serf(config, Options::default(), addr)
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains(setting), "{error}");
     }
 }
 
@@ -344,7 +467,7 @@ async fn a_failed_join_names_the_settings_that_must_match() {
         (other_label, "label"),
     ] {
         let any_port = "127.0.0.1:0".parse().unwrap();
-        let (agent, mut events) = Agent::bind(config, any_port, any_port).await.unwrap();
+        let (agent, mut events) = Agent::bind(config, any_port).await.unwrap();
         agent.join(vec![seed.local_addr()]);
         let error = loop {
             if let Event::JoinFailed { error, .. } = events.recv().await.unwrap() {

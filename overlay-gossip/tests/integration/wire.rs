@@ -19,7 +19,7 @@ fn node_for(vector: &Vector) -> Membership {
     };
     let mut config = Config::new(NodeName::new(name).unwrap(), Profile::Lan);
     if !vector.name.starts_with("ml060") {
-        config.versions = ProtocolVersions::SERF;
+        config.tuning_mut().versions = ProtocolVersions::SERF;
     }
     config.label = vector.label().into();
     config.keys = vector

@@ -1,6 +1,7 @@
-//! Converts between the types of the gossip agent and those of the swarm.
+//! Converts between the types of the gossip agent and those of the swarm, and publishes records.
 
-use overlay_gossip::{Key, MemberState, tokio::Agent};
+use overlay_gossip::{Bytes, Key, MemberState, NetworkId, Phase, PublishError, tokio::Agent};
+use swarm_io::is_new_failure;
 use swarm_state::{Assignment, worker::GossipMember};
 
 /// Returns the gossip members that are swarm nodes, skipping any whose name is not a node id.
@@ -18,6 +19,38 @@ pub(crate) fn members(agent: &Agent) -> Vec<GossipMember> {
         }
     }
     nodes
+}
+
+/// Publishes one of this node's records without waiting, and logs a failure.
+pub(crate) fn publish(
+    agent: &Agent,
+    network: NetworkId,
+    table: &'static str,
+    key: &str,
+    phase: Phase,
+    value: Bytes,
+) {
+    let name = agent.name().clone();
+    let span = tracing::Span::current();
+    agent.publish_in_background(
+        network,
+        table,
+        key,
+        phase,
+        value,
+        move |result| match result {
+            Ok(()) => {}
+            // The worker is stopping, or the record says "not ready" already: one that is held back is draining.
+            Err(error @ (PublishError::Stopped | PublishError::PhaseBackwards { .. })) => {
+                tracing::debug!(parent: &span, table, %error, "did not publish a record");
+            }
+            Err(error) => {
+                if is_new_failure((&name, table), &error) {
+                    tracing::warn!(parent: &span, table, %error, "cannot publish a record");
+                }
+            }
+        },
+    );
 }
 
 /// The gossip keys, the current one first.

@@ -159,7 +159,7 @@ impl World {
     pub fn connected(seed: u64, count: usize, config: &Config) -> Self {
         let mut world = Self::new(seed, 0, config);
         world.keep_events = count <= 1000;
-        let versions = config.versions;
+        let versions = ProtocolVersions::MEMBERLIST;
         let members: Vec<Arc<Member>> = (0..count)
             .map(|node| Arc::new(member(node, versions)))
             .collect();

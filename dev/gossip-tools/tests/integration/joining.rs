@@ -83,6 +83,41 @@ fn a_partition_heals() {
     }
 }
 
+/// Node 0 is everybody's seed. Long after it has left, a node with another name starts at its address.
+#[test]
+fn a_seed_is_found_after_its_replacement_at_a_cost_that_does_not_grow_with_the_cluster() {
+    for count in [3, 40] {
+        let mut world = joined(1, count, Profile::Fast);
+        let addr = world.membership(0).member(&name(0)).unwrap().addr;
+        let failed_dials = |world: &World| -> u64 {
+            (1..count)
+                .map(|node| world.membership(node).stats().dials_failed)
+                .sum()
+        };
+
+        world.with(0, |membership, now| membership.leave(now));
+        world.run_for(ms(2000));
+        world.kill(0);
+        world.run_for(ms(30_000));
+
+        // About four members try every 16 s.
+        let before = failed_dials(&world);
+        world.run_for(ms(160_000));
+        let attempts = failed_dials(&world) - before;
+        assert!((10..=70).contains(&attempts), "{count} nodes: {attempts}");
+
+        let successor = world.add_node();
+        world.move_to(successor, addr);
+        let is_merged = |world: &World| {
+            (1..count).all(|node| world.state(node, successor) == Some(MemberState::Alive))
+        };
+        assert!(
+            world.run_until(ms(40_000), is_merged).is_some(),
+            "{count} nodes"
+        );
+    }
+}
+
 #[test]
 fn a_restarted_node_rejoins_under_its_name() {
     for seed in 0..5 {

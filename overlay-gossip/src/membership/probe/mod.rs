@@ -166,9 +166,7 @@ impl Membership {
     }
 
     /// Pings a suspect that another member reported, with a probability that results in
-    /// [`Config::suspicion_verifiers`] pings in the cluster.
-    ///
-    /// [`Config::suspicion_verifiers`]: crate::Config::suspicion_verifiers
+    /// `suspicion_verifiers` pings in the cluster.
     pub(super) fn verify_suspicion(
         &mut self,
         now: Instant,
@@ -181,7 +179,7 @@ impl Membership {
             count => count,
         };
         let candidates = u32::try_from(candidates).unwrap_or(u32::MAX).max(1);
-        if self.rng.random_range(0..candidates) >= self.config.suspicion_verifiers {
+        if self.rng.random_range(0..candidates) >= self.config.tuning.suspicion_verifiers {
             return;
         }
 
@@ -246,7 +244,7 @@ impl Membership {
     fn ping_message(&self, seq: u32, target: &NodeName) -> Bytes {
         let ip = IpBytes::new(self.config.advertise.ip());
         let has_extensions = self.members.has_extensions(target.as_str());
-        let ping = if has_extensions && self.config.anti_entropy {
+        let ping = if has_extensions && self.config.tuning.anti_entropy {
             // Members with extensions identify the sender by the source address of the datagram.
             let digest = Some(self.members.digest());
             Ping {

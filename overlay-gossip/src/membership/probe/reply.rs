@@ -205,7 +205,7 @@ impl Membership {
         seq: u32,
         error: DialError,
     ) {
-        if error != DialError::Refused || self.config.refusal_timeout.is_zero() {
+        if error != DialError::Refused || self.config.tuning.refusal_timeout.is_zero() {
             return;
         }
         let Some(ping) = self.probes.pending.get(&seq) else {

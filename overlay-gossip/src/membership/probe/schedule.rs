@@ -31,6 +31,7 @@ impl Membership {
         let tick = self.members.tick(now);
         let left_retention = self
             .config
+            .tuning
             .tombstone_retention
             .max(self.config.gossip_to_the_dead_time);
 

@@ -34,7 +34,7 @@ async fn exchange_encrypted_events(net: u8, key: Key) {
     })
     .await;
 
-    a.send_event("ours", "x".into(), false).unwrap();
+    a.send_event("ours", "x".into(), false).await.unwrap();
     serf.call(&["event", "-coalesce=false", "theirs", "x"]);
     wait_until("serf receives the event", 5, || {
         serf.log().contains("user-event: ours")

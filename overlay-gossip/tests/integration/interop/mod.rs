@@ -49,7 +49,7 @@ async fn a_mixed_cluster_exchanges_members_tags_and_events() {
 
     // User events. Each is received once.
     serf.call(&["event", "-coalesce=false", "deploy", "from serf"]);
-    b.send_event("hello", "from b".into(), false).unwrap();
+    b.send_event("hello", "from b".into(), false).await.unwrap();
     let mut received = Vec::new();
     wait_until("a receives the events", 5, || {
         receive_user_events(&mut events, &mut received);
@@ -71,7 +71,9 @@ async fn a_mixed_cluster_exchanges_members_tags_and_events() {
 
     // Tables of a and b.
     let network = NetworkId::new("net").unwrap();
-    a.publish(network.clone(), "t", "k", Phase::Ready, "v".into());
+    a.publish(network.clone(), "t", "k", Phase::Ready, "v".into())
+        .await
+        .unwrap();
     b.join_network(network.clone());
     wait_until("b has the record", 5, || {
         b.records(&network, "t").len() == 1
@@ -128,21 +130,19 @@ async fn exchange_tags(serf: &SerfAgent, a: &Agent, b: &Agent) {
 
 /// Starts an agent of this crate.
 async fn start_agent(name: &str, net: u8, host: u8, keys: &[Key]) -> (Agent, Events) {
-    let (config, options) = config(name, keys);
-    Agent::bind_serf(config, options, addr(net, host), addr(net, host))
+    Agent::bind_serf(config(name, keys), Options::default(), addr(net, host))
         .await
         .unwrap()
 }
 
-fn config(name: &str, keys: &[Key]) -> (Config, Options) {
+fn config(name: &str, keys: &[Key]) -> Config {
     let mut config = Config::new(NodeName::new(name).unwrap(), Profile::Lan);
     config.keys = keys.to_vec();
     config.compress = true;
     let mut tags = Tags::new();
     tags.insert("kind", name).unwrap();
-    let mut options = Options::default();
-    options.tags = tags;
-    (config, options)
+    config.metadata = tags.to_metadata();
+    config
 }
 
 /// A loopback address that other runs of these tests do not use.

@@ -27,9 +27,10 @@ async fn ten_percent_packet_loss_causes_no_false_deaths() {
     let seed = advertised[usize::from(AGENTS)];
     let mut agents = Vec::new();
     for i in AGENTS + 1..=2 * AGENTS {
-        let (config, options) = config(&format!("ours{i}"), &[]);
+        let mut config = config(&format!("ours{i}"), &[]);
         let index = usize::from(i) - 1;
-        let (agent, events) = Agent::bind_serf(config, options, bound[index], advertised[index])
+        config.advertise = advertised[index];
+        let (agent, events) = Agent::bind_serf(config, serf::Options::default(), bound[index])
             .await
             .unwrap();
         agent.join(vec![seed]);
@@ -55,7 +56,11 @@ async fn ten_percent_packet_loss_causes_no_false_deaths() {
         "{count} members know each other after {:?}",
         start.elapsed()
     );
-    agents[0].0.send_event("lossy", "x".into(), false).unwrap();
+    agents[0]
+        .0
+        .send_event("lossy", "x".into(), false)
+        .await
+        .unwrap();
     tokio::time::sleep(Duration::from_secs(15)).await;
 
     // Gossip can miss a member, which then gets the event with a push/pull.

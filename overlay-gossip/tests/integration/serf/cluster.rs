@@ -27,9 +27,13 @@ impl Cluster {
             config.advertise = addr(i);
             let mut tags = Tags::new();
             tags.insert("role", *role).unwrap();
-            let mut options = Options::default();
-            options.tags = tags;
-            nodes.push(Membership::with_serf(config, options, now, i as u64));
+            config.metadata = tags.to_metadata();
+            nodes.push(Membership::with_serf(
+                config,
+                Options::default(),
+                now,
+                i as u64,
+            ));
         }
         let events = vec![Vec::new(); nodes.len()];
         let mut cluster = Self {

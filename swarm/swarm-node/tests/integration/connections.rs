@@ -588,17 +588,20 @@ fn a_compromised_worker_cannot_take_the_address_of_another_task() {
             * 1000;
         config.keys = keys.iter().map(|key| Key::new(key.0).unwrap()).collect();
         let addr = SocketAddr::new(addr, 7946);
-        let (agent, _) = Agent::bind(config, addr, addr).await.unwrap();
+        let (agent, _) = Agent::bind(config, addr).await.unwrap();
         agent.join(peers.to_vec());
         let network = NetworkId::new(green.as_str()).unwrap();
         let claim = json!({"addresses": [address]}).to_string();
-        agent.publish(
-            network,
-            "endpoints",
-            task.as_str(),
-            Phase::Ready,
-            claim.into(),
-        );
+        agent
+            .publish(
+                network,
+                "endpoints",
+                task.as_str(),
+                Phase::Ready,
+                claim.into(),
+            )
+            .await
+            .unwrap();
         agent
     });
     let network = NetworkId::new(green.as_str()).unwrap();

@@ -15,7 +15,9 @@ pub(crate) async fn run(agent: &Agent, line: &str) -> Result<(), Box<dyn Error>>
         ("", _, _) => {}
         ("members", "", _) => print_members(&agent.members()),
         ("event", name, text) if !name.is_empty() => {
-            agent.send_event(name, text.to_owned().into(), false)?;
+            agent
+                .send_event(name, text.to_owned().into(), false)
+                .await?;
         }
         ("join", peer, _) if !peer.is_empty() => {
             for peer in args.split_whitespace() {
@@ -51,7 +53,7 @@ async fn publish(
 ) -> Result<(), Box<dyn Error>> {
     let (network, table) = parse_table(path)?;
     agent
-        .try_publish(network, table, key, phase, value.to_owned().into())
+        .publish(network, table, key, phase, value.to_owned().into())
         .await?;
     Ok(())
 }

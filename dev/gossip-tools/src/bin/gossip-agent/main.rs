@@ -43,10 +43,9 @@ async fn main() -> ExitCode {
 async fn run(options: Options) -> Result<(), Box<dyn Error>> {
     let config = options.config();
     let bind = options.bind;
-    let advertise = options.advertise.unwrap_or(bind);
     let started = match options.serf() {
-        Some(serf) => Agent::bind_serf(config, serf, bind, advertise).await,
-        None => Agent::bind(config, bind, advertise).await,
+        Some(serf) => Agent::bind_serf(config, serf, bind).await,
+        None => Agent::bind(config, bind).await,
     };
     let (agent, mut events) = started.map_err(|error| format!("{bind}: {error}"))?;
     eprintln!(

@@ -102,6 +102,13 @@ impl Options {
         config.keys = self.keys.clone();
         config.label = self.label.clone();
         config.compress = self.compress;
+        if let Some(advertise) = self.advertise {
+            config.advertise = advertise;
+        }
+        if self.speaks_serf {
+            config.metadata = self.tags.to_metadata();
+        }
+
         if self.has_extensions {
             config
         } else {
@@ -116,7 +123,6 @@ impl Options {
         }
 
         let mut options = serf::Options::default();
-        options.tags = self.tags.clone();
 
         // The serf agent delays user events to merge equal ones. This one does it only for
         // comparisons.

@@ -22,7 +22,7 @@ use swarm_state::{
 
 use super::{entry::Entry, owner::Attachments};
 use crate::{
-    clock,
+    clock, gossip,
     worker::{cluster::ClusterWatch, network::NodeNetwork},
 };
 
@@ -88,7 +88,14 @@ impl SocketFollower {
     /// Withdraws the member's gossip record.
     pub(super) fn withdraw(&mut self) {
         if let (Some(agent), Some((network, _))) = (self.cluster.gossip(), self.published.take()) {
-            agent.publish(network, TABLE, self.id.as_str(), Phase::Gone, Bytes::new());
+            gossip::publish(
+                &agent,
+                network,
+                TABLE,
+                self.id.as_str(),
+                Phase::Gone,
+                Bytes::new(),
+            );
         }
     }
 
@@ -114,7 +121,14 @@ impl SocketFollower {
         if let Some(agent) = self.cluster.gossip()
             && self.published != record
         {
-            agent.publish(network, TABLE, self.id.as_str(), Phase::Ready, value);
+            gossip::publish(
+                &agent,
+                network,
+                TABLE,
+                self.id.as_str(),
+                Phase::Ready,
+                value,
+            );
             self.published = record;
         }
     }

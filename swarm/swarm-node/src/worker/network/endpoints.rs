@@ -24,6 +24,7 @@ use swarm_state::{
 };
 
 use super::{describe, discovery::Discovery};
+use crate::gossip;
 
 /// A local or remote endpoint, in the form that is saved across restarts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -73,7 +74,14 @@ fn publish_record(
 ) {
     for network in networks {
         if let Ok(network) = overlay_gossip::NetworkId::new(network.as_str()) {
-            agent.publish(network, TABLE, task.as_str(), phase, discovery.to_bytes());
+            gossip::publish(
+                agent,
+                network,
+                TABLE,
+                task.as_str(),
+                phase,
+                discovery.to_bytes(),
+            );
         }
     }
 }

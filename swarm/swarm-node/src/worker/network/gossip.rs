@@ -111,8 +111,8 @@ async fn start(network: &NodeNetwork, assignment: &Assignment) -> io::Result<(Ag
     // peers might not recognize it. Nothing is lost, as they only send to the advertised address.
     let control = config.addresses.control;
     let listen = SocketAddr::new(control.local, config.node.gossip_port);
-    let advertise = SocketAddr::new(control.advertised, config.node.gossip_port);
-    let agent = Agent::bind(gossip, listen, advertise);
+    gossip.advertise = SocketAddr::new(control.advertised, config.node.gossip_port);
+    let agent = Agent::bind(gossip, listen);
     network.gossip_thread.run(agent).await
 }
 

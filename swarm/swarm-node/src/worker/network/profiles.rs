@@ -6,6 +6,8 @@ use overlay_dataplane::HostProfile;
 use overlay_gossip::{NetworkId, NodeName, Phase, RecordChange, TableDiff, tokio::Agent};
 use swarm_state::{Assignment, NodeId};
 
+use crate::gossip;
+
 /// The profiles of the assigned nodes. Those of other owners are not parsed, because any node can invent them.
 #[derive(Debug, Default)]
 pub(super) struct Profiles {
@@ -125,7 +127,7 @@ pub(super) fn publish(agent: &Agent, assignment: &Assignment, profile: &HostProf
     let records = agent.records(&network, TABLE);
     let present = records.get(agent.name(), node);
     if present.is_none_or(|record| record.value != value) {
-        agent.publish(network, TABLE, node, Phase::Ready, value.into());
+        gossip::publish(agent, network, TABLE, node, Phase::Ready, value.into());
     }
 }
 

@@ -169,7 +169,7 @@ async fn a_profile_is_kept_only_while_its_node_is_assigned() {
     let name = NodeName::new(other.as_str()).unwrap();
     let gossip = overlay_gossip::Config::new(name, Profile::Fast);
     let loopback = ([127, 0, 0, 1], 0).into();
-    let (agent, _events) = Agent::bind(gossip, loopback, loopback).await.unwrap();
+    let (agent, _events) = Agent::bind(gossip, loopback).await.unwrap();
 
     let mut published_by_other = with_other.clone();
     published_by_other.node = other;
@@ -248,7 +248,7 @@ async fn a_new_client_waits_to_be_known_only_beside_a_protected_server_outside_t
 {
     let gossip = overlay_gossip::Config::new(NodeName::new("a").unwrap(), Profile::Fast);
     let loopback = ([127, 0, 0, 1], 0).into();
-    let (agent, _events) = Agent::bind(gossip, loopback, loopback).await.unwrap();
+    let (agent, _events) = Agent::bind(gossip, loopback).await.unwrap();
     let protected = AccessPolicy::default().allow_from("web:80".parse().unwrap());
 
     for (access, is_ingress, has_to_wait) in [

@@ -130,14 +130,16 @@ impl Args {
         let config = &mut plan.config;
         for extension in &self.without {
             match extension {
-                Extension::ProbeFailures => config.probe_failure_timeout = Duration::ZERO,
-                Extension::Verifiers => config.suspicion_verifiers = 0,
-                Extension::Refusals => config.refusal_timeout = Duration::ZERO,
+                Extension::ProbeFailures => {
+                    config.tuning_mut().probe_failure_timeout = Duration::ZERO
+                }
+                Extension::Verifiers => config.tuning_mut().suspicion_verifiers = 0,
+                Extension::Refusals => config.tuning_mut().refusal_timeout = Duration::ZERO,
                 Extension::Monitor => config.monitored_members = 0,
-                Extension::Isolation => config.detect_isolation = false,
-                Extension::AntiEntropy => config.anti_entropy = false,
-                Extension::JoinSync => config.join_sync_peers = 0,
-                Extension::Reconnect => config.reconnect_interval = Duration::ZERO,
+                Extension::Isolation => config.tuning_mut().detect_isolation = false,
+                Extension::AntiEntropy => config.tuning_mut().anti_entropy = false,
+                Extension::JoinSync => config.tuning_mut().join_sync_peers = 0,
+                Extension::Reconnect => config.tuning_mut().reconnect_interval = Duration::ZERO,
                 Extension::All => *config = config.clone().without_extensions(),
             }
         }

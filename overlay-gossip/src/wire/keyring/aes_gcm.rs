@@ -8,37 +8,33 @@ use aws_lc_rs::aead::{
 use aws_lc_rs::{hkdf, hmac};
 use rand::RngCore;
 
-use super::WireError;
-use crate::Key;
+use super::OVERHEAD;
+use crate::{Key, WireError};
 
-/// The keys of the cluster, prepared for use: the first one encrypts, all of them decrypt.
+/// At least one key, prepared for use.
 pub(crate) struct Keyring {
     keys: Vec<LessSafeKey>,
     /// Derived from the first key.
-    nonce_key: Option<hmac::Key>,
+    nonce_key: hmac::Key,
 }
 
 impl Keyring {
-    pub(crate) fn new(keys: &[Key]) -> Self {
-        Self {
+    /// Returns `None` if there are no keys.
+    pub(crate) fn new(keys: &[Key]) -> Option<Self> {
+        Some(Self {
+            nonce_key: nonce_key(keys.first()?),
             keys: keys.iter().map(cipher).collect(),
-            nonce_key: keys.first().map(nonce_key),
-        }
+        })
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.keys.is_empty()
-    }
-
-    /// Encrypts to `version nonce ciphertext tag` using format version 1. Returns `None` if there
-    /// are no keys.
-    pub(crate) fn seal(&self, plain: &[u8], aad: &[u8], rng: &mut impl RngCore) -> Option<Vec<u8>> {
+    /// Encrypts to `version nonce ciphertext tag` using format version 1.
+    pub(crate) fn seal(&self, plain: &[u8], aad: &[u8], rng: &mut impl RngCore) -> Vec<u8> {
         let mut random = [0; NONCE_LEN];
         rng.fill_bytes(&mut random);
 
         // A VM that is restored from a memory snapshot repeats its random numbers, and two different
         // messages with one nonce break GCM. The nonce therefore also depends on the message.
-        let mut mac = hmac::Context::with_key(self.nonce_key.as_ref()?);
+        let mut mac = hmac::Context::with_key(&self.nonce_key);
         mac.update(&random);
         mac.update(&(aad.len() as u64).to_be_bytes());
         mac.update(aad);
@@ -53,26 +49,21 @@ impl Keyring {
     }
 
     /// As [`seal`](Self::seal), with a given nonce.
-    pub(crate) fn seal_with(
-        &self,
-        plain: &[u8],
-        aad: &[u8],
-        nonce: [u8; NONCE_LEN],
-    ) -> Option<Vec<u8>> {
-        let key = self.keys.first()?;
+    pub(crate) fn seal_with(&self, plain: &[u8], aad: &[u8], nonce: [u8; NONCE_LEN]) -> Vec<u8> {
+        let key = self.keys.first().expect("a keyring has a key");
         let mut body = plain.to_vec();
         key.seal_in_place_append_tag(
             Nonce::assume_unique_for_key(nonce),
             Aad::from(aad),
             &mut body,
         )
-        .ok()?;
+        .expect("a message is far shorter than GCM's limit of 64 GiB");
 
         let mut sealed = Vec::with_capacity(plain.len() + OVERHEAD);
         sealed.push(VERSION);
         sealed.extend_from_slice(&nonce);
         sealed.append(&mut body);
-        Some(sealed)
+        sealed
     }
 
     /// Tries each key in turn. Accepts format version 1, and version 0 with its padded plaintext.
@@ -157,9 +148,6 @@ fn remove_padding(plain: &mut Vec<u8>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Length that encryption adds: version, nonce and tag.
-pub(crate) const OVERHEAD: usize = 1 + NONCE_LEN + 16;
-
 const VERSION: u8 = 1;
 
 #[cfg(test)]
@@ -170,7 +158,7 @@ mod tests {
 
     #[test]
     fn different_messages_get_different_nonces_from_a_restored_generator() {
-        let keyring = Keyring::new(&[Key::new([9; 16]).unwrap()]);
+        let keyring = Keyring::new(&[Key::new([9; 16]).unwrap()]).unwrap();
         let messages = [
             (1, "ab", ""),
             (1, "ac", ""),
@@ -182,7 +170,7 @@ mod tests {
         let nonces = messages.map(|(seed, plain, aad)| {
             let mut rng = StdRng::seed_from_u64(seed);
             let sealed = keyring.seal(plain.as_bytes(), aad.as_bytes(), &mut rng);
-            sealed.unwrap()[1..=NONCE_LEN].to_vec()
+            sealed[1..=NONCE_LEN].to_vec()
         });
         assert_eq!(
             std::collections::BTreeSet::from(nonces).len(),
@@ -240,15 +228,13 @@ mod tests {
         ];
 
         for (key, iv, aad, plain, sealed, tag) in cases {
-            let ring = Keyring::new(&[Key::new([9; 16]).unwrap(), Key::new(hex(key)).unwrap()]);
-            let only = Keyring::new(&[Key::new(hex(key)).unwrap()]);
+            let ring =
+                Keyring::new(&[Key::new([9; 16]).unwrap(), Key::new(hex(key)).unwrap()]).unwrap();
+            let only = Keyring::new(&[Key::new(hex(key)).unwrap()]).unwrap();
             let iv: [u8; NONCE_LEN] = hex(iv).try_into().unwrap();
             let expected = [vec![VERSION], iv.to_vec(), hex(sealed), hex(tag)].concat();
 
-            assert_eq!(
-                only.seal_with(&hex(plain), &hex(aad), iv).unwrap(),
-                expected
-            );
+            assert_eq!(only.seal_with(&hex(plain), &hex(aad), iv), expected);
             assert_eq!(ring.open(&expected, &hex(aad)).unwrap(), hex(plain));
             assert_eq!(
                 ring.open(&expected, b"other"),
