@@ -29,7 +29,8 @@ pub struct Config {
     ///
     /// Whenever the log has a different context for this member, the member has the cluster record this one. That
     /// needs a leader, and one member that is still reachable at the address in this member's log. Wait until
-    /// [`Status::members`](crate::Status::members) shows the change before you move the next member.
+    /// [`Status::members`](crate::Status::members) shows the change before you move the next member. A
+    /// member that has no vote yet must repeat its join instead.
     pub context: Option<Vec<u8>>,
     /// The length of a tick, the unit of the timings below. Defaults to 100 ms (SwarmKit uses 1 s).
     pub tick: Duration,

@@ -48,8 +48,6 @@ pub(crate) enum Content {
     },
     /// The sender wants to become a member, with this context.
     Join(Bytes),
-    /// The sender is a member already, and wants this context to replace the one in the log.
-    Moved(Bytes),
     /// A wrapped message on its way to or from a relay.
     Relayed(Bytes),
     /// A long message from the receiver is arriving at the sender. A relay also says this in the sender's name,
@@ -225,12 +223,6 @@ pub(crate) fn encode_join(header: Header, context: &[u8]) -> Bytes {
     out.into()
 }
 
-pub(crate) fn encode_moved(header: Header, context: &[u8]) -> Bytes {
-    let mut out = header.encode(KIND_MOVED);
-    put_bytes(&mut out, context);
-    out.into()
-}
-
 pub(crate) fn encode_relayed(header: Header, message: &[u8]) -> Bytes {
     let mut out = header.encode(KIND_RELAYED);
     put_bytes(&mut out, message);
@@ -344,7 +336,6 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
             error: take_refusal_reason(&mut input)?,
         },
         KIND_JOIN => Content::Join(input.take_bytes(MAX_CONTEXT_LEN)?),
-        KIND_MOVED => Content::Moved(input.take_bytes(MAX_CONTEXT_LEN)?),
         KIND_RELAYED => Content::Relayed(input.take_bytes(crate::MAX_MESSAGE_LEN)?),
         _ => take_engine_message(&mut input, kind, to, from)?,
     };
@@ -515,7 +506,6 @@ const KIND_APPEND: u8 = 1;
 const KIND_SNAPSHOT: u8 = 5;
 const KIND_READ: u8 = 13;
 const KIND_READ_RESPONSE: u8 = 14;
-const KIND_MOVED: u8 = 248;
 const KIND_RECEIVING: u8 = 249;
 const KIND_FORWARDED_JOIN: u8 = 250;
 const KIND_FORWARD: u8 = 251;

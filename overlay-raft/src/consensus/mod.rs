@@ -7,7 +7,6 @@ mod forward;
 mod hand_over;
 mod health;
 mod late_votes;
-mod moved;
 mod peers;
 mod propose;
 mod ready;
@@ -123,8 +122,6 @@ pub struct Consensus {
     candidacy: Option<Candidacy>,
     /// The tick at which we last started an election.
     last_campaign: u64,
-    /// The tick from which a changed context may be announced again.
-    next_announcement: u64,
     timer: ElectionTimer,
     next_tick: Instant,
     pub(crate) ticks: u64,
@@ -224,7 +221,6 @@ impl Consensus {
             transfer: None,
             candidacy: None,
             last_campaign: 0,
-            next_announcement: 0,
             queued_commands: Vec::new(),
             queued_changes: VecDeque::new(),
             pending_proposals: BTreeMap::new(),
@@ -366,7 +362,7 @@ impl Consensus {
         }
 
         self.hand_over_if_due();
-        self.announce_context();
+        self.forward_own_context();
         self.repeat_forwards();
         self.resend_snapshots();
         self.report_stalled_members();

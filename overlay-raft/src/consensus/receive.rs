@@ -91,18 +91,12 @@ impl Consensus {
             Content::Join(context) => {
                 self.forward_context(Requester::NewMember, from, context.to_vec())
             }
-            Content::Removed
-            | Content::Moved(_)
-            | Content::Forward(_)
-            | Content::Refusal { .. }
+            Content::Removed | Content::Forward(_) | Content::Refusal { .. }
                 if !self.membership.members.contains_key(&from) =>
             {
                 return Err(InputError::UnknownSender { from });
             }
             Content::Removed => self.stop_as_removed(),
-            Content::Moved(context) => {
-                self.forward_context(Requester::MovedMember, from, context.to_vec())
-            }
             Content::Forward(forward) => self.handle_forward(from, forward),
             Content::Refusal {
                 term,

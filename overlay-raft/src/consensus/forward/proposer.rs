@@ -29,15 +29,15 @@ pub(crate) enum Requester {
     Caller(ProposalId),
     /// A node that has asked to join.
     NewMember,
-    /// A member, possibly this one, whose context has changed.
-    MovedMember,
+    /// This member, because its context has changed.
+    OwnContext,
 }
 
 impl Requester {
     fn caller(self) -> Option<ProposalId> {
         match self {
             Self::Caller(id) => Some(id),
-            Self::NewMember | Self::MovedMember => None,
+            Self::NewMember | Self::OwnContext => None,
         }
     }
 }
@@ -104,7 +104,25 @@ impl Consensus {
         self.outbox.next_number += 1;
     }
 
-    /// Proposes to record the context of a member that is joining or has moved. It repeats its request until that
+    /// Proposes to record [`Config::context`](crate::Config::context) if the log has another one. Called on every tick.
+    ///
+    /// Our requests carry the context too, which is how the leader finds us again. But only their receivers learn it,
+    /// and only in memory. Followers hardly talk to each other, so after the leader's failure they would look for each
+    /// other at their old addresses.
+    pub(crate) fn forward_own_context(&mut self) {
+        let id = self.config.id;
+        if let Some(current) = &self.config.context
+            && self
+                .membership
+                .members
+                .get(&id)
+                .is_some_and(|recorded| recorded != current)
+        {
+            self.forward_context(Requester::OwnContext, id, current.clone());
+        }
+    }
+
+    /// Proposes to record the context of a member that is joining or has moved. The request is repeated until it
     /// succeeds, so duplicates are ignored.
     pub(crate) fn forward_context(&mut self, requester: Requester, id: MemberId, context: Vec<u8>) {
         let is_known = self.membership.members.get(&id) == Some(&context);
@@ -115,7 +133,7 @@ impl Consensus {
             .filter(|pending| pending.requester == requester)
             .collect();
         let is_repeated = similar.iter().any(|other| other.proposal == proposal);
-        if !is_known && !is_repeated && similar.len() < MAX_CONTEXT_REQUESTS {
+        if !is_known && !is_repeated && similar.len() < MAX_JOINS {
             self.forward(requester, proposal);
         }
     }
@@ -302,5 +320,5 @@ fn pop_expired(pending: &mut BTreeMap<u64, Pending>, now: u64, timeout: u64) -> 
     (now - oldest.get().since >= timeout).then(|| oldest.remove())
 }
 
-/// The most joins that a member forwards concurrently, and likewise the most moves.
-const MAX_CONTEXT_REQUESTS: usize = 16;
+/// The most join requests that a member forwards concurrently.
+const MAX_JOINS: usize = 16;
