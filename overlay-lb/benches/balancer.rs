@@ -1,4 +1,4 @@
-//! What changes and flows cost, in CPU time of the thread, and what a change moves:
+//! What flows and DNS queries cost, in CPU time of the thread, and what a change moves:
 //! `cargo bench -p overlay-lb`.
 //!
 //! Median, least and most of several rounds, the rows taken in turn within each round. `-- pick`
@@ -13,17 +13,15 @@
 )]
 
 use std::{
-    alloc::{GlobalAlloc, Layout, System},
     collections::BTreeMap,
     hint::black_box,
     net::{Ipv4Addr, SocketAddr},
-    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use nix::time::{ClockId, clock_gettime};
 use overlay_lb::{
-    Backend, Balancer, Config, Flow, Frontend, Policy, Protocol, Verdict, slots,
+    Backend, Balancer, Config, Flow, Policy, Verdict, slots,
     swarm::{
         Endpoint, Phase, View,
         dns::{Query, answer},
@@ -39,27 +37,13 @@ struct Row {
     run: fn(&mut Bench) -> f64,
 }
 
-const ROWS: [Row; 15] = [
+const ROWS: [Row; 13] = [
     Row {
         what: "memory_latency/128_MiB",
         unit: "ns",
         must: 0.0,
         aim: 0.0,
         run: |bench| memory_latency(&bench.chain),
-    },
-    Row {
-        what: "change/10000_services_x_10/time",
-        unit: "us",
-        must: 100.0,
-        aim: 30.0,
-        run: Bench::change,
-    },
-    Row {
-        what: "change/10000_services_x_10/allocations",
-        unit: "",
-        must: 200.0,
-        aim: 0.0,
-        run: Bench::allocations,
     },
     Row {
         what: "pick/16000_flows",
@@ -224,8 +208,6 @@ fn json(
 }
 
 struct Bench {
-    cluster: Balancer<u32, u32>,
-    next: u32,
     few: Flows,
     many: Flows,
     chain: Vec<CacheLine>,
@@ -246,65 +228,13 @@ struct Flows {
 
 impl Bench {
     fn new() -> Self {
-        let mut cluster = Balancer::new(Config::default(), 1);
-        for service in 0..10_000 {
-            cluster
-                .set_service(
-                    service,
-                    &[Frontend::new(Protocol::Tcp, frontend(service))],
-                    Policy::Maglev,
-                )
-                .unwrap();
-            for id in 0..10 {
-                cluster
-                    .set_backend(service, id, Backend::new(backend(service, id)))
-                    .unwrap();
-            }
-        }
-        while cluster.poll_change().is_some() {}
         let (few, many) = (Flows::new(16_000), Flows::new(4_000_000));
         Self {
-            cluster,
-            next: 0,
             few,
             many,
             chain: chain(2 << 20),
             view: view(),
         }
-    }
-
-    /// Drains a backend or activates it again, and takes the changes as a data plane does.
-    fn change(&mut self) -> f64 {
-        const CHANGES: u32 = 500;
-        let start = cpu_time();
-        for _ in 0..CHANGES {
-            self.change_one();
-        }
-        (cpu_time() - start) * 1e6 / f64::from(CHANGES)
-    }
-
-    fn change_one(&mut self) {
-        self.next = self.next.wrapping_add(7_919);
-        let (service, id) = (self.next % 10_000, self.next / 10_000 % 10);
-        let known = *self.cluster.backend(service, id).unwrap();
-        let changed = if known.state == overlay_lb::BackendState::Active {
-            known.draining()
-        } else {
-            Backend::new(known.address)
-        };
-        self.cluster.set_backend(service, id, changed).unwrap();
-        while let Some(change) = self.cluster.poll_change() {
-            black_box(&change);
-        }
-    }
-
-    fn allocations(&mut self) -> f64 {
-        const CHANGES: u32 = 500;
-        let before = ALLOCATIONS.load(Ordering::Relaxed);
-        for _ in 0..CHANGES {
-            self.change_one();
-        }
-        (ALLOCATIONS.load(Ordering::Relaxed) - before) as f64 / f64::from(CHANGES)
     }
 }
 
@@ -494,30 +424,3 @@ fn cpu_time() -> f64 {
     let time = Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap());
     time.as_secs_f64()
 }
-
-struct Counting;
-
-static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
-
-// SAFETY: every call is passed on.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        // SAFETY: as promised to this function.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: as promised to this function.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, len: usize) -> *mut u8 {
-        ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        // SAFETY: as promised to this function.
-        unsafe { System.realloc(pointer, layout, len) }
-    }
-}
-
-#[global_allocator]
-static COUNTING: Counting = Counting;

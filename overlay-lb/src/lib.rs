@@ -2,14 +2,13 @@
 //! and go. It does no I/O, so it fits into a proxy, a packet forwarder or a controller.
 //!
 //! ```text
-//!   configuration ── set_service, set_backend ──▶ ┌──────────┐ ── poll_change ─▶ Change: what a data plane must update
+//!   configuration ── set_service, set_backend ──▶ ┌──────────┐
 //!   probes, failed connections ── report(now, ..) ▶ │ Balancer │
 //!   clock ── handle_timeout(now) ───────────────▶ │          │ ── poll_timeout ▶ next deadline
 //!   packets or connections ── pick(now, ..) ────▶ └──────────┘ ── Verdict: forward, reset, no backend
 //! ```
 //!
-//! Start with [`Balancer`]. [`DrainBarrier`] tells you when a draining backend is safe to stop,
-//! and [`slots`] builds a standalone weighted Maglev table.
+//! Start with [`Balancer`]. [`slots`] builds a standalone weighted Maglev table.
 //!
 //! The crate is `no_std` (with `alloc`), so `now` is passed as a `Duration` measured on a monotonic
 //! clock from any starting point you choose.
@@ -33,7 +32,6 @@ extern crate alloc;
 mod backend;
 mod balancer;
 mod config;
-mod drain;
 mod flow;
 mod flow_table;
 mod frontend;
@@ -43,11 +41,8 @@ mod protocol;
 pub mod swarm;
 
 pub use backend::{Backend, BackendState};
-pub use balancer::{
-    Balancer, Change, ConfigureError, Health, Outcome, SlotChanges, Stats, Verdict,
-};
+pub use balancer::{Balancer, ConfigureError, Health, Outcome, Stats, Verdict};
 pub use config::{Config, Policy};
-pub use drain::DrainBarrier;
 pub use flow::{Flow, FlowCounts};
 pub use frontend::Frontend;
 pub use maglev::slots;

@@ -1,17 +1,12 @@
-mod change;
 mod health;
 mod pick;
 mod query;
 mod service;
 
-pub use change::{Change, SlotChanges};
 pub use health::{Health, Outcome};
 pub use pick::Verdict;
 
-use alloc::{
-    collections::{BTreeMap, VecDeque},
-    vec::Vec,
-};
+use alloc::collections::{BTreeMap, VecDeque};
 use core::{borrow::Borrow, time::Duration};
 
 use crate::{
@@ -21,7 +16,6 @@ use crate::{
     frontend::FrontendMap,
     maglev::TableBuilder,
 };
-use change::Pending;
 use health::HealthRecord;
 use service::{Member, Members, Service};
 
@@ -56,7 +50,7 @@ pub struct Balancer<S, B> {
     config: Config,
     timeouts: Timeouts,
     hasher: FlowHasher,
-    services: BTreeMap<S, Service<B>>,
+    services: BTreeMap<S, Service>,
     /// The serial number of the newest service. Serials keep services apart in the `clients` table.
     last_serial: u64,
     frontends: FrontendMap<S>,
@@ -65,13 +59,6 @@ pub struct Balancer<S, B> {
     /// Each client address's backend, for [`Policy::ClientAffinity`].
     clients: Option<FlowTable>,
     builder: TableBuilder,
-    /// The changed-slot bitmap that the latest [`Change`] borrows.
-    reported_slots: Vec<u64>,
-    /// What [`Balancer::poll_change`] has to report.
-    pending: VecDeque<Pending<S>>,
-    /// Whether [`Balancer::poll_change`] has ever been called. Until then we do not queue removals,
-    /// which would otherwise pile up forever.
-    is_polled: bool,
     /// Failed backends in the order in which they are tried again.
     retries: VecDeque<(Duration, u32)>,
     stats: Stats,
@@ -140,9 +127,6 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             flows: FlowTable::new(config.max_flows),
             clients: None,
             builder: TableBuilder::new(config.slots.into()),
-            reported_slots: Vec::new(),
-            pending: VecDeque::new(),
-            is_polled: false,
             retries: VecDeque::new(),
             stats: Stats::default(),
             config,
@@ -171,27 +155,17 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         self.frontends.remove(&service.frontends);
         self.frontends.insert(&id, frontends);
         service.set(frontends, policy);
-
-        self.queue_changes(&id);
         Ok(())
     }
 
     /// Removes a service with its backends.
     pub fn remove_service(&mut self, id: impl Borrow<S>) {
-        let Some((id, service)) = self.services.remove_entry(id.borrow()) else {
+        let Some(service) = self.services.remove(id.borrow()) else {
             return;
         };
         self.frontends.remove(&service.frontends);
         for index in service.members {
             self.members.remove(index);
-        }
-
-        // Drop the queued changes, or a new service with this id would be reported before the
-        // removal.
-        let queued = Pending::Service(id.clone());
-        self.pending.retain(|pending| *pending != queued);
-        if self.is_polled {
-            self.pending.push_back(Pending::Removed(id));
         }
     }
 
@@ -261,12 +235,6 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         };
 
         known.members.retain(|member| *member != index);
-
-        // The data plane only needs to hear of the removal if it has heard of the backend.
-        if self.members[index].reported.is_some() {
-            known.removed.push(self.members[index].id.clone());
-        }
-
         self.members.remove(index);
         known.is_stale = true;
         self.update_shares(service);
@@ -285,16 +253,6 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     fn update_shares(&mut self, id: &S) {
         if let Some(service) = self.services.get_mut(id) {
             service.update_shares(&mut self.members);
-            self.queue_changes(id);
-        }
-    }
-
-    fn queue_changes(&mut self, id: &S) {
-        if let Some(service) = self.services.get_mut(id)
-            && !service.is_queued
-        {
-            service.is_queued = true;
-            self.pending.push_back(Pending::Service(id.clone()));
         }
     }
 }

@@ -273,7 +273,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         excluded: &[u32],
     ) -> Option<u32> {
         let service = self.services.get_mut(id)?;
-        service.refresh_slots(&mut self.members, &mut self.builder);
+        service.refresh_slots(&self.members, &mut self.builder);
 
         match service.policy {
             Policy::Maglev => service.at_slot(hash, excluded),

@@ -1,8 +1,5 @@
 use alloc::{collections::VecDeque, vec::Vec};
-use core::{
-    net::SocketAddr,
-    ops::{Index, IndexMut},
-};
+use core::ops::{Index, IndexMut};
 
 use super::health::HealthRecord;
 use crate::{
@@ -12,7 +9,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug)]
-pub(super) struct Service<B> {
+pub(super) struct Service {
     pub(super) serial: u64,
     pub(super) frontends: Vec<Frontend>,
     pub(super) policy: Policy,
@@ -22,13 +19,6 @@ pub(super) struct Service<B> {
     pub(super) slots: Vec<u32>,
     /// Whether `slots` needs recomputing.
     pub(super) is_stale: bool,
-    pub(super) is_queued: bool,
-    /// Whether the frontends or policy have changed since the last report.
-    pub(super) is_changed: bool,
-    /// Removed backends that have not been reported yet.
-    pub(super) removed: Vec<B>,
-    /// A bitmap of the slots that have changed since the last report.
-    pub(super) changed_slots: Vec<u64>,
 }
 
 /// A backend of a service.
@@ -43,13 +33,9 @@ pub(super) struct Member<S, B> {
     pub(super) share: u16,
     /// Whether existing flows may keep using this backend.
     pub(super) keeps_flows: bool,
-    /// Whether the service's slots have been rebuilt since this backend was added.
-    pub(super) has_slots: bool,
     /// Position in the rotation of [`Policy::RoundRobin`].
     pub(super) turn: i64,
     pub(super) health: HealthRecord,
-    /// The address and share last reported to the data plane.
-    pub(super) reported: Option<(SocketAddr, u16)>,
 }
 
 /// A slab of all services' backends. An index is only reused once no flow refers to it.
@@ -59,7 +45,7 @@ pub(super) struct Members<S, B> {
     removed: VecDeque<u32>,
 }
 
-impl<B> Service<B> {
+impl Service {
     pub(super) const fn new(serial: u64) -> Self {
         Self {
             serial,
@@ -68,15 +54,10 @@ impl<B> Service<B> {
             members: Vec::new(),
             slots: Vec::new(),
             is_stale: true,
-            is_queued: false,
-            is_changed: true,
-            removed: Vec::new(),
-            changed_slots: Vec::new(),
         }
     }
 
     pub(super) fn set(&mut self, frontends: &[Frontend], policy: Policy) {
-        self.is_changed |= self.frontends != frontends || self.policy != policy;
         self.is_stale |= self.policy != policy;
 
         self.frontends.clear();
@@ -85,7 +66,7 @@ impl<B> Service<B> {
     }
 
     /// Decides which backends receive new flows and which keep their existing ones.
-    pub(super) fn update_shares<S>(&mut self, members: &mut Members<S, B>) {
+    pub(super) fn update_shares<S, B>(&mut self, members: &mut Members<S, B>) {
         // Fail open: if every backend has failed, broken checks are likelier than a total outage.
         let ignores_health = !self
             .members
@@ -112,35 +93,20 @@ impl<B> Service<B> {
         }
     }
 
-    /// Rebuilds the slot table if it is stale, marking the slots that changed.
-    pub(super) fn refresh_slots<S>(
+    /// Rebuilds the slot table if it is stale.
+    pub(super) fn refresh_slots<S, B>(
         &mut self,
-        members: &mut Members<S, B>,
+        members: &Members<S, B>,
         builder: &mut TableBuilder,
     ) {
         if !self.is_stale {
             return;
         }
         self.is_stale = false;
+        self.slots.clear();
 
         if matches!(self.policy, Policy::RoundRobin | Policy::LeastConnections) {
-            self.slots.clear();
-            self.changed_slots.clear();
             return;
-        }
-
-        // A new backend may have inherited the index of a removed one. Clear those slots, or the
-        // comparison below would miss that they have changed.
-        for index in &self.members {
-            let member = &mut members[*index];
-            if member.has_slots {
-                continue;
-            }
-
-            member.has_slots = true;
-            for slot in self.slots.iter_mut().filter(|slot| **slot == *index) {
-                *slot = NO_OWNER;
-            }
         }
 
         let owners = self.members.iter().map(|index| {
@@ -151,18 +117,7 @@ impl<B> Service<B> {
                 weight: member.share.into(),
             }
         });
-        let table = builder.build(owners);
-
-        // Copy the table in runs of 64 slots, each of which is one word of the change bitmap.
-        self.slots.resize(table.len(), NO_OWNER);
-        self.changed_slots.resize(table.len().div_ceil(64), 0);
-        let chunks = self.slots.chunks_mut(64).zip(table.chunks(64));
-        for ((slots, table), changed) in chunks.zip(&mut self.changed_slots) {
-            for (bit, (old, new)) in slots.iter().zip(table).enumerate() {
-                *changed |= u64::from(old != new) << bit;
-            }
-            slots.copy_from_slice(table);
-        }
+        self.slots.extend_from_slice(builder.build(owners));
     }
 
     /// The backend in the hash's slot, or in the first following slot that is not excluded.
@@ -182,7 +137,7 @@ impl<B> Service<B> {
 
     /// The next backend in smooth weighted round robin: each backend adds its share to its counter;
     /// the largest counter wins and is reduced by the sum of all shares.
-    pub(super) fn next_in_turn<S>(
+    pub(super) fn next_in_turn<S, B>(
         &self,
         members: &mut Members<S, B>,
         excluded: &[u32],
@@ -210,7 +165,7 @@ impl<B> Service<B> {
 
     /// The backend with the fewest flows relative to its share. Ties are broken by hash, so that
     /// several nodes do not all pile onto the same backend.
-    pub(super) fn least_loaded<S>(
+    pub(super) fn least_loaded<S, B>(
         &self,
         members: &Members<S, B>,
         flows: &FlowTable,
@@ -252,10 +207,8 @@ impl<S, B> Member<S, B> {
             key,
             share: 0,
             keeps_flows: true,
-            has_slots: false,
             turn: 0,
             health,
-            reported: None,
         }
     }
 

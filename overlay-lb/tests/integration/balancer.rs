@@ -1,10 +1,9 @@
-//! What clients, operators and data planes can rely on.
+//! What clients and operators can rely on.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use overlay_lb::{
-    Backend, Balancer, Change, Config, ConfigureError, Flow, Frontend, Outcome, Policy, Protocol,
-    Verdict,
+    Backend, Balancer, Config, ConfigureError, Flow, Frontend, Outcome, Policy, Protocol, Verdict,
 };
 
 const NOW: Duration = Duration::from_secs(1000);
@@ -274,56 +273,6 @@ fn nodes_with_the_same_seed_choose_alike() {
             Verdict::Forward(names[id as usize])
         );
     }
-}
-
-#[test]
-fn a_mirror_of_the_changes_has_the_same_slots() {
-    let mut balancer = with_backends(Policy::Maglev, 0..5);
-    let (mut slots, mut weights) = (BTreeMap::new(), BTreeMap::new());
-    let mut reported = Vec::new();
-    for step in 0..40 {
-        match step % 4 {
-            0 => balancer.remove_backend(0, step % 7),
-            1 => balancer.set_backend(0, step % 7, backend(step)).unwrap(),
-            2 => balancer
-                .set_backend(0, step % 5, backend(step % 5).with_weight(2))
-                .unwrap(),
-            _ => balancer
-                .set_backend(0, step % 6, backend(step % 6).draining())
-                .unwrap(),
-        }
-        let mut count = 0;
-        while let Some(change) = balancer.poll_change() {
-            match change {
-                Change::Backend {
-                    backend, weight, ..
-                } => drop(weights.insert(backend, weight)),
-                Change::BackendRemoved { backend, .. } => drop(weights.remove(&backend)),
-                Change::Slots(changes) => changes.iter().for_each(|(slot, backend)| {
-                    count += 1;
-                    slots.insert(slot, backend);
-                }),
-                Change::Service { .. } | Change::ServiceRemoved { .. } | _ => {}
-            }
-        }
-        reported.push(count);
-        let mut fresh: Balancer<u32, u32> = Balancer::new(Config::default(), 7);
-        fresh.set_service(0, &[], Policy::Maglev).unwrap();
-        for id in weights.keys() {
-            fresh
-                .set_backend(0, *id, *balancer.backend(0, *id).unwrap())
-                .unwrap();
-        }
-        while let Some(change) = fresh.poll_change() {
-            if let Change::Slots(changes) = change {
-                assert_eq!(slots, changes.iter().collect(), "after step {step}");
-            }
-        }
-    }
-    assert!(
-        reported[1..].iter().all(|count| *count < 1500),
-        "only some slots change: {reported:?}"
-    );
 }
 
 #[test]

@@ -98,7 +98,6 @@ pub fn balancer(data: &[u8]) {
             5 => {
                 now += Duration::from_secs((*value).into());
                 balancer.handle_timeout(now);
-                while balancer.poll_change().is_some() {}
                 flows.retain(|_, (_, last_packet)| now - *last_packet < idle_timeout);
             }
             _ => {

@@ -27,7 +27,6 @@ enum Command {
     Pick(u8, u16, Protocol),
     Open(u8, u16, Protocol),
     Close(u8, u16, Protocol),
-    Poll,
 }
 
 #[derive(Default)]
@@ -176,7 +175,6 @@ impl Model {
                 balancer.close(self.now, flow(service, client, protocol), Duration::ZERO);
                 self.flows.remove(&flow(service, client, protocol));
             }
-            Command::Poll => while balancer.poll_change().is_some() {},
         }
         Ok(())
     }
@@ -363,7 +361,6 @@ fn command() -> impl Strategy<Value = Command> {
         20 => (service.clone(), 0_u16..20, protocol()).prop_map(|(service, client, protocol)| Command::Pick(service, client, protocol)),
         2 => (service.clone(), 0_u16..20, protocol()).prop_map(|(service, client, protocol)| Command::Open(service, client, protocol)),
         2 => (service, 0_u16..20, protocol()).prop_map(|(service, client, protocol)| Command::Close(service, client, protocol)),
-        1 => Just(Command::Poll),
     ]
 }
 
