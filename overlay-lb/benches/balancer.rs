@@ -247,7 +247,7 @@ impl Flows {
             balancer.set_service(service, &[], Policy::Maglev).unwrap();
             for id in 0..10 {
                 balancer
-                    .set_backend(service, id, Backend::new(backend(service, id)))
+                    .set_backend(&service, id, Backend::new(backend(service, id)))
                     .unwrap();
             }
         }
@@ -256,7 +256,7 @@ impl Flows {
         for number in &numbers {
             let (service, flow) = packet(*number);
             assert!(matches!(
-                balancer.pick(Duration::ZERO, service, flow),
+                balancer.pick(Duration::ZERO, &service, flow),
                 Verdict::Forward(_)
             ));
         }
@@ -288,7 +288,7 @@ const BURST: usize = 1_000;
 
 fn pick(balancer: &mut Balancer<u32, u32>, packets: &[(u32, Flow)]) {
     for (service, flow) in packets {
-        let _ = black_box(balancer.pick(Duration::ZERO, *service, *flow));
+        let _ = black_box(balancer.pick(Duration::ZERO, service, *flow));
     }
 }
 
@@ -304,7 +304,7 @@ fn pick_batch(balancer: &mut Balancer<u32, u32>, packets: &[(u32, Flow)]) {
 fn open(balancer: &mut Balancer<u32, u32>, packets: &[(u32, Flow)]) {
     for (service, flow) in packets {
         balancer.close(Duration::ZERO, *flow, Duration::ZERO);
-        let _ = black_box(balancer.open(Duration::ZERO, *service, *flow));
+        let _ = black_box(balancer.open(Duration::ZERO, service, *flow));
     }
 }
 

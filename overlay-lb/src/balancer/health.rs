@@ -56,15 +56,14 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     ///
     /// Be sure to report successes too, because a backend that has never succeeded is taken out of
     /// rotation after a single failure.
-    pub fn report(
-        &mut self,
-        now: Duration,
-        service: impl Borrow<S>,
-        backend: impl Borrow<B>,
-        outcome: Outcome,
-    ) {
-        let service = service.borrow();
-        let Some(index) = self.index_of(service, backend.borrow()) else {
+    pub fn report<Q, R>(&mut self, now: Duration, service: &Q, backend: &R, outcome: Outcome)
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+        B: Borrow<R>,
+        R: Eq + ?Sized,
+    {
+        let Some(index) = self.index_of(service, backend) else {
             return;
         };
 

@@ -7,7 +7,7 @@ pub use health::{Health, Outcome};
 pub use pick::Verdict;
 
 use alloc::collections::{BTreeMap, VecDeque};
-use core::{borrow::Borrow, time::Duration};
+use core::{borrow::Borrow, ops::Bound, time::Duration};
 
 use crate::{
     Backend, Config, Frontend, Policy,
@@ -22,8 +22,9 @@ use service::{Member, Members, Service};
 /// A load balancer that tracks services, their backends and the flows assigned to them.
 ///
 /// `S` and `B` are the service and backend ids, of any type you like. A backend id only has to be
-/// unique within its service, and lookups accept ids by value or by reference. Every [`Verdict`]
-/// clones a backend id, so on a packet path use something cheap, such as an integer or `Arc<str>`.
+/// unique within its service. As with `BTreeMap`, lookups take a reference to any borrowed form of an
+/// id, so `"web"` finds a `String`. Every [`Verdict`] clones a backend id, so on a packet path use
+/// something cheap, such as an integer or `Arc<str>`.
 ///
 /// ```
 /// use std::time::Duration;
@@ -159,8 +160,12 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     }
 
     /// Removes a service with its backends.
-    pub fn remove_service(&mut self, id: impl Borrow<S>) {
-        let Some(service) = self.services.remove(id.borrow()) else {
+    pub fn remove_service<Q>(&mut self, id: &Q)
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
+        let Some(service) = self.services.remove(id) else {
             return;
         };
         self.frontends.remove(&service.frontends);
@@ -173,16 +178,21 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     ///
     /// # Errors
     /// The service is unknown.
-    pub fn set_backend(
+    pub fn set_backend<Q>(
         &mut self,
-        service: impl Borrow<S>,
+        service: &Q,
         id: B,
         backend: Backend,
-    ) -> Result<(), ConfigureError> {
-        let service = service.borrow();
-        let known = self
+    ) -> Result<(), ConfigureError>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
+        // `get_mut` would not return the key, which a new backend has to copy.
+        let (service_id, known) = self
             .services
-            .get_mut(service)
+            .range_mut((Bound::Included(service), Bound::Included(service)))
+            .next()
             .ok_or(ConfigureError::UnknownService)?;
         let key = self.hasher.socket(backend.address);
 
@@ -203,7 +213,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             }
             None => {
                 let health = HealthRecord::new(&self.config);
-                let member = Member::new(service.clone(), id, backend, key, health);
+                let member = Member::new(service_id.clone(), id, backend, key, health);
                 let index = self.members.insert(member, |index| {
                     self.clients
                         .iter()
@@ -225,9 +235,14 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
 
     /// Removes a backend. Its connections yield [`Verdict::Reset`], and its UDP flows move to other
     /// backends.
-    pub fn remove_backend(&mut self, service: impl Borrow<S>, id: impl Borrow<B>) {
-        let service = service.borrow();
-        let Some(index) = self.index_of(service, id.borrow()) else {
+    pub fn remove_backend<Q, R>(&mut self, service: &Q, id: &R)
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+        B: Borrow<R>,
+        R: Eq + ?Sized,
+    {
+        let Some(index) = self.index_of(service, id) else {
             return;
         };
         let Some(known) = self.services.get_mut(service) else {
@@ -240,17 +255,27 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         self.update_shares(service);
     }
 
-    fn index_of(&self, service: &S, id: &B) -> Option<u32> {
+    fn index_of<Q, R>(&self, service: &Q, id: &R) -> Option<u32>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+        B: Borrow<R>,
+        R: Eq + ?Sized,
+    {
         self.services
             .get(service)?
             .members
             .iter()
             .copied()
-            .find(|index| self.members[*index].id == *id)
+            .find(|index| self.members[*index].id.borrow() == id)
     }
 
     /// Recomputes which of a service's backends receive new flows.
-    fn update_shares(&mut self, id: &S) {
+    fn update_shares<Q>(&mut self, id: &Q)
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
         if let Some(service) = self.services.get_mut(id) {
             service.update_shares(&mut self.members);
         }

@@ -30,9 +30,13 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// For a SYN or a newly accepted connection, call [`Balancer::open`] instead. The next `pick`
     /// then marks the flow as established, which protects it from eviction during a SYN flood.
     #[inline]
-    pub fn pick(&mut self, now: Duration, service: impl Borrow<S>, flow: Flow) -> Verdict<B> {
+    pub fn pick<Q>(&mut self, now: Duration, service: &Q, flow: Flow) -> Verdict<B>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
         let hash = self.hasher.flow(&flow);
-        self.pick_hashed(Seconds::new(now), service.borrow(), &flow, hash)
+        self.pick_hashed(Seconds::new(now), service, &flow, hash)
     }
 
     /// Like [`pick`](Self::pick) for a batch of packets. This is faster with a large flow table,
@@ -70,16 +74,19 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     ///
     /// A second `open` within 130 s, with no [`pick`](Balancer::pick) or [`close`](Balancer::close)
     /// in between, is treated as a retransmitted SYN and keeps its backend.
-    pub fn open(&mut self, now: Duration, service: impl Borrow<S>, flow: Flow) -> Verdict<B> {
+    pub fn open<Q>(&mut self, now: Duration, service: &Q, flow: Flow) -> Verdict<B>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
         let now = Seconds::new(now);
-        let service = service.borrow();
         let hash = self.hasher.flow(&flow);
 
         if let Some((position, index)) = self.flows.find(now, hash) {
             // The first backend may already have sent its SYN-ACK, in which case a different one
             // would answer the client's ACK with a reset.
             let member = &self.members[index];
-            let is_usable = member.keeps_flows && member.service == *service;
+            let is_usable = member.keeps_flows && member.service.borrow() == service;
             if is_usable && self.is_in_handshake(now, position, &flow) {
                 return Verdict::Forward(member.id.clone());
             }
@@ -107,15 +114,12 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// assert_eq!(balancer.retry(now, "web", flow, &[1, 2]), Verdict::NoBackend);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn retry(
-        &mut self,
-        now: Duration,
-        service: impl Borrow<S>,
-        flow: Flow,
-        tried: &[B],
-    ) -> Verdict<B> {
+    pub fn retry<Q>(&mut self, now: Duration, service: &Q, flow: Flow, tried: &[B]) -> Verdict<B>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
         let now = Seconds::new(now);
-        let service = service.borrow();
         let hash = self.hasher.flow(&flow);
         if let Some((position, _)) = self.flows.find(now, hash) {
             self.flows.remove(position);
@@ -157,13 +161,17 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     }
 
     #[inline]
-    fn pick_hashed(&mut self, now: Seconds, service: &S, flow: &Flow, hash: u64) -> Verdict<B> {
+    fn pick_hashed<Q>(&mut self, now: Seconds, service: &Q, flow: &Flow, hash: u64) -> Verdict<B>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
         if let Some(index) = self.flows.refresh(now, hash, now.after(self.timeout(flow))) {
             let member = &self.members[index];
 
             // A UDP flow on a draining backend takes the slow path, which stops extending its lifetime.
             let is_draining_udp = member.is_draining() && !flow.protocol.has_connections();
-            if member.keeps_flows && member.service == *service && !is_draining_udp {
+            if member.keeps_flows && member.service.borrow() == service && !is_draining_udp {
                 return Verdict::Forward(member.id.clone());
             }
         }
@@ -174,16 +182,20 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// The slow path, for flows that are new, unconfirmed, displaced from their home line or about
     /// to lose their backend.
     #[inline(never)]
-    fn search(&mut self, now: Seconds, service: &S, flow: Flow, hash: u64) -> Verdict<B> {
+    fn search<Q>(&mut self, now: Seconds, service: &Q, flow: Flow, hash: u64) -> Verdict<B>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
         if let Some((position, index)) = self.flows.find(now, hash) {
             let member = &self.members[index];
-            if member.keeps_flows && member.service == *service {
+            if member.keeps_flows && member.service.borrow() == service {
                 self.keep(now, position, index, &flow);
                 return Verdict::Forward(self.members[index].id.clone());
             }
 
             // The backend is gone. A UDP flow can continue on another one; a connection cannot.
-            let is_reset = member.service == *service && flow.protocol.has_connections();
+            let is_reset = member.service.borrow() == service && flow.protocol.has_connections();
             self.flows.remove(position);
             if is_reset {
                 self.stats.resets += 1;
@@ -237,14 +249,18 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     }
 
     /// Assigns a backend to a new flow, avoiding the backend indices in `excluded`.
-    fn pick_new(
+    fn pick_new<Q>(
         &mut self,
         now: Seconds,
-        service: &S,
+        service: &Q,
         flow: &Flow,
         hash: u64,
         excluded: &[u32],
-    ) -> Verdict<B> {
+    ) -> Verdict<B>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
         let Some(index) = self.choose(now, service, flow, hash, excluded) else {
             self.stats.without_backend += 1;
             return Verdict::NoBackend;
@@ -264,14 +280,18 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         Verdict::Forward(self.members[index].id.clone())
     }
 
-    fn choose(
+    fn choose<Q>(
         &mut self,
         now: Seconds,
-        id: &S,
+        id: &Q,
         flow: &Flow,
         hash: u64,
         excluded: &[u32],
-    ) -> Option<u32> {
+    ) -> Option<u32>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
         let service = self.services.get_mut(id)?;
         service.refresh_slots(&self.members, &mut self.builder);
 

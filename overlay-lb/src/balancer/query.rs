@@ -17,19 +17,34 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
 
     /// The frontends of a service; `None` if it is unknown.
     #[must_use]
-    pub fn frontends(&self, service: impl Borrow<S>) -> Option<&[Frontend]> {
-        Some(&self.services.get(service.borrow())?.frontends)
+    pub fn frontends<Q>(&self, service: &Q) -> Option<&[Frontend]>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
+        Some(&self.services.get(service)?.frontends)
     }
 
     /// The policy of a service; `None` if it is unknown.
     #[must_use]
-    pub fn policy(&self, service: impl Borrow<S>) -> Option<Policy> {
-        Some(self.services.get(service.borrow())?.policy)
+    pub fn policy<Q>(&self, service: &Q) -> Option<Policy>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
+        Some(self.services.get(service)?.policy)
     }
 
     /// A service's backends as configured, in no particular order.
-    pub fn backends(&self, service: impl Borrow<S>) -> impl Iterator<Item = (&B, &Backend)> {
-        let service = self.services.get(service.borrow());
+    pub fn backends<Q>(
+        &self,
+        service: &Q,
+    ) -> impl Iterator<Item = (&B, &Backend)> + use<'_, S, B, Q>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+    {
+        let service = self.services.get(service);
         service
             .into_iter()
             .flat_map(|service| &service.members)
@@ -39,15 +54,27 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
 
     /// A backend as configured.
     #[must_use]
-    pub fn backend(&self, service: impl Borrow<S>, id: impl Borrow<B>) -> Option<&Backend> {
-        let index = self.index_of(service.borrow(), id.borrow())?;
+    pub fn backend<Q, R>(&self, service: &Q, id: &R) -> Option<&Backend>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+        B: Borrow<R>,
+        R: Eq + ?Sized,
+    {
+        let index = self.index_of(service, id)?;
         Some(&self.members[index].backend)
     }
 
     /// The health of a backend; `None` if it is unknown.
     #[must_use]
-    pub fn health(&self, service: impl Borrow<S>, id: impl Borrow<B>) -> Option<Health> {
-        let index = self.index_of(service.borrow(), id.borrow())?;
+    pub fn health<Q, R>(&self, service: &Q, id: &R) -> Option<Health>
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+        B: Borrow<R>,
+        R: Eq + ?Sized,
+    {
+        let index = self.index_of(service, id)?;
         Some(self.members[index].health.state)
     }
 
@@ -56,8 +83,14 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// Expired flows are removed lazily, by [`Balancer::handle_timeout`] and as new flows arrive.
     /// Provided that either happens regularly, they linger in the count for at most 10 s.
     #[must_use]
-    pub fn flow_counts(&self, service: impl Borrow<S>, id: impl Borrow<B>) -> FlowCounts {
-        match self.index_of(service.borrow(), id.borrow()) {
+    pub fn flow_counts<Q, R>(&self, service: &Q, id: &R) -> FlowCounts
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+        B: Borrow<R>,
+        R: Eq + ?Sized,
+    {
+        match self.index_of(service, id) {
             Some(index) => self.flows.flows_of(index),
             None => FlowCounts::default(),
         }
@@ -66,7 +99,13 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// The total of [`Balancer::flow_counts`]. For a draining backend this eventually reaches 0
     /// once its connections have closed, even if its UDP clients keep sending.
     #[must_use]
-    pub fn flows_of(&self, service: impl Borrow<S>, id: impl Borrow<B>) -> u32 {
+    pub fn flows_of<Q, R>(&self, service: &Q, id: &R) -> u32
+    where
+        S: Borrow<Q>,
+        Q: Ord + ?Sized,
+        B: Borrow<R>,
+        R: Eq + ?Sized,
+    {
         self.flow_counts(service, id).total()
     }
 

@@ -76,17 +76,17 @@ pub fn balancer(data: &[u8]) {
                     .set_service(service, &[], policies[usize::from(id % 4)])
                     .expect("there are no frontends");
             }
-            1 => drop(balancer.set_backend(service, id, backend)),
-            2 => drop(balancer.set_backend(service, id, backend.draining())),
+            1 => drop(balancer.set_backend(&service, id, backend)),
+            2 => drop(balancer.set_backend(&service, id, backend.draining())),
             3 => {
-                balancer.remove_backend(service, id);
+                balancer.remove_backend(&service, &id);
                 flows.retain(|(of, _), (known, _)| (*of, *known) != (service, id));
             }
             4 => {
                 balancer.report(
                     now,
-                    service,
-                    id,
+                    &service,
+                    &id,
                     if value % 4 == 0 {
                         Outcome::Succeeded
                     } else {
@@ -102,17 +102,17 @@ pub fn balancer(data: &[u8]) {
             }
             _ => {
                 let client = u16::from_be_bytes([id % 2, *value]);
-                let verdict = balancer.pick(now, service, flow(client));
+                let verdict = balancer.pick(now, &service, flow(client));
 
                 // A failed backend is only used until the service has a working one again.
                 if let Some((known, _)) = flows.get(&(service, client))
-                    && balancer.health(service, known) != Some(Health::Failed)
+                    && balancer.health(&service, known) != Some(Health::Failed)
                 {
                     assert!(verdict == Verdict::Forward(*known) || balancer.stats().evicted > 0);
                 }
                 match verdict {
                     Verdict::Forward(id) => {
-                        assert!(balancer.backend(service, id).is_some());
+                        assert!(balancer.backend(&service, &id).is_some());
                         flows.insert((service, client), (id, now));
                     }
                     Verdict::Reset | Verdict::NoBackend => drop(flows.remove(&(service, client))),

@@ -85,10 +85,10 @@ proptest! {
         let flow = Flow::tcp((address(source), source_port).into(), (address(destination), destination_port).into());
         let mut balancer = Balancer::new(Config::default(), seed);
         balancer.set_service(0, &[], Policy::ClientAffinity { timeout: Duration::MAX }).unwrap();
-        balancer.set_backend(0, 0, Backend::new((address(source), source_port).into())).unwrap();
+        balancer.set_backend(&0, 0, Backend::new((address(source), source_port).into())).unwrap();
         for now in [Duration::ZERO, Duration::MAX] {
-            prop_assert_eq!(balancer.open(now, 0, flow), Verdict::Forward(0));
-            balancer.report(now, 0, 0, Outcome::Failed);
+            prop_assert_eq!(balancer.open(now, &0, flow), Verdict::Forward(0));
+            balancer.report(now, &0, &0, Outcome::Failed);
             balancer.close(now, flow, Duration::MAX);
         }
     }
@@ -106,7 +106,7 @@ impl Model {
                 self.services.entry(service).or_default().0 = policy;
             }
             Command::RemoveService(service) => {
-                balancer.remove_service(service);
+                balancer.remove_service(&service);
                 self.services.remove(&service);
             }
             Command::SetBackend {
@@ -117,7 +117,7 @@ impl Model {
             } => {
                 let backend = Backend::new(address(id)).with_weight(weight);
                 let backend = if drains { backend.draining() } else { backend };
-                let result = balancer.set_backend(service, id, backend);
+                let result = balancer.set_backend(&service, id, backend);
                 prop_assert_eq!(result.is_ok(), self.services.contains_key(&service));
                 if let Some((_, backends)) = self.services.get_mut(&service) {
                     self.instances += 1;
@@ -134,13 +134,13 @@ impl Model {
                 }
             }
             Command::RemoveBackend(service, id) => {
-                balancer.remove_backend(service, id);
+                balancer.remove_backend(&service, &id);
                 self.services
                     .get_mut(&service)
                     .and_then(|(_, backends)| backends.remove(&id));
             }
             Command::Report(service, id, outcome) => {
-                balancer.report(self.now, service, id, outcome);
+                balancer.report(self.now, &service, &id, outcome);
                 let now = self.now;
                 if let Some(backend) = self
                     .services
@@ -154,7 +154,7 @@ impl Model {
             Command::Pick(service, client, protocol) => {
                 let flow = flow(service, client, protocol);
                 let expected = self.known(flow);
-                let verdict = balancer.pick(self.now, service, flow);
+                let verdict = balancer.pick(self.now, &service, flow);
                 match expected {
                     Some(expected) => prop_assert_eq!(verdict, expected, "{:?}", flow),
                     None => self.check_new(service, flow, verdict)?,
@@ -163,7 +163,7 @@ impl Model {
             Command::Open(service, client, protocol) => {
                 let flow = flow(service, client, protocol);
                 let first = self.backend_in_handshake(flow);
-                let verdict = balancer.open(self.now, service, flow);
+                let verdict = balancer.open(self.now, &service, flow);
                 if let Some(first) = first {
                     prop_assert_eq!(verdict, Verdict::Forward(first));
                 } else {
@@ -284,10 +284,10 @@ impl Model {
         balancer.set_service(service, &[], Policy::Maglev).unwrap();
         for id in self.candidates(service).into_iter().rev() {
             balancer
-                .set_backend(service, id, self.services[&service].1[&id].backend)
+                .set_backend(&service, id, self.services[&service].1[&id].backend)
                 .unwrap();
         }
-        balancer.pick(self.now, service, flow)
+        balancer.pick(self.now, &service, flow)
     }
 
     fn expiry(&self, flow: Flow) -> u64 {

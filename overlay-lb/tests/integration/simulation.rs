@@ -14,7 +14,7 @@ fn no_established_flow_breaks() {
         let mut draining: Vec<u32> = Vec::new();
         active
             .iter()
-            .for_each(|id| balancer.set_backend(0, *id, backend(*id)).unwrap());
+            .for_each(|id| balancer.set_backend(&0, *id, backend(*id)).unwrap());
         let mut flows: Vec<(Flow, u32)> = (0..10_000)
             .map(|index| open(&mut balancer, index))
             .collect();
@@ -24,19 +24,21 @@ fn no_established_flow_breaks() {
             match random.below(3) {
                 0 if active.len() > 2 => {
                     let id = active.swap_remove(random.below(active.len()));
-                    balancer.set_backend(0, id, backend(id).draining()).unwrap();
+                    balancer
+                        .set_backend(&0, id, backend(id).draining())
+                        .unwrap();
                     draining.push(id);
                 }
                 1 => {
                     let id = active.get(random.below(active.len())).copied().unwrap();
                     let weight = u16::try_from(1 + random.below(5)).unwrap();
                     balancer
-                        .set_backend(0, id, backend(id).with_weight(weight))
+                        .set_backend(&0, id, backend(id).with_weight(weight))
                         .unwrap();
                 }
                 _ => {
                     balancer
-                        .set_backend(0, 20 + step, backend(20 + step))
+                        .set_backend(&0, 20 + step, backend(20 + step))
                         .unwrap();
                     active.push(20 + step);
                 }
@@ -48,16 +50,16 @@ fn no_established_flow_breaks() {
                 flows.push(open(&mut balancer, new));
             }
             draining.retain(|id| {
-                let stays = balancer.flows_of(0, *id) > 0;
+                let stays = balancer.flows_of(&0, id) > 0;
                 if !stays {
-                    balancer.remove_backend(0, *id);
+                    balancer.remove_backend(&0, id);
                 }
                 stays
             });
             if step % 20 == 0 {
                 let broken = flows
                     .iter()
-                    .filter(|(flow, id)| balancer.pick(now, 0, *flow) != Verdict::Forward(*id));
+                    .filter(|(flow, id)| balancer.pick(now, &0, *flow) != Verdict::Forward(*id));
                 assert_eq!(broken.count(), 0, "step {step} with {policy:?}");
             }
         }
@@ -67,7 +69,7 @@ fn no_established_flow_breaks() {
 fn open(balancer: &mut Balancer<u8, u32>, index: u32) -> (Flow, u32) {
     let [_, a, b, c] = index.to_be_bytes();
     let flow = Flow::tcp(([198, a, b, c], 40_000).into(), ([192, 0, 2, 1], 80).into());
-    let Verdict::Forward(id) = balancer.open(Duration::ZERO, 0, flow) else {
+    let Verdict::Forward(id) = balancer.open(Duration::ZERO, &0, flow) else {
         panic!("no backend for flow {index}")
     };
     (flow, id)
