@@ -242,6 +242,7 @@ impl Flows {
     fn new(count: u32) -> Self {
         let mut config = Config::default();
         config.max_flows = count as usize;
+        config.handshake_timeout = Some(Duration::from_secs(60));
         let mut balancer = Balancer::new(config, 1);
         for service in 0..10 {
             balancer.set_service(service, &[], Policy::Maglev).unwrap();

@@ -14,18 +14,25 @@ pub struct Config {
     /// When the table is full, flows with only one packet are evicted first, so that a SYN flood
     /// cannot push out established connections. Long-idle flows are only evicted while
     /// single-packet flows make up no more than 1/16 of the table.
+    ///
+    /// A proxy's connections are kept outside the table and are never evicted. It may have this many
+    /// of them, after which [`open`](crate::Balancer::open) refuses new ones.
     pub max_flows: usize,
     /// The size of each service's hash table under [`Maglev`](Policy::Maglev) or
     /// [`ClientAffinity`](Policy::ClientAffinity), rounded up to a power of two. Defaults to 2,048,
     /// which is enough for 500 backends.
     pub slots: u16,
     /// The idle timeout for TCP and SCTP connections. Defaults to 2 h 4 min ([RFC 5382 REQ-5]).
+    /// It does not apply to a proxy's connections.
     ///
     /// [RFC 5382 REQ-5]: https://www.rfc-editor.org/rfc/rfc5382#section-5
     pub connection_timeout: Duration,
-    /// The timeout for connections of which only the first packet has been seen. Packet forwarders
-    /// should set this to about a minute. The default, `None`, uses `connection_timeout`, which
-    /// suits proxies because they never report further packets.
+    /// The timeout for connections of which only the first packet has been seen.
+    ///
+    /// The default, `None`, is for proxies, which report no packets: a connection from
+    /// [`open`](crate::Balancer::open) then counts until [`close`](crate::Balancer::close). **A packet
+    /// forwarder must set this**, to about a minute, or unfinished handshakes pile up until all new
+    /// connections are refused.
     pub handshake_timeout: Option<Duration>,
     /// The idle timeout for UDP flows. Defaults to 2 min ([RFC 4787 REQ-5]).
     ///

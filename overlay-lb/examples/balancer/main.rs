@@ -44,24 +44,31 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn forward_connection(mut client: TcpStream) -> io::Result<()> {
+fn forward_connection(client: TcpStream) -> io::Result<()> {
     let flow = Flow::tcp(client.peer_addr()?, client.local_addr()?);
     let Verdict::Forward(backend) = balancer().open(START.elapsed(), "echo", flow) else {
         return Ok(());
     };
 
-    // One thread for each direction.
-    let mut server = TcpStream::connect(backend)?;
-    let mut from_client = client.try_clone()?;
-    let mut to_server = server.try_clone()?;
-    thread::spawn(move || {
-        let _ = io::copy(&mut from_client, &mut to_server);
-        to_server.shutdown(Shutdown::Write)
-    });
-    let _ = io::copy(&mut server, &mut client);
-
+    // A connection counts until it is closed, so an error must not skip that call.
+    let result = relay(client, backend);
     balancer().close(START.elapsed(), flow, Duration::ZERO);
-    client.shutdown(Shutdown::Write)
+    result
+}
+
+/// Copies data until both directions have ended, with one thread for each.
+fn relay(client: TcpStream, backend: SocketAddr) -> io::Result<()> {
+    let server = TcpStream::connect(backend)?;
+    thread::scope(|scope| {
+        scope.spawn(|| copy(&client, &server));
+        copy(&server, &client)
+    })
+}
+
+fn copy(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
+    // Pass the end of the stream on, even if it was a reset.
+    let _ = io::copy(&mut from, &mut to);
+    to.shutdown(Shutdown::Write)
 }
 
 /// Forwards a datagram, assuming one response per request as in DNS.

@@ -1,3 +1,4 @@
+mod connections;
 mod health;
 mod pick;
 mod query;
@@ -16,6 +17,7 @@ use crate::{
     frontend::FrontendMap,
     maglev::TableBuilder,
 };
+use connections::Connections;
 use health::HealthRecord;
 use service::{Member, Members, Service};
 
@@ -26,24 +28,30 @@ use service::{Member, Members, Service};
 /// id, so `"web"` finds a `String`. Every [`Verdict`] clones a backend id, so on a packet path use
 /// something cheap, such as an integer or `Arc<str>`.
 ///
+/// A **proxy** calls [`open`](Self::open) and [`close`](Self::close) for each connection, and
+/// [`pick`](Self::pick) for each datagram. A **packet forwarder** sets
+/// [`Config::handshake_timeout`], and calls `open` for a SYN and `pick` for every other packet:
+///
 /// ```
 /// use std::time::Duration;
 /// use overlay_lb::{Backend, Balancer, Config, Flow, Frontend, Policy, Protocol, Verdict};
 ///
 /// let web = "192.0.2.1:80".parse()?;
-/// let mut balancer = Balancer::new(Config::default(), 42);
+/// let mut config = Config::default();
+/// config.handshake_timeout = Some(Duration::from_secs(60));
+/// let mut balancer = Balancer::new(config, 42);
 /// balancer.set_service("web", &[Frontend::new(Protocol::Tcp, web)], Policy::Maglev)?;
 /// balancer.set_backend("web", 1, Backend::new("10.0.0.2:8080".parse()?))?;
 ///
 /// let now = Duration::ZERO;
 /// let flow = Flow::tcp("198.51.100.7:40000".parse()?, web);
-/// assert_eq!(balancer.pick(now, "web", flow), Verdict::Forward(1));
+/// assert_eq!(balancer.open(now, "web", flow), Verdict::Forward(1));
 ///
 /// balancer.set_backend("web", 1, Backend::new("10.0.0.2:8080".parse()?).draining())?;
 /// balancer.set_backend("web", 2, Backend::new("10.0.0.3:8080".parse()?))?;
 /// assert_eq!(balancer.pick(now, "web", flow), Verdict::Forward(1)); // existing flows stay
 /// let other = Flow::tcp("198.51.100.7:40001".parse()?, web);
-/// assert_eq!(balancer.pick(now, "web", other), Verdict::Forward(2));
+/// assert_eq!(balancer.open(now, "web", other), Verdict::Forward(2));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -57,6 +65,7 @@ pub struct Balancer<S, B> {
     frontends: FrontendMap<S>,
     members: Members<S, B>,
     flows: FlowTable,
+    connections: Connections,
     /// Each client address's backend, for [`Policy::ClientAffinity`].
     clients: Option<FlowTable>,
     builder: TableBuilder,
@@ -73,6 +82,8 @@ pub struct Stats {
     pub flows: usize,
     /// Flows evicted because the table was full.
     pub evicted: u64,
+    /// Connections that [`Balancer::open`] refused because a proxy already had [`Config::max_flows`].
+    pub refused: u64,
     /// Connections reset because their backend had failed or was removed.
     pub resets: u64,
     /// New flows for which no backend was available.
@@ -126,6 +137,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             frontends: FrontendMap::new(),
             members: Members::new(),
             flows: FlowTable::new(config.max_flows),
+            connections: Connections::default(),
             clients: None,
             builder: TableBuilder::new(config.slots.into()),
             retries: VecDeque::new(),
@@ -171,6 +183,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         self.frontends.remove(&service.frontends);
         for index in service.members {
             self.members.remove(index);
+            self.connections.mark_removed(index);
         }
     }
 
@@ -215,10 +228,9 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
                 let health = HealthRecord::new(&self.config);
                 let member = Member::new(service_id.clone(), id, backend, key, health);
                 let index = self.members.insert(member, |index| {
-                    self.clients
-                        .iter()
-                        .chain([&self.flows])
-                        .any(|table| table.flows_of(index).total() > 0)
+                    let mut tables = self.clients.iter().chain([&self.flows]);
+                    self.connections.count(index) > 0
+                        || tables.any(|table| table.flows_of(index).total() > 0)
                 });
                 known.members.push(index);
             }
@@ -234,7 +246,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     }
 
     /// Removes a backend. Its connections yield [`Verdict::Reset`], and its UDP flows move to other
-    /// backends.
+    /// backends. A proxy's connections [count](Self::flow_counts) until it has closed them.
     pub fn remove_backend<Q, R>(&mut self, service: &Q, id: &R)
     where
         S: Borrow<Q>,
@@ -251,6 +263,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
 
         known.members.retain(|member| *member != index);
         self.members.remove(index);
+        self.connections.mark_removed(index);
         known.is_stale = true;
         self.update_shares(service);
     }

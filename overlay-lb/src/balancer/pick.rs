@@ -17,9 +17,11 @@ pub enum Verdict<B> {
     /// Send it to this backend.
     Forward(B),
     /// The connection's backend has failed or was removed. Reset the connection so that the client
-    /// reconnects instead of timing out. The flow is no longer tracked.
+    /// reconnects instead of timing out. The flow is no longer tracked, except that a proxy's
+    /// connection counts until [`Balancer::close`].
     Reset,
-    /// The service is unknown, or has no backend for new flows.
+    /// The service is unknown, or has no backend for new flows. A proxy also gets this while it has
+    /// [`Config::max_flows`](crate::Config::max_flows) connections.
     NoBackend,
 }
 
@@ -27,8 +29,9 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// Returns the backend for a flow, choosing one if the flow is new. A known flow keeps its
     /// backend even while that backend drains.
     ///
-    /// For a SYN or a newly accepted connection, call [`Balancer::open`] instead. The next `pick`
-    /// then marks the flow as established, which protects it from eviction during a SYN flood.
+    /// For a SYN or a newly accepted connection, call [`Balancer::open`] instead. In a packet
+    /// forwarder, the next `pick` then marks the flow as established, which protects it from eviction
+    /// during a SYN flood. A flow that begins with `pick` always expires when it is idle.
     #[inline]
     pub fn pick<Q>(&mut self, now: Duration, service: &Q, flow: Flow) -> Verdict<B>
     where
@@ -72,8 +75,23 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
 
     /// Chooses a backend for a new connection, even if it reuses an old one's addresses and ports.
     ///
-    /// A second `open` within 130 s, with no [`pick`](Balancer::pick) or [`close`](Balancer::close)
-    /// in between, is treated as a retransmitted SYN and keeps its backend.
+    /// # In a proxy
+    ///
+    /// Without a [`handshake_timeout`](crate::Config::handshake_timeout), a TCP or SCTP connection
+    /// [counts](Self::flow_counts) until it is closed, and is never expired or evicted. **Call
+    /// [`close`](Self::close) once for each `open` that returns a backend**, also if connecting to
+    /// that backend fails.
+    ///
+    /// Opening the same flow again adds a second connection, because the client may have reconnected
+    /// before you closed the first. It gets the same backend if that still accepts new flows.
+    ///
+    /// A UDP flow has no end that a proxy could report, so it expires when it is idle, however it
+    /// began. Call [`pick`](Self::pick) for each datagram.
+    ///
+    /// # In a packet forwarder
+    ///
+    /// A second `open` within 130 s, with no `pick` or `close` in between, is treated as a
+    /// retransmitted SYN and keeps its backend.
     pub fn open<Q>(&mut self, now: Duration, service: &Q, flow: Flow) -> Verdict<B>
     where
         S: Borrow<Q>,
@@ -81,23 +99,27 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     {
         let now = Seconds::new(now);
         let hash = self.hasher.flow(&flow);
+        let is_proxied = self.config.handshake_timeout.is_none() && flow.protocol.has_connections();
 
         if let Some((position, index)) = self.flows.find(now, hash) {
             // The first backend may already have sent its SYN-ACK, in which case a different one
             // would answer the client's ACK with a reset.
             let member = &self.members[index];
             let is_usable = member.keeps_flows && member.service.borrow() == service;
-            if is_usable && self.is_in_handshake(now, position, &flow) {
+            if !is_proxied && is_usable && self.is_in_handshake(now, position, &flow) {
                 return Verdict::Forward(member.id.clone());
             }
             self.flows.remove(position);
         }
 
+        if is_proxied {
+            return self.open_connection(now, service, flow, &[]);
+        }
         self.pick_new(now, service, &flow, hash, &[])
     }
 
     /// Reassigns a flow after the backends in `tried` have refused it. Returns
-    /// [`Verdict::NoBackend`] if none is left.
+    /// [`Verdict::NoBackend`] if none is left, after which the flow is no longer tracked.
     ///
     /// ```
     /// use std::time::Duration;
@@ -129,24 +151,46 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             .iter()
             .filter_map(|id| self.index_of(service, id))
             .collect();
+
+        if self.connections.remove_newest(flow).is_some() {
+            return self.open_connection(now, service, flow, &excluded);
+        }
         self.pick_new(now, service, &flow, hash, &excluded)
     }
 
-    /// Stops tracking a finished flow, instead of waiting for its idle timeout.
+    /// Stops tracking a finished flow. If a proxy has opened it more than once, this ends the oldest
+    /// connection.
     ///
     /// Late packets keep reaching the same backend for `linger`. Use zero in a proxy, and about a
     /// minute in a packet forwarder that has just seen a FIN.
     pub fn close(&mut self, now: Duration, flow: Flow, linger: Duration) {
         let now = Seconds::new(now);
-        let Some((position, _)) = self.flows.find(now, self.hasher.flow(&flow)) else {
+        let hash = self.hasher.flow(&flow);
+        let expires = now.after(Seconds::timeout(linger));
+
+        let mut position = self.flows.find(now, hash).map(|(position, _)| position);
+        if let Some(backend) = self.connections.remove_oldest(flow) {
+            // Later packets belong to the newer connection, if there is one.
+            if linger.is_zero() || self.connections.newest(flow).is_some() {
+                return;
+            }
+
+            let lingering = NewFlow {
+                hash,
+                backend,
+                expires,
+                is_udp: false,
+            };
+            position = position.or_else(|| Some(self.flows.insert(now, lingering)));
+        }
+        let Some(position) = position else {
             return;
         };
 
         if linger.is_zero() {
             self.flows.remove(position);
         } else {
-            self.flows
-                .close(position, now.after(Seconds::timeout(linger)));
+            self.flows.close(position, expires);
         }
     }
 
@@ -180,13 +224,23 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     }
 
     /// The slow path, for flows that are new, unconfirmed, displaced from their home line or about
-    /// to lose their backend.
+    /// to lose their backend, and for a proxy's connections.
     #[inline(never)]
     fn search<Q>(&mut self, now: Seconds, service: &Q, flow: Flow, hash: u64) -> Verdict<B>
     where
         S: Borrow<Q>,
         Q: Ord + ?Sized,
     {
+        if let Some(index) = self.connections.newest(flow) {
+            let member = &self.members[index];
+            if member.keeps_flows && member.service.borrow() == service {
+                return Verdict::Forward(member.id.clone());
+            }
+
+            self.stats.resets += 1;
+            return Verdict::Reset;
+        }
+
         if let Some((position, index)) = self.flows.find(now, hash) {
             let member = &self.members[index];
             if member.keeps_flows && member.service.borrow() == service {
@@ -280,7 +334,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         Verdict::Forward(self.members[index].id.clone())
     }
 
-    fn choose<Q>(
+    pub(super) fn choose<Q>(
         &mut self,
         now: Seconds,
         id: &Q,
@@ -299,7 +353,9 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             Policy::Maglev => service.at_slot(hash, excluded),
             Policy::RoundRobin => service.next_in_turn(&mut self.members, excluded),
             Policy::LeastConnections => {
-                service.least_loaded(&self.members, &self.flows, hash, excluded)
+                let flows_of =
+                    |index| self.flows.flows_of(index).total() + self.connections.count(index);
+                service.least_loaded(&self.members, flows_of, hash, excluded)
             }
             Policy::ClientAffinity { timeout } => {
                 let client = self.hasher.address(flow.source.ip());

@@ -80,6 +80,9 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
 
     /// Counts a backend's connections and UDP flows.
     ///
+    /// A proxy's connections count from [`Balancer::open`] until [`Balancer::close`], even if their
+    /// backend has failed, or was removed and perhaps added again.
+    ///
     /// Expired flows are removed lazily, by [`Balancer::handle_timeout`] and as new flows arrive.
     /// Provided that either happens regularly, they linger in the count for at most 10 s.
     #[must_use]
@@ -90,10 +93,19 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         B: Borrow<R>,
         R: Eq + ?Sized,
     {
-        match self.index_of(service, id) {
-            Some(index) => self.flows.flows_of(index),
-            None => FlowCounts::default(),
+        let mut counts = FlowCounts::default();
+        if let Some(index) = self.index_of(service, id) {
+            counts = self.flows.flows_of(index);
+            counts.connections += self.connections.count(index);
         }
+
+        for index in self.connections.removed_backends() {
+            let member = &self.members[index];
+            if member.service.borrow() == service && member.id.borrow() == id {
+                counts.connections += self.connections.count(index);
+            }
+        }
+        counts
     }
 
     /// The total of [`Balancer::flow_counts`]. For a draining backend this eventually reaches 0
@@ -113,7 +125,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     #[must_use]
     pub fn stats(&self) -> Stats {
         Stats {
-            flows: self.flows.len(),
+            flows: self.flows.len() + self.connections.len(),
             evicted: self.flows.evicted(),
             ..self.stats
         }

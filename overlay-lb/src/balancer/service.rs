@@ -4,7 +4,6 @@ use core::ops::{Index, IndexMut};
 use super::health::HealthRecord;
 use crate::{
     Backend, BackendState, Frontend, Policy,
-    flow_table::FlowTable,
     maglev::{NO_OWNER, Owner, TableBuilder},
 };
 
@@ -168,7 +167,7 @@ impl Service {
     pub(super) fn least_loaded<S, B>(
         &self,
         members: &Members<S, B>,
-        flows: &FlowTable,
+        flows_of: impl Fn(u32) -> u32,
         hash: u64,
         excluded: &[u32],
     ) -> Option<u32> {
@@ -184,9 +183,8 @@ impl Service {
 
         // Cross-multiply to compare flows / share without dividing.
         available.min_by(|one, other| {
-            let load = u64::from(flows.flows_of(*one).total()) * u64::from(members[*other].share);
-            let other_load =
-                u64::from(flows.flows_of(*other).total()) * u64::from(members[*one].share);
+            let load = u64::from(flows_of(*one)) * u64::from(members[*other].share);
+            let other_load = u64::from(flows_of(*other)) * u64::from(members[*one].share);
             load.cmp(&other_load)
         })
     }

@@ -54,7 +54,12 @@ fn connections_of_a_removed_backend_are_reset_and_datagrams_move() {
 
 #[test]
 fn a_new_connection_with_a_known_source_port_is_a_new_flow() {
-    let mut balancer = with_backends(Policy::Maglev, 0..1);
+    let mut config = Config::default();
+    config.handshake_timeout = Some(Duration::from_secs(60));
+    let mut balancer: Balancer<u32, u32> = Balancer::new(config, 7);
+    balancer.set_service(0, &[], Policy::Maglev).unwrap();
+    balancer.set_backend(&0, 0, backend(0)).unwrap();
+
     assert_eq!(balancer.open(NOW, &0, client(0)), Verdict::Forward(0));
     balancer.set_backend(&0, 0, backend(0).draining()).unwrap();
     balancer.set_backend(&0, 1, backend(1)).unwrap();

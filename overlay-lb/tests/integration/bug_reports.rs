@@ -21,7 +21,7 @@ const POLICIES: [Policy; 4] = [
 #[test]
 fn a_repeated_syn_reaches_the_same_backend() {
     for policy in POLICIES {
-        let mut balancer = balancer(Config::default(), policy, 3);
+        let mut balancer = balancer(forwarder(), policy, 3);
         let first = open_all(&mut balancer, START, 0..100);
 
         balancer.set_backend(&0, 0, server(0).draining()).unwrap();
@@ -39,7 +39,7 @@ fn a_repeated_syn_reaches_the_same_backend() {
 #[test]
 fn a_syn_flood_does_not_move_established_connections() {
     for policy in [Policy::Maglev, Policy::RoundRobin] {
-        let mut balancer = balancer(Config::default(), policy, 3);
+        let mut balancer = balancer(forwarder(), policy, 3);
         let before = open_all(&mut balancer, START, 0..1000);
         assert_eq!(pick_all(&mut balancer, SECOND, 0..1000), before);
 
@@ -56,7 +56,7 @@ fn a_syn_flood_does_not_move_established_connections() {
 
 #[test]
 fn floods_of_any_packet_spare_the_flows_and_affinities_of_an_almost_full_table() {
-    let mut config = Config::default();
+    let mut config = forwarder();
     config.max_flows = 1000;
     let mut balancer = balancer(config, AFFINITY, 1);
     let before = open_all(&mut balancer, START, 0..900);
@@ -225,6 +225,13 @@ fn a_str_finds_a_string_id_in_every_call() {
     assert_eq!(balancer.health("web", "first"), None);
     balancer.remove_service("web");
     assert_eq!(balancer.services().count(), 0);
+}
+
+/// The configuration of a packet forwarder that waits for as long as Linux repeats a SYN.
+fn forwarder() -> Config {
+    let mut config = Config::default();
+    config.handshake_timeout = Some(130 * SECOND);
+    config
 }
 
 fn balancer(config: Config, policy: Policy, backends: u8) -> Balancer<u8, u8> {

@@ -21,6 +21,7 @@ mod fuzz;
 mod fuzz_targets;
 mod maglev;
 mod model;
+mod proxy;
 mod service_policy;
 mod simulation;
 mod suspects;

@@ -34,6 +34,10 @@ struct Model {
     now: Duration,
     services: BTreeMap<u8, (Policy, BTreeMap<u8, ModelBackend>)>,
     flows: BTreeMap<Flow, Known>,
+    /// Whether there is no handshake timeout.
+    is_proxy: bool,
+    /// A proxy's open connections, the oldest first.
+    connections: Vec<(Flow, Known)>,
     /// Distinguishes a backend from an earlier one with the same id.
     instances: u32,
 }
@@ -63,14 +67,17 @@ struct Known {
 
 proptest! {
     #[test(slow)]
-    fn the_balancer_does_what_the_model_does(commands in prop::collection::vec(command(), 1..200)) {
-        let mut balancer = Balancer::new(Config::default(), 3);
-        let mut model = Model::default();
+    fn the_balancer_does_what_the_model_does(commands in prop::collection::vec(command(), 1..200), is_proxy: bool) {
+        let mut config = Config::default();
+        config.handshake_timeout = (!is_proxy).then_some(config.connection_timeout);
+        let mut balancer = Balancer::new(config, 3);
+        let mut model = Model { is_proxy, ..Model::default() };
         for command in commands {
             model.step(&mut balancer, &command)?;
             while balancer.poll_timeout().is_some_and(|deadline| deadline <= model.now) {
                 balancer.handle_timeout(model.now);
             }
+            model.check_counts(&balancer)?;
         }
     }
 
@@ -162,9 +169,10 @@ impl Model {
             }
             Command::Open(service, client, protocol) => {
                 let flow = flow(service, client, protocol);
-                let first = self.backend_in_handshake(flow);
                 let verdict = balancer.open(self.now, &service, flow);
-                if let Some(first) = first {
+                if self.is_proxy && protocol.has_connections() {
+                    self.check_connection(service, flow, verdict)?;
+                } else if let Some(first) = self.backend_in_handshake(flow) {
                     prop_assert_eq!(verdict, Verdict::Forward(first));
                 } else {
                     self.flows.remove(&flow);
@@ -172,11 +180,19 @@ impl Model {
                 }
             }
             Command::Close(service, client, protocol) => {
-                balancer.close(self.now, flow(service, client, protocol), Duration::ZERO);
-                self.flows.remove(&flow(service, client, protocol));
+                let flow = flow(service, client, protocol);
+                balancer.close(self.now, flow, Duration::ZERO);
+                self.close(flow);
             }
         }
         Ok(())
+    }
+
+    fn close(&mut self, flow: Flow) {
+        self.flows.remove(&flow);
+        if let Some(oldest) = self.connections.iter().position(|(open, _)| *open == flow) {
+            self.connections.remove(oldest);
+        }
     }
 
     /// Failed backends whose time has come are on trial.
@@ -199,6 +215,13 @@ impl Model {
 
     /// The verdict for a known flow; `None` if the flow is new.
     fn known(&mut self, flow: Flow) -> Option<Verdict<u8>> {
+        if let Some(known) = self.newest_connection(flow) {
+            return Some(match self.backend_that_keeps(known) {
+                Some(_) => Verdict::Forward(known.id),
+                None => Verdict::Reset,
+            });
+        }
+
         let mut known = self.flows.remove(&flow)?;
         if known.expires <= self.now.as_secs() {
             return None;
@@ -217,6 +240,58 @@ impl Model {
         let verdict = Verdict::Forward(known.id);
         self.flows.insert(flow, known);
         Some(verdict)
+    }
+
+    fn newest_connection(&self, flow: Flow) -> Option<&Known> {
+        let (_, known) = self.connections.iter().rfind(|(open, _)| *open == flow)?;
+        Some(known)
+    }
+
+    /// Checks and records a proxy's new connection.
+    fn check_connection(
+        &mut self,
+        service: u8,
+        flow: Flow,
+        verdict: Verdict<u8>,
+    ) -> Result<(), TestCaseError> {
+        self.flows.remove(&flow);
+
+        let shared = self.newest_connection(flow).filter(|known| {
+            self.backend_that_keeps(known).is_some() && self.candidates(service).contains(&known.id)
+        });
+        if let Some(&Known { id, .. }) = shared {
+            prop_assert_eq!(verdict, Verdict::Forward(id));
+            self.remember(flow, service, id);
+        } else {
+            self.check_new(service, flow, verdict)?;
+        }
+
+        self.connections.extend(self.flows.remove_entry(&flow));
+        Ok(())
+    }
+
+    /// Each backend counts a proxy's open connections, and at most the flows from `pick` besides,
+    /// which expire lazily.
+    fn check_counts(&self, balancer: &Balancer<u8, u8>) -> Result<(), TestCaseError> {
+        for service in 0..2 {
+            for id in 0..5 {
+                let is_ours = |known: &&Known| known.service == service && known.id == id;
+                let open = self
+                    .connections
+                    .iter()
+                    .map(|(_, known)| known)
+                    .filter(is_ours)
+                    .count();
+                let picked = self.flows.values().filter(is_ours).count();
+
+                let counted = balancer.flows_of(&service, &id) as usize;
+                prop_assert!(
+                    (open..=open + picked).contains(&counted),
+                    "{counted} for {open} connections and {picked} flows"
+                );
+            }
+        }
+        Ok(())
     }
 
     /// The backend that a repeated SYN must reach.
@@ -358,9 +433,10 @@ fn command() -> impl Strategy<Value = Command> {
         3 => (service.clone(), id.clone()).prop_map(|(service, id)| Command::RemoveBackend(service, id)),
         8 => (service.clone(), id, outcome).prop_map(|(service, id, outcome)| Command::Report(service, id, outcome)),
         2 => (0_u64..200_000).prop_map(|time| Command::Wait(Duration::from_millis(time))),
+        1 => Just(Command::Wait(Duration::from_secs(8_000))),
         20 => (service.clone(), 0_u16..20, protocol()).prop_map(|(service, client, protocol)| Command::Pick(service, client, protocol)),
-        2 => (service.clone(), 0_u16..20, protocol()).prop_map(|(service, client, protocol)| Command::Open(service, client, protocol)),
-        2 => (service, 0_u16..20, protocol()).prop_map(|(service, client, protocol)| Command::Close(service, client, protocol)),
+        8 => (service.clone(), 0_u16..4, protocol()).prop_map(|(service, client, protocol)| Command::Open(service, client, protocol)),
+        4 => (service, 0_u16..4, protocol()).prop_map(|(service, client, protocol)| Command::Close(service, client, protocol)),
     ]
 }
 
