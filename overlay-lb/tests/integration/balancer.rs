@@ -1,6 +1,6 @@
 //! What clients and operators can rely on.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, ops::RangeInclusive, time::Duration};
 
 use overlay_lb::{
     Backend, Balancer, Config, ConfigureError, Flow, Frontend, Outcome, Policy, Protocol, Verdict,
@@ -258,6 +258,32 @@ fn frontends_belong_to_one_service() {
 }
 
 #[test]
+fn frontends_in_one_call_may_touch_but_not_share_a_port() {
+    let mut balancer = with_backends(Policy::Maglev, 0..0);
+    for [first, second] in [[80..=80, 80..=80], [70..=80, 80..=90], [80..=90, 70..=80]] {
+        let frontend = tcp_ports(second);
+        let refused = balancer.set_service(0, &[tcp_ports(first), frontend], Policy::Maglev);
+        assert_eq!(refused, Err(ConfigureError::FrontendInUse { frontend }));
+    }
+
+    let adjacent = [70..=79, 80..=80, 60..=69].map(tcp_ports);
+    assert_eq!(balancer.set_service(0, &adjacent, Policy::Maglev), Ok(()));
+}
+
+#[test]
+fn a_removed_service_takes_its_backends_along() {
+    let mut balancer = with_backends(Policy::Maglev, 0..1);
+    assert_eq!(balancer.pick(NOW, &0, client(0)), Verdict::Forward(0));
+
+    balancer.remove_service(&0);
+    assert_eq!(balancer.services().count(), 0);
+
+    balancer.set_service(0, &[], Policy::Maglev).unwrap();
+    assert_eq!(balancer.pick(NOW, &0, client(0)), Verdict::Reset);
+    assert_eq!(balancer.pick(NOW, &0, client(1)), Verdict::NoBackend);
+}
+
+#[test]
 fn nodes_with_the_same_seed_choose_alike() {
     let mut other: Balancer<char, &str> = Balancer::new(Config::default(), 7);
     let names = ["a", "b", "c", "d", "e"];
@@ -330,6 +356,10 @@ fn with_backends(policy: Policy, ids: std::ops::Range<u32>) -> Balancer<u32, u32
     balancer.set_service(0, &[], policy).unwrap();
     ids.for_each(|id| balancer.set_backend(&0, id, backend(id)).unwrap());
     balancer
+}
+
+fn tcp_ports(ports: RangeInclusive<u16>) -> Frontend {
+    Frontend::with_ports(Protocol::Tcp, [192, 0, 2, 1].into(), ports)
 }
 
 fn backend(id: u32) -> Backend {
