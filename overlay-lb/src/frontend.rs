@@ -30,7 +30,7 @@ pub struct Frontend {
     pub address: IpAddr,
     /// The first port.
     pub first_port: u16,
-    /// The last port; never below the first.
+    /// The last port. [`set_service`](crate::Balancer::set_service) refuses one below the first.
     pub last_port: u16,
 }
 
@@ -46,7 +46,7 @@ impl Frontend {
         }
     }
 
-    /// Creates a frontend for a port range. An empty range is treated as just its start.
+    /// Creates a frontend for a port range.
     #[must_use]
     pub fn with_ports(protocol: Protocol, address: IpAddr, ports: RangeInclusive<u16>) -> Self {
         let (first_port, last_port) = ports.into_inner();
@@ -54,7 +54,7 @@ impl Frontend {
             protocol,
             address,
             first_port,
-            last_port: last_port.max(first_port),
+            last_port,
         }
     }
 
@@ -75,7 +75,7 @@ impl Frontend {
 impl fmt::Display for Frontend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", SocketAddr::new(self.address, self.first_port))?;
-        if self.last_port > self.first_port {
+        if self.last_port != self.first_port {
             write!(f, "-{}", self.last_port)?;
         }
         write!(f, "/{}", self.protocol)

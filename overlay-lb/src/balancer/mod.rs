@@ -100,6 +100,12 @@ pub enum ConfigureError {
         /// The rejected frontend.
         frontend: Frontend,
     },
+    /// The frontend's last port is below its first.
+    #[error("frontend {frontend} has an empty port range")]
+    EmptyPortRange {
+        /// The rejected frontend.
+        frontend: Frontend,
+    },
     /// The backend's service does not exist.
     #[error("the backend's service does not exist; call `set_service` first")]
     UnknownService,
@@ -149,13 +155,19 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// Adds a service or updates its frontends and policy, keeping its backends and flows.
     ///
     /// # Errors
-    /// A frontend overlaps with another one.
+    /// A frontend has no ports, or overlaps with another one.
     pub fn set_service(
         &mut self,
         id: S,
         frontends: &[Frontend],
         policy: Policy,
     ) -> Result<(), ConfigureError> {
+        if let Some(&frontend) = frontends
+            .iter()
+            .find(|frontend| frontend.last_port < frontend.first_port)
+        {
+            return Err(ConfigureError::EmptyPortRange { frontend });
+        }
         if let Some(frontend) = self.frontends.conflict(&id, frontends) {
             return Err(ConfigureError::FrontendInUse { frontend });
         }

@@ -271,6 +271,21 @@ fn frontends_in_one_call_may_touch_but_not_share_a_port() {
 }
 
 #[test]
+fn a_frontend_without_ports_is_refused() {
+    let mut balancer = with_backends(Policy::Maglev, 0..0);
+    let frontend = tcp_ports(RangeInclusive::new(90, 80));
+
+    let error = balancer
+        .set_service(0, &[frontend], Policy::Maglev)
+        .unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "frontend 192.0.2.1:90-80/tcp has an empty port range"
+    );
+    assert_eq!(balancer.frontends(&0), Some(&[][..]));
+}
+
+#[test]
 fn a_removed_service_takes_its_backends_along() {
     let mut balancer = with_backends(Policy::Maglev, 0..1);
     assert_eq!(balancer.pick(NOW, &0, client(0)), Verdict::Forward(0));
