@@ -11,8 +11,7 @@
 //! address is [quarantined](QuarantineTimes) until a timeout expires or every node confirms that it
 //! has forgotten the address.
 //!
-//! The underlying [`AddrPool`], [`SubnetPool`], [`IdPool`] and [`NumberSet`] also work on their
-//! own.
+//! The underlying [`AddrPool`], [`SubnetPool`] and [`IdPool`] also work on their own.
 //!
 //! # Feature flags
 //!
@@ -64,7 +63,6 @@ pub use pool::id_pool::{ClaimError, IdPool};
 pub use pool::subnet_pool::SubnetPool;
 pub use quarantine::{Quarantine, QuarantineClock};
 pub use reply::{Lease, Reply, Subnet};
-pub use set::number_set::NumberSet;
 pub use special_purpose::SpecialPurpose;
 pub use state::{AddressState, AuditError, Explanation, Ipam, QuarantinedAddress};
 pub use usage::{Usage, UsageByOwner};

@@ -21,7 +21,7 @@ struct Row {
     run: fn() -> f64,
 }
 
-const ROWS: [Row; 14] = [
+const ROWS: [Row; 13] = [
     Row {
         what: "pool/release_allocate/24_90_percent",
         unit: "ns",
@@ -49,13 +49,6 @@ const ROWS: [Row; 14] = [
         must: 0.0,
         aim: 0.0,
         run: parts::release_allocate_v6,
-    },
-    Row {
-        what: "set/release_allocate/16_90_percent",
-        unit: "ns",
-        must: 0.0,
-        aim: 0.0,
-        run: parts::set_16,
     },
     Row {
         what: "subnets/all_24_of_8",

@@ -6,9 +6,7 @@ use std::{
 };
 
 use ipnet::{IpNet, Ipv4Net};
-use overlay_ipam::{
-    AddrPool, AddressKind, NumberSet, PoolSpec, Quarantine, QuarantineClock, SubnetPool,
-};
+use overlay_ipam::{AddrPool, AddressKind, PoolSpec, Quarantine, QuarantineClock, SubnetPool};
 
 use crate::{nanos_per_call, random};
 
@@ -68,25 +66,6 @@ fn release_allocate_of(net: IpNet, live: u32, times: u32) -> f64 {
         step();
     }
     nanos_per_call(times, step)
-}
-
-/// Only the set, without quarantine.
-pub(crate) fn set_16() -> f64 {
-    let mut set = NumberSet::new(65_535);
-    set.insert_range(0, 65_535 * 9 / 10);
-    let mut live: Vec<u128> = (0..=65_535 * 9 / 10).collect();
-
-    let mut state = 1;
-    let mut cursor = 0;
-    nanos_per_call(2_000_000, || {
-        let index = random(&mut state) % live.len();
-        if let Some(slot) = live.get_mut(index) {
-            set.remove(*slot);
-            *slot = set.next_fit(0, 65_535, cursor).unwrap_or_default();
-            set.insert(*slot);
-            cursor = *slot + 1;
-        }
-    })
 }
 
 /// Milliseconds for the allocation of all /24 subnets of a /8.

@@ -5,8 +5,8 @@ use std::{net::IpAddr, ops::RangeInclusive};
 use ipnet::IpNet;
 
 use crate::{
-    IpVersion, NumberSet, Quarantine, QuarantineClock, Usage, addr_bits,
-    quarantine::QuarantineQueue,
+    IpVersion, Quarantine, QuarantineClock, Usage, addr_bits, quarantine::QuarantineQueue,
+    set::number_set::NumberSet,
 };
 
 /// Allocates addresses from one prefix. Each search resumes after the previous allocation (next

@@ -5,7 +5,7 @@ mod stored;
 
 use std::ops::{Bound, RangeBounds};
 
-use crate::{NumberSet, Quarantine, QuarantineClock, quarantine::QuarantineQueue};
+use crate::{Quarantine, QuarantineClock, quarantine::QuarantineQueue, set::number_set::NumberSet};
 
 /// Allocates identifiers from a range. Each search resumes after the previous allocation (next
 /// fit), which delays the reuse of released identifiers.

@@ -3,7 +3,9 @@
 use ipnet::IpNet;
 
 use crate::{
-    IpVersion, NumberSet, PoolSpec, addr_bits, pool::prefix_map::PrefixMap, set::ranges::Ranges,
+    IpVersion, PoolSpec, addr_bits,
+    pool::prefix_map::PrefixMap,
+    set::{number_set::NumberSet, ranges::Ranges},
 };
 
 /// Tracks which subnets are in use and finds free ones in a set of pools.

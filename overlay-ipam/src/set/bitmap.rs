@@ -143,6 +143,7 @@ impl Bitmap {
     }
 
     /// The lowest member that is at least `n`.
+    #[cfg(feature = "serde")]
     pub(crate) fn next_present(&self, n: u32) -> Option<u32> {
         let mut word = n >> 6;
         let mut bits = self.word(word) & (u64::MAX << (n & 63));

@@ -7,23 +7,15 @@ use crate::{set::bitmap::Bitmap, set::ranges::Ranges};
 /// For up to 2²⁴ numbers (enough for an IPv4 /8, or all VNIs), the set is a lazily allocated
 /// hierarchical bitmap of at most 2.2 MB, in which a lookup reads only a few words. Larger sets are
 /// stored as ranges, so even a huge IPv6 prefix takes little memory when it is filled sequentially.
-///
-/// ```
-/// let mut set = overlay_ipam::NumberSet::new(255);
-/// set.insert(0);
-/// set.insert(1);
-/// assert_eq!(set.next_absent(0), Some(2));
-/// assert_eq!(set.next_absent(256), None);
-/// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct NumberSet {
+pub(crate) struct NumberSet {
     last: u128,
     members: Members,
 }
 
 impl NumberSet {
     /// Creates an empty set for `0..=last`. `u128::MAX` itself can never be a member.
-    pub fn new(last: u128) -> Self {
+    pub(crate) fn new(last: u128) -> Self {
         match u32::try_from(last) {
             Ok(last) if last <= Bitmap::LAST => Self {
                 last: last.into(),
@@ -34,13 +26,7 @@ impl NumberSet {
     }
 
     /// Like [`new`](Self::new), but always uses the range representation.
-    ///
-    /// ```
-    /// let mut set = overlay_ipam::NumberSet::sparse(u128::MAX);
-    /// set.insert_range(0, 1 << 100);
-    /// assert_eq!(set.next_absent(7), Some((1 << 100) + 1));
-    /// ```
-    pub fn sparse(last: u128) -> Self {
+    pub(crate) fn sparse(last: u128) -> Self {
         Self {
             last: last.min(u128::MAX - 1),
             members: Members::Sparse(Ranges::default()),
@@ -48,12 +34,12 @@ impl NumberSet {
     }
 
     /// The highest number that can be a member.
-    pub fn last(&self) -> u128 {
+    pub(crate) fn last(&self) -> u128 {
         self.last
     }
 
     /// The number of members.
-    pub fn count(&self) -> u128 {
+    pub(crate) fn count(&self) -> u128 {
         match &self.members {
             Members::Dense(bitmap) => bitmap.count().into(),
             Members::Sparse(ranges) => ranges.count(),
@@ -61,7 +47,7 @@ impl NumberSet {
     }
 
     /// The number of members in `first..=last`.
-    pub fn count_range(&self, first: u128, last: u128) -> u128 {
+    pub(crate) fn count_range(&self, first: u128, last: u128) -> u128 {
         let last = last.min(self.last);
         match &self.members {
             _ if first > last => 0,
@@ -72,7 +58,7 @@ impl NumberSet {
 
     /// Whether the number is a member.
     #[inline]
-    pub fn contains(&self, n: u128) -> bool {
+    pub(crate) fn contains(&self, n: u128) -> bool {
         if n > self.last {
             return false;
         }
@@ -85,7 +71,7 @@ impl NumberSet {
     /// Adds the number; returns whether it was absent. Numbers above [`last`](Self::last) are
     /// ignored.
     #[inline]
-    pub fn insert(&mut self, n: u128) -> bool {
+    pub(crate) fn insert(&mut self, n: u128) -> bool {
         if n > self.last {
             return false;
         }
@@ -101,7 +87,7 @@ impl NumberSet {
 
     /// Removes the number; returns whether it was a member.
     #[inline]
-    pub fn remove(&mut self, n: u128) -> bool {
+    pub(crate) fn remove(&mut self, n: u128) -> bool {
         if n > self.last {
             return false;
         }
@@ -116,7 +102,7 @@ impl NumberSet {
     }
 
     /// Adds the numbers `first..=last`, except those above [`last`](Self::last).
-    pub fn insert_range(&mut self, first: u128, last: u128) {
+    pub(crate) fn insert_range(&mut self, first: u128, last: u128) {
         let last = last.min(self.last);
         match &mut self.members {
             _ if first > last => {}
@@ -126,7 +112,7 @@ impl NumberSet {
     }
 
     /// Removes the numbers `first..=last`.
-    pub fn remove_range(&mut self, first: u128, last: u128) {
+    pub(crate) fn remove_range(&mut self, first: u128, last: u128) {
         let last = last.min(self.last);
         match &mut self.members {
             _ if first > last => {}
@@ -137,7 +123,7 @@ impl NumberSet {
 
     /// The lowest absent number that is at least `n`.
     #[inline]
-    pub fn next_absent(&self, n: u128) -> Option<u128> {
+    pub(crate) fn next_absent(&self, n: u128) -> Option<u128> {
         if n > self.last {
             return None;
         }
@@ -151,7 +137,7 @@ impl NumberSet {
 
     /// The next absent number in `first..=last`, searching from `cursor` and wrapping around.
     #[inline]
-    pub fn next_fit(&self, first: u128, last: u128, cursor: u128) -> Option<u128> {
+    pub(crate) fn next_fit(&self, first: u128, last: u128, cursor: u128) -> Option<u128> {
         if let Some(found) = self.next_absent(cursor.max(first))
             && found <= last
         {
@@ -161,7 +147,8 @@ impl NumberSet {
     }
 
     /// The members as ranges (first and last number), in order.
-    pub fn ranges(&self) -> Vec<(u128, u128)> {
+    #[cfg(feature = "serde")]
+    pub(crate) fn ranges(&self) -> Vec<(u128, u128)> {
         match &self.members {
             Members::Sparse(ranges) => ranges.iter().collect(),
             Members::Dense(bitmap) => {
@@ -192,4 +179,54 @@ enum Members {
 #[inline]
 fn to_u32(n: u128) -> u32 {
     u32::try_from(n).expect("a dense set ends at `Bitmap::LAST`")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn dense_and_sparse_sets_agree_with_a_tree() {
+        let lasts = [0_u128, 62, 63, 64, 4095, 4096, 65_535, 65_536];
+        for empty in lasts
+            .into_iter()
+            .flat_map(|last| [NumberSet::new(last), NumberSet::sparse(last)])
+        {
+            let last = empty.last();
+            let mut set = empty.clone();
+            let mut tree = BTreeSet::new();
+            let mut seed = 1_u128;
+            for _ in 0..600 {
+                seed = seed * 6_364_136_223_846_793_005 % (1 << 61) + 1_442_695_041;
+                let n = (seed >> 20) % (last + 2);
+                if !(seed >> 9).is_multiple_of(3) {
+                    assert_eq!(set.insert(n), n <= last && tree.insert(n));
+                } else {
+                    assert_eq!(set.remove(n), tree.remove(&n));
+                }
+                let from = (seed >> 33) % (last + 2);
+                assert_eq!(
+                    set.next_absent(from),
+                    (from..=last).find(|n| !tree.contains(n))
+                );
+                assert_eq!(set.count(), tree.len() as u128);
+            }
+            set.insert_range(last / 3, last + 9);
+            assert_eq!(set.next_absent(last / 3), None);
+            set.remove_range(0, last);
+            assert_eq!(set, empty);
+        }
+    }
+
+    #[test]
+    fn the_largest_set_can_be_filled() {
+        let mut set = NumberSet::new(u128::MAX);
+        set.insert_range(0, u128::MAX);
+        assert_eq!(set.next_absent(0), None);
+        assert_eq!(set.count(), u128::MAX);
+        assert!(set.remove(7));
+        assert_eq!(set.next_absent(0), Some(7));
+    }
 }

@@ -19,6 +19,7 @@ impl Ranges {
         self.count.0
     }
 
+    #[cfg(feature = "serde")]
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u128, u128)> {
         self.ranges.iter().map(|(first, last)| (*first, *last))
     }

@@ -1,12 +1,12 @@
 //! Bugs that users reported for this or similar allocators, each as the shortest sequence of
 //! commands that shows it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use overlay_ipam::{
     AddrPool, AddressRequest, Command, Config, IdPool, IpVersion, Ipam, IpamError, Lease,
-    NetworkKey, NumberSet, Owner, OwnerKey, PoolSpec, QuarantineClock, Reply, RestoreError, Subnet,
+    NetworkKey, Owner, OwnerKey, PoolSpec, QuarantineClock, Reply, RestoreError, Subnet,
     SubnetPool, SubnetRequest,
 };
 
@@ -541,49 +541,6 @@ fn identifiers_are_allocated_in_turn_and_survive_serialisation() {
     );
     few.release(2);
     assert_eq!(few.allocate(), Some(2));
-}
-
-#[test]
-fn dense_and_sparse_sets_agree_with_a_tree() {
-    let lasts = [0_u128, 62, 63, 64, 4095, 4096, 65_535, 65_536];
-    for empty in lasts
-        .into_iter()
-        .flat_map(|last| [NumberSet::new(last), NumberSet::sparse(last)])
-    {
-        let last = empty.last();
-        let mut set = empty.clone();
-        let mut tree = BTreeSet::new();
-        let mut seed = 1_u128;
-        for _ in 0..600 {
-            seed = seed * 6_364_136_223_846_793_005 % (1 << 61) + 1_442_695_041;
-            let n = (seed >> 20) % (last + 2);
-            if !(seed >> 9).is_multiple_of(3) {
-                assert_eq!(set.insert(n), n <= last && tree.insert(n));
-            } else {
-                assert_eq!(set.remove(n), tree.remove(&n));
-            }
-            let from = (seed >> 33) % (last + 2);
-            assert_eq!(
-                set.next_absent(from),
-                (from..=last).find(|n| !tree.contains(n))
-            );
-            assert_eq!(set.count(), tree.len() as u128);
-        }
-        set.insert_range(last / 3, last + 9);
-        assert_eq!(set.next_absent(last / 3), None);
-        set.remove_range(0, last);
-        assert_eq!(set, empty);
-    }
-}
-
-#[test]
-fn the_largest_set_can_be_filled() {
-    let mut set = NumberSet::new(u128::MAX);
-    set.insert_range(0, u128::MAX);
-    assert_eq!(set.next_absent(0), None);
-    assert_eq!(set.count(), u128::MAX);
-    assert!(set.remove(7));
-    assert_eq!(set.next_absent(0), Some(7));
 }
 
 fn ipam() -> Ipam {
