@@ -543,6 +543,22 @@ fn identifiers_are_allocated_in_turn_and_survive_serialisation() {
     assert_eq!(few.allocate(), Some(2));
 }
 
+#[test]
+fn a_deserialised_pool_keeps_the_identifiers_at_both_ends() {
+    for used in [&[10][..], &[10, 11, 12], &[19], &[10, 15, 18, 19]] {
+        let mut pool = IdPool::new(10..20);
+        for id in used {
+            pool.claim(*id).unwrap();
+        }
+
+        assert_eq!(round_trip(&pool), pool, "{used:?}");
+    }
+}
+
+fn round_trip(pool: &IdPool) -> IdPool {
+    serde_json::from_str(&serde_json::to_string(pool).unwrap()).unwrap()
+}
+
 fn ipam() -> Ipam {
     Ipam::default()
 }
