@@ -90,8 +90,8 @@ impl Default for QuarantineTimes {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Config {
-    /// The pools to allocate subnets from, searched in address order. A pool nested in another is
-    /// ignored. Defaults to 10.0.0.0/8 in /24 subnets, as in Docker Swarm.
+    /// The pools to allocate subnets from, searched in address order. A pool nested in another must
+    /// have the same subnet length. Defaults to 10.0.0.0/8 in /24 subnets, as in Docker Swarm.
     pub pools: Vec<PoolSpec>,
     /// Quarantine of released addresses and subnets.
     pub quarantine: QuarantineTimes,

@@ -39,7 +39,7 @@ fn release_allocate(net: IpNet, percent: u32, times: u32) -> f64 {
 /// Releases a random address and allocates the next one. Released addresses are in quarantine for 8
 /// steps.
 fn release_allocate_of(net: IpNet, live: u32, times: u32) -> f64 {
-    let mut pool = AddrPool::new(net, None);
+    let mut pool = AddrPool::new(net, None).expect("there is no range");
     let mut live: Vec<IpAddr> = (0..live).filter_map(|_| pool.allocate()).collect();
 
     let mut state = 1;
@@ -73,7 +73,8 @@ pub(crate) fn all_subnets() -> f64 {
     let mut pool = SubnetPool::new(&[PoolSpec {
         base: v4(10 << 24, 8),
         subnet_len: 24,
-    }]);
+    }])
+    .expect("the pool is valid");
     let each = nanos_per_call(65_536, || {
         let net = pool.find_free(None, None, &[]);
         assert!(net.is_some_and(|net| pool.claim(net)));
@@ -83,7 +84,7 @@ pub(crate) fn all_subnets() -> f64 {
 
 /// Nanoseconds for a search for overlapping subnets among 59,000.
 pub(crate) fn overlap() -> f64 {
-    let mut pool = SubnetPool::new(&[]);
+    let mut pool = SubnetPool::new(&[]).expect("there is no pool");
     for index in 0..59_000_u32 {
         pool.claim(v4((10 << 24) + index * 256, 24));
     }

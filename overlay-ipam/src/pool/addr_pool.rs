@@ -5,8 +5,8 @@ use std::{net::IpAddr, ops::RangeInclusive};
 use ipnet::IpNet;
 
 use crate::{
-    IpVersion, Quarantine, QuarantineClock, Usage, addr_bits, quarantine::QuarantineQueue,
-    set::number_set::NumberSet,
+    IpVersion, IpamError, Quarantine, QuarantineClock, Usage, addr_bits,
+    quarantine::QuarantineQueue, set::number_set::NumberSet,
 };
 
 /// Allocates addresses from one prefix. Each search resumes after the previous allocation (next
@@ -23,7 +23,7 @@ use crate::{
 /// ```
 /// use overlay_ipam::{AddrPool, AddressKind, Quarantine, QuarantineClock};
 ///
-/// let mut pool = AddrPool::new("10.0.0.0/30".parse()?, None);
+/// let mut pool = AddrPool::new("10.0.0.0/30".parse()?, None)?;
 /// let first = pool.allocate().unwrap();
 /// let second = pool.allocate().unwrap();
 /// assert_eq!([first.to_string(), second.to_string()], ["10.0.0.1", "10.0.0.2"]);
@@ -32,7 +32,7 @@ use crate::{
 /// assert_eq!(pool.allocate(), None);
 /// pool.end_quarantines(&QuarantineClock { now_ms: 30_000, acked_seq: 0 });
 /// assert_eq!(pool.allocate(), Some(first));
-/// # Ok::<(), ipnet::AddrParseError>(())
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AddrPool {
@@ -63,8 +63,12 @@ pub enum AddressKind {
 
 impl AddrPool {
     /// Creates a pool with every assignable address free. [`allocate`](Self::allocate) only picks
-    /// from `range`, which is ignored unless it lies within `net`.
-    pub fn new(net: IpNet, range: Option<IpNet>) -> Self {
+    /// from `range`.
+    ///
+    /// # Errors
+    ///
+    /// [`IpamError::RangeOutside`] if `range` does not lie within `net`.
+    pub fn new(net: IpNet, range: Option<IpNet>) -> Result<Self, IpamError> {
         let net = net.trunc();
         let last = addr_bits::last_offset(net);
 
@@ -85,9 +89,11 @@ impl AddrPool {
             unassignable: 0,
         };
 
-        if let Some(range) = range
-            && pool.net.contains(&range)
-        {
+        if let Some(range) = range {
+            if !net.contains(&range) {
+                return Err(IpamError::RangeOutside { range, subnet: net });
+            }
+
             let start = addr_bits::first(pool.net);
             pool.low = addr_bits::first(range) - start;
             pool.high = addr_bits::last(range) - start;
@@ -97,7 +103,7 @@ impl AddrPool {
         for offset in unassignable_offsets(pool.net) {
             pool.unassignable += u8::from(pool.used.insert(offset));
         }
-        pool
+        Ok(pool)
     }
 
     /// The prefix.
@@ -388,7 +394,7 @@ impl AddrPool {
     /// ones, without overlap.
     pub(crate) fn is_consistent(&self, leased: impl Iterator<Item = u128>) -> bool {
         // Rebuild the set from scratch. A failed claim means that an offset is accounted for twice.
-        let mut rebuilt = Self::new(self.net, None);
+        let mut rebuilt = Self::new(self.net, None).expect("only a range can be refused");
         for offset in leased.chain(self.quarantined_offsets()) {
             if !rebuilt.claim_offset(offset) {
                 return false;

@@ -21,7 +21,7 @@ use crate::{Quarantine, QuarantineClock, quarantine::QuarantineQueue, set::numbe
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
     feature = "serde",
-    serde(from = "stored::StoredPool", into = "stored::StoredPool")
+    serde(try_from = "stored::StoredPool", into = "stored::StoredPool")
 )]
 pub struct IdPool {
     first: u32,
@@ -46,23 +46,30 @@ pub enum ClaimError {
 }
 
 impl IdPool {
-    /// Creates a pool with every identifier free. An empty range is widened to include its start.
+    /// Creates a pool with every identifier free. With an empty range, it has none.
     pub fn new(range: impl RangeBounds<u32>) -> Self {
         let first = match range.start_bound() {
-            Bound::Included(first) => *first,
-            Bound::Excluded(before) => before.saturating_add(1),
-            Bound::Unbounded => 0,
+            Bound::Included(first) => Some(*first),
+            Bound::Excluded(before) => before.checked_add(1),
+            Bound::Unbounded => Some(0),
         };
         let last = match range.end_bound() {
-            Bound::Included(last) => *last,
-            Bound::Excluded(end) => end.saturating_sub(1),
-            Bound::Unbounded => u32::MAX,
+            Bound::Included(last) => Some(*last),
+            Bound::Excluded(end) => end.checked_sub(1),
+            Bound::Unbounded => Some(u32::MAX),
         };
+
+        // A range such as `..0` is empty, but has no inclusive bounds of its own.
+        let (first, last) = first.zip(last).unwrap_or((1, 0));
         Self::between(first, last)
     }
 
     /// Allocates the next free identifier, or returns `None` if all are in use.
     pub fn allocate(&mut self) -> Option<u32> {
+        if self.first > self.last {
+            return None;
+        }
+
         let start = self.cursor - self.first;
         let offset = self.used.next_fit(0, self.used.last(), start.into())?;
         let id = self.first + u32::try_from(offset).ok()?;
@@ -156,8 +163,7 @@ impl IdPool {
     }
 
     fn between(first: u32, last: u32) -> Self {
-        let last = last.max(first);
-        let used = NumberSet::new((last - first).into());
+        let used = NumberSet::new(last.saturating_sub(first).into());
         Self {
             first,
             last,

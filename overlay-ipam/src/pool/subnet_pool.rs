@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 
 use crate::{
-    IpVersion, PoolSpec, addr_bits,
+    IpVersion, IpamError, PoolSpec, SpecialPurpose, addr_bits,
     pool::prefix_map::PrefixMap,
     set::{number_set::NumberSet, ranges::Ranges},
 };
@@ -16,12 +16,12 @@ use crate::{
 /// ```
 /// use overlay_ipam::{PoolSpec, SubnetPool};
 ///
-/// let mut pool = SubnetPool::new(&[PoolSpec { base: "10.0.0.0/8".parse()?, subnet_len: 24 }]);
+/// let mut pool = SubnetPool::new(&[PoolSpec { base: "10.0.0.0/8".parse()?, subnet_len: 24 }])?;
 /// assert!(pool.claim("10.0.0.128/25".parse()?)); // 10.0.0.0/24 is not free any more
 /// assert_eq!(pool.find_free(None, None, &[]), Some("10.0.1.0/24".parse()?));
 /// pool.set_exclusions(["10.0.1.0/24".parse()?]); // a route of a host
 /// assert_eq!(pool.find_free(None, None, &[]), Some("10.0.2.0/24".parse()?));
-/// # Ok::<(), ipnet::AddrParseError>(())
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct SubnetPool {
@@ -34,19 +34,40 @@ pub struct SubnetPool {
 
 impl SubnetPool {
     /// Creates an allocator with no subnets in use. Pools are searched in address order, IPv4
-    /// first. Nested pools and /0 pools are ignored.
-    pub fn new(pools: &[PoolSpec]) -> Self {
+    /// first.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`set_pools`](Self::set_pools).
+    pub fn new(pools: &[PoolSpec]) -> Result<Self, IpamError> {
+        check_pools(pools)?;
+        Ok(Self::with_valid_pools(pools))
+    }
+
+    pub(crate) fn with_valid_pools(pools: &[PoolSpec]) -> Self {
         let mut pool = Self {
             pools: Vec::new(),
             used: PrefixMap::default(),
             exclusions: Default::default(),
         };
-        pool.set_pools(pools);
+        pool.set_valid_pools(pools);
         pool
     }
 
     /// Replaces the pools without affecting the subnets in use.
-    pub fn set_pools(&mut self, pools: &[PoolSpec]) {
+    ///
+    /// # Errors
+    ///
+    /// A pool is a /0, its subnet length exceeds the length of an address, or it lies within a pool
+    /// with another subnet length. The previous pools stay in effect.
+    pub fn set_pools(&mut self, pools: &[PoolSpec]) -> Result<(), IpamError> {
+        check_pools(pools)?;
+        self.set_valid_pools(pools);
+        Ok(())
+    }
+
+    /// Skips the pools that [`check_pools`] would refuse, which an old snapshot may still contain.
+    pub(crate) fn set_valid_pools(&mut self, pools: &[PoolSpec]) {
         let mut sorted: Vec<_> = pools
             .iter()
             .filter(|pool| pool.base.prefix_len() > 0)
@@ -345,4 +366,33 @@ impl Pool {
     fn subnet_bits(&self) -> u32 {
         u32::from(self.base.max_prefix_len() - self.subnet_len)
     }
+}
+
+/// Checks that each pool can be used as specified.
+pub(crate) fn check_pools(pools: &[PoolSpec]) -> Result<(), IpamError> {
+    for &PoolSpec { base, subnet_len } in pools {
+        if base.prefix_len() == 0
+            && let Some(purpose) = SpecialPurpose::of(base)
+        {
+            return Err(IpamError::SpecialPurpose {
+                prefix: base,
+                purpose,
+            });
+        }
+        if subnet_len > base.max_prefix_len() {
+            return Err(IpamError::SubnetLength { base, subnet_len });
+        }
+
+        // Only the outer pool is searched, which makes no difference if the lengths are equal.
+        let outer = pools
+            .iter()
+            .find(|outer| outer.base.contains(&base) && outer.subnet_len != subnet_len);
+        if let Some(outer) = outer {
+            return Err(IpamError::PoolOverlap {
+                base,
+                pool: outer.base,
+            });
+        }
+    }
+    Ok(())
 }

@@ -268,7 +268,7 @@ impl SubnetPlan {
         net: IpNet,
     ) -> Result<(), IpamError> {
         let range = range_in(net, request.range)?;
-        let mut pool = AddrPool::new(net, range);
+        let mut pool = AddrPool::new(net, range)?;
 
         if let Some(gateway) = request.gateway {
             let offset = pool.offset(gateway).ok_or(IpamError::GatewayOutside {

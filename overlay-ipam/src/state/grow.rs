@@ -120,7 +120,7 @@ impl Ipam {
         }
 
         let range = range_in(net, request.range.or(old.range))?;
-        let pool = self.grown_pool(state, &old_pool, AddrPool::new(net, range))?;
+        let pool = self.grown_pool(state, &old_pool, AddrPool::new(net, range)?)?;
 
         let given = request.subnet.filter(|given| *given != net);
         let mut grown = GrownSubnet {

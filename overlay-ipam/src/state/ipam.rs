@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use crate::{
     AddressKind, AddressRequest, Command, Config, IpVersion, IpamError, Lease, NetworkKey, Owner,
     OwnerKey, PoolSpec, Quarantine, QuarantineClock, Reply, SpecialPurpose, SubnetPool,
+    pool::subnet_pool::check_pools,
     quarantine::QuarantineQueue,
     state::{
         acks::Acks,
@@ -64,18 +65,19 @@ impl Ipam {
     ///
     /// # Errors
     ///
-    /// A pool contains [special-purpose](crate::SpecialPurpose) addresses, or its subnets would have
-    /// no address besides the gateway.
+    /// A pool contains [special-purpose](crate::SpecialPurpose) addresses, its subnets would have
+    /// no address besides the gateway, or it lies within a pool with another subnet length.
     pub fn new(config: Config) -> Result<Self, IpamError> {
         for pool in &config.pools {
             check_pool(pool)?;
         }
+        check_pools(&config.pools)?;
         Ok(Self::with_valid_config(config))
     }
 
     pub(crate) fn with_valid_config(config: Config) -> Self {
         Self {
-            subnet_pool: SubnetPool::new(&config.pools),
+            subnet_pool: SubnetPool::with_valid_pools(&config.pools),
             config,
             clock: QuarantineClock::default(),
             lags_ms: Vec::new(),
@@ -128,7 +130,7 @@ impl Ipam {
             Command::SetExclusions { node, prefixes } => self.set_exclusions(node, prefixes),
             Command::AddPool { .. } | Command::DisablePool { .. } => {
                 self.config.pools = self.plan_pools(command)?;
-                self.subnet_pool.set_pools(&self.config.pools);
+                self.subnet_pool.set_valid_pools(&self.config.pools);
             }
             Command::SetNodes { nodes } => {
                 self.acks.set_nodes(nodes);

@@ -200,14 +200,14 @@ impl Ipam {
         let cursor = reader.wide()?;
 
         let is_valid_net = net == net.trunc() && net.prefix_len() > 0;
-        let is_valid_range =
-            range.is_none_or(|range| range == range.trunc() && net.contains(&range));
+        let is_valid_range = range.is_none_or(|range| range == range.trunc());
         if !is_valid_net || !is_valid_range || !self.subnet_pool.claim_for(net, id) {
             return Err(RestoreError::Subnet { net });
         }
 
+        let mut pool = AddrPool::new(net, range).map_err(|_| RestoreError::Subnet { net })?;
+
         // `set_cursor` clamps its argument, so a mismatch means that the cursor was out of range.
-        let mut pool = AddrPool::new(net, range);
         pool.set_cursor(cursor);
         if pool.cursor() != cursor {
             return Err(RestoreError::Number);

@@ -141,7 +141,7 @@ fn leases(ipam: &Ipam) -> Vec<overlay_ipam::Lease> {
 fn config(quarantine: u64) -> Config {
     let pools = [
         "10.0.0.0/20 24",
-        "10.0.4.0/24 28",
+        "10.0.4.0/24 24",
         "10.9.0.0/27 29",
         "fd00::/58 64",
     ];

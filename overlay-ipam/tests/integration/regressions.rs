@@ -1,7 +1,10 @@
 //! Bugs that users reported for this or similar allocators, each as the shortest sequence of
 //! commands that shows it.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    ops::{Bound, RangeInclusive},
+};
 
 use ipnet::IpNet;
 use overlay_ipam::{
@@ -16,12 +19,15 @@ fn the_whole_ipv6_address_space_does_not_overflow() {
     let mut subnets = SubnetPool::new(&[PoolSpec {
         base,
         subnet_len: 128,
-    }]);
+    }])
+    .unwrap();
     // A VPN takes the default route with these two halves.
     subnets.set_exclusions([net("::/1"), net("8000::/1"), net("::/0")]);
     assert_eq!(subnets.find_free(None, None, &[]), None);
 
-    let usage = AddrPool::new(net("::/0"), None).usage(&QuarantineClock::default());
+    let usage = AddrPool::new(net("::/0"), None)
+        .unwrap()
+        .usage(&QuarantineClock::default());
     assert_eq!(usage.available, usage.free);
 }
 
@@ -500,7 +506,8 @@ fn subnets_of_other_lengths_do_not_overlap_used_or_excluded_ones() {
     let mut pool = SubnetPool::new(&[PoolSpec {
         base: net("fd00::/8"),
         subnet_len: 64,
-    }]);
+    }])
+    .unwrap();
     assert!(pool.claim(net("fd00::/9")));
     assert_eq!(
         pool.find_free(None, Some(127), &[]),
@@ -518,6 +525,7 @@ fn subnets_of_other_lengths_do_not_overlap_used_or_excluded_ones() {
             base: net("fd00::/8"),
             subnet_len: 64
         }])
+        .unwrap()
     );
 }
 
@@ -553,6 +561,80 @@ fn a_deserialised_pool_keeps_the_identifiers_at_both_ends() {
 
         assert_eq!(round_trip(&pool), pool, "{used:?}");
     }
+}
+
+#[test]
+fn an_inconsistent_serialised_pool_is_refused() {
+    for fields in [
+        r#""cursor":9,"used":[]"#,
+        r#""cursor":20,"used":[]"#,
+        r#""cursor":10,"used":[[9,12]]"#,
+        r#""cursor":10,"used":[[12,20]]"#,
+        r#""cursor":10,"used":[[13,12]]"#,
+        r#""cursor":10,"used":[],"quarantined":[[12,0,0]]"#,
+    ] {
+        let json = format!(r#"{{"first":10,"last":19,{fields}}}"#);
+        assert!(serde_json::from_str::<IdPool>(&json).is_err(), "{json}");
+    }
+}
+
+#[test]
+fn an_empty_range_has_no_identifiers() {
+    for mut pool in [
+        IdPool::new(0..0),
+        IdPool::new(5..5),
+        IdPool::new(RangeInclusive::new(9, 5)),
+        IdPool::new((Bound::Excluded(u32::MAX), Bound::Unbounded)),
+    ] {
+        assert_eq!(pool.allocate(), None);
+        for id in [0, 1, 5, 9, u32::MAX] {
+            assert!(pool.claim(id).is_err());
+        }
+        assert_eq!(round_trip(&pool), pool);
+    }
+}
+
+#[test]
+fn a_nested_pool_with_another_subnet_length_is_refused() {
+    let base = net("10.1.0.0/16");
+    let mut config = Config::default();
+    config.pools.insert(
+        0,
+        PoolSpec {
+            base,
+            subnet_len: 24,
+        },
+    );
+    assert!(
+        Ipam::new(config.clone()).is_ok(),
+        "both yield the same subnets"
+    );
+
+    config.pools[0].subnet_len = 28;
+    let error = IpamError::PoolOverlap {
+        base,
+        pool: net("10.0.0.0/8"),
+    };
+    assert_eq!(Ipam::new(config.clone()).err(), Some(error.clone()));
+    assert_eq!(SubnetPool::new(&config.pools), Err(error));
+}
+
+#[test]
+fn the_underlying_pools_refuse_what_they_cannot_follow() {
+    let subnet = net("10.0.0.0/24");
+    let range = net("10.0.1.0/28");
+    let error = IpamError::RangeOutside { range, subnet };
+    assert_eq!(AddrPool::new(subnet, Some(range)).err(), Some(error));
+
+    let mut pool = SubnetPool::new(&Config::default().pools).unwrap();
+    for (base, subnet_len) in [("0.0.0.0/0", 24), ("::/0", 64), ("10.0.0.0/8", 33)] {
+        let base = net(base);
+        assert!(
+            pool.set_pools(&[PoolSpec { base, subnet_len }]).is_err(),
+            "{base}"
+        );
+    }
+    assert_eq!(pool.find_free(None, None, &[]), Some(subnet));
 }
 
 fn round_trip(pool: &IdPool) -> IdPool {

@@ -17,18 +17,36 @@ pub(super) struct StoredPool {
     quarantined: Vec<(u32, u64, u64)>,
 }
 
-impl From<StoredPool> for IdPool {
-    fn from(stored: StoredPool) -> Self {
-        // This conversion cannot fail, so out-of-range values are clamped or skipped.
+/// Why a serialised pool was rejected. Skipping the bad part could hand out an identifier twice.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidPool {
+    #[error("the cursor {cursor} is outside the pool")]
+    Cursor { cursor: u32 },
+    #[error("the used range {from}..={to} is empty or outside the pool")]
+    Used { from: u32, to: u32 },
+    #[error("{id} is quarantined twice, or without being used")]
+    Quarantined { id: u32 },
+}
+
+impl TryFrom<StoredPool> for IdPool {
+    type Error = InvalidPool;
+
+    fn try_from(stored: StoredPool) -> Result<Self, InvalidPool> {
         let mut pool = Self::between(stored.first, stored.last);
 
-        pool.cursor = stored.cursor.clamp(pool.first, pool.last);
+        // The cursor of an empty pool stays at `first`.
+        let cursor = stored.cursor;
+        if cursor != pool.first && !(pool.first..=pool.last).contains(&cursor) {
+            return Err(InvalidPool::Cursor { cursor });
+        }
+        pool.cursor = cursor;
 
         for (from, to) in stored.used {
-            if from >= pool.first && from <= to {
-                pool.used
-                    .insert_range((from - pool.first).into(), (to - pool.first).into());
+            if ![pool.first, from, to, pool.last].is_sorted() {
+                return Err(InvalidPool::Used { from, to });
             }
+            pool.used
+                .insert_range((from - pool.first).into(), (to - pool.first).into());
         }
 
         // This must follow `used`, because only an identifier that is in use can be quarantined.
@@ -37,9 +55,11 @@ impl From<StoredPool> for IdPool {
                 free_at_ms,
                 release_seq,
             };
-            pool.quarantine(id, quarantine);
+            if !pool.quarantine(id, quarantine) {
+                return Err(InvalidPool::Quarantined { id });
+            }
         }
-        pool
+        Ok(pool)
     }
 }
 

@@ -218,7 +218,10 @@ fn a_vni_is_not_assigned_during_its_quarantine() {
     world.create_network(r#"{"Name":"second"}"#);
     let service = world.create_service(web("web", 1, 0, &["first"]));
     world.settle();
-    world.edit(|image| image["vnis"]["last"] = 4098.into());
+    world.edit(|image| {
+        image["vnis"]["last"] = 4098.into();
+        image["vnis"]["cursor"] = 4098.into();
+    });
     world.ok(Operation::RemoveService { id: service });
     world.settle();
     world.ok(Operation::RemoveNetwork { id: first });
