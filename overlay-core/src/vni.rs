@@ -25,7 +25,7 @@ pub enum VniError {
     #[error("VNI {value} is above the maximum of {}", Vni::MAX)]
     TooLarge { value: u32 },
     /// The string is not a 32-bit decimal number.
-    #[error("not a VNI: {0}")]
+    #[error("a VNI must be a decimal number of at most {}", Vni::MAX)]
     NotANumber(#[from] ParseIntError),
 }
 

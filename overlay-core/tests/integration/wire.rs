@@ -384,6 +384,13 @@ fn extension_headers_are_skipped() {
 }
 
 #[test]
+fn a_vni_error_does_not_repeat_its_source() {
+    let error = "web".parse::<Vni>().unwrap_err();
+    let source = std::error::Error::source(&error).unwrap();
+    assert!(!error.to_string().contains(&source.to_string()), "{error}");
+}
+
+#[test]
 fn errors_name_the_cause() {
     assert_eq!(
         TcpSegment::parse(&[0; 19]),
