@@ -115,6 +115,13 @@ impl Vtep {
         let allowed_sources = std::mem::take(&mut network.allowed_sources);
         let routers = std::mem::take(&mut network.routers);
         let confined = std::mem::take(&mut network.confined);
+        if let Some(&port) = confined
+            .iter()
+            .find(|port| !allowed_sources.contains_key(port))
+        {
+            return Err(NetworkError::ConfinedWithoutSources { port });
+        }
+
         let mut tables = Tables::new(network)?;
         let State {
             networks, ports, ..

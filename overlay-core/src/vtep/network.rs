@@ -69,7 +69,8 @@ pub struct Network {
     /// packets without Don't Fragment are dropped silently. The TCP MSS is clamped to fit in both
     /// directions.
     pub mtu: Option<u16>,
-    /// Learns the location of MAC addresses from datagrams of other VTEPs.
+    /// Learns the location of MAC addresses from datagrams of other VTEPs. Addresses behind local
+    /// ports are never learned, and must be in the [`forwarding_table`](Self::forwarding_table).
     ///
     /// With `flood`, frames for unknown MAC addresses and ARP requests for unknown IP addresses are
     /// flooded.
@@ -86,7 +87,7 @@ pub struct Network {
     /// [`neighbours`](Self::neighbours), and they may send router advertisements.
     pub routers: BTreeSet<PortId>,
     /// The ports that may not send through a router: their unicast frames must be addressed to IP addresses in
-    /// [`neighbours`](Self::neighbours). This applies only to ports with [`allowed_sources`](Self::allowed_sources).
+    /// [`neighbours`](Self::neighbours). Each of them must have [`allowed_sources`](Self::allowed_sources).
     pub confined: BTreeSet<PortId>,
 }
 
@@ -152,6 +153,9 @@ pub enum NetworkError {
     /// [RFC 791 §3.2]: https://www.rfc-editor.org/rfc/rfc791#section-3.2
     #[error("an MTU of {mtu} is below the minimum of 68")]
     MtuTooSmall { mtu: u16 },
+    /// A port in [`Network::confined`] has no source guard, which is what enforces the confinement.
+    #[error("port {port} is confined, but has no entry in `allowed_sources`")]
+    ConfinedWithoutSources { port: PortId },
 }
 
 impl PortId {

@@ -75,6 +75,22 @@ fn a_router_uses_any_address_except_those_of_other_endpoints() {
 }
 
 #[test]
+fn a_port_cannot_be_confined_without_allowed_sources() {
+    let mut network = network();
+    network.confined = [port(1)].into();
+    let error = Vtep::new()
+        .set_network(vni(1), network.clone())
+        .unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "port 1 is confined, but has no entry in `allowed_sources`"
+    );
+
+    network.allowed_sources = [(port(1), [A.into()].into())].into();
+    assert_eq!(Vtep::new().set_network(vni(1), network), Ok(()));
+}
+
+#[test]
 fn arp_packets_need_an_allowed_sender_address() {
     let mut vtep = vtep_with_source_guard();
     for operation in [ArpOperation::Request, ArpOperation::Reply] {
