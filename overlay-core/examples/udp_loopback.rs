@@ -36,14 +36,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     second.set_network(vni, on_second).await?;
 
     // The first node answers the ARP request from its neighbour table.
-    web_port.send(arp_request()).await;
+    web_port.send(arp_request()).await?;
     let reply = web_port.receive().await.ok_or("the driver has stopped")?;
     let reply = ArpPacket::parse(EthernetFrame::parse(&reply)?.payload)?;
     println!("ARP reply: {} is at {}", reply.sender_ip, reply.sender_mac);
 
     // This frame goes through the tunnel.
     let frame = frame_from_web(reply.sender_mac, EtherType::IPV4, b"a payload");
-    web_port.send(frame).await;
+    web_port.send(frame).await?;
     let received = db_port.receive().await.ok_or("the driver has stopped")?;
     let received = EthernetFrame::parse(&received)?;
     println!(

@@ -67,7 +67,7 @@ impl Workload {
         let mut ip = [0; Ipv4Header::LEN];
         Ipv4Header::new(*from.ip(), *to.ip(), protocol::UDP, udp.len().try_into()?).emit(&mut ip);
 
-        self.port.send([&ethernet[..], &ip, &udp].concat()).await;
+        self.port.send([&ethernet[..], &ip, &udp].concat()).await?;
         Ok(())
     }
 

@@ -119,16 +119,17 @@ impl EventLoop {
     /// Tokio's sockets give no access to the outer ECN field, so this driver always uses `NotEct`.
     /// Congested routers will drop its datagrams rather than mark them.
     fn handle_datagram(&mut self, from: IpAddr, payload: &mut [u8]) {
+        // A datagram that cannot be opened goes on to `Vtep::handle_datagram`, which drops it and
+        // counts it where `Driver::stats` can see it.
         #[cfg(feature = "seal")]
-        if Seal::is_encrypted(payload) {
-            // `Seal` has already counted any failure.
-            if let Ok(opened) = self.io.seal.open(from, payload) {
-                let mtu = self.vtep.mtu(opened.vni());
-                let verdict = self
-                    .vtep
-                    .handle_opened(Instant::now(), from, Ecn::NotEct, opened);
-                self.io.deliver_received(verdict, mtu);
-            }
+        if Seal::is_encrypted(payload)
+            && let Ok(opened) = self.io.seal.open(from, payload)
+        {
+            let mtu = self.vtep.mtu(opened.vni());
+            let verdict = self
+                .vtep
+                .handle_opened(Instant::now(), from, Ecn::NotEct, opened);
+            self.io.deliver_received(verdict, mtu);
             return;
         }
 
@@ -221,9 +222,8 @@ impl Io {
     fn deliver(&mut self, ports: impl Iterator<Item = PortId>, frame: &[u8]) {
         for port in ports {
             // Drop the frame rather than wait, because one slow reader would otherwise stall every port.
-            if let Some(deliver) = self.ports.get(&port)
-                && deliver.try_send(frame.to_vec()).is_err()
-            {
+            let queue = self.ports.get(&port);
+            if queue.is_none_or(|queue| queue.try_send(frame.to_vec()).is_err()) {
                 self.delivery_failures += 1;
             }
         }
@@ -243,11 +243,15 @@ impl Io {
                 self.datagram.extend_from_slice(&[0; Seal::TAG_LEN]);
                 // Encryption fails if there is no key. Drop the frame, since it must never be sent in plaintext.
                 if self.seal.seal(vni, &mut self.datagram).is_err() {
+                    self.send_failures += 1;
                     return;
                 }
             }
             #[cfg(not(feature = "seal"))]
-            Encapsulation::Encrypted(_) => return,
+            Encapsulation::Encrypted(_) => {
+                self.send_failures += 1;
+                return;
+            }
         }
 
         for vtep in outer.vteps {

@@ -48,6 +48,8 @@ pub struct Driver {
 #[derive(Debug)]
 pub struct Port {
     id: PortId,
+    /// The address of the driver's socket.
+    addr: SocketAddr,
     /// Keeps the driver running.
     _commands: mpsc::UnboundedSender<Command>,
     frames: mpsc::Sender<(PortId, Vec<u8>)>,
@@ -118,6 +120,7 @@ impl Driver {
         self.call(|done| Command::Attach(id, deliver, done)).await?;
         Ok(Port {
             id,
+            addr: self.addr,
             _commands: self.commands.clone(),
             frames: self.frames.clone(),
             received,
@@ -143,7 +146,8 @@ impl Driver {
         self.call(|done| Command::RemoveNetwork(vni, done)).await
     }
 
-    /// Calls [`Seal::set_keys`](crate::seal::Seal::set_keys).
+    /// Calls [`Seal::set_keys`](crate::seal::Seal::set_keys). The keys are used only while the
+    /// network is [`encrypted`](Network::encrypted).
     ///
     /// # Errors
     /// [`DriverError::Key`], [`DriverError::Stopped`].
@@ -194,10 +198,13 @@ impl Port {
         self.id
     }
 
-    /// Sends a frame, waiting if 1024 are already queued. Returns `false` if the driver has
-    /// stopped.
-    pub async fn send(&self, frame: Vec<u8>) -> bool {
-        self.frames.send((self.id, frame)).await.is_ok()
+    /// Sends a frame, waiting if 1024 are already queued.
+    ///
+    /// # Errors
+    /// [`DriverError::Stopped`]. A frame that is dropped later is only [counted](Driver::stats).
+    pub async fn send(&self, frame: Vec<u8>) -> Result<(), DriverError> {
+        let sent = self.frames.send((self.id, frame)).await;
+        sent.map_err(|_| DriverError::Stopped { addr: self.addr })
     }
 
     /// Receives the next frame, or `None` once the driver has stopped.

@@ -41,7 +41,8 @@ pub enum DropReason {
     Congestion,
     /// An unencrypted datagram arrived for an encrypted network.
     NotEncrypted,
-    /// An encrypted datagram was passed in without going through `seal::Seal::open`.
+    /// An encrypted datagram was passed in without going through `seal::Seal::open`, or the tokio
+    /// driver could not decrypt it.
     NotDecrypted,
     /// An encrypted datagram arrived for an unencrypted network.
     UnexpectedEncryption,
@@ -67,10 +68,11 @@ pub struct VtepStats {
     pub not_learned: u64,
     /// TCP `SYN` packets whose maximum segment size was lowered.
     pub mss_clamped: u64,
-    /// Frames that the tokio driver dropped because the port's queue was full or closed. Always 0
-    /// with other drivers.
+    /// Frames that the tokio driver dropped because their port was not attached or its queue was full.
+    /// Always 0 with other drivers.
     pub delivery_failures: u64,
-    /// Datagrams that the tokio driver failed to send. Always 0 with other drivers.
+    /// Datagrams that the tokio driver failed to send, or had no key to encrypt. Always 0 with other
+    /// drivers.
     pub send_failures: u64,
     /// Indexed by the discriminant of `DropReason`.
     dropped: [u64; DropReason::ALL.len()],

@@ -32,7 +32,9 @@ async fn arp_requests_get_a_reply_and_frames_arrive() {
         c_driver.attach(port(1)).await.unwrap(),
     );
 
-    assert!(a.send(arp(ArpOperation::Request, A, mac(A), C)).await);
+    a.send(arp(ArpOperation::Request, A, mac(A), C))
+        .await
+        .unwrap();
     let reply = timeout(TIMEOUT, a.receive()).await.unwrap().unwrap();
     assert_eq!(reply[6..12], mac(C).octets());
 
@@ -42,7 +44,7 @@ async fn arp_requests_get_a_reply_and_frames_arrive() {
         EtherType::IPV4,
         &ipv4(A, C, 17, 64, &udp(b"hello")),
     );
-    assert!(a.send(frame.clone()).await);
+    a.send(frame.clone()).await.unwrap();
     assert_eq!(timeout(TIMEOUT, c.receive()).await.unwrap(), Some(frame));
     assert_eq!(
         (
@@ -85,7 +87,7 @@ async fn a_broadcast_reaches_local_and_remote_ports() {
         EtherType::new(0x88b5),
         b"broadcast",
     );
-    assert!(a.send(frame.clone()).await);
+    a.send(frame.clone()).await.unwrap();
     for other in [&mut b, &mut c] {
         assert_eq!(
             timeout(TIMEOUT, other.receive()).await.unwrap().as_ref(),
@@ -138,7 +140,7 @@ async fn an_encrypted_network_needs_its_key() {
     );
 
     // Frames and commands have separate queues, so wait until the frame has met the missing key.
-    assert!(a.send(frame.clone()).await);
+    a.send(frame.clone()).await.unwrap();
     let start = std::time::Instant::now();
     while a_driver.stats().await.unwrap().sent == 0 {
         assert!(start.elapsed() < TIMEOUT);
@@ -153,7 +155,8 @@ async fn an_encrypted_network_needs_its_key() {
         .set_keys(vni(1), KeyId::new(1), keys(8))
         .await
         .unwrap();
-    assert!(a.send(frame.clone()).await, "the receiver has another key");
+    // The receiver has another key.
+    a.send(frame.clone()).await.unwrap();
     assert!(
         timeout(Duration::from_millis(200), c.receive())
             .await
@@ -163,10 +166,19 @@ async fn an_encrypted_network_needs_its_key() {
         .set_keys(vni(1), KeyId::new(1), keys(7))
         .await
         .unwrap();
-    assert!(a.send(frame.clone()).await);
+    a.send(frame.clone()).await.unwrap();
     assert_eq!(timeout(TIMEOUT, c.receive()).await.unwrap(), Some(frame));
 
+    let sender_stats = a_driver.stats().await.unwrap();
     let stats = c_driver.stats().await.unwrap();
+    assert_eq!(
+        [
+            sender_stats.send_failures,
+            stats.dropped(DropReason::NotDecrypted)
+        ],
+        [1, 1],
+        "one frame had no key, and one the wrong key"
+    );
     assert_eq!(
         stats.dropped(DropReason::NotEncrypted),
         0,
@@ -222,6 +234,26 @@ async fn errors_and_drops_are_reported() {
 
 #[test]
 #[tokio::main(flavor = "current_thread")]
+async fn a_frame_for_a_port_that_is_not_attached_is_counted() {
+    let [(driver, _), _] = drivers().await;
+    let both_local = network(Location::Port(port(1)), Location::Port(port(2)));
+    driver.set_network(vni(1), both_local).await.unwrap();
+    let mut a = driver.attach(port(1)).await.unwrap();
+
+    // The ARP reply shows that the frame before it has been handled.
+    a.send(framed(mac(A), mac(C), EtherType::IPV4, b""))
+        .await
+        .unwrap();
+    a.send(arp(ArpOperation::Request, A, mac(A), C))
+        .await
+        .unwrap();
+    timeout(TIMEOUT, a.receive()).await.unwrap();
+
+    assert_eq!(driver.stats().await.unwrap().delivery_failures, 1);
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_closed_driver_returns_errors() {
     let [(a_driver, _), _] = drivers().await;
     let mut a = a_driver.attach(port(1)).await.unwrap();
@@ -232,7 +264,7 @@ async fn a_closed_driver_returns_errors() {
         DriverError::Stopped { addr }
     );
     assert_eq!(a.receive().await, None);
-    assert!(!a.send(vec![]).await);
+    assert_eq!(a.send(vec![]).await, Err(DriverError::Stopped { addr }));
     std::net::UdpSocket::bind(addr).expect("the port is free again");
 }
 

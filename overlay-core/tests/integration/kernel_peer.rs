@@ -66,7 +66,7 @@ async fn run_driver(mtu: Option<u16>) {
     let mut traffic = tokio::task::spawn_blocking(exchange_traffic);
     loop {
         tokio::select! {
-            Some(frame) = from_tap.recv() => assert!(port.send(frame).await),
+            Some(frame) = from_tap.recv() => port.send(frame).await.unwrap(),
             Some(frame) = port.receive() => {
                 assert!(frame.len() <= max_len, "{} bytes", frame.len());
                 tap.write_all(&frame).unwrap();
