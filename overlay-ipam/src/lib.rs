@@ -1,10 +1,27 @@
 //! IP address management (IPAM) for a cluster, as a deterministic state machine.
 //!
-//! ```text
-//!   replicated log ── apply(at_ms, Command) ──▶ ┌──────┐ ── Ok(Reply): Subnet, Lease
-//!   request handler ─ check(at_ms, Command) ──▶ │ Ipam │ ── Err(IpamError): the conflict, and what is free
-//!   bytes ◀───────────── snapshot, restore ───▶ └──────┘
+//! Start with [`Ipam`]. Create a network with a [`Command`], then ask for a [`Lease`]:
+//!
 //! ```
+//! use overlay_ipam::{Command, Ipam};
+//!
+//! let mut ipam = Ipam::default(); // 10.0.0.0/8, split into /24 subnets
+//! let create = Command::CreateNetwork {
+//!     network: "web".into(),
+//!     subnets: vec![], // any free subnet
+//! };
+//! ipam.apply(0, &create)?;
+//!
+//! let at_ms = 1_000; // your clock, in milliseconds
+//! let lease = ipam.allocate(at_ms, "web", "vm-1")?;
+//! assert_eq!(lease.addr.to_string(), "10.0.0.2"); // .1 is the gateway
+//!
+//! ipam.deallocate(at_ms, &lease);
+//! # Ok::<(), overlay_ipam::IpamError>(())
+//! ```
+//!
+//! [`Ipam::apply`] returns a [`Reply`], or an [`IpamError`] that names the conflict and a free
+//! alternative. [`Ipam::check`] is a dry run, and [`Ipam::snapshot`] saves the state.
 //!
 //! Replicas that apply the same commands in the same order reach the same state, so [`Ipam`] can
 //! sit behind a Raft log. To keep a new owner from receiving its predecessor's traffic, a released
@@ -16,18 +33,6 @@
 //! # Feature flags
 //!
 //! - `serde`: serialisation of commands, replies, errors and the state itself.
-//!
-//! # Example
-//!
-//! ```
-//! use overlay_ipam::{Command, Ipam};
-//!
-//! let mut ipam = Ipam::default();
-//! ipam.apply(0, &Command::CreateNetwork { network: "web".into(), subnets: vec![] })?;
-//! let lease = ipam.allocate(1, "web", "web.1")?;
-//! assert_eq!(lease.addr.to_string(), "10.0.0.2"); // .1 is the gateway
-//! # Ok::<(), overlay_ipam::IpamError>(())
-//! ```
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -1,11 +1,38 @@
 //! Overlay networking for one Linux host: you describe the cluster, and this crate configures the
 //! kernel to match and repairs any drift.
 //!
-//! ```text
-//!   your control plane ── update ──▶ State ──▶ ┌───────────────────────────────────┐
-//!     hosts, networks, services,               │ VXLAN, encryption, gateway and NAT │
-//!     endpoints, local workloads               │ VIPs, routing mesh, DNS server     │
-//!                      ◀── Report ──────────── └── repairs changes of other programs┘
+//! Start a [`DataPlane`] on each host, describe the cluster in its [`State`], and check the
+//! [`Report`]:
+//!
+//! ```no_run
+//! use overlay_dataplane::{Config, DataPlane, Endpoint, Host, Interface};
+//! use overlay_dataplane::{NetNs, Network, Vni, Workload};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let config = Config::new("host-1", "192.0.2.1".parse()?, "/var/lib/mine");
+//! let plane = DataPlane::start(config)?;
+//!
+//! let app = Network::new(Vni::new(4097)?, "10.0.1.0/24".parse()?);
+//! let web = Interface::new("app", "10.0.1.2".parse()?);
+//! let db = Interface::new("app", "10.0.1.3".parse()?);
+//! let netns = NetNs::open("/run/netns/web")?;
+//!
+//! plane.update(|state| -> Result<(), Box<dyn std::error::Error>> {
+//!     // The cluster, which is the same on all hosts.
+//!     state.set_host("host-1", Host::new("192.0.2.1".parse()?));
+//!     state.set_host("host-2", Host::new("192.0.2.2".parse()?));
+//!     state.set_network("app", app)?;
+//!     state.set_endpoint("web", Endpoint::new("host-1", web.clone()))?;
+//!     state.set_endpoint("db", Endpoint::new("host-2", db))?;
+//!
+//!     // The workloads of this host.
+//!     state.set_workload("web", Workload::new(netns, [web]))?;
+//!     Ok(())
+//! })?;
+//!
+//! plane.sync().await.check()?; // `web` can now reach 10.0.1.3
+//! # Ok(())
+//! # }
 //! ```
 //!
 //! The types below describe the cluster. The Cargo feature `serde` makes them serialisable
@@ -22,8 +49,8 @@
 //! | [`AccessPolicy`] | who may connect to a service or workload, and where it may connect |
 //! | [`Description`] | all of these together, for [`DataPlane::replace`] |
 //!
-//! Start with [`DataPlane`]. It runs on its own thread, so its async methods work with any runtime,
-//! and it logs through `tracing`. The README has a complete example.
+//! The data plane runs on its own thread, so its async methods work with any runtime, and it logs
+//! through `tracing`. The README lists what a workload gets, such as DNS, VIPs and published ports.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
