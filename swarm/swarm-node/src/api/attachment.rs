@@ -45,6 +45,7 @@ impl Node {
     /// |---|---|
     /// | `NotFound` | no such network, service, namespace or TAP device |
     /// | `PermissionDenied` | the network or the service does not accept attachments |
+    /// | `FailedPrecondition` | the service is not in this network |
     /// | `AlreadyExists` | the address, MAC address, name, interface name or host port is taken |
     /// | `InvalidArgument` | the host's own namespace; a malformed option; a [policy](field@AttachOptions::access) that cannot be enforced |
     /// | `ResourceExhausted` | the subnet is full, or the process is out of file descriptors |
@@ -193,7 +194,7 @@ impl Attachment {
 
     /// Sets whether the workload appears in the others' DNS and receives new connections to its service. Call this
     /// whenever the result of your health check changes. Direct traffic to the workload's addresses and
-    /// established TCP connections are not affected.
+    /// established TCP connections are not affected, nor are its attachments in other networks.
     ///
     /// The change reaches other nodes within milliseconds. For published TCP ports, the node first waits up
     /// to 10 s for the namespace to listen on the target ports.
@@ -214,6 +215,9 @@ impl Attachment {
 
     /// Makes the workload not ready, and waits until no host sends it new connections. That usually
     /// takes about 0.3 s. The workload should then finish its requests and stop.
+    ///
+    /// This concerns one network. If the workload is attached to several, drain all of its attachments, because
+    /// published ports lead to it until the last one is drained.
     ///
     /// A host keeps forwarding packets while its node is stopped, so the call waits for such hosts too, even if
     /// the managers have declared them down. It skips only hosts whose kernels do not answer, and needs about a

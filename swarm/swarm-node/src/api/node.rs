@@ -309,16 +309,19 @@ impl Node {
     /// Returns the service with this name. It is created if it does not exist, and its ports are replaced
     /// if they differ. Its members are the attachments that [join](crate::AttachOptions::member_of) it.
     ///
+    /// To change its networks, [remove](Self::remove_service) the service and create it again. Its members in the
+    /// networks that remain then join it again by themselves.
+    ///
     /// - **Repeating:** returns the same service.
     /// - **Cancelling:** runs to completion, ahead of this node's next change.
     /// - **Needs:** a manager and a leader, unless nothing has to change. Without a leader, the node answers as
     ///   for [`ensure_network`](Self::ensure_network), and may leave out the members.
     ///
     /// # Errors
-    /// - `NotFound` if the network does not exist.
-    /// - `AlreadyExists` if the service is in a different network.
-    /// - `InvalidArgument` if an option is invalid or a port is taken.
-    /// - `PermissionDenied` if the network or the service does not accept attachments.
+    /// - `NotFound` if one of the networks does not exist.
+    /// - `AlreadyExists` if the service exists with more, fewer or other networks.
+    /// - `InvalidArgument` if an option is invalid, a network is named twice, or a port is taken.
+    /// - `PermissionDenied` if a network or the service does not accept attachments.
     pub async fn ensure_service(&self, options: ServiceOptions) -> Result<Service, Error> {
         let result = self
             .raw

@@ -86,13 +86,16 @@ impl AttachableObjects {
 
     /// Returns the service, if it exists and has these options.
     pub(crate) fn service_for(&self, options: &ServiceOptions) -> Option<Service> {
-        let network = self.network(&options.network)?;
+        let mut networks = Vec::new();
+        for term in &options.networks {
+            networks.push(self.network(term)?.name.clone());
+        }
+
         let service = self
             .services
             .iter()
             .find(|service| service.name == options.name)?;
-        (service.networks.contains(&network.name) && options.are_met_by(service))
-            .then(|| service.clone())
+        (service.has_networks(&networks) && options.are_met_by(service)).then(|| service.clone())
     }
 
     /// Records the result of looking up a network by name or id.

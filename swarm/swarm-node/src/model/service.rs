@@ -9,7 +9,7 @@ use swarm_state::spec::{
 };
 use swarm_state::{AssignedService, Assignment, State, object};
 
-use super::{Id, host_port::default_protocol};
+use super::{Id, Network, host_port::default_protocol};
 
 /// Options for [`Node::ensure_service`](crate::Node::ensure_service).
 ///
@@ -17,6 +17,7 @@ use super::{Id, host_port::default_protocol};
 /// use swarm_node::{AccessPolicy, ServiceOptions};
 ///
 /// let web = ServiceOptions::new("web", "app").publish_tcp(8080, 80);
+/// let cache = ServiceOptions::new("cache", "app").network("internal");
 /// let db = ServiceOptions::new("db", "app")
 ///     .virtual_ip("10.0.1.50".parse()?)
 ///     .access(AccessPolicy::default().allow_from("web:5432/tcp".parse()?));
@@ -28,8 +29,9 @@ use super::{Id, host_port::default_protocol};
 pub struct ServiceOptions {
     /// The service's DNS name, which must be unique in the swarm: at most 63 letters, digits, `-` and `_`.
     pub name: String,
-    /// The name or id of the attachable network that holds the service's VIP and members.
-    pub network: String,
+    /// The names or ids of the service's networks, in any order. There must be at least one. The service has
+    /// its name and a VIP in each, and they cannot be changed once it exists.
+    pub networks: Vec<String>,
     /// Ports to publish on every node.
     #[serde(default)]
     pub ports: Vec<ServicePort>,
@@ -43,7 +45,7 @@ pub struct ServiceOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balancing: Option<ServicePolicy>,
 
-    /// Static VIPs, at most one per IP version. Any that are missing are allocated automatically.
+    /// Static VIPs, at most one per network and IP version. Any that are missing are allocated automatically.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub virtual_ips: Vec<IpAddr>,
 }
@@ -73,7 +75,7 @@ pub struct Service {
     pub name: String,
     /// The names of the networks that the service is in.
     pub networks: Vec<String>,
-    /// The service's VIPs in those networks.
+    /// The service's VIPs, in the order of those networks. A network with IPv4 and IPv6 has two.
     pub virtual_ips: Vec<IpAddr>,
     /// The published ports, with automatically assigned numbers filled in.
     pub ports: Vec<ServicePort>,
@@ -89,7 +91,8 @@ pub struct Service {
     pub balancing: ServicePolicy,
 }
 
-/// A workload in a service.
+/// A workload in a service. A workload that has joined it in two networks is two members with different ids, and
+/// the [`Workload`](super::Workload) with the same id names the network of each.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[non_exhaustive]
@@ -112,12 +115,36 @@ impl ServiceOptions {
     pub fn new(name: impl Into<String>, network: impl AsRef<str>) -> Self {
         Self {
             name: name.into(),
-            network: network.as_ref().to_owned(),
+            networks: vec![network.as_ref().to_owned()],
             ports: Vec::new(),
             access: None,
             balancing: None,
             virtual_ips: Vec::new(),
         }
+    }
+
+    /// Adds a network, in which the service gets another VIP.
+    ///
+    /// Each VIP leads to the members in its own network. A namespace that should serve in both is therefore
+    /// attached to both, each time as a [member](crate::AttachOptions::member_of).
+    ///
+    /// ```no_run
+    /// # use swarm_node::{AttachOptions, Error, Node, ServiceOptions};
+    /// # async fn example(node: Node) -> Result<(), Error> {
+    /// let options = ServiceOptions::new("cache", "app").network("internal");
+    /// let cache = node.ensure_service(options).await?;
+    ///
+    /// for network in &cache.networks {
+    ///     let options = AttachOptions::namespace("cache-1", "/run/netns/cache-1", network);
+    ///     node.attach(options.member_of(&cache).follow_sockets()).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn network(mut self, network: impl AsRef<str>) -> Self {
+        self.networks.push(network.as_ref().to_owned());
+        self
     }
 
     /// Publishes a TCP port on every node.
@@ -166,9 +193,8 @@ impl ServiceOptions {
 
     pub(crate) fn to_spec(&self) -> ServiceSpec {
         let mut spec = ServiceSpec::without_tasks(&self.name);
-        spec.task_template
-            .networks
-            .push(NetworkTarget::new(self.network.clone()));
+        let networks = self.networks.iter().cloned().map(NetworkTarget::new);
+        spec.task_template.networks = networks.collect();
         self.apply_to(&mut spec);
         spec
     }
@@ -201,7 +227,7 @@ impl ServiceOptions {
         }
     }
 
-    /// Whether the service needs no change.
+    /// Whether the service needs no change, apart from its [networks](Service::has_networks).
     pub(crate) fn are_met_by(&self, service: &Service) -> bool {
         self.has_ports_of(service)
             && self
@@ -291,29 +317,51 @@ impl Service {
         }
     }
 
-    /// Describes a service within the networks of an assignment, without its members.
-    pub(crate) fn of_assigned(assignment: &Assignment, service: &AssignedService) -> Self {
-        let is_in = |network| service.aliases.contains_key(&network);
-        Self {
+    /// Whether the service is in the networks with these names, and in no others.
+    pub(crate) fn has_networks(&self, names: &[String]) -> bool {
+        let mut own = self.networks.clone();
+        let mut wanted = names.to_vec();
+        own.sort();
+        wanted.sort();
+        own == wanted
+    }
+
+    /// Describes a service of an assignment, without its members.
+    ///
+    /// The assignment has all of the service's VIPs, but names only the node's own networks, so the names come
+    /// from `known`. Returns `None` if one of the networks is missing there.
+    pub(crate) fn of_assigned(
+        assignment: &Assignment,
+        service: &AssignedService,
+        known: &[Network],
+    ) -> Option<Self> {
+        let ingress = assignment.networks.iter().find(|network| network.ingress);
+        let ingress = ingress.map(|ingress| ingress.id);
+        let vips = service
+            .virtual_ips
+            .iter()
+            .filter(|vip| Some(vip.network) != ingress);
+
+        // A service that uses DNS round robin has no VIPs, and shows its networks only by its aliases.
+        let ids = vips.clone().map(|vip| vip.network);
+        let mut networks = Vec::new();
+        for id in ids.chain(service.aliases.keys().copied()) {
+            let network = known.iter().find(|network| network.id == Id(id.into()))?;
+            if !networks.contains(&network.name) {
+                networks.push(network.name.clone());
+            }
+        }
+
+        Some(Self {
             id: Id(service.id.into()),
             name: service.name.clone(),
-            networks: assignment
-                .networks
-                .iter()
-                .filter(|network| is_in(network.id))
-                .map(|network| network.name.clone())
-                .collect(),
-            virtual_ips: service
-                .virtual_ips
-                .iter()
-                .filter(|vip| is_in(vip.network))
-                .map(|vip| vip.addr.addr())
-                .collect(),
+            networks,
+            virtual_ips: vips.map(|vip| vip.addr.addr()).collect(),
             ports: service.ports.iter().map(ServicePort::new).collect(),
             members: Vec::new(),
             access: service.access.clone(),
             balancing: service.lb_policy.into(),
-        }
+        })
     }
 }
 

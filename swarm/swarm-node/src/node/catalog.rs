@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::RawNode;
 use crate::{
     clock,
-    errors::{internal, outcome_unknown, unavailable},
+    errors::{internal, invalid_argument, outcome_unknown, unavailable},
     model::{AttachableObjects, Id, Network, NetworkOptions, Service, ServiceOptions},
     rpc::session::{Request, Response},
 };
@@ -163,17 +163,16 @@ impl RawNode {
         options: &ServiceOptions,
     ) -> Result<Service, RequestError> {
         let name = &options.name;
-        let Some(network) = self.refresh_network(&options.network).await? else {
-            let text = format!("network {} not found", options.network);
-            return Err(RequestError::new(RequestErrorKind::NotFound, text));
-        };
+        let networks = self.network_names(options).await?;
 
         let present = self.refresh_service(name).await?;
         let changed = match present {
-            Some(service) if !service.networks.contains(&network.name) => {
-                let network = network.name;
+            // Tenants that choose the same name must not end up with one service, nor take it from each other.
+            Some(service) if !service.has_networks(&networks) => {
                 return Err(differs(format!(
-                    "service {name} exists, but is not in network {network}"
+                    "service {name} exists, but its networks are [{}], not [{}]",
+                    service.networks.join(", "),
+                    networks.join(", ")
                 )));
             }
             Some(service) if options.are_met_by(&service) => return Ok(service),
@@ -189,13 +188,34 @@ impl RawNode {
 
         // Look again before reporting an error, because another manager may have just made the same change.
         match look_again(&changed, self.find_service(name)).await? {
-            Some(service)
-                if service.networks.contains(&network.name) && options.are_met_by(&service) =>
-            {
+            Some(service) if service.has_networks(&networks) && options.are_met_by(&service) => {
                 Ok(service)
             }
             Some(_) | None => Err(changed.err().unwrap_or_else(|| changed_meanwhile(name))),
         }
+    }
+
+    /// Looks up the networks that the options give by name or id, and returns their names.
+    async fn network_names(&self, options: &ServiceOptions) -> Result<Vec<String>, RequestError> {
+        let service = &options.name;
+        if options.networks.is_empty() {
+            let text = format!("service {service} needs at least one network");
+            return Err(invalid_argument(text));
+        }
+
+        let mut names = Vec::new();
+        for term in &options.networks {
+            let Some(Network { name, .. }) = self.refresh_network(term).await? else {
+                let text = format!("network {term} not found");
+                return Err(RequestError::new(RequestErrorKind::NotFound, text));
+            };
+            if names.contains(&name) {
+                let text = format!("service {service} names network {name} twice");
+                return Err(invalid_argument(text));
+            }
+            names.push(name);
+        }
+        Ok(names)
     }
 
     /// Looks up a network, and remembers the answer for times without a leader.

@@ -87,8 +87,11 @@ impl RawNode {
 
         // An assignment also names the published services of other networks, but not their networks.
         for assigned in &assignment.services {
-            let service = Service::of_assigned(&assignment, assigned);
-            if !assigned.is_removed && !service.networks.is_empty() {
+            let is_in_own_network = !assigned.aliases.is_empty();
+            if is_in_own_network
+                && !assigned.is_removed
+                && let Some(service) = Service::of_assigned(&assignment, assigned, &known.networks)
+            {
                 known.services.retain(|other| other.name != service.name);
                 known.services.push(service);
             }

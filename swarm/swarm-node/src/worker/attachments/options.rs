@@ -63,7 +63,7 @@ pub struct AttachOptions {
     /// A static MAC address. Defaults to 02:42 followed by the IPv4 address.
     #[serde(default)]
     pub mac: Option<MacAddr>,
-    /// The name or id of a service to join. The service must be in the same network and accept attachments,
+    /// The name or id of a service to join. The service must be in this attachment's network and accept attachments,
     /// like those created by [`Node::ensure_service`](crate::Node::ensure_service).
     #[serde(default)]
     pub service: Option<String>,

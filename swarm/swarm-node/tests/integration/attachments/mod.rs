@@ -6,6 +6,7 @@ mod files;
 mod host;
 mod order;
 mod services;
+mod several_networks;
 mod workloads;
 
 use std::{

@@ -366,7 +366,7 @@ fn describe(event: Event) -> Option<String> {
     })
 }
 
-fn ensure(cluster: &Cluster, options: ServiceOptions) -> Service {
+pub(super) fn ensure(cluster: &Cluster, options: ServiceOptions) -> Service {
     cluster
         .call(0, async |node| node.ensure_service(options).await)
         .unwrap()
@@ -374,7 +374,7 @@ fn ensure(cluster: &Cluster, options: ServiceOptions) -> Service {
 
 /// The servers that answer at the VIP and at the published port of every node, or `failed`. It
 /// contains `uneven` if they differ between these ways.
-fn servers_of(cluster: &Cluster, client: &Container) -> BTreeSet<String> {
+pub(super) fn servers_of(cluster: &Cluster, client: &Container) -> BTreeSet<String> {
     let mut ways = vec![[(); 4].map(|()| client.ask("web"))];
     for node in &cluster.nodes {
         ways.push([(); 4].map(|()| {

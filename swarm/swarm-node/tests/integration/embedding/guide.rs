@@ -100,9 +100,12 @@ fn a_virtual_machine_reaches_a_container_as_the_guide_says() {
         "web-1 has left"
     );
 
+    let cache = tokio.block_on(connect_cache(&node, &netns)).unwrap();
+    assert_eq!([&cache[0].interface, &cache[1].interface], ["eth0", "eth1"]);
+
     tokio.block_on(node.shutdown());
     let node = tokio.block_on(start(&data_dir, None)).unwrap();
-    assert_eq!(node.attachments().len(), 1);
+    assert_eq!(node.attachments().len(), 3);
     tokio.block_on(clean_up(&node, |_| false)).unwrap();
     assert_eq!(node.attachments().len(), 0);
 
@@ -223,6 +226,20 @@ async fn connect(node: &Node, netns: &Path, root: &Path) -> io::Result<Attachmen
 
     fs::write(root.join("etc/resolv.conf"), attachment.resolv_conf())?;
     Ok(attachment)
+}
+
+async fn connect_cache(node: &Node, netns: &Path) -> Result<Vec<Attachment>, Error> {
+    let internal = NetworkOptions::new("internal").internal();
+    let internal = node.ensure_network(internal).await?;
+    let cache = ServiceOptions::new("cache", "app").network(&internal);
+    let cache = node.ensure_service(cache).await?;
+
+    let mut attachments = Vec::new();
+    for network in &cache.networks {
+        let options = AttachOptions::namespace("cache-1", netns, network).member_of(&cache);
+        attachments.push(node.attach(options).await?);
+    }
+    Ok(attachments)
 }
 
 async fn connect_vm(node: &Node) -> Result<String, Error> {

@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt;
 use overlay_lab::Lab;
-use swarm_node::{ErrorKind, Event, Events, NetworkOptions, Role, State};
+use swarm_node::{ErrorKind, Event, Events, NetworkOptions, Role, ServiceOptions, State};
 use test_harness::{scaled, wait_until};
 use tokio::time::timeout;
 
@@ -58,6 +58,43 @@ fn a_worker_lists_and_watches_the_networks_and_services_of_the_cluster() {
     expect(&second, &mut events, &Event::NetworkAdded(batch.clone()));
     first.run(manager.remove_network("batch")).unwrap();
     expect(&second, &mut events, &Event::NetworkRemoved(batch));
+}
+
+#[test(namespaces)]
+fn a_service_has_exactly_the_networks_that_it_was_created_with() {
+    use ErrorKind::{AlreadyExists, InvalidArgument, NotFound};
+
+    let mut lab = Lab::new().unwrap();
+    let machine = Machine::new(&mut lab, 1);
+    let node = machine.manager();
+    let ensure = |options| machine.run(node.ensure_service(options));
+    let back = NetworkOptions::new("back").subnet("10.30.0.0/24".parse().unwrap());
+    let back = machine.run(node.ensure_network(back)).unwrap();
+
+    let vip = "10.30.0.50".parse().unwrap();
+    let in_app = ServiceOptions::new("db", "app");
+    let db = ensure(in_app.clone().network(&back).virtual_ip(vip)).unwrap();
+    assert_eq!(db.networks, ["app", "back"]);
+    assert_eq!(db.virtual_ips[1..], [vip]);
+
+    let reversed = ServiceOptions::new("db", back.id.as_str()).network("app");
+    assert_eq!(ensure(reversed.clone()), Ok(db));
+
+    let services = machine.run(node.services()).unwrap();
+    let mut nowhere = ServiceOptions::new("new", "app");
+    nowhere.networks.clear();
+    for (options, kind, cause) in [
+        (in_app, AlreadyExists, "are [app, back], not [app]"),
+        (web().network(&back), AlreadyExists, "not [app, back]"),
+        (web().network("none"), NotFound, "network none not found"),
+        (reversed.network(&back), InvalidArgument, "back twice"),
+        (nowhere, InvalidArgument, "at least one network"),
+    ] {
+        let error = ensure(options).unwrap_err();
+        assert_eq!(error.kind(), kind, "{error}");
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+    assert_eq!(machine.run(node.services()).unwrap(), services);
 }
 
 #[test(namespaces)]
