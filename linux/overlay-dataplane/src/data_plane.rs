@@ -76,8 +76,8 @@ pub enum StartError {
     #[error(transparent)]
     Privileges(io::Error),
     /// [`Config::state_dir`] is not usable.
-    #[error("cannot create the directory {}: {source}", path.display())]
-    StateDir { path: PathBuf, source: io::Error },
+    #[error("cannot create the directory {}: {error}", path.display())]
+    StateDir { path: PathBuf, error: io::Error },
     /// Two data planes in one namespace would delete each other's devices. `pid` is 0 if the other
     /// process is in a PID namespace that this one cannot see.
     #[error(
@@ -85,11 +85,15 @@ pub enum StartError {
     )]
     AlreadyRunning { pid: i32 },
     /// `/proc` is not mounted, or the process has run out of threads or file descriptors.
-    #[error("cannot start the data plane: {source}")]
-    System {
-        #[from]
-        source: io::Error,
-    },
+    #[error("cannot start the data plane: {error}")]
+    System { error: io::Error },
+}
+
+// `#[from]` would also make the error a source, although the message already includes it.
+impl From<io::Error> for StartError {
+    fn from(error: io::Error) -> Self {
+        Self::System { error }
+    }
 }
 
 impl DataPlane {
@@ -110,12 +114,12 @@ impl DataPlane {
         let lock = (!config.is_dry_run).then(NamespaceLock::acquire);
         let lock = lock.transpose().map_err(|error| match error {
             LockError::Held { pid } => StartError::AlreadyRunning { pid },
-            LockError::Io(source) => StartError::System { source },
+            LockError::Io(error) => StartError::System { error },
         })?;
 
-        if let Err(source) = fs::create_dir_all(&config.state_dir) {
+        if let Err(error) = fs::create_dir_all(&config.state_dir) {
             let path = config.state_dir;
-            return Err(StartError::StateDir { path, source });
+            return Err(StartError::StateDir { path, error });
         }
 
         let routes = netlink::open_netlink()

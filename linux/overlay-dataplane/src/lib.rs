@@ -99,7 +99,7 @@ use model::fast_path::{FastPathObstacle, FastPathStatus};
 pub use model::fast_path::{FastPathObstacle, FastPathStatus};
 pub use model::open_files::OpenFileLimit;
 pub use model::peer::Peer;
-pub use model::report::{DataPlaneFailure, FailedObject, FailureSource, Report};
+pub use model::report::{DataPlaneFailure, FailedObject, Report};
 pub use privileges::check_privileges;
 pub use state::{Refusal, ReplaceError, Resource, State, UpdateError, check_policy};
 #[doc(no_inline)]

@@ -90,9 +90,9 @@ pub use model::{
 };
 pub use overlay_core::{MacAddr, MacAddrError};
 pub use overlay_dataplane::{
-    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, FailureSource, HostId,
-    NetworkId, OpenFileLimit, Permission, PolicyClient, PortRange, Protocol, ServicePolicy,
-    UnknownProtocol, WorkloadId, check_kernel, check_privileges,
+    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, HostId, NetworkId,
+    OpenFileLimit, Permission, PolicyClient, PortRange, Protocol, ServicePolicy, UnknownProtocol,
+    WorkloadId, check_kernel, check_privileges,
 };
 #[cfg(feature = "fast-path")]
 pub use overlay_dataplane::{FastPath, FastPathObstacle, FastPathStatus, ParseFastPathError};

@@ -13,7 +13,7 @@ use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership};
 
 use crate::{
     DataPlaneFailure, Endpoint, Forwarding, Host, HostProfile, Interface, NetNs, Network, Protocol,
-    PublishOn, PublishedPort, Service, State, Vni, Workload,
+    PublishOn, PublishedPort, Service, State, UpdateError, Vni, Workload,
     driver::reconciler::Reconciler,
     kernel::underlay,
     model::{
@@ -64,8 +64,7 @@ fn program_host(
     workload: Arc<NetNs>,
     user_plane: &UserPlaneHandle,
 ) -> Result<Vec<DataPlaneFailure>, DataPlaneFailure> {
-    let mut state =
-        example_state(Arc::clone(&workload)).map_err(|error| failure("example", error))?;
+    let mut state = example_state(Arc::clone(&workload)).map_err(example_failure)?;
     let underlay = Underlay::read(host_addr(1), underlay::supports_vxlan())
         .map_err(DataPlaneFailure::of_host)?;
     let mut reconciler = Reconciler::new(user_plane.clone(), Arc::default());
@@ -77,7 +76,7 @@ fn program_host(
         .push(PublishedPort::new(Protocol::Udp, 9002, 53));
     state
         .set_workload("second", second)
-        .map_err(|error| failure("example", error))?;
+        .map_err(|error| example_failure(error.into()))?;
 
     Ok(reconciler.sync(desired_state(&state, &underlay)).failures)
 }
@@ -87,6 +86,15 @@ fn desired_state(state: &State, underlay: &Underlay) -> DesiredState {
     DesiredState {
         topology: Arc::new(state.topology(underlay.clone(), Some(session))),
         tables: state.tables(),
+    }
+}
+
+/// Unwraps the error of a namespace, because the remedy depends on whether a permission is missing.
+fn example_failure(error: Box<dyn Error + Send + Sync>) -> DataPlaneFailure {
+    match error.downcast().map(|error| *error) {
+        Ok(UpdateError::Namespace { error }) => failure("network namespace", error),
+        Ok(error) => failure("example", error),
+        Err(error) => failure("example", error),
     }
 }
 

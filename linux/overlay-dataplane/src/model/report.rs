@@ -5,7 +5,6 @@ use std::{
     error::Error,
     fmt, io,
     net::IpAddr,
-    sync::Arc,
 };
 
 use nix::errno::Errno;
@@ -43,7 +42,8 @@ pub struct Report {
     incomplete_workloads: BTreeMap<WorkloadId, usize>,
 }
 
-/// A part of the description that could not be applied.
+/// A part of the description that could not be applied. The message includes the cause, so it has no
+/// [`source`](Error::source).
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct DataPlaneFailure {
@@ -57,14 +57,9 @@ pub struct DataPlaneFailure {
     pub permission_denied: bool,
     /// The limit on open files, if the operation failed because the process has reached it.
     pub open_file_limit: Option<OpenFileLimit>,
-    /// The underlying error, which [`Error::source`] returns.
-    pub source: FailureSource,
+    /// The kind of the operating system's error, if one has caused the failure.
+    pub io_error_kind: Option<io::ErrorKind>,
 }
-
-/// The underlying error of a [`DataPlaneFailure`], by default none. Comparisons ignore it, because the reason has
-/// its message.
-#[derive(Clone, Debug, Default)]
-pub struct FailureSource(Option<Arc<dyn Error + Send + Sync>>);
 
 /// What a [`DataPlaneFailure`] affects.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -234,6 +229,7 @@ impl DataPlaneFailure {
     pub fn new(object: FailedObject, reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         let reason = reason.into();
         let open_file_limit = OpenFileLimit::cause_of(&*reason);
+        let io_error_kind = io_error_kind(&*reason);
         Self {
             object,
             impaired_network: None,
@@ -242,8 +238,8 @@ impl DataPlaneFailure {
                 None => reason.to_string(),
             },
             open_file_limit,
-            permission_denied: is_permission_denied(&*reason),
-            source: FailureSource(Some(reason.into())),
+            permission_denied: io_error_kind == Some(io::ErrorKind::PermissionDenied),
+            io_error_kind,
         }
     }
 
@@ -283,29 +279,17 @@ impl fmt::Display for DataPlaneFailure {
     }
 }
 
-impl Error for DataPlaneFailure {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        Some(self.source.0.as_deref()?)
+impl Error for DataPlaneFailure {}
+
+/// The kind of the last I/O error among `error` and its sources.
+fn io_error_kind(error: &(dyn Error + 'static)) -> Option<io::ErrorKind> {
+    if let Some(kind) = error.source().and_then(io_error_kind) {
+        return Some(kind);
     }
-}
-
-impl PartialEq for FailureSource {
-    fn eq(&self, _: &Self) -> bool {
-        true
+    if let Some(errno) = error.downcast_ref::<Errno>() {
+        return Some(io::Error::from(*errno).kind());
     }
-}
-
-impl Eq for FailureSource {}
-
-/// Whether the error or one of its sources is `EPERM` or `EACCES`.
-fn is_permission_denied(error: &(dyn Error + 'static)) -> bool {
-    let kind = match error.downcast_ref::<Errno>() {
-        Some(errno) => Some(io::Error::from(*errno).kind()),
-        None => error.downcast_ref::<io::Error>().map(io::Error::kind),
-    };
-
-    kind == Some(io::ErrorKind::PermissionDenied)
-        || error.source().is_some_and(is_permission_denied)
+    error.downcast_ref::<io::Error>().map(io::Error::kind)
 }
 
 #[cfg(test)]

@@ -92,8 +92,8 @@ pub enum UpdateError {
     #[error("a workload cannot use the host's network namespace")]
     HostNamespace,
     /// The namespace could not be inspected or configured, typically for lack of privileges.
-    #[error("cannot configure the network namespace: {source}")]
-    Namespace { source: io::Error },
+    #[error("cannot configure the network namespace: {error}")]
+    Namespace { error: io::Error },
     /// The process has too few descriptors left for another namespace.
     #[error(transparent)]
     OpenFileLimit(OpenFileLimit),
@@ -170,10 +170,10 @@ pub struct Refusal {
 }
 
 impl UpdateError {
-    pub(super) fn namespace(source: io::Error) -> Self {
-        match OpenFileLimit::cause_of(&source) {
+    pub(super) fn namespace(error: io::Error) -> Self {
+        match OpenFileLimit::cause_of(&error) {
             Some(limit) => Self::OpenFileLimit(limit),
-            None => Self::Namespace { source },
+            None => Self::Namespace { error },
         }
     }
 }

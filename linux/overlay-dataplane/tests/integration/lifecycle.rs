@@ -1,7 +1,9 @@
 //! A data plane shares its namespace with other data planes, and its process with other code.
 
 use std::{
-    fs,
+    error::Error,
+    fs, io,
+    iter::successors,
     os::{
         linux::net::SocketAddrExt,
         unix::net::{SocketAddr, UnixListener},
@@ -11,12 +13,13 @@ use std::{
 };
 
 use nix::{
+    errno::Errno,
     sys::resource::{Resource, getrlimit, setrlimit},
     unistd::{Uid, seteuid},
 };
 use overlay_dataplane::{
-    Config, DataPlane, Interface, NetNs, Service, StartError, State, UpdateError, Workload, dns,
-    remove_all,
+    Config, DataPlane, DataPlaneFailure, FailedObject, Interface, NetNs, Service, StartError,
+    State, UpdateError, Workload, dns, remove_all,
 };
 use test_harness::wait_until;
 
@@ -49,6 +52,35 @@ fn a_second_data_plane_and_remove_all_fail_while_the_first_runs() {
     // Dropping does not wait for the data plane's thread, so the next start does.
     cluster.planes.clear();
     start().unwrap().unwrap();
+}
+
+#[test(namespaces)]
+fn an_error_names_its_cause_exactly_once() {
+    let cause = || io::Error::from(Errno::ENOTDIR);
+    let config = Config::new("host", ip("127.0.0.1"), "/dev/null/state");
+    let host = NetNs::create().unwrap();
+    let unusable_directory = host.run(|| DataPlane::start(config)).unwrap().unwrap_err();
+
+    let failure = DataPlaneFailure::new(FailedObject::Host, cause());
+    assert_eq!(failure.io_error_kind, Some(io::ErrorKind::NotADirectory));
+
+    let errors: [&dyn Error; 4] = [
+        &unusable_directory,
+        &StartError::from(cause()),
+        &UpdateError::Namespace { error: cause() },
+        &failure,
+    ];
+    for error in errors {
+        // Programs print either the message alone, or the messages of all sources as `anyhow` does.
+        let chain = successors(Some(error), |&error| error.source());
+        let report: Vec<String> = chain.map(ToString::to_string).collect();
+        assert!(error.to_string().contains("Not a directory"), "{error}");
+        assert_eq!(
+            report.concat().matches("Not a directory").count(),
+            1,
+            "{report:?}"
+        );
+    }
 }
 
 #[test(root)]

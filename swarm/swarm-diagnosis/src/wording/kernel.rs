@@ -1,6 +1,6 @@
 //! What to tell the user of a host whose kernel cannot run the data plane.
 
-use std::{error::Error, io};
+use std::io;
 
 use overlay_dataplane::DataPlaneFailure;
 use overlay_linux::userns;
@@ -29,9 +29,5 @@ fn remedy(failures: &[DataPlaneFailure]) -> &'static str {
 }
 
 fn is_at_limit(failure: &DataPlaneFailure) -> bool {
-    let cause = failure
-        .source()
-        .and_then(|cause| cause.downcast_ref::<io::Error>());
-    failure.open_file_limit.is_some()
-        || cause.is_some_and(|cause| cause.kind() == io::ErrorKind::QuotaExceeded)
+    failure.open_file_limit.is_some() || failure.io_error_kind == Some(io::ErrorKind::QuotaExceeded)
 }

@@ -1,21 +1,24 @@
 //! The one error type of the stable API.
 
+use std::io;
+
+use overlay_dataplane::{DataPlaneFailure, UpdateError};
 use swarm_diagnosis::wording::wording;
-use swarm_state::{ErrorSource, RequestError, RequestErrorKind};
+use swarm_state::{RequestError, RequestErrorKind};
 
 use crate::{errors::host_problem, node::StartError};
 
 /// The error returned by all node operations. Match on [`kind`](Self::kind); the message is meant for humans.
 ///
-/// If the cause lies on this host, [`source`](std::error::Error::source) leads to it, and usually ends at an
-/// [`io::Error`](std::io::Error). The message already includes the cause.
+/// The message is complete: it has the cause, which may lie on another host, and often a remedy after that. The
+/// error therefore has no [`source`](std::error::Error::source), and reads the same with and without `anyhow`.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
     message: String,
     http_status: Option<u16>,
-    source: Option<ErrorSource>,
+    io_error_kind: Option<io::ErrorKind>,
 }
 
 /// The category of an [`Error`].
@@ -80,6 +83,13 @@ impl Error {
         matches!(self.kind, ErrorKind::Unavailable)
     }
 
+    /// Returns the kind of the I/O error on this host that has caused the failure, if there is one. It tells a full
+    /// disk from a port in use, for example, which both have the kind [`Host`](ErrorKind::Host).
+    #[must_use]
+    pub const fn io_error_kind(&self) -> Option<io::ErrorKind> {
+        self.io_error_kind
+    }
+
     /// Returns the status that Docker's Engine API has for this error, if any. It is exempt from semver.
     #[cfg(feature = "unstable")]
     #[must_use]
@@ -94,7 +104,7 @@ impl Error {
             kind,
             message: message.into(),
             http_status: None,
-            source: None,
+            io_error_kind: None,
         }
     }
 
@@ -126,7 +136,7 @@ impl Error {
             kind,
             message: wording().message(&error),
             http_status: Some(error.kind.http_status()),
-            source: error.source,
+            io_error_kind: error.source.and_then(|source| io_error_kind(&*source)),
         }
     }
 
@@ -150,4 +160,28 @@ impl Error {
         };
         Self::new(kind, message)
     }
+}
+
+/// The kind of the first I/O error among `error` and its sources.
+fn io_error_kind(error: &(dyn std::error::Error + 'static)) -> Option<io::ErrorKind> {
+    use overlay_dataplane::StartError::{Privileges, StateDir, System};
+
+    if let Some(error) = error.downcast_ref::<io::Error>() {
+        return Some(error.kind());
+    }
+
+    // The errors of the data plane have their cause in a field instead of a source.
+    if let Some(failure) = error.downcast_ref::<DataPlaneFailure>() {
+        return failure.io_error_kind;
+    }
+    if let Some(UpdateError::Namespace { error }) = error.downcast_ref() {
+        return Some(error.kind());
+    }
+    if let Some(Privileges(error) | StateDir { error, .. } | System { error }) =
+        error.downcast_ref()
+    {
+        return Some(error.kind());
+    }
+
+    io_error_kind(error.source()?)
 }

@@ -22,7 +22,8 @@ pub(super) struct Recovered {
 /// Why a worker did not start. The workloads and their networks are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartWorkerError {
-    #[error(transparent)]
+    // Not `transparent`, which would hide it from `Error::io_error_kind`.
+    #[error("{0}")]
     DataPlane(#[from] overlay_dataplane::StartError),
     #[error(transparent)]
     Attachments(#[from] AdoptError),

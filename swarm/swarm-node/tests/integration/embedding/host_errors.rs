@@ -1,4 +1,4 @@
-//! A problem of the host has its own kind, and leads to the operating system's error.
+//! A problem of the host has its own kind, and names the operating system's error once.
 
 use std::{fs, io, iter::successors, net::TcpListener};
 
@@ -62,10 +62,14 @@ fn a_port_in_use_is_a_problem_of_the_host() {
 
 #[track_caller]
 fn kinds(error: &Error) -> (ErrorKind, io::ErrorKind) {
-    let cause = successors(std::error::Error::source(error), |error| error.source())
-        .find_map(|error| error.downcast_ref::<io::Error>());
-    (
-        error.kind(),
-        cause.unwrap_or_else(|| panic!("{error:?}")).kind(),
-    )
+    // Programs print either the message alone, or the messages of all sources as `anyhow` does.
+    let chain = successors(Some(error as &dyn std::error::Error), |error| {
+        error.source()
+    });
+    let report: Vec<String> = chain.map(ToString::to_string).collect();
+    assert!(error.to_string().contains("os error"), "{error}");
+    assert_eq!(report.concat().matches("os error").count(), 1, "{report:?}");
+
+    let cause = error.io_error_kind();
+    (error.kind(), cause.unwrap_or_else(|| panic!("{error:?}")))
 }
