@@ -66,12 +66,13 @@ impl Daemon {
             .aliases
             .retain(|alias| Some(alias) != request.service.as_ref() && *alias != request.name);
 
-        // Runtimes do not tell plugins about health, so readiness follows the listening sockets.
+        // Runtimes do not tell plugins about health, so a member's readiness follows its sockets.
         // They also mix generated names in with the user's aliases, so an alias conflict must not
         // be fatal.
         let mut body = json!(request);
         if let Some(options) = body.as_object_mut() {
-            options.insert("FollowsSockets".to_owned(), json!(true));
+            let is_member = request.service.is_some();
+            options.insert("FollowsSockets".to_owned(), json!(is_member));
             options.insert("AliasesAreOptional".to_owned(), json!(true));
         }
 

@@ -212,7 +212,7 @@ impl AddArgs {
         options.service = self.service;
         options.dns_servers = self.dns_servers;
         options.ready = Some(!self.not_ready);
-        options.follows_sockets = self.netns.is_some();
+        options.follows_sockets = self.netns.is_some() && options.service.is_some();
         for port in &self.publish {
             options.host_ports.push(parse_host_port(port)?);
         }

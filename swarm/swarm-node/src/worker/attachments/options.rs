@@ -104,7 +104,7 @@ pub struct AttachOptions {
     #[serde(default)]
     pub ready: Option<bool>,
     /// Whether a ready member receives connections only while it listens; see
-    /// [`follow_sockets`](Self::follow_sockets). Not for TAP devices.
+    /// [`follow_sockets`](Self::follow_sockets). `attach` refuses it for a TAP device, or without a service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows_sockets: bool,
 
@@ -182,7 +182,7 @@ impl AttachOptions {
     }
 
     /// Joins a service. Call [`set_ready`](crate::Attachment::set_ready) when the workload can
-    /// serve it.
+    /// serve it. An attachment joins at most one service, so a second call replaces the first.
     #[must_use]
     pub fn member_of(mut self, service: impl AsRef<str>) -> Self {
         self.service = Some(service.as_ref().to_owned());

@@ -31,6 +31,10 @@ pub(super) fn reserve(
         let text = "the sockets of a virtual machine cannot be followed; set it ready instead";
         return Err(invalid(text.to_owned()));
     }
+    if options.follows_sockets && options.service.is_none() {
+        let text = "follow_sockets only takes a workload out of a service; join one with member_of";
+        return Err(invalid(text.to_owned()));
+    }
 
     let mut links = match device.netns() {
         Some(netns) => links_in(netns)?,

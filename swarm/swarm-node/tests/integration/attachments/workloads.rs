@@ -199,6 +199,7 @@ fn bad_input_names_its_cause_and_changes_nothing() {
         ),
         (app.clone().alias("web"), AlreadyExists, "service web"),
         (app.clone().member_of("none"), NotFound, "service none"),
+        (app.clone().follow_sockets(), InvalidArgument, "member_of"),
         (
             app.clone().host_port(HostPort::tcp(0, 80)),
             InvalidArgument,
