@@ -102,7 +102,13 @@ async fn start(node: &Node, engine: &Engine, name: &str, spec: &Spec) -> Result<
     let netns = engine.netns(&pause).await?;
     let netns = netns.ok_or("the pause container has exited")?;
 
+    // A successor may get the same name, but never the same ID.
+    let id = engine.id(&pause).await?;
+    let id = id.ok_or("the pause container is gone")?;
     let mut options = AttachOptions::namespace(name, &netns, NETWORK);
+    options.owner = Some(id);
+
+    // The attachment outlives a crash of the application, but its listening sockets do not.
     if let Some(service) = &spec.service {
         options = options.member_of(service).follow_sockets();
     }
@@ -124,6 +130,7 @@ fn pause_container(name: &str, spec: &Spec) -> ContainerCreateBody {
         hostname: Some(name.into()),
         labels: Some(labels(name, spec)),
         host_config: Some(HostConfig {
+            // A Docker bridge works too, but its traffic would bypass access policies.
             network_mode: Some("none".into()),
             dns: Some(vec!["127.0.0.11".into()]),
             dns_options: Some(vec!["ndots:0".into()]),
@@ -148,19 +155,27 @@ fn app_container(name: &str, spec: &Spec) -> ContainerCreateBody {
 
 /// Removes whatever exists of a workload. The pause container goes last, so that an interrupted removal is found again.
 async fn remove(node: &Node, engine: &Engine, name: &str) -> Result<()> {
-    for attachment in node.attachments() {
-        // A host that has not confirmed may still send connections. That must not block the stop.
-        if attachment.owner == name
-            && let Err(error) = attachment.drain(DRAIN_TIMEOUT).await
-        {
-            warn!(name, %error, "stopping a container that is not drained");
-        }
+    // If the pause container is gone, the node removes its attachment by itself.
+    let pause = pause_name(name);
+    let owner = engine.id(&pause).await?;
+    let attachment = node
+        .attachments()
+        .into_iter()
+        .find(|attachment| Some(&attachment.owner) == owner.as_ref());
+
+    // A host that has not confirmed may still send connections. That must not block the stop.
+    if let Some(attachment) = &attachment
+        && let Err(error) = attachment.drain(DRAIN_TIMEOUT).await
+    {
+        warn!(name, %error, "stopping a container that is not drained");
     }
 
     engine.stop(name).await?;
     engine.remove(name).await?;
-    node.detach(name, NETWORK).await?;
-    engine.remove(&pause_name(name)).await
+    if let Some(owner) = &owner {
+        node.detach(owner, NETWORK).await?;
+    }
+    engine.remove(&pause).await
 }
 
 fn pause_name(name: &str) -> String {

@@ -5,7 +5,9 @@ use std::{collections::HashMap, path::PathBuf};
 use bollard::{
     Docker,
     errors::Error,
-    models::{ContainerCreateBody, ContainerState, ContainerStateStatusEnum},
+    models::{
+        ContainerCreateBody, ContainerInspectResponse, ContainerState, ContainerStateStatusEnum,
+    },
     query_parameters::{
         CreateContainerOptionsBuilder, CreateImageOptionsBuilder, InspectImageOptions,
         ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
@@ -59,6 +61,11 @@ impl Engine {
         Ok(())
     }
 
+    /// The container's ID, if it exists.
+    pub(crate) async fn id(&self, name: &str) -> Result<Option<String>> {
+        Ok(self.inspect(name).await?.and_then(|container| container.id))
+    }
+
     /// The path of the container's network namespace, while it runs.
     pub(crate) async fn netns(&self, name: &str) -> Result<Option<PathBuf>> {
         match self.state(name).await?.and_then(|state| state.pid) {
@@ -88,8 +95,15 @@ impl Engine {
         Ok(())
     }
 
-    /// `None` unless we have a container with this name.
     async fn state(&self, name: &str) -> Result<Option<ContainerState>> {
+        Ok(self
+            .inspect(name)
+            .await?
+            .and_then(|container| container.state))
+    }
+
+    /// `None` unless we have a container with this name.
+    async fn inspect(&self, name: &str) -> Result<Option<ContainerInspectResponse>> {
         let container = match self.0.inspect_container(name, None).await {
             Err(Error::DockerResponseServerError {
                 status_code: 404, ..
@@ -99,11 +113,12 @@ impl Engine {
 
         // The engine also takes a name such as `db` for the beginning of an ID.
         let has_name = container.name == Some(format!("/{name}"));
-        let labels = container.config.and_then(|config| config.labels);
-        if !has_name || !labels.unwrap_or_default().contains_key(LABEL) {
-            return Ok(None);
-        }
-        Ok(container.state)
+        let labels = container
+            .config
+            .as_ref()
+            .and_then(|config| config.labels.as_ref());
+        let has_label = labels.is_some_and(|labels| labels.contains_key(LABEL));
+        Ok((has_name && has_label).then_some(container))
     }
 
     async fn pull(&self, image: &str) -> Result<()> {

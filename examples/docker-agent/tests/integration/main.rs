@@ -46,6 +46,7 @@ fn containers_have_their_network_from_the_start_and_after_every_restart() {
     expect_starts(&second, 1);
     assert_eq!(second.sh("curl -sm 5 192.168.99.2:8080"), GREETING);
     let address = second.sh("docker exec client hostname -i");
+    expect_owner(&second, "client");
 
     second.sh("docker restart client");
     expect_starts(&second, 2);
@@ -70,6 +71,11 @@ fn containers_have_their_network_from_the_start_and_after_every_restart() {
     second.sh("docker rm -f client-pause");
     second.eventually(&format!("! docker inspect {former}"));
     expect_starts(&second, 1);
+    expect_owner(&second, "client");
+    assert_ne!(second.sh("docker exec client hostname -i"), address);
+
+    start_replica_on_a_bridge(&second);
+    a_crashed_replica_gets_no_requests(&first, &second);
 
     second.set_plan(r#"{"containers": {}}"#);
     expect_nothing_left(&second);
@@ -102,6 +108,39 @@ fn a_failed_start_leaves_nothing_behind() {
     );
 }
 
+/// Replaces the client by `web-2`, whose pause container is on Docker's bridge as the guide allows.
+fn start_replica_on_a_bridge(host: &Host) {
+    // The replica makes a request at once, and fails at each start after `/tmp/crashed` has been created.
+    let script = "test ! -e /tmp/crashed; trap exit TERM; wget -qO- http://web; \
+                  echo hello from web-2 > /tmp/index.html; httpd -f -h /tmp & wait";
+    let spec = json!({"image": "busybox", "command": ["sh", "-ec", script], "service": "web"});
+
+    // The agent takes over a pause container that has its label. Without a plan, it removes nothing meanwhile.
+    host.set_plan("?");
+    host.eventually("grep 'plan.json: expected value' /run/agent.log");
+    host.sh(&format!(
+        "docker run -d --name web-2-pause --label 'docker-agent.workload={}' \
+         --dns 127.0.0.11 -p 80 busybox sleep inf",
+        json!(["web-2", spec])
+    ));
+    host.set_plan(&json!({"containers": {"web-2": spec}}).to_string());
+
+    let port = "$(docker port web-2-pause 80 | head -n 1 | cut -d : -f 2)";
+    let answer = host.eventually(&format!("curl -sm 2 192.168.99.2:{port}"));
+    assert_eq!(answer, "hello from web-2");
+    assert_eq!(host.sh("docker logs web-2 2>&1"), GREETING);
+}
+
+/// Its pause container lives on, and so do its attachment and its own name.
+fn a_crashed_replica_gets_no_requests(first: &Host, second: &Host) {
+    let requests = "docker exec web-1 sh -ec 'for i in 1 2 3 4 5 6; do wget -qO- http://web; done'";
+    first.eventually(&format!("{requests} | grep web-2"));
+
+    second.sh("docker exec web-2 touch /tmp/crashed && docker kill web-2");
+    assert_eq!(first.eventually(requests), [GREETING; 6].join("\n"));
+    first.sh("docker exec web-1 ping -c 1 web-2");
+}
+
 /// Runs it as an ordinary user with the capabilities that the guide lists.
 fn start_agent(host: &Host, arguments: &str) {
     let set = "-all,+net_admin,+sys_admin,+net_raw,+net_bind_service,+sys_ptrace";
@@ -122,6 +161,15 @@ fn expect_starts(host: &Host, count: usize) {
         host.sh("docker logs client 2>&1"),
         vec![GREETING; count].join("\n")
     );
+}
+
+/// Checks that the workload's attachment belongs to the ID of its pause container.
+#[track_caller]
+fn expect_owner(host: &Host, name: &str) {
+    let id = host.sh(&format!("docker inspect -f '{{{{.Id}}}}' {name}-pause"));
+    host.sh(&format!(
+        r#"grep -r '"Owner":"{id}"' /var/lib/docker-agent/attachments"#
+    ));
 }
 
 #[track_caller]

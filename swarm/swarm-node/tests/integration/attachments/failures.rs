@@ -147,7 +147,16 @@ fn the_successor_of_a_container_gets_its_address_and_its_port() {
     let answer = ask(&cluster.client, (cluster.nodes[1].addr, 8080).into());
     assert!(answer.unwrap().starts_with("third"));
 
-    drop(third);
+    // Removing an instance does not disconnect a successor that has its name, but another owner.
+    let fourth = Container::serving("fourth");
+    let mut successor = options(&fourth, "z");
+    successor.host_ports.clear();
+    cluster.attach(1, successor);
+    cluster.detach(1, "y", "app");
+    assert_eq!(third.links(), set([]));
+    client.wait_for("db", "fourth");
+
+    drop((third, fourth));
     cluster.detach(0, "client", "app");
     wait_until("no attachment is left", TIMEOUT, || {
         cluster.attached().is_empty()
