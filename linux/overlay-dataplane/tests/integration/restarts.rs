@@ -92,6 +92,32 @@ fn datagrams_of_an_encrypted_network_wait_in_both_directions() {
     remove(&cluster);
 }
 
+#[test(ordinary_user)]
+fn neighbours_on_one_host_wait_only_in_an_encrypted_network_and_no_name_resolves() {
+    let cluster = cluster_with_keeper(1);
+    cluster.add_network(1, |network| Kind::Kernel.configure(network));
+    cluster.add_network(2, |network| Kind::Encrypted.configure(network));
+    let client = cluster.add_workload(0, 11, &[1, 2], None);
+    serve(&cluster.add_workload(0, 12, &[1, 2], None), "peer");
+
+    let plain = udp_socket(&client, ip("10.0.1.12"), 80);
+    let encrypted = udp_socket(&client, ip("10.0.2.12"), 80);
+    expect("peer 10.0.2.11", || ask_udp(&encrypted));
+    block_on(cluster.planes[0].stop());
+
+    expect("peer 10.0.1.11", || ask_udp(&plain));
+
+    // A new socket cannot get a late answer to an earlier question.
+    let encrypted = udp_socket(&client, ip("10.0.2.12"), 80);
+    assert_eq!(ask_udp(&encrypted), None);
+
+    let dns = udp_socket(&client, SERVER_ADDR.into(), 53);
+    dns.send(&query(1, &["example", "com"])).unwrap();
+    let outcome = dns.recv(&mut [0; 512]).map_err(|error| error.kind());
+    assert_eq!(outcome, Err(io::ErrorKind::WouldBlock));
+    remove(&cluster);
+}
+
 #[test(namespaces)]
 fn no_socket_stays_when_its_workload_or_the_whole_network_is_removed() {
     let mut cluster = cluster_with_keeper(1);
