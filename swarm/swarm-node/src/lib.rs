@@ -1,8 +1,36 @@
 //! Multi-host networking for your own orchestrator.
 //!
-//! Start a [`Node`] on each host, [`init`](Node::init) a cluster on the first and [`join`](Node::join) it
-//! on the others. Then [`attach`](Node::attach) your containers and virtual machines to its networks. The
-//! README has a complete example, and says what the crate brings into your build.
+//! Start a [`Node`] on each host, and [`attach`](Node::attach) your containers and virtual machines to its
+//! networks. They get IP addresses, DNS names, load-balanced virtual IPs and published ports.
+//!
+//! ```no_run
+//! use swarm_node::{
+//!     AttachOptions, ClusterOptions, NetworkOptions, Node, Role, ServiceOptions,
+//! };
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), swarm_node::Error> {
+//! // The first host creates the cluster. The others call `node.join(&ticket)` instead.
+//! let node = Node::builder("/var/lib/mine").start().await?;
+//! node.init(ClusterOptions::default()).await?;
+//! let ticket = node.cluster().ticket(Role::Worker).await?;
+//!
+//! // Port 8080 on every host leads to port 80 of the members of `web`.
+//! let app = node.ensure_network(NetworkOptions::new("app")).await?;
+//! let web = ServiceOptions::new("web", &app).publish_tcp(8080, 80);
+//! let web = node.ensure_service(web).await?;
+//!
+//! // Attach a container's network namespace, and report when its program is ready.
+//! let options = AttachOptions::namespace("web-1", "/run/netns/web-1", &app);
+//! let attachment = node.attach(options.member_of(&web)).await?;
+//! attachment.set_ready(true).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Start with the methods of [`Node`], then see [`AttachOptions`] for what you can attach and [`Attachment`] for
+//! draining. The README lists the privileges and ports that a node needs, and what the crate brings into
+//! your build. A program that already speaks Docker's API can use the daemon `swarm-bin` instead.
 //!
 //! ```text
 //!            Node ── init, join, ensure_network, ensure_service, attach, events, store
