@@ -105,7 +105,7 @@ pub use log::{
     Entry, HardState, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_MESSAGE_LEN, MAX_SNAPSHOT_LEN,
     MemberChange, Members, Origin, Payload, PersistentState, Snapshot,
 };
-pub use log_store::{LogStore, MemoryLog, SharedIoError, StoreError};
+pub use log_store::{LogStore, MemoryLog, StoreError};
 pub use member_id::{MemberId, MemberIdError};
 pub use output::{
     Action, Event, Input, Output, Persist, PersistId, ProposalId, Role, Stats, Status, Transmit,

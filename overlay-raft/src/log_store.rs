@@ -1,7 +1,6 @@
 use std::collections::BTreeMap;
-use std::ops::Deref;
+use std::io;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use crate::log::{Entry, HardState, PersistentState, Snapshot};
 use crate::output::Persist;
@@ -32,12 +31,12 @@ pub trait LogStore: Send + 'static {
 #[non_exhaustive]
 pub enum StoreError {
     /// The directory or file cannot be opened.
-    #[error("cannot open the log {path}")]
+    #[error("cannot open the log {path}: {error}")]
     Open {
         /// The file.
         path: String,
         /// The underlying error.
-        source: SharedIoError,
+        error: Arc<io::Error>,
     },
     /// The log was written in an incompatible format by a different version of this crate.
     #[error(
@@ -55,10 +54,10 @@ pub enum StoreError {
     #[error("the disk is full")]
     Full,
     /// Reading or writing failed.
-    #[error("cannot read or write the log")]
+    #[error("cannot read or write the log: {error}")]
     Io {
         /// The underlying error.
-        source: SharedIoError,
+        error: Arc<io::Error>,
     },
     /// A record is corrupt or was encrypted with a different key.
     #[error("the stored log cannot be decrypted: it is damaged, or its key is wrong")]
@@ -77,32 +76,6 @@ pub enum StoreError {
 impl From<crate::DecodeError> for StoreError {
     fn from(error: crate::DecodeError) -> Self {
         Self::Damaged(error)
-    }
-}
-
-/// An [`io::Error`] that can be cloned. Create it with `into`.
-///
-/// Unlike an `Arc`, it is not an error itself, so `source` returns the `io::Error` and callers can downcast to that.
-#[derive(Clone, Debug)]
-pub struct SharedIoError(Arc<io::Error>);
-
-impl From<io::Error> for SharedIoError {
-    fn from(error: io::Error) -> Self {
-        Self(Arc::new(error))
-    }
-}
-
-impl Deref for SharedIoError {
-    type Target = io::Error;
-
-    fn deref(&self) -> &io::Error {
-        &self.0
-    }
-}
-
-impl fmt::Display for SharedIoError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

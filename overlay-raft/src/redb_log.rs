@@ -423,12 +423,12 @@ fn decode_hard_state(mut stored: Bytes) -> Result<HardState, DecodeError> {
 /// Like `io_error`, but adds the path to a generic I/O failure.
 fn open_error(path: &Path, error: impl Into<redb::Error>) -> StoreError {
     let error = io_error(error);
-    let StoreError::Io { source } = error else {
+    let StoreError::Io { error } = error else {
         return error;
     };
     StoreError::Open {
         path: path.display().to_string(),
-        source,
+        error,
     }
 }
 
@@ -461,7 +461,7 @@ fn io_error(error: impl Into<redb::Error>) -> StoreError {
         StoreError::DamagedFile { reason }
     } else {
         StoreError::Io {
-            source: source.into(),
+            error: source.into(),
         }
     }
 }

@@ -263,8 +263,8 @@ impl LogStore for Disk {
             return Err(StoreError::Full);
         }
         if self.fault.is(Fault::DiskFails) {
-            let source = std::io::Error::other("on purpose").into();
-            return Err(StoreError::Io { source });
+            let error = std::io::Error::other("on purpose").into();
+            return Err(StoreError::Io { error });
         }
         self.log.save(batch)
     }

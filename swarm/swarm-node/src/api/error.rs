@@ -183,5 +183,10 @@ fn io_error_kind(error: &(dyn std::error::Error + 'static)) -> Option<io::ErrorK
         return Some(error.kind());
     }
 
+    #[cfg(feature = "manager")]
+    if let Some(error) = crate::manager::io_error_of_log(error) {
+        return Some(error.kind());
+    }
+
     io_error_kind(error.source()?)
 }

@@ -1,6 +1,6 @@
 //! Starts this node's manager: in a new Raft group, in an existing one, or again after a restart.
 
-use std::{fmt::Display, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{error::Error, fmt::Display, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use overlay_raft::{
     MemberId, RedbLog, ResumeError, Role, StoreError,
@@ -72,6 +72,22 @@ impl StartManagerError {
             Self::Key(error) => error.is_damaged(),
         }
     }
+}
+
+/// The I/O error behind a failure to use the Raft log. Raft's errors have it in a field instead of a source.
+pub(crate) fn io_error_of_log<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
+    let store_error = match error.downcast_ref() {
+        Some(
+            StartManagerError::Raft(StartError::Store(error))
+            | StartManagerError::Key(DataKeyError::Log(error)),
+        ) => error,
+        Some(_) | None => error.downcast_ref()?,
+    };
+
+    if let StoreError::Open { error, .. } | StoreError::Io { error } = store_error {
+        return Some(error);
+    }
+    None
 }
 
 /// Opens or creates the encrypted Raft log, loading the data key unless it is given. Blocks on disk I/O.

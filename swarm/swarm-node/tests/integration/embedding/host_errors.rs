@@ -60,6 +60,26 @@ fn a_port_in_use_is_a_problem_of_the_host() {
     );
 }
 
+#[test(namespaces)]
+fn a_raft_log_that_cannot_be_opened_is_a_problem_of_the_host() {
+    let mut lab = Lab::new().unwrap();
+    let machine = Machine::new(&mut lab, 1);
+    let node = machine.start();
+    machine.run(node.init(ClusterOptions::default())).unwrap();
+    machine.run(node.shutdown());
+
+    let log = machine.data_dir().join("raft/raft.redb");
+    fs::remove_file(&log).unwrap();
+    fs::create_dir(&log).unwrap();
+    let State::Failed(error) = machine.start().status().state else {
+        panic!("the node runs without its log");
+    };
+    assert_eq!(
+        kinds(&error),
+        (ErrorKind::NodeFailed, io::ErrorKind::IsADirectory)
+    );
+}
+
 #[track_caller]
 fn kinds(error: &Error) -> (ErrorKind, io::ErrorKind) {
     // Programs print either the message alone, or the messages of all sources as `anyhow` does.
