@@ -99,7 +99,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     {
         let now = Seconds::new(now);
         let hash = self.hasher.flow(&flow);
-        let is_proxied = self.config.handshake_timeout.is_none() && flow.protocol.has_connections();
+        let is_proxied = self.is_proxied(&flow);
 
         if let Some((position, index)) = self.flows.find(now, hash) {
             // The first backend may already have sent its SYN-ACK, in which case a different one
@@ -120,6 +120,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
 
     /// Reassigns a flow after the backends in `tried` have refused it. Returns
     /// [`Verdict::NoBackend`] if none is left, after which the flow is no longer tracked.
+    ///
+    /// In a proxy, the new attempt replaces the failed one, so you [`close`](Self::close) the connection only once.
     ///
     /// ```
     /// use std::time::Duration;
@@ -143,7 +145,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     {
         let now = Seconds::new(now);
         let hash = self.hasher.flow(&flow);
-        if let Some((position, _)) = self.flows.find(now, hash) {
+        let picked = self.flows.find(now, hash);
+        if let Some((position, _)) = picked {
             self.flows.remove(position);
         }
 
@@ -152,14 +155,16 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             .filter_map(|id| self.index_of(service, id))
             .collect();
 
-        if self.connections.remove_newest(flow).is_some() {
+        // A proxy may have closed the failed attempt already, so only a flow that began with `pick` may expire.
+        let was_open = self.connections.remove_newest(flow).is_some();
+        if was_open || (picked.is_none() && self.is_proxied(&flow)) {
             return self.open_connection(now, service, flow, &excluded);
         }
         self.pick_new(now, service, &flow, hash, &excluded)
     }
 
     /// Stops tracking a finished flow. If a proxy has opened it more than once, this ends the oldest
-    /// connection.
+    /// connection, so a proxy that balances single requests needs a different [`Flow`] for each.
     ///
     /// Late packets keep reaching the same backend for `linger`. Use zero in a proxy, and about a
     /// minute in a packet forwarder that has just seen a FIN.
@@ -202,6 +207,11 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// reported as well, unless they have resumed in the meantime.
     pub fn poll_expired(&mut self) -> Option<Flow> {
         self.flows.pop_expired()
+    }
+
+    /// Whether opening this flow starts a connection that counts until it is closed.
+    fn is_proxied(&self, flow: &Flow) -> bool {
+        self.config.handshake_timeout.is_none() && flow.protocol.has_connections()
     }
 
     #[inline]

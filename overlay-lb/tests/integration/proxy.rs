@@ -97,6 +97,24 @@ fn a_retried_connection_counts_at_its_new_backend() {
 }
 
 #[test]
+fn a_connection_counts_if_its_failed_attempt_was_closed_before_the_retry() {
+    let mut proxy = proxy(Policy::Maglev, 100);
+    assert_eq!(proxy.open(START, "db", client(0)), Verdict::Forward(0));
+    proxy.close(START, client(0), Duration::ZERO);
+    assert_eq!(
+        proxy.retry(START, "db", client(0), &[0]),
+        Verdict::NoBackend
+    );
+    assert_eq!(
+        proxy.retry(START, "db", client(0), &[]),
+        Verdict::Forward(0)
+    );
+
+    proxy.handle_timeout(DAY);
+    assert_eq!(proxy.flows_of("db", &0), 1);
+}
+
+#[test]
 fn a_connection_counts_although_its_backend_has_changed_or_failed() {
     let mut proxy = proxy(Policy::Maglev, 100);
     assert_eq!(proxy.open(START, "db", client(0)), Verdict::Forward(0));
