@@ -228,8 +228,8 @@ impl Config {
         }
     }
 
-    /// Disables our extensions to the membership protocol, so that the node behaves like
-    /// memberlist.
+    /// Disables our extensions to the membership protocol, so that the node detects failures like
+    /// memberlist. It still retries its seeds and dead members, as serf does.
     #[must_use]
     pub fn without_extensions(self) -> Self {
         Self {

@@ -97,7 +97,6 @@ impl Tuning {
             detect_isolation: false,
             anti_entropy: false,
             join_sync_peers: 0,
-            reconnect_interval: Duration::ZERO,
             ..self
         }
     }

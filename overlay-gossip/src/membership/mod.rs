@@ -308,7 +308,7 @@ impl Membership {
 
     /// Joins a cluster through the node at `peer`, retrying until it replies.
     ///
-    /// The address is remembered as a *seed*, up to 64 of them. Whenever no member is up there, it is contacted again
+    /// The address is remembered as a *seed*, up to 1,024 of them. Whenever no member is up there, it is contacted again
     /// now and then, and any node that answers with our keys and label is merged into this cluster.
     pub fn join(&mut self, now: Instant, peer: SocketAddr) {
         if self.leave_state != LeaveState::Member {

@@ -42,7 +42,12 @@ impl Membership {
         }
 
         self.seeds.entry(peer).or_default().has_replied = false;
-        self.dial_seed(peer);
+
+        // The rest of a long list waits for the retries.
+        let dialled = self.seeds.values().filter(|seed| seed.is_dialled);
+        if dialled.count() < MAX_CONCURRENT_JOINS {
+            self.dial_seed(peer);
+        }
         self.next_reconnect = self
             .next_reconnect
             .or(next_time(now, self.config.tuning.reconnect_interval));
@@ -151,7 +156,8 @@ impl Membership {
     }
 }
 
-const MAX_SEEDS: usize = 64;
+const MAX_SEEDS: usize = 1024;
+const MAX_CONCURRENT_JOINS: usize = 64;
 /// Kept low because each exchange carries the whole member list, and one success is enough.
 const SEEDS_PER_RECONNECT: usize = 4;
 /// Average number of members that dial a dead member or a vacant seed in one round.

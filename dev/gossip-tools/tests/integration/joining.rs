@@ -119,6 +119,24 @@ fn a_seed_is_found_after_its_replacement_at_a_cost_that_does_not_grow_with_the_c
 }
 
 #[test]
+fn a_join_is_retried_without_extensions_and_however_many_seeds_are_dead() {
+    let config = Config::new(name(0), Profile::Fast).without_extensions();
+    let mut world = gossip_tools::sim::World::new(1, 2, &config);
+    world.kill(1);
+    for port in 1..100 {
+        world.with(0, |membership, now| {
+            membership.join(now, ([192, 0, 2, 1], port).into())
+        });
+    }
+    world.join(0, 1);
+    world.run_for(ms(1000));
+
+    world.start_node(1);
+    world.run_for(ms(300_000));
+    assert_eq!(world.membership(0).unwrap().stats().members_up, 2);
+}
+
+#[test]
 fn a_restarted_node_rejoins_under_its_name() {
     for seed in 0..5 {
         for pause in [100, 6000] {

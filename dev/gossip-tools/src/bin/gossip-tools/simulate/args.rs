@@ -140,7 +140,10 @@ impl Args {
                 Extension::AntiEntropy => config.tuning_mut().anti_entropy = false,
                 Extension::JoinSync => config.tuning_mut().join_sync_peers = 0,
                 Extension::Reconnect => config.tuning_mut().reconnect_interval = Duration::ZERO,
-                Extension::All => *config = config.clone().without_extensions(),
+                Extension::All => {
+                    *config = config.clone().without_extensions();
+                    config.tuning_mut().reconnect_interval = Duration::ZERO;
+                }
             }
         }
 
