@@ -27,10 +27,10 @@ pub struct Config {
     pub cluster: Option<u64>,
     /// This member's current context, usually its address, of at most [`MAX_CONTEXT_LEN`] bytes.
     ///
-    /// Whenever the log has a different context for this member, the member has the cluster record this one. That
-    /// needs a leader, and one member that is still reachable at the address in this member's log. Wait until
-    /// [`Status::members`](crate::Status::members) shows the change before you move the next member. A
-    /// member that has no vote yet must repeat its join instead.
+    /// Whenever the log has a different context for this member, the member has the cluster record this one, so it
+    /// overrides a context that was given for a join or a membership change. That needs a leader, and this member must
+    /// still know the current address of at least one other. Wait until [`Status::members`](crate::Status::members)
+    /// shows the change before you move the next member.
     pub context: Option<Vec<u8>>,
     /// The length of a tick, the unit of the timings below. Defaults to 100 ms (SwarmKit uses 1 s).
     pub tick: Duration,
@@ -102,7 +102,8 @@ impl Config {
     /// The hook gets the member that proposed the command, which may be the leader itself. Returning `None`, or more
     /// than [`MAX_COMMAND_LEN`](crate::MAX_COMMAND_LEN) bytes, fails the proposal with
     /// [`ProposeError::Refused`](crate::ProposeError::Refused). The hook must not block, and it sees a command again
-    /// if the proposal is retried. Give every member the same one, since any of them may lead.
+    /// if the proposal is retried. Give every member the same one, since any of them may lead. If the hook panics, the
+    /// tokio driver refuses the command.
     ///
     /// ```
     /// use overlay_raft::{Config, MemberId};

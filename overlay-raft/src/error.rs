@@ -129,7 +129,7 @@ pub enum ProposeError {
         /// The id.
         id: MemberId,
     },
-    /// The member to remove does not exist, or the intended leader is not a voter.
+    /// The member to remove, or to transfer the leadership to, does not exist.
     #[error("{id} is not a member")]
     MemberNotFound {
         /// The id.

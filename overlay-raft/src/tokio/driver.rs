@@ -205,13 +205,13 @@ impl<S: StateMachine> Driver<S> {
         let Status {
             leader,
             role,
-            voters,
+            members,
             ..
         } = self.consensus.status();
         if role != Role::Leader && leader != Some(to) {
             return Err(ProposeError::NotLeader { leader });
         }
-        if !voters.contains(&to) {
+        if !members.contains_key(&to) {
             return Err(ProposeError::MemberNotFound { id: to });
         }
 

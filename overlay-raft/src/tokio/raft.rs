@@ -172,7 +172,8 @@ impl<S: StateMachine> Raft<S> {
     }
 
     /// Adds a member or updates its context, and returns the log index of the change. This works on
-    /// any member.
+    /// any member. A member with a [`Config::context`](crate::Config::context) restores that one, so to change it, restart
+    /// the member with another.
     ///
     /// The new member starts as a non-voting learner and is promoted once it has caught up. Wait
     /// for it to appear in [`Status::voters`] before stopping another member.
@@ -202,8 +203,8 @@ impl<S: StateMachine> Raft<S> {
     ///
     /// # Errors
     ///
-    /// `NotLeader` if neither this member nor `to` leads, `MemberNotFound` if `to` is not a voter, and `Stopped`.
-    /// After two election timeouts (longer on a slow disk) it gives up with `Timeout`.
+    /// `NotLeader` if neither this member nor `to` leads, `MemberNotFound` if `to` is not a member, and `Stopped`.
+    /// If `to` is down or has no vote yet, it gives up with `Timeout` after two election timeouts (longer on a slow disk).
     #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     pub async fn transfer_leadership(&self, to: MemberId) -> Result<(), ProposeError> {
         let (reply, limit) = oneshot::channel();

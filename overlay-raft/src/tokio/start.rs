@@ -9,7 +9,7 @@ use super::applier::{Applier, Publisher};
 use super::disk_writer::DiskWriter;
 use super::driver::{Driver, WaitingCallers};
 use super::raft::Raft;
-use super::request::{LOG_LOST, Shared};
+use super::request::{LOG_LOST, Shared, catch_panic};
 use super::spans::in_current_span;
 use crate::output::{Persist, PersistId, Status, Transmit};
 use crate::{
@@ -99,7 +99,7 @@ pub fn start<S: StateMachine>(
 /// See [`StartError`].
 #[expect(clippy::disallowed_methods, reason = "the driver provides the time")]
 pub fn start_with_store<S: StateMachine>(
-    config: Config,
+    mut config: Config,
     mut store: impl LogStore,
     start: Start,
     mut state_machine: S,
@@ -108,6 +108,16 @@ pub fn start_with_store<S: StateMachine>(
 
     // Check the settings before anything is saved, or a corrected second attempt would find the store in use.
     config.to_engine(0)?;
+    if let Start::Bootstrap { context } = &start
+        && config.context.as_ref().is_some_and(|own| own != context)
+    {
+        let reason = "`Start::Bootstrap` and `Config::context` have different contexts".to_owned();
+        return Err(ResumeError::Config { reason }.into());
+    }
+
+    // A command that stopped the leader would be sent to its successor, and stop that too.
+    let admit = config.admit.clone();
+    config.set_admit(move |from, command| catch_panic(|| (admit.0)(from, command)).unwrap_or(None));
 
     let state = initial_state(&config, &mut store, start, &state_machine)?;
     let is_restored = state.snapshot.is_some();

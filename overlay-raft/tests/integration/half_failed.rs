@@ -40,6 +40,30 @@ async fn the_admission_hook_sees_a_command_whoever_proposes_it() {
 
 #[test]
 #[tokio::main(flavor = "current_thread")]
+async fn a_command_that_makes_the_admission_hook_panic_is_refused() {
+    let raft = sole_member().await;
+    assert_eq!(
+        raft.propose(UNPARSABLE.to_vec()).await,
+        Err(ProposeError::Refused)
+    );
+    raft.propose(vec![]).await.unwrap();
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_founder_with_two_different_contexts_does_not_start() {
+    let mut config = config(1);
+    config.context = Some("a:7000".into());
+    let how = Start::Bootstrap {
+        context: "b:7000".into(),
+    };
+    let error =
+        start_with_store(config, MemoryLog::default(), how, Counter::default()).unwrap_err();
+    assert!(error.to_string().contains("Config::context"), "{error}");
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn calls_that_wait_report_when_they_give_up() {
     let members = cluster().await;
     members[2].raft.shutdown().await;
@@ -325,7 +349,10 @@ fn config(number: u64) -> Config {
     let mut config = Config::new(id(number));
     config.tick = Duration::from_millis(25);
     let refused = REFUSED.to_vec();
-    config.set_admit(move |_, command| (command != refused).then_some(command));
+    config.set_admit(move |_, command| {
+        assert_ne!(command, UNPARSABLE, "on purpose");
+        (command != refused).then_some(command)
+    });
     config
 }
 
@@ -334,4 +361,5 @@ fn id(number: u64) -> MemberId {
 }
 
 const REFUSED: &[u8] = b"refused";
+const UNPARSABLE: &[u8] = b"unparsable";
 const TIMEOUT: Duration = Duration::from_secs(30);
