@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use swarm_state::worker::{AbsentMembers, GossipMember, HostAnswer, HostCheck};
+use swarm_state::worker::{AbsentMembers, GossipMember, HostAnswer, HostCheck, PeerState};
 use swarm_state::{AssignedNode, NodeId};
 
 use super::{Failure, World};
@@ -248,9 +248,10 @@ impl World {
             running.worker.set_round_trips(round_trips);
         }
 
-        for id in absent.dead.union(&absent.unreachable) {
-            if former.gets_traffic(*id)
-                && let Some(peer) = self.node_with_id(*id)
+        for (id, state) in absent.states() {
+            if matches!(state, PeerState::Silent | PeerState::Unreachable)
+                && former.gets_traffic(id)
+                && let Some(peer) = self.node_with_id(id)
                 && self.is_living(node, peer)
             {
                 self.check(Err(Violation::LivingHostAvoided { node, peer }));
@@ -299,8 +300,8 @@ impl World {
 /// Takes the verdicts of the gossip for those on the hosts.
 fn ignore_answers(absent: &mut AbsentMembers, members: &[GossipMember]) {
     for member in members.iter().filter(|member| !member.is_up) {
-        if absent.away.remove(&member.node) {
-            absent.dead.insert(member.node);
+        if absent.state(member.node) == PeerState::Away {
+            absent.set_state(member.node, PeerState::Silent);
         }
     }
 }

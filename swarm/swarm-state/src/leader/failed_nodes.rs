@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::Leader;
 use crate::object::{Node, Task};
 use crate::spec::{Dispatcher, NodeState};
-use crate::worker::{AbsentMembers, MAX_ROUND_TRIP, queueing_time, session_timeout};
+use crate::worker::{AbsentMembers, MAX_ROUND_TRIP, PeerState, queueing_time, session_timeout};
 use crate::{NodeId, NodeStatusUpdate, Operation, State};
 
 /// What the leader has lately seen of a node's host.
@@ -55,7 +55,7 @@ impl Leader {
             // A lost connection suggests that the daemon or its host has died. Given this hint, gossip
             // can confirm the failure sooner than with its regular probes. Once is enough, because a node that
             // refutes the suspicion has settled the question.
-            let is_absent = members.away.contains(&node) || !members.gets_traffic(node);
+            let is_absent = members.state(node) != PeerState::Up;
             if let Some(session) = self.sessions.get_mut(&node)
                 && !session.is_connected
                 && !session.is_restarting
@@ -66,7 +66,7 @@ impl Leader {
                 self.lost_connections.push_back(node);
             }
 
-            let has_left = members.left.contains(&node)
+            let has_left = members.state(node) == PeerState::Left
                 && self
                     .sessions
                     .get(&node)
@@ -121,10 +121,10 @@ impl Leader {
         let is_overdue =
             self.silence(now, node) > CRASH_GRACE && !self.is_awaited(now, state, node);
         let mut contact = Contact {
-            is_silent: trusts_gossip && is_overdue && members.dead.contains(&node),
+            is_silent: trusts_gossip && is_overdue && members.state(node) == PeerState::Silent,
             since: now,
             returned: None,
-            round_trip: members.round_trip(node),
+            round_trip: members.round_trip(node).unwrap_or_default(),
         };
 
         if let Some(former) = self.contacts.get(&node) {

@@ -30,6 +30,7 @@ pub use endpoint_supervisor::{
 pub use grants::{GrantChange, Grants, VoidGrants};
 pub use liveness::{
     AbsentMembers, GossipMember, HostAnswer, HostCheck, HostReport, Liveness, MAX_ROUND_TRIP,
+    PeerState,
 };
 pub use local_tasks::{AssignmentSource, EarlierTasks, LocalTasks};
 pub use role_change::{ManagerState, RoleChange};

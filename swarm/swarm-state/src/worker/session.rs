@@ -202,7 +202,7 @@ impl WorkerSession {
         let present = connection.node.and_then(|node| self.gossip_addr(node));
         if present.is_some_and(|ip| ip != manager.ip()) {
             self.disconnect(now, None);
-        } else if self.is_dead(manager) && self.round_trip().is_zero() {
+        } else if self.is_dead(manager) && self.round_trip().is_none() {
             // On a slow link, gossip is often wrong and a new session takes long, so the timeout decides there.
             if connection.established.is_some() {
                 self.abandoned_route = Some(connection.route);
@@ -234,13 +234,13 @@ impl WorkerSession {
     pub fn dial_timeout(&self, now: Instant) -> Option<Duration> {
         let timeout = QUICK_DIAL_TIMEOUT
             + queueing_time(self.nodes.len())
-            + self.round_trip() * TIMEOUT_ROUND_TRIPS;
+            + self.round_trip().unwrap_or_default() * TIMEOUT_ROUND_TRIPS;
         (now < self.last_contact + QUICK_DIAL_TIME).then_some(timeout)
     }
 
     /// The time without a message after which the connection is given up.
     pub fn read_timeout(&self) -> Duration {
-        session_timeout(self.nodes.len(), self.round_trip())
+        session_timeout(self.nodes.len(), self.round_trip().unwrap_or_default())
     }
 
     /// Handles an event on the current connection.
@@ -378,11 +378,9 @@ impl WorkerSession {
         Some(session.next_heartbeat.min(session.read_deadline))
     }
 
-    /// The round-trip time to the current manager; zero unless the link is slow.
-    fn round_trip(&self) -> Duration {
-        self.manager()
-            .and_then(|manager| self.round_trips.get(&manager.ip()).copied())
-            .unwrap_or_default()
+    /// The round-trip time to the current manager, if the link is slow.
+    fn round_trip(&self) -> Option<Duration> {
+        self.round_trips.get(&self.manager()?.ip()).copied()
     }
 
     /// Drops the connection if the leader has been silent for too long.

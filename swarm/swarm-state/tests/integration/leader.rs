@@ -9,7 +9,7 @@ use swarm_state::{
 };
 use swarm_state::{
     leader::{Admission, Claim, Input, Leader, Output, SessionId, SessionOutput},
-    worker::AbsentMembers,
+    worker::{AbsentMembers, PeerState},
 };
 
 use crate::support::{World, web};
@@ -20,7 +20,7 @@ fn a_dead_node_is_suspected_after_1500_ms_without_a_message_and_down_4_s_later()
     let node = test.world.nodes[1];
     let session = test.open_session(node);
     assert!(test.sent(session).0.is_some());
-    test.absent.dead.insert(node);
+    test.absent.set_state(node, PeerState::Silent);
     test.run(1400);
     assert_eq!(test.down(), []);
     test.handle(Input::Message(session));
@@ -57,9 +57,10 @@ fn the_heartbeat_period_determines_when_a_silent_node_is_down() {
         let mut test = LeaderTest::new(2);
         test.set_heartbeat_period(seconds);
         test.open_session(test.world.nodes[1]);
-        test.absent
-            .dead
-            .extend(is_dead.then_some(test.world.nodes[1]));
+        if is_dead {
+            test.absent
+                .set_state(test.world.nodes[1], PeerState::Silent);
+        }
         test.run(millis - 100);
         assert_eq!(test.down(), [], "{seconds} s");
         test.run(200);
@@ -75,11 +76,11 @@ fn a_suspicion_ends_only_when_the_node_has_reported_its_tasks() {
     test.world.settle();
     let session = test.open_session(node);
     test.handle(Input::TasksReported(session));
-    test.absent.dead.insert(node);
+    test.absent.set_state(node, PeerState::Silent);
     test.run(2000);
 
     // A new leader knows nothing against the node.
-    test.absent.dead.clear();
+    test.absent.set_state(node, PeerState::Up);
     test.leader.lead(test.now, 2);
     test.run(3000);
     assert!(test.world.state.node(node).unwrap().status.is_suspected);
@@ -181,7 +182,7 @@ fn a_node_that_restarts_stays_ready_for_15_s() {
 fn a_new_leader_waits_for_a_restart_that_was_announced_to_another_one() {
     let mut test = LeaderTest::new(2);
     test.set_heartbeat_period(1);
-    test.absent.away.insert(test.world.nodes[1]);
+    test.absent.set_state(test.world.nodes[1], PeerState::Away);
     test.run(14_900);
     assert_eq!(test.down(), []);
     test.run(200);
@@ -197,7 +198,7 @@ fn an_old_announcement_of_a_restart_does_not_count_in_a_later_term() {
     test.handle(Input::Closed(session));
     test.now += Duration::from_secs(60);
     test.leader.lead(test.now, 3);
-    test.absent.dead.insert(node);
+    test.absent.set_state(node, PeerState::Silent);
     test.run(6000);
     assert_eq!(test.down().len(), 1);
 }
@@ -207,7 +208,7 @@ fn a_node_that_leaves_is_down_when_its_session_ends() {
     let mut test = LeaderTest::new(2);
     let node = test.world.nodes[1];
     let session = test.open_session(node);
-    test.absent.left.insert(node);
+    test.absent.set_state(node, PeerState::Left);
     test.run(1000);
     assert_eq!(test.down(), []);
     test.handle(Input::Closed(session));

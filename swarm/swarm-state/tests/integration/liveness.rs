@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use swarm_state::worker::{GossipMember, HostAnswer, Liveness};
+use swarm_state::worker::{GossipMember, HostAnswer, Liveness, PeerState};
 use swarm_state::{AssignedNode, Assignment, NodeId, assignment};
 
 use crate::support::World;
@@ -25,7 +25,7 @@ fn a_host_is_checked_from_the_suspicion_on_and_fails_only_with_its_daemon() {
     assert!(liveness.absent_members().gets_traffic(peer));
 
     liveness.set_nodes(now, &assignment, &[dead(peer)]);
-    assert_eq!(liveness.absent_members().dead, [peer].into());
+    assert_eq!(liveness.absent_members().state(peer), PeerState::Silent);
 }
 
 #[test]
@@ -44,12 +44,12 @@ fn a_restart_does_not_give_a_silent_host_its_traffic_back() {
 }
 
 #[test]
-fn a_host_without_its_rules_loses_its_traffic_but_is_dead_only_once_it_was_silent() {
+fn a_host_without_its_rules_loses_its_traffic_but_is_silent_only_once_it_was_silent() {
     let (assignment, peer) = two_nodes();
     let (mut liveness, now) = (Liveness::default(), Instant::now());
     liveness.set_nodes(now, &assignment, &[dead(peer)]);
 
-    for (answer, gets_traffic, is_dead) in [
+    for (answer, gets_traffic, is_silent) in [
         (HostAnswer::NotForwarding, false, false),
         (HostAnswer::Echo(Duration::ZERO), true, false),
         (HostAnswer::Silence, false, true),
@@ -58,7 +58,11 @@ fn a_host_without_its_rules_loses_its_traffic_but_is_dead_only_once_it_was_silen
         liveness.handle_answer(now, peer, answer);
         let absent = liveness.absent_members();
         assert_eq!(absent.gets_traffic(peer), gets_traffic, "{answer:?}");
-        assert_eq!(absent.dead.contains(&peer), is_dead, "{answer:?}");
+        assert_eq!(
+            absent.state(peer) == PeerState::Silent,
+            is_silent,
+            "{answer:?}"
+        );
     }
 }
 
@@ -89,7 +93,7 @@ fn a_silent_node_that_the_gossip_has_never_seen_gets_no_traffic_but_is_not_dead(
     liveness.handle_answer(now, peer, HostAnswer::Silence);
 
     let absent = liveness.absent_members();
-    assert!(!absent.gets_traffic(peer) && absent.dead.is_empty());
+    assert_eq!(absent.state(peer), PeerState::Unreachable);
 }
 
 #[test]
@@ -100,10 +104,13 @@ fn a_silent_node_is_not_dead_while_another_manager_reaches_it() {
 
     liveness.handle_report(now, peer);
     liveness.handle_answer(now, peer, HostAnswer::Silence);
-    assert_eq!(liveness.absent_members().unreachable, [peer].into());
+    assert_eq!(
+        liveness.absent_members().state(peer),
+        PeerState::Unreachable
+    );
 
     liveness.handle_answer(now + Duration::from_secs(1), peer, HostAnswer::Silence);
-    assert_eq!(liveness.absent_members().dead, [peer].into());
+    assert_eq!(liveness.absent_members().state(peer), PeerState::Silent);
 }
 
 #[test]
@@ -139,8 +146,8 @@ fn a_link_is_measured_only_until_it_is_fast_again() {
     for millis in [2000, 1000, 500] {
         let now = liveness.poll_timeout().unwrap();
         assert_eq!(
-            liveness.poll_check(now).unwrap().round_trip.as_millis(),
-            millis
+            liveness.poll_check(now).unwrap().round_trip,
+            Some(Duration::from_millis(millis))
         );
         liveness.handle_answer(now, peer, HostAnswer::Echo(Duration::ZERO));
     }

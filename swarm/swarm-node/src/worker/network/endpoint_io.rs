@@ -17,7 +17,7 @@ use swarm_diagnosis::checks::listening::wait_until_listening;
 use swarm_io::Subscriber;
 use swarm_state::{
     Assignment, NetworkId, NodeId, RequestError, RequestErrorKind, TaskId,
-    worker::{self, Condition, EndpointPhase},
+    worker::{self, Condition, EndpointPhase, PeerState},
 };
 use tokio::time::{sleep_until, timeout};
 
@@ -249,7 +249,10 @@ impl EndpointIo {
             // marked as down.
             let absent = self.cluster.absent.get();
             for node in assignment.nodes.iter().filter(|node| !node.down) {
-                if !absent.dead.contains(&node.id) && !absent.unreachable.contains(&node.id) {
+                if !matches!(
+                    absent.state(node.id),
+                    PeerState::Silent | PeerState::Unreachable
+                ) {
                     excused.remove(&node.id);
                 }
             }

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, pin::pin, time::Duration};
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use swarm_state::{
     NodeId,
-    worker::{HostAnswer, HostCheck},
+    worker::{HostAnswer, HostCheck, PeerState},
 };
 use tokio::time::{Sleep, sleep};
 
@@ -59,7 +59,8 @@ impl<'a> Attempts<'a> {
 
             // Connections start once the first echo is overdue, so that a dead host does not take twice as
             // long to detect. They overlap, because TCP takes a second to retransmit a lost SYN.
-            let needs_connection = !self.can_echo || interval * attempt > round_trip;
+            let is_overdue = interval * attempt > round_trip.unwrap_or_default();
+            let needs_connection = !self.can_echo || is_overdue;
             if needs_connection && connected.is_none() && attempt % ECHOES_PER_CONNECTION == 1 {
                 self.connections
                     .push(Box::pin(connect(cluster, network, node)));
@@ -151,7 +152,9 @@ pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetw
         match answer {
             HostAnswer::Silence | HostAnswer::NotForwarding => silences += 1,
             // A node that has left has removed its networks, but its host still refuses connections.
-            HostAnswer::Connection(_) if cluster.absent.get().left.contains(&node) => return,
+            HostAnswer::Connection(_) if cluster.absent.get().state(node) == PeerState::Left => {
+                return;
+            }
             HostAnswer::Echo(_) | HostAnswer::Connection(_) => {
                 silences = 0;
                 sleep(RECHECK_INTERVAL).await;

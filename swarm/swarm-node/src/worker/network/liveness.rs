@@ -1,4 +1,4 @@
-//! Drives [`Liveness`], which classifies peers as up, away (only the kernel responds) or silent (nothing responds).
+//! Drives [`Liveness`], which decides the [`PeerState`] of every other node.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use swarm_io::Publisher;
 use swarm_state::{
     NodeId,
-    worker::{AbsentMembers, HostAnswer, HostReport, Liveness},
+    worker::{AbsentMembers, HostAnswer, HostReport, Liveness, PeerState},
 };
 use tokio::sync::mpsc;
 
@@ -116,8 +116,10 @@ fn publish(
         return;
     }
 
-    for node in absent.dead.difference(&former.dead) {
-        tracing::info!(peer = %node, "a node does not answer; new connections avoid it");
+    for (node, state) in absent.states() {
+        if state == PeerState::Silent && former.state(node) != PeerState::Silent {
+            tracing::info!(peer = %node, "a node does not answer; new connections avoid it");
+        }
     }
     if absent.without_traffic() != former.without_traffic() || absent.gone != former.gone {
         network.set_absent_members(&absent);

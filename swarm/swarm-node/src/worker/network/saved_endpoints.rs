@@ -16,7 +16,10 @@ use overlay_dataplane::HostProfile;
 use overlay_gossip::tokio::Agent;
 use serde::{Deserialize, Serialize};
 use swarm_io::files;
-use swarm_state::{ListChanges, ListItem, NetworkId, NodeId, TaskId, worker::AbsentMembers};
+use swarm_state::{
+    ListChanges, ListItem, NetworkId, NodeId, TaskId,
+    worker::{AbsentMembers, PeerState},
+};
 use tokio::time::sleep;
 
 use super::{NodeNetwork, endpoints::SavedEndpoint};
@@ -55,10 +58,11 @@ pub(in crate::worker) async fn restore(data_dir: &Path, network: &NodeNetwork) {
         }
     };
 
-    network.set_absent_members(&AbsentMembers {
-        unreachable: saved.silent_nodes,
-        ..AbsentMembers::default()
-    });
+    let mut absent = AbsentMembers::default();
+    for node in saved.silent_nodes {
+        absent.set_state(node, PeerState::Unreachable);
+    }
+    network.set_absent_members(&absent);
 
     network.set_saved_profiles(saved.profiles);
     saved

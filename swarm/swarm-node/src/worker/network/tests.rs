@@ -3,7 +3,7 @@ use overlay_dataplane::AccessPolicy;
 use overlay_gossip::{NodeName, Profile, Record};
 use serde_json::json;
 use swarm_io::addresses::{MappedAddr, NodeAddresses};
-use swarm_state::{NetworkId, ServiceId};
+use swarm_state::{NetworkId, ServiceId, worker::PeerState};
 
 use super::{discovery::Discovery, introduction::introduce, *};
 use crate::{config::NodeConfig, worker::cluster::ClusterWatch};
@@ -64,7 +64,7 @@ fn an_endpoint_gets_new_connections_until_its_node_has_failed() {
     assert!(swarm.network.is_ready(swarm.web));
 
     let mut absent = AbsentMembers::default();
-    absent.dead.insert(swarm.node);
+    absent.set_state(swarm.node, PeerState::Silent);
     swarm.network.set_absent_members(&absent);
     assert!(swarm.network.is_ready(swarm.web), "only a suspicion");
 
@@ -73,7 +73,7 @@ fn an_endpoint_gets_new_connections_until_its_node_has_failed() {
     assert_eq!(swarm.phases(), [(swarm.web, Phase::Gone)]);
 
     absent.gone.clear();
-    absent.away.append(&mut absent.dead);
+    absent.set_state(swarm.node, PeerState::Away);
     swarm.network.set_absent_members(&absent);
     assert!(swarm.network.is_ready(swarm.web));
 
