@@ -13,7 +13,7 @@ use swarm_diagnosis::{
     findings::{Cause, Finding},
     wording::wording,
 };
-use swarm_io::{Lock, LockGuard, Publisher, files};
+use swarm_io::{Lock, LockGuard, Publisher, Subscriber, files};
 use swarm_state::{
     epochs::{EpochChain, EpochStatus},
     object::Epoch,
@@ -53,7 +53,7 @@ pub(crate) struct Successor {
 pub(crate) struct Epochs {
     pub(crate) stored: StoredEpoch,
     /// Set once the node has decided to leave its epoch.
-    pub(crate) successor: Publisher<Option<Successor>>,
+    successor: Publisher<Option<Successor>>,
     /// Contains our epoch and the managers that we have refused to follow in it.
     contest_file: PathBuf,
     started: Instant,
@@ -116,6 +116,21 @@ impl Epochs {
 
     pub(crate) const fn own(&self) -> Epoch {
         self.stored.chain.epoch
+    }
+
+    /// Records the decision to leave this epoch. The node then stops, and starts again in the other one.
+    pub(crate) fn follow(&self, successor: Successor) {
+        self.successor.set(Some(successor));
+    }
+
+    pub(crate) fn watch_successor(&self) -> Subscriber<Option<Successor>> {
+        self.successor.subscribe()
+    }
+
+    /// Whether the node has decided to leave this epoch.
+    #[cfg(feature = "manager")]
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.successor.get().is_some()
     }
 
     pub(crate) fn statement(&self) -> Statement {

@@ -63,7 +63,7 @@ pub(crate) async fn maintain(config: &NodeConfig, worker: &Worker, manager: &Man
                 "changed the lock of this manager"
             );
             present = Some(wanted);
-            manager.saved_unlock_key.set(wanted);
+            manager.unlock_key_saved(wanted);
         }
 
         if status.try_changed().await.is_err() {
@@ -80,9 +80,8 @@ pub(crate) async fn wait_until_saved(manager: &Manager, former: Option<UnlockKey
         return;
     }
 
-    let is_saved = manager
-        .saved_unlock_key
-        .wait_until(|saved| *saved == unlock_key(manager));
+    let mut saved_keys = manager.watch_saved_unlock_key();
+    let is_saved = saved_keys.wait_until(|saved| *saved == unlock_key(manager));
 
     // Ignore a timeout: the command has taken effect either way, and `maintain` logs its own failures.
     let _ = tokio::time::timeout(SAVE_TIMEOUT, is_saved).await;

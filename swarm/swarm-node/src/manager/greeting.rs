@@ -61,7 +61,7 @@ pub(super) async fn welcome(
     };
 
     let epochs = manager.credentials().epochs;
-    if epochs.successor.get().is_some() {
+    if epochs.is_superseded() {
         refusal = Some(Refusal::Replaced);
     } else if let Err(error) = check_version(
         manager,

@@ -73,7 +73,7 @@ pub(crate) struct ManagerCore {
     pub(crate) node: NodeId,
     pub(crate) data_key: DataKey,
     /// The unlock key with which the data key was last saved by this process.
-    pub(crate) saved_unlock_key: Publisher<Option<UnlockKey>>,
+    saved_unlock_key: Publisher<Option<UnlockKey>>,
     /// The epoch of the Raft group.
     pub(super) epoch: Epoch,
     pub(crate) duplicates: Duplicates,
@@ -190,6 +190,15 @@ impl ManagerCore {
     pub(crate) fn set_gossip(&self, gossip: Agent, absent: Subscriber<AbsentMembers>) {
         let _ = self.absent.set(absent);
         let _ = self.gossip.set(gossip);
+    }
+
+    /// Records that the manager's files are now locked with this key, or not at all.
+    pub(super) fn unlock_key_saved(&self, key: Option<UnlockKey>) {
+        self.saved_unlock_key.set(key);
+    }
+
+    pub(super) fn watch_saved_unlock_key(&self) -> Subscriber<Option<UnlockKey>> {
+        self.saved_unlock_key.subscribe()
     }
 
     pub(crate) fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R {

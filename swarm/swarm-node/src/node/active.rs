@@ -33,7 +33,7 @@ pub(crate) struct ActiveNode {
     /// Raised if a task of the worker or the manager panics.
     pub(super) alarm: Alarm,
     /// Why the last attempt to change its role has failed.
-    pub(super) role_failure: Publisher<Option<String>>,
+    role_failure: Publisher<Option<String>>,
     upkeep: TaskGroup,
     has_stopped: Publisher<bool>,
 }
@@ -203,13 +203,25 @@ impl ActiveNode {
 
     /// Returns when the node has decided to enter another epoch.
     pub(super) async fn superseded(&self) -> Successor {
-        let mut successors = self.credentials().epochs.successor.subscribe();
+        let mut successors = self.credentials().epochs.watch_successor();
         loop {
             if let Some(successor) = successors.latest() {
                 return successor;
             }
             successors.changed().await;
         }
+    }
+
+    pub(super) fn role_change_failed(&self, reason: String) {
+        self.role_failure.set(Some(reason));
+    }
+
+    pub(super) fn forget_role_failure(&self) {
+        self.role_failure.set(None);
+    }
+
+    pub(super) fn role_failure(&self) -> Option<String> {
+        self.role_failure.get()
     }
 
     /// Whether `stop` or `remove` has begun.

@@ -13,7 +13,7 @@ use swarm_state::{RequestError, RequestErrorKind, election::LEADER_TIMEOUT, spec
 use tokio::{sync::OwnedMutexGuard, time::timeout};
 use tracing::{Instrument, Span};
 
-use super::{Membership, RawNode, data_dir::Stage};
+use super::{Membership, RawNode};
 use crate::{
     errors::{closed, unavailable},
     worker::Worker,
@@ -56,7 +56,7 @@ impl RawNode {
     /// then block everyone behind it in the queue, including the shutdown.
     pub(super) async fn begin_transition(&self) -> Result<OwnedMutexGuard<()>, RequestError> {
         let transition = Arc::clone(&self.inner.transition).lock_owned().await;
-        if self.inner.stage.get() != Stage::Running {
+        if !self.inner.lifecycle.is_running() {
             return Err(self.why_closed());
         }
         Ok(transition)

@@ -82,7 +82,7 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
                 }
             }
             Err(error) if matches!(error.downcast_ref(), Some(RenewError::Removed)) => {
-                worker.set_removed();
+                worker.note_removal();
                 return;
             }
             Err(error) => {

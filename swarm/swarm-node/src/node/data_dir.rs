@@ -9,8 +9,10 @@ use std::{
     time::Duration,
 };
 
-use swarm_io::{Lock, Publisher, Subscriber, blocking};
+use swarm_io::{Lock, Subscriber, blocking};
 use tokio::time::timeout;
+
+use super::lifecycle::Stage;
 
 /// Why a node could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -40,14 +42,6 @@ pub enum StartError {
     },
 }
 
-/// The shutdown progress of the node that holds a directory.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Stage {
-    Running,
-    Stopping,
-    Stopped,
-}
-
 /// Held while a node runs. The kernel releases it when the process exits.
 #[derive(Debug)]
 pub(super) struct DataDirLock {
@@ -62,13 +56,6 @@ struct DirId(u64, u64);
 /// The lock holders in this process. A dropped node stops in the background with no handle left to await, so
 /// the next node looks it up here and waits for it.
 static HOLDERS: Lock<BTreeMap<DirId, Subscriber<Stage>>> = Lock::new(BTreeMap::new());
-
-impl Stage {
-    /// Advances a node to this stage. A node never goes back to an earlier one.
-    pub(super) fn announce(self, stage: &Publisher<Self>) {
-        stage.update(|current| *current = self.max(*current));
-    }
-}
 
 impl DataDirLock {
     /// Creates and locks the directory. `stage` lets a later node see when this one is stopping.

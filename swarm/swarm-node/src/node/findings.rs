@@ -4,7 +4,7 @@ use std::{pin::pin, time::Duration};
 
 use overlay_dataplane::health::Pace;
 use swarm_diagnosis::findings::{Cause, Finding, disk, host, log::FindingLog};
-use swarm_io::{Subscriber, files, tick};
+use swarm_io::{Publisher, Subscriber, files, tick};
 use swarm_state::spec::NodeRole;
 
 use super::{ActiveNode, RawNode, replaced_logs};
@@ -12,13 +12,22 @@ use super::{ActiveNode, RawNode, replaced_logs};
 /// A disk is reported as hung after this long. An fsync can take a few seconds on one that is merely busy.
 const HANG_TIME: Duration = Duration::from_secs(5);
 
+/// The results of the checks that run for as long as the node does.
+#[derive(Debug, Default)]
+pub(super) struct LatestFindings {
+    /// All findings, as of the last check.
+    all: Publisher<Vec<Finding>>,
+    /// The result of the last check of the data directory and its file system.
+    disk: Publisher<Vec<Finding>>,
+}
+
 impl RawNode {
     /// Returns this node's current problems, each with a suggested fix. The list is empty on a healthy node.
     /// Findings are also logged when they appear and when they clear.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        findings.extend(self.inner.disk_findings.get());
+        findings.extend(self.inner.findings.disk.get());
         let engine = self.inner.config.container_engine();
         findings.extend(engine.as_ref().and_then(host::examine_engine));
         #[cfg(feature = "unstable")]
@@ -53,18 +62,18 @@ impl RawNode {
     }
 
     pub(crate) fn subscribe_to_findings(&self) -> Subscriber<Vec<Finding>> {
-        self.inner.findings.subscribe()
+        self.inner.findings.all.subscribe()
     }
 
     fn stuck_promotion(&self, node: &ActiveNode) -> Option<Finding> {
         if !self.is_changing_to(NodeRole::Manager) {
             // The next promotion must not be blamed for this one's failure.
-            node.role_failure.set(None);
+            node.forget_role_failure();
             return None;
         }
 
         let reason = if cfg!(feature = "manager") {
-            node.role_failure.get()?
+            node.role_failure()?
         } else {
             "it was built without the feature `manager`".to_owned()
         };
@@ -117,7 +126,7 @@ fn full_gossip(stats: &overlay_gossip::Stats) -> Option<Finding> {
 
 async fn watch_disk(node: RawNode) {
     let data_dir = &node.inner.config.data_dir;
-    let set_findings = |findings| drop(node.inner.disk_findings.set(findings));
+    let set_findings = |findings| drop(node.inner.findings.disk.set(findings));
     let mut write_times = disk::WriteTimes::default();
 
     // Queue the checks under their own path, so that they hold up no other file but shutdown still waits for
@@ -186,7 +195,7 @@ async fn log_swarm_changes(node: RawNode) {
 /// Passes the current findings to subscribers and to the worker, which reports them to the managers.
 fn publish(node: &RawNode) -> Vec<Finding> {
     let findings = node.findings();
-    node.inner.findings.set_if_different(findings.clone());
+    node.inner.findings.all.set_if_different(findings.clone());
     if let Some(node) = node.active() {
         node.worker.diagnostics().findings.set(findings.clone());
     }

@@ -8,9 +8,7 @@ use swarm_io::{TaskFailure, files, is_new_failure};
 use swarm_state::RequestError;
 use tokio::time::sleep;
 
-use super::{
-    Membership, RawNode, active::ActiveNode, address, data_dir::Stage, duplicate, replaced_logs,
-};
+use super::{Membership, RawNode, active::ActiveNode, address, duplicate, replaced_logs};
 use crate::{
     epoch::Successor,
     launch::Launch,
@@ -114,7 +112,7 @@ impl RawNode {
                     if is_new_failure(node.node_id, &error) {
                         tracing::warn!(node = %node.node_id, error, "cannot change the node's role");
                     }
-                    node.role_failure.set(Some(error));
+                    node.role_change_failed(error);
 
                     // If the node has stopped, the new role was persisted but failed to start.
                     if node.has_stopped() {
@@ -144,7 +142,7 @@ impl RawNode {
             Occasion::Failure(failure) => {
                 // A node that runs without one of its parts would look healthy, so shut it down.
                 self.inner.alarm.raise(failure);
-                Stage::Stopping.announce(&self.inner.stage);
+                self.inner.lifecycle.request_stop();
             }
         }
     }

@@ -5,11 +5,14 @@ use std::net::IpAddr;
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, host};
 use swarm_diagnosis::wording::wording;
-use swarm_io::{blocking, files};
+use swarm_io::{Publisher, blocking, files};
 use swarm_state::{RequestError, RequestErrorKind, TaskId};
 
 use super::{Membership, RawNode};
-use crate::errors::{host_error, invalid_argument};
+use crate::{
+    config::NodeConfig,
+    errors::{host_error, invalid_argument},
+};
 
 /// The interface of a local task on `docker_gwbridge`.
 #[derive(Clone, Debug)]
@@ -21,6 +24,18 @@ pub struct GatewayEndpoint {
     pub name: String,
     /// The interface's IPv4 address, followed by an IPv6 address if ports are published over IPv6.
     pub addresses: Vec<IpAddr>,
+}
+
+/// The operator's choice for the gateway bridge, as it is saved in the data directory.
+#[derive(Debug)]
+pub(super) struct GatewayChoice(Publisher<Option<Ipv4Net>>);
+
+impl GatewayChoice {
+    pub(super) async fn load(config: &NodeConfig) -> Self {
+        let reading = config.clone();
+        let saved = files::with(&config.data_dir, move |_| reading.configured_gateway()).await;
+        Self(Publisher::new(saved))
+    }
 }
 
 impl RawNode {
@@ -65,7 +80,7 @@ impl RawNode {
         if let Some(node) = self.active() {
             return Some(node.worker.data_plane().gateway_network());
         }
-        self.inner.gateway.get()
+        self.inner.gateway.0.get()
     }
 
     /// Sets the address and prefix of `docker_gwbridge`, such as `10.11.0.1/16`, for every swarm this data
@@ -99,7 +114,7 @@ impl RawNode {
         };
         saved.map_err(host_error)?;
 
-        self.inner.gateway.set(address);
+        self.inner.gateway.0.set(address);
         Ok(())
     }
 }

@@ -14,7 +14,9 @@ use tracing::Instrument;
 
 use super::{
     Inner, Membership, RawNode,
-    data_dir::{DataDirLock, Stage, StartError},
+    data_dir::{DataDirLock, StartError},
+    findings::LatestFindings,
+    lifecycle::{Lifecycle, Stage},
     store_writes::WriteQueue,
 };
 #[cfg(feature = "unstable")]
@@ -23,7 +25,7 @@ use crate::{config::NodeConfig, state_file::check_version, worker::attachments::
 
 /// Shared by the handles that a program holds. Dropping it stops the node.
 #[derive(Debug)]
-pub(super) struct Owner(Arc<Publisher<Stage>>);
+pub(super) struct Owner(Arc<Lifecycle>);
 
 struct Supervisor {
     node: RawNode,
@@ -52,21 +54,21 @@ impl RawNode {
             return Err(StartError::Version { path, source });
         }
 
-        let stage = Arc::new(Publisher::new(Stage::Running));
-        let data_dir = DataDirLock::acquire(&config.data_dir, stage.subscribe()).await?;
+        let lifecycle = Arc::new(Lifecycle::default());
+        let data_dir = DataDirLock::acquire(&config.data_dir, lifecycle.subscribe()).await?;
 
-        let reading = config.clone();
-        let gateway = files::with(&config.data_dir, move |_| reading.configured_gateway()).await;
+        #[cfg(feature = "unstable")]
+        let gateway = super::gateway::GatewayChoice::load(&config).await;
 
         let alarm = Alarm::default();
         let tasks = TaskGroup::new(&alarm, config.span());
         let node = Self {
-            _owner: Some(Arc::new(Owner(stage.clone()))),
+            _owner: Some(Arc::new(Owner(lifecycle.clone()))),
             inner: Arc::new(Inner {
                 config,
                 tasks: tasks.spawner(),
                 alarm,
-                stage,
+                lifecycle,
                 membership: Publisher::new(Membership::Inactive),
                 transition: Arc::default(),
                 interruption: Lock::default(),
@@ -78,9 +80,9 @@ impl RawNode {
                 health_changes: crate::worker::HealthChanges::default(),
                 standby: Lock::default(),
                 data_key: Publisher::default(),
-                gateway: Publisher::new(gateway),
-                findings: Publisher::default(),
-                disk_findings: Publisher::default(),
+                #[cfg(feature = "unstable")]
+                gateway,
+                findings: LatestFindings::default(),
                 clone_finding: Publisher::default(),
             }),
         };
@@ -117,12 +119,8 @@ impl RawNode {
     /// Stops the node. Its tasks and the kernel's networking state stay for the next node, which can
     /// use the data directory as soon as this returns.
     pub async fn shutdown(&self) {
-        Stage::Stopping.announce(&self.inner.stage);
-
-        self.inner
-            .stage
-            .wait_until(|stage| *stage == Stage::Stopped)
-            .await;
+        self.inner.lifecycle.request_stop();
+        self.inner.lifecycle.reached(Stage::Stopped).await;
     }
 
     /// Returns when one of the node's tasks has failed. The node then shuts down.
@@ -180,8 +178,8 @@ impl Supervisor {
     async fn run(self) {
         let inner = &self.node.inner;
         tokio::select! {
-            _ = inner.stage.wait_until(|stage| *stage != Stage::Running) => {}
-            _ = inner.alarm.raised() => Stage::Stopping.announce(&inner.stage),
+            () = inner.lifecycle.reached(Stage::Stopping) => {}
+            _ = inner.alarm.raised() => inner.lifecycle.request_stop(),
         }
 
         // Wait for the running transition to finish, and keep the lock so that no other one starts.
@@ -210,13 +208,13 @@ impl Drop for Supervisor {
         // Release the lock before announcing, because `shutdown` promises that the directory is free when it
         // returns.
         self.data_dir = None;
-        Stage::Stopped.announce(&self.node.inner.stage);
+        self.node.inner.lifecycle.confirm_stop();
     }
 }
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        Stage::Stopping.announce(&self.0);
+        self.0.request_stop();
     }
 }
 
@@ -283,10 +281,7 @@ mod tests {
         let node = RawNode::start(NodeConfig::new(dir.path())).await.unwrap();
         node.inner.tasks.spawn("faulty", async { panic!("a bug") });
 
-        node.inner
-            .stage
-            .wait_until(|stage| *stage == Stage::Stopped)
-            .await;
+        node.inner.lifecycle.reached(Stage::Stopped).await;
         let error = node.leave(true).await.unwrap_err();
         assert_eq!(error.kind, RequestErrorKind::Closed);
         assert!(error.message.contains("\"faulty\" panicked: a bug"));

@@ -34,6 +34,7 @@ mod join;
 mod last_known;
 mod leave;
 mod life;
+mod lifecycle;
 mod membership;
 mod other_epochs;
 #[cfg(feature = "unstable")]
@@ -63,7 +64,6 @@ mod unlock;
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
-use ipnet::Ipv4Net;
 use swarm_diagnosis::findings::Finding;
 use swarm_io::{Alarm, Lock, Publisher, Spawner, Subscriber};
 use swarm_state::{Change, RequestError, RequestErrorKind};
@@ -79,7 +79,7 @@ pub(crate) use self::{
     rejoin::Invitation,
     store::{StoreReader, StoreView},
 };
-use self::{data_dir::Stage, life::Owner};
+use self::{findings::LatestFindings, life::Owner, lifecycle::Lifecycle};
 #[cfg(feature = "unstable")]
 pub use self::{
     gateway::GatewayEndpoint,
@@ -112,7 +112,7 @@ struct Inner {
     config: NodeConfig,
     tasks: Spawner,
     alarm: Alarm,
-    stage: Arc<Publisher<Stage>>,
+    lifecycle: Arc<Lifecycle>,
     membership: Publisher<Membership>,
     /// Held during a transition.
     transition: Arc<sync::Mutex<()>>,
@@ -133,16 +133,9 @@ struct Inner {
     standby: Lock<Option<Standby>>,
     /// The data key, cached so that an autolocked manager can restart in-process without being unlocked again.
     data_key: Publisher<Option<DataKey>>,
-    /// The operator's choice for the gateway bridge, as it is saved in the data directory.
-    #[cfg_attr(
-        not(feature = "unstable"),
-        expect(dead_code, reason = "only the daemon asks")
-    )]
-    gateway: Publisher<Option<Ipv4Net>>,
-    /// All findings, as of the last check.
-    findings: Publisher<Vec<Finding>>,
-    /// The result of the last check of the data directory and its file system.
-    disk_findings: Publisher<Vec<Finding>>,
+    #[cfg(feature = "unstable")]
+    gateway: gateway::GatewayChoice,
+    findings: LatestFindings,
     /// Set while this host is known to be a clone of another node.
     clone_finding: Publisher<Option<Finding>>,
 }

@@ -96,10 +96,10 @@ async fn meet(worker: &Worker, manager: Option<&Manager>, mut addrs: BTreeSet<So
         let statement = welcome.statement;
         match decide(epochs, manager, has_manager, &statement.status) {
             Decision::Follow => {
-                epochs.successor.set(Some(Successor {
+                epochs.follow(Successor {
                     statement,
                     manager: addr,
-                }));
+                });
                 return;
             }
             Decision::Wait if statement.status.is_contested => epochs.note_conflict(addr),

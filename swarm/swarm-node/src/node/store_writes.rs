@@ -18,7 +18,7 @@ use swarm_state::{
 use tokio::sync::{Notify, oneshot};
 use tracing::{Instrument, Span};
 
-use super::{ActiveNode, RawNode, data_dir::Stage};
+use super::{ActiveNode, RawNode, lifecycle::Stage};
 use crate::{
     clock,
     errors::{closed, outcome_unknown, unavailable},
@@ -75,7 +75,7 @@ impl RawNode {
         tokio::select! {
             biased;
             Ok(result) = result => return result,
-            _ = self.inner.stage.wait_until(|stage| *stage == Stage::Stopped) => {}
+            () = self.inner.lifecycle.reached(Stage::Stopped) => {}
         }
 
         match place.withdraw() {

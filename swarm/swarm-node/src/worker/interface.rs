@@ -69,12 +69,12 @@ impl Worker {
 
     /// Whether the managers have removed this node.
     pub(crate) fn watch_removed(&self) -> Subscriber<bool> {
-        self.managers.removed.subscribe()
+        self.managers.watch_removed()
     }
 
     /// Records a removal that the node has learned of outside its session.
-    pub(crate) fn set_removed(&self) {
-        self.managers.removed.set(true);
+    pub(crate) fn note_removal(&self) {
+        self.managers.note_removal();
     }
 
     /// Watches for the original's address, which is set if the leader finds this host to be a clone.
@@ -109,7 +109,7 @@ impl Worker {
     /// Lets the node follow these managers, even though they may lack what its own manager has told it.
     #[cfg(feature = "manager")]
     pub(crate) fn abandon_history(&self, managers: Vec<SocketAddr>) {
-        self.managers.history.position.set(None);
+        self.managers.history.abandon();
         for manager in managers {
             self.managers.add_address(manager);
         }
@@ -194,13 +194,13 @@ impl Worker {
     /// Reads the host's routes now, and has the session report them if they have changed.
     #[cfg(feature = "manager")]
     pub(crate) async fn report_routes(&self) -> Option<HostNetworks> {
-        super::host_routes::update(&self.network, &self.reports.host_routes).await;
-        self.reports.host_routes.get()
+        super::host_routes::update(&self.network, &self.reports).await;
+        self.reports.host_routes()
     }
 
     /// Reports a host network that overlaps the gateway bridge.
     pub(crate) fn gateway_finding(&self) -> Option<Finding> {
-        gateway::examine(&self.reports.host_routes.get()?)
+        gateway::examine(&self.reports.host_routes()?)
     }
 
     pub(crate) fn diagnostics(&self) -> &Diagnostics {

@@ -1,8 +1,8 @@
 //! What the session reports to the leader.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use swarm_io::Publisher;
+use swarm_io::{Publisher, Subscriber};
 #[cfg(feature = "unstable")]
 use swarm_state::{AssignedTask, Assignment};
 use swarm_state::{
@@ -15,14 +15,14 @@ use tokio::{sync::Notify, time::timeout};
 #[derive(Debug, Default)]
 pub(super) struct ReportSenders {
     /// The statuses of local tasks, kept until the managers know that they have finished.
-    pub(super) tasks: Publisher<Arc<BTreeMap<TaskId, TaskStatus>>>,
+    tasks: Publisher<Arc<BTreeMap<TaskId, TaskStatus>>>,
     /// The networks that the host has its own routes to. `None` until they have been read.
-    pub(super) host_routes: Publisher<Option<HostNetworks>>,
+    host_routes: Publisher<Option<HostNetworks>>,
     /// The node no longer uses any address that was released up to this release sequence.
     pub(super) release_seq: Publisher<u64>,
     pub(super) restart: RestartNotice,
     /// Whether the host is shutting down, which is part of the node's description.
-    pub(super) is_shutting_down: Publisher<bool>,
+    is_shutting_down: Publisher<bool>,
 }
 
 /// Tells the leader that the daemon will start again, so that it does not replace the tasks.
@@ -38,7 +38,16 @@ const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
 /// a busy host.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The statuses of tasks.
 impl ReportSenders {
+    pub(super) fn statuses(&self) -> Arc<BTreeMap<TaskId, TaskStatus>> {
+        self.tasks.get()
+    }
+
+    pub(super) fn watch_statuses(&self) -> Subscriber<Arc<BTreeMap<TaskId, TaskStatus>>> {
+        self.tasks.subscribe()
+    }
+
     #[cfg(feature = "unstable")]
     pub(super) fn set_task_status(&self, task: TaskId, status: TaskStatus) {
         self.tasks.update(|tasks| {
@@ -75,6 +84,41 @@ impl ReportSenders {
             .tasks
             .wait_until(|tasks| !tasks.values().any(is_about_to_start));
         let _ = timeout(START_TIMEOUT, have_started).await;
+    }
+}
+
+/// The state of the host.
+impl ReportSenders {
+    pub(super) fn host_routes(&self) -> Option<HostNetworks> {
+        self.host_routes.get()
+    }
+
+    pub(super) fn watch_host_routes(&self) -> Subscriber<Option<HostNetworks>> {
+        self.host_routes.subscribe()
+    }
+
+    /// Reports the routes that `read` returns. After an error, the report stays as it is.
+    pub(super) async fn refresh_host_routes(
+        &self,
+        read: impl Future<Output = io::Result<HostNetworks>>,
+    ) -> io::Result<()> {
+        let routes = read.await?;
+        self.host_routes.set_if_different(Some(routes));
+        Ok(())
+    }
+
+    pub(super) fn is_shutting_down(&self) -> bool {
+        self.is_shutting_down.get()
+    }
+
+    pub(super) fn watch_shutdown(&self) -> Subscriber<bool> {
+        self.is_shutting_down.subscribe()
+    }
+
+    /// Has the session tell the leader that the host is shutting down.
+    #[cfg(feature = "unstable")]
+    pub(super) fn announce_shutdown(&self) {
+        self.is_shutting_down.set(true);
     }
 }
 

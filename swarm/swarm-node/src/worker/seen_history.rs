@@ -17,9 +17,9 @@ pub(super) struct SeenHistory {
     path: PathBuf,
     /// A position that was saved for another node or epoch means nothing.
     owner: (NodeId, Epoch),
-    pub(super) position: Publisher<Option<HistoryPosition>>,
+    position: Publisher<Option<HistoryPosition>>,
     /// Whether the node's assignment comes from a history that its leader lacks.
-    pub(super) has_diverged: Publisher<bool>,
+    has_diverged: Publisher<bool>,
 }
 
 impl SeenHistory {
@@ -41,6 +41,35 @@ impl SeenHistory {
             position: Publisher::new(position),
             has_diverged: Publisher::new(false),
         }
+    }
+
+    /// The last position that a leader has confirmed, or `None` if the node can follow any history.
+    pub(super) fn position(&self) -> Option<HistoryPosition> {
+        self.position.get()
+    }
+
+    pub(super) fn leader_has_reached(&self, position: HistoryPosition) {
+        self.position.set(Some(position));
+    }
+
+    /// Gives up the history that the node has followed so far, so that it can follow managers that lack it.
+    pub(super) fn abandon(&self) {
+        self.position.set(None);
+    }
+
+    pub(super) fn has_diverged(&self) -> bool {
+        self.has_diverged.get()
+    }
+
+    /// Records that the leader lacks the history from which the node's assignment comes.
+    pub(super) fn note_divergence(&self) {
+        self.has_diverged.set(true);
+    }
+
+    /// Records that the node has taken an assignment from its leader. Returns whether the previous one came
+    /// from another history.
+    pub(super) fn note_assignment(&self) -> bool {
+        self.has_diverged.set(false)
     }
 
     /// Saves the positions that are set after this call, until the worker stops.

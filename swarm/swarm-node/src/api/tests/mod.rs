@@ -76,7 +76,7 @@ async fn what_a_worker_says_about_another_epoch_raises_no_conflict() {
             .exchange(json!({"hello": "greet"}), &[], "/refusal")
             .await;
         assert_eq!(welcome.unwrap(), "other_epoch");
-        assert!(epochs.successor.get().is_none());
+        assert!(!epochs.is_superseded());
         assert_eq!(
             (epochs.conflict(), epochs.refused_epochs()),
             (None, Vec::new())

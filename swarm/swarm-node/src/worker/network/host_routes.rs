@@ -12,7 +12,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, health::Pace, host};
 use overlay_linux::notifications::Notifications;
-use swarm_io::{DutyCycle, Publisher, blocking, files, tick};
+use swarm_io::{DutyCycle, blocking, files, tick};
 use swarm_state::{Assignment, object::HostNetworks};
 
 use super::NodeNetwork;
@@ -48,9 +48,7 @@ pub(in crate::worker) async fn run(network: Arc<NodeNetwork>, reports: Arc<Repor
         let config = network.config.clone();
         let servers = blocking(move || dns_servers(&config)).await.ok();
         if has_changed || read_with.as_ref() != Some(&servers) {
-            read_with = update(&network, &reports.host_routes)
-                .await
-                .then_some(servers);
+            read_with = update(&network, &reports).await.then_some(servers);
         }
 
         tick(READS.pause_after(start.elapsed())).await;
@@ -58,18 +56,11 @@ pub(in crate::worker) async fn run(network: Arc<NodeNetwork>, reports: Arc<Repor
 }
 
 /// Reads the routes once. On error, returns false and leaves the report unchanged.
-pub(in crate::worker) async fn update(
-    network: &NodeNetwork,
-    report: &Publisher<Option<HostNetworks>>,
-) -> bool {
+pub(in crate::worker) async fn update(network: &NodeNetwork, reports: &ReportSenders) -> bool {
     let config = network.config.clone();
     let gateway = network.data_plane.gateway_network();
-    let Ok(routes) = blocking(move || read(&config, gateway)).await else {
-        return false;
-    };
-
-    report.set_if_different(Some(routes));
-    true
+    let routes = blocking(move || read(&config, gateway));
+    reports.refresh_host_routes(routes).await.is_ok()
 }
 
 /// The addresses of the node, and the networks that its host uses.

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use swarm_diagnosis::findings::leader_contact::LeaderContact;
-use swarm_io::{Lock, Publisher};
+use swarm_io::{Lock, Publisher, Subscriber};
 
 use crate::{
     credentials::Credentials,
@@ -22,7 +22,7 @@ pub(crate) struct ManagerAccess {
     suggested: Lock<Vec<SocketAddr>>,
     credentials: Publisher<Credentials>,
     /// Whether the managers have removed the node from the swarm.
-    pub(in crate::worker) removed: Publisher<bool>,
+    removed: Publisher<bool>,
     pub(in crate::worker) contact: Arc<LeaderContact>,
     pub(in crate::worker) history: Arc<SeenHistory>,
 }
@@ -94,6 +94,15 @@ impl ManagerAccess {
                 addresses.insert(0, manager);
             }
         });
+    }
+
+    /// Records that a manager has said that this node was removed. That is final.
+    pub(in crate::worker) fn note_removal(&self) {
+        self.removed.set(true);
+    }
+
+    pub(in crate::worker) fn watch_removed(&self) -> Subscriber<bool> {
+        self.removed.subscribe()
     }
 
     pub(crate) fn credentials(&self) -> Credentials {

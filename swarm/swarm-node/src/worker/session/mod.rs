@@ -134,7 +134,7 @@ impl Session {
             // The node's description is only sent at registration, so a new CA or engine requires a new session.
             let authority_changed = self.managers.authority_changed(); // before the certificate is used
             let engine_changed = self.network.config.node.engine_changed();
-            let mut shutdown = self.reports.is_shutting_down.subscribe();
+            let mut shutdown = self.reports.watch_shutdown();
             let end = tokio::select! {
                 end = self.connect(manager) => end,
                 () = self.manager_lost() => WorkerInput::Closed,
@@ -148,7 +148,7 @@ impl Session {
                 self.publishers.failed.notify();
             } else if end == WorkerInput::Removed {
                 tracing::info!("this node was removed from the swarm");
-                self.managers.removed.set(true);
+                self.managers.note_removal();
             }
         }
     }
@@ -211,14 +211,14 @@ impl Session {
         let history = &self.managers.history;
         let epoch = self.managers.credentials().epochs.own();
         let saved = self.cluster.assignment();
-        if !history.has_diverged.get() && saved.as_ref().is_none_or(|saved| saved.epoch == epoch) {
+        if !history.has_diverged() && saved.as_ref().is_none_or(|saved| saved.epoch == epoch) {
             return Ok(());
         }
 
         let connection = self.dial(manager, &Hello::Return).await?;
         let attachments = self.attachments.running();
-        let running = saved
-            .map(|saved| RunningWorkloads::new(&saved, &self.reports.tasks.get(), attachments));
+        let running =
+            saved.map(|saved| RunningWorkloads::new(&saved, &self.reports.statuses(), attachments));
         if let Err(failure) = returning::ask(connection, history, running.unwrap_or_default()).await
         {
             return Err(self.give_up(manager, failure).await);
@@ -280,7 +280,7 @@ impl Session {
 
     async fn run(&self, connection: Connection) -> WorkerInput {
         // The leader must know the routes before it assigns networks.
-        host_routes::update(&self.network, &self.reports.host_routes).await;
+        host_routes::update(&self.network, &self.reports).await;
         self.machine()
             .handle_input(clock::instant(), WorkerInput::Connected);
 
@@ -365,10 +365,10 @@ impl Session {
                 }
                 LeaderMessage::Removed => return WorkerInput::Removed,
                 LeaderMessage::Position(position) => {
-                    self.managers.history.position.set(Some(position));
+                    self.managers.history.leader_has_reached(position);
                 }
                 LeaderMessage::MissingHistory => {
-                    self.managers.history.has_diverged.set(true);
+                    self.managers.history.note_divergence();
                     return WorkerInput::Undecided;
                 }
                 LeaderMessage::Rejected(error) => {
@@ -516,7 +516,7 @@ impl Session {
             .await;
 
         // What the node has acknowledged in another history says nothing about this one's releases.
-        if self.managers.history.has_diverged.set(false) {
+        if self.managers.history.note_assignment() {
             self.reports.release_seq.set(0);
         }
     }
@@ -527,8 +527,8 @@ impl Session {
         mut outbox: mpsc::Receiver<WorkerMessage>,
     ) -> Result<(), FrameError> {
         let reports = &self.reports;
-        let mut tasks = reports.tasks.subscribe();
-        let mut routes = reports.host_routes.subscribe();
+        let mut tasks = reports.watch_statuses();
+        let mut routes = reports.watch_host_routes();
         let mut release_seq = reports.release_seq.subscribe();
 
         loop {
@@ -565,9 +565,9 @@ impl Session {
 
     fn poll_report(&self) -> Option<Report> {
         let reports = &self.reports;
-        let tasks = reports.tasks.get();
-        let routes = reports.host_routes.get();
-        let release_seq = if self.managers.history.has_diverged.get() {
+        let tasks = reports.statuses();
+        let routes = reports.host_routes();
+        let release_seq = if self.managers.history.has_diverged() {
             0
         } else {
             reports.release_seq.get()
@@ -588,7 +588,7 @@ impl Session {
                 let description = NodeDescription {
                     tls_info,
                     installed: Some(self.network.config.installed),
-                    is_shutting_down: self.reports.is_shutting_down.get(),
+                    is_shutting_down: self.reports.is_shutting_down(),
                     ..self.network.config.node.description()
                 };
                 WorkerMessage::Register {
@@ -597,7 +597,7 @@ impl Session {
                     data_path_addr: Some(self.network.config.addresses.data_path.advertised),
                     moved: self.network.config.moved,
                     routes,
-                    seen: self.managers.history.position.get(),
+                    seen: self.managers.history.position(),
                 }
             }
             Report::Routes(routes) => WorkerMessage::Routes(routes),

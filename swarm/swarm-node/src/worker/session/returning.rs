@@ -21,7 +21,7 @@ pub(super) async fn ask(
     history: &SeenHistory,
     running: RunningWorkloads,
 ) -> Result<(), SessionFailure> {
-    let seen = history.position.get();
+    let seen = history.position();
     let reply = async {
         connection.send(&ReturnRequest { seen, running }).await?;
         connection.recv(REPLY_TIMEOUT).await
@@ -29,7 +29,7 @@ pub(super) async fn ask(
     match reply.await {
         Ok(ReturnReply::SameHistory) => Ok(()),
         Ok(ReturnReply::Accepted) => {
-            history.position.set(None);
+            history.abandon();
             Ok(())
         }
         Ok(ReturnReply::Held(hold)) => Err(SessionFailure::Held(hold)),

@@ -111,7 +111,8 @@ async fn find_history(
             tasks.network.detach(id).await;
 
             // A saved assignment is never a reason to start a task.
-            tasks.is_current.wait_until(|is_current| *is_current).await;
+            let mut is_current = tasks.is_current.subscribe();
+            is_current.wait_until(|is_current| *is_current).await;
             TaskHistory::NeverRan
         }
         Some(_) | None => TaskHistory::Unknown,

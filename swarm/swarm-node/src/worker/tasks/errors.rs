@@ -53,7 +53,7 @@ pub(super) async fn report_overdue_exit(tasks: Arc<Tasks>, id: TaskId) -> Infall
     if let Some(assignment) = tasks.cluster.assignment()
         && let Some(assigned) = assignment.task(id)
     {
-        let reported = tasks.reports.tasks.get().get(&id).cloned();
+        let reported = tasks.reports.statuses().get(&id).cloned();
         let mut status = reported.unwrap_or_else(|| assigned.task.status.clone());
         status.state = status.state.max(TaskState::Starting);
         status.err = "the process has ended, but the container engine has not said how".to_owned();

@@ -19,7 +19,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::join_all};
-use swarm_io::{Subscriber, files};
+use swarm_io::{Publisher, Subscriber, files};
 use swarm_state::{
     TaskId,
     election::election_and,
@@ -41,6 +41,20 @@ pub(crate) struct Shutdown {
     began: Instant,
     /// How long the node has waited so far for the leader to stop the tasks.
     waited: Duration,
+}
+
+/// Tells the tasks' drivers about the host's shutdown. It is `None` until that begins.
+#[derive(Default)]
+pub(super) struct ShutdownProgress(Publisher<Option<Shutdown>>);
+
+impl ShutdownProgress {
+    pub(super) fn get(&self) -> Option<Shutdown> {
+        self.0.get()
+    }
+
+    pub(super) fn subscribe(&self) -> Subscriber<Option<Shutdown>> {
+        self.0.subscribe()
+    }
 }
 
 impl Shutdown {
@@ -68,7 +82,7 @@ impl Worker {
     /// Drains all workloads and stops the tasks. Every step has a timeout.
     pub(crate) async fn evacuate(&self, shutdown: Shutdown) {
         let sessions = self.watch_sessions();
-        self.reports.is_shutting_down.set(true);
+        self.reports.announce_shutdown();
 
         let drain = timeout(DRAIN_TIMEOUT, attachments::drain_all(&self.attachments));
         let (drained, ()) = tokio::join!(drain, self.stop_tasks(shutdown, sessions));
@@ -84,7 +98,7 @@ impl Worker {
         let assigned = self.assigned_tasks();
         let interrupted = assigned.iter().map(|assigned| assigned.task.id).collect();
         record_interrupted(&self.network.config.node, interrupted).await;
-        tasks.shutdown.set(Some(shutdown));
+        tasks.shutdown.0.set(Some(shutdown));
 
         // A leader that knows of the shutdown stops most tasks immediately. Those with `start-first` keep
         // serving until their successors do, so it is worth waiting for as long as there is such a leader.
@@ -119,12 +133,12 @@ impl Worker {
                 () = self.leader_lost() => {}
             }
             shutdown.waited = limit;
-            tasks.shutdown.set(Some(shutdown));
+            tasks.shutdown.0.set(Some(shutdown));
         }
 
         // This covers any task that has been assigned in the meantime.
         shutdown.waited = Duration::MAX;
-        tasks.shutdown.set(Some(shutdown));
+        tasks.shutdown.0.set(Some(shutdown));
 
         let running = self.started_tasks();
         let longest = running.iter().map(|task| grace_period(&task.spec)).max();
@@ -160,7 +174,7 @@ impl Worker {
     /// Waits at most `limit` for a condition on the assigned tasks.
     async fn wait_until(&self, limit: Duration, is_done: impl Fn() -> bool) {
         let mut assignments = self.watch_assignment();
-        let mut statuses = self.reports.tasks.subscribe();
+        let mut statuses = self.reports.watch_statuses();
         let done = async {
             while !is_done() {
                 tokio::select! {

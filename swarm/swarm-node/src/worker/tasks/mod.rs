@@ -37,6 +37,7 @@ use swarm_state::{Assignment, TaskId, object::TaskStatus};
 
 pub(super) use swarm_runtime::RuntimeError as AdoptError;
 
+use self::evacuation::ShutdownProgress;
 pub(crate) use self::evacuation::{Shutdown, stop_unsupervised};
 pub(crate) use self::health::HealthChanges;
 #[cfg(feature = "unstable")]
@@ -67,9 +68,8 @@ pub(super) struct Tasks {
     reports: Arc<ReportSenders>,
     health: HealthTable,
     /// Set once the drivers have an assignment from the leader, rather than the saved one.
-    is_current: Publisher<bool>,
-    /// Set when the host shuts down.
-    shutdown: Publisher<Option<Shutdown>>,
+    is_current: Subscriber<bool>,
+    shutdown: ShutdownProgress,
     unreachable: Subscriber<BTreeMap<TaskId, Unreachable>>,
 }
 
@@ -137,18 +137,19 @@ impl Adopted {
             diagnostics,
             ..
         } = worker;
+        let is_current = Publisher::new(false);
         let tasks = Arc::new(Tasks {
             runtime: Arc::clone(&self.runtime),
             cluster: worker.cluster.clone(),
             network: Arc::clone(&worker.network),
             reports: Arc::clone(&worker.reports),
             health: HealthTable::new(health_changes),
-            is_current: Publisher::new(false),
-            shutdown: Publisher::new(None),
+            is_current: is_current.subscribe(),
+            shutdown: ShutdownProgress::default(),
             unreachable: diagnostics.unreachable_tasks.subscribe(),
         });
 
-        let supervisor = supervisor::run(Arc::clone(&tasks), group.spawner(), self);
+        let supervisor = supervisor::run(Arc::clone(&tasks), group.spawner(), self, is_current);
         group.spawn_loop("task supervisor", supervisor);
 
         let interval = worker.network.config.node.image_cleanup_interval;
@@ -181,7 +182,7 @@ impl Tasks {
     pub(super) async fn remove_all(&self) {
         // Host-network tasks are unknown to the data plane, so find them through their statuses.
         let mut tasks = BTreeSet::from_iter(self.network.workloads());
-        tasks.extend(self.reports.tasks.get().keys());
+        tasks.extend(self.reports.statuses().keys());
         join_all(tasks.into_iter().map(|task| async move {
             stop_and_remove(&*self.runtime, task.as_str()).await;
             self.network.detach(task).await;
@@ -200,7 +201,7 @@ impl Tasks {
             return None;
         }
 
-        self.reports.tasks.get().get(&id).cloned()
+        self.reports.statuses().get(&id).cloned()
     }
 }
 

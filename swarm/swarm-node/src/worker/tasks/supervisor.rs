@@ -19,7 +19,12 @@ use tracing::Instrument;
 use super::{Adopted, Tasks, driver::drive};
 
 /// Starts a driver for each assigned task, until the worker stops.
-pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
+pub(super) async fn run(
+    tasks: Arc<Tasks>,
+    spawner: Spawner,
+    adopted: Adopted,
+    is_current: Publisher<bool>,
+) {
     let Adopted {
         saved,
         tasks: mut adopted,
@@ -62,7 +67,7 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                 for (id, sender) in &senders {
                     send_if_changed(sender, desired(&tasks, &assignment, &held_back, *id).as_deref());
                 }
-                tasks.is_current.set(source == AssignmentSource::Leader);
+                is_current.set(source == AssignmentSource::Leader);
 
                 for id in new {
                     let task = desired(&tasks, &assignment, &held_back, id).map(Cow::into_owned);
