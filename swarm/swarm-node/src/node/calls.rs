@@ -10,10 +10,10 @@ use std::{
 
 use futures_util::FutureExt as _;
 use swarm_state::{RequestError, RequestErrorKind, election::LEADER_TIMEOUT, spec::NodeRole};
-use tokio::{sync::OwnedMutexGuard, time::timeout};
+use tokio::time::timeout;
 use tracing::{Instrument, Span};
 
-use super::{Membership, RawNode};
+use super::{Membership, RawNode, Transition};
 use crate::{
     errors::{closed, unavailable},
     worker::Worker,
@@ -54,8 +54,8 @@ impl RawNode {
     ///
     /// Call it only in the node's own tasks. A caller's future may never be polled again, and would
     /// then block everyone behind it in the queue, including the shutdown.
-    pub(super) async fn begin_transition(&self) -> Result<OwnedMutexGuard<()>, RequestError> {
-        let transition = Arc::clone(&self.inner.transition).lock_owned().await;
+    pub(super) async fn begin_transition(&self) -> Result<Transition, RequestError> {
+        let transition = self.inner.membership.lock().await;
         if !self.inner.lifecycle.is_running() {
             return Err(self.why_closed());
         }
@@ -66,7 +66,7 @@ impl RawNode {
     /// resumed. Transitions run in the order in which they were first polled.
     pub(super) async fn transition<T, F>(
         &self,
-        work: impl FnOnce(Self) -> F,
+        work: impl FnOnce(Self, Arc<Transition>) -> F + Send + 'static,
     ) -> Result<T, RequestError>
     where
         T: Send + 'static,
@@ -79,7 +79,7 @@ impl RawNode {
     pub(super) async fn transition_as<T, F>(
         &self,
         role: Option<NodeRole>,
-        work: impl FnOnce(Self) -> F,
+        work: impl FnOnce(Self, Arc<Transition>) -> F + Send + 'static,
     ) -> Result<T, RequestError>
     where
         T: Send + 'static,
@@ -90,7 +90,7 @@ impl RawNode {
 
         // These futures are large. Each `async` block around one would copy it on the caller's stack, and make
         // the compiler prove once more that all of it is `Send`.
-        let work = work(self.unowned()).boxed();
+        let work = |node, transition| work(node, transition).boxed();
 
         self.run_to_completion("transition", async move {
             turn.wait().await;
@@ -98,8 +98,9 @@ impl RawNode {
                 node.wait_for_role(role).await;
             }
 
-            let _transition = node.begin_transition().await?;
-            work.await
+            // Keep a reference of our own, so that the transition lasts even if `work` has no use for it.
+            let transition = Arc::new(node.begin_transition().await?);
+            work(node, Arc::clone(&transition)).await
         })
         .await
     }
@@ -107,18 +108,18 @@ impl RawNode {
     /// Runs a transition that creates or joins a swarm. Until it ends, other calls say "try again".
     pub(super) async fn enter_swarm<T, F>(
         &self,
-        work: impl FnOnce(Self) -> F,
+        work: impl FnOnce(Self, Arc<Transition>) -> F + Send + 'static,
     ) -> Result<T, RequestError>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, RequestError>> + Send + 'static,
     {
         let entering = self.inner.calls.enqueue(ENTRIES);
-        let work = work(self.unowned()).boxed();
+        let work = |node, transition| work(node, transition).boxed();
 
-        self.transition(|_| async move {
+        self.transition(async move |node, transition| {
             let _entering = entering;
-            work.await
+            work(node, transition).await
         })
         .await
     }
@@ -224,7 +225,7 @@ impl RawNode {
 
             // An empty transition waits for the one in progress. If the worker is still the same afterwards,
             // it wasn't being replaced and must have failed.
-            self.transition(async |_| Ok(())).await?;
+            self.transition(async |_, _| Ok(())).await?;
             if Arc::ptr_eq(&worker, &self.worker()?) {
                 let text = "the node's worker has failed; its log has the reason";
                 return Err(RequestError::new(RequestErrorKind::NodeFailed, text));

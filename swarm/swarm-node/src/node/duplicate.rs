@@ -31,7 +31,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{RawNode, active::ActiveNode};
+use super::{RawNode, Transition, active::ActiveNode};
 use crate::{
     clock,
     config::NodeConfig,
@@ -54,6 +54,7 @@ impl RawNode {
     /// Fails if this host is a clone. Must be called before any part of the node starts.
     pub(super) async fn refuse_duplicate(
         &self,
+        transition: &Transition,
         state: &StateFile,
         credentials: &Credentials,
     ) -> Result<(), RequestError> {
@@ -90,7 +91,7 @@ impl RawNode {
         }
 
         let finding = original.map(|original| describe(&config.data_dir, original));
-        let previous = self.inner.clone_finding.set(finding.clone());
+        let previous = transition.note_clone_check(finding.clone());
         let (Some(original), Some(finding)) = (original, finding) else {
             return Ok(());
         };
@@ -105,7 +106,7 @@ impl RawNode {
 
     /// `None` if this host is not known to be a clone.
     pub(super) fn clone_finding(&self) -> Option<Finding> {
-        self.inner.clone_finding.get()
+        self.inner.membership.clone_finding()
     }
 
     /// Tells the managers and the original about this clone, for as long as it is one.

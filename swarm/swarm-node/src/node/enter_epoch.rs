@@ -5,13 +5,14 @@ use std::sync::Arc;
 use swarm_io::files;
 use swarm_state::RequestError;
 
-use super::{RawNode, active::ActiveNode, replaced_logs};
+use super::{RawNode, Transition, active::ActiveNode, replaced_logs};
 use crate::{epoch::Successor, security::NodeIdentity, state_file::raft_dir};
 
 impl RawNode {
-    /// The caller holds the transition lock. `identity` is the certificate to continue with.
+    /// `identity` is the certificate to continue with.
     pub(super) async fn enter_epoch(
         &self,
+        transition: &Transition,
         node: &ActiveNode,
         successor: Successor,
         identity: Arc<NodeIdentity>,
@@ -21,15 +22,18 @@ impl RawNode {
         replaced_logs::set_aside(&self.config().data_dir, node.state.clone(), epoch).await?;
 
         node.stop().await;
-        let started = self.start_in_epoch(node, successor, identity).await;
+        let started = self
+            .start_in_epoch(transition, node, successor, identity)
+            .await;
         if started.is_err() {
-            self.resume_or_retry().await;
+            self.resume_or_retry(transition).await;
         }
         started
     }
 
     async fn start_in_epoch(
         &self,
+        transition: &Transition,
         stopped: &ActiveNode,
         successor: Successor,
         identity: Arc<NodeIdentity>,
@@ -61,7 +65,10 @@ impl RawNode {
             credentials.epochs.greet_later(manager);
         }
 
-        self.activate(ActiveNode::start(&self.launch(), credentials, &state, None).await?);
+        self.activate(
+            transition,
+            ActiveNode::start(&self.launch(), credentials, &state, None).await?,
+        );
         Ok(())
     }
 }

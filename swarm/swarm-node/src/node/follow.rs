@@ -8,7 +8,9 @@ use swarm_io::{TaskFailure, files, is_new_failure};
 use swarm_state::RequestError;
 use tokio::time::sleep;
 
-use super::{Membership, RawNode, active::ActiveNode, address, duplicate, replaced_logs};
+use super::{
+    Membership, RawNode, Transition, active::ActiveNode, address, duplicate, replaced_logs,
+};
 use crate::{
     epoch::Successor,
     launch::Launch,
@@ -28,11 +30,8 @@ enum Occasion {
 
 impl RawNode {
     /// Makes `node` the current membership and watches it until it stops.
-    pub(super) fn activate(&self, node: ActiveNode) {
+    pub(super) fn activate(&self, transition: &Transition, node: ActiveNode) {
         let node = Arc::new(node);
-        self.inner
-            .data_key
-            .set(node.manager.as_ref().map(|manager| manager.data_key()));
         tracing::info!(
             node = %node.node_id,
             cluster = %node.cluster_id,
@@ -42,7 +41,7 @@ impl RawNode {
 
         let follow = self.unowned().follow(Arc::clone(&node));
         self.inner.tasks.spawn("membership", follow);
-        self.set_membership(Membership::Active(node));
+        transition.set_membership(Membership::Active(node));
     }
 
     async fn follow(self, node: Arc<ActiveNode>) {
@@ -75,21 +74,21 @@ impl RawNode {
             };
 
             // Another transition may have stopped the node while we were waiting for the lock.
-            let Ok(_transition) = self.begin_transition().await else {
+            let Ok(transition) = self.begin_transition().await else {
                 return;
             };
             if node.has_stopped() {
                 return;
             }
 
-            self.react(&node, occasion).await;
+            self.react(&transition, &node, occasion).await;
 
             // The node keeps running after a failed role change, so pause before the next attempt.
             role_pause = ROLE_RETRY_INTERVAL;
         }
     }
 
-    async fn react(&self, node: &ActiveNode, occasion: Occasion) {
+    async fn react(&self, transition: &Transition, node: &ActiveNode, occasion: Occasion) {
         let data_dir = &self.inner.config.data_dir;
 
         match occasion {
@@ -98,15 +97,15 @@ impl RawNode {
             Occasion::Removed if node.worker.is_new_node && node.assignment().is_none() => {
                 node.remove().await;
                 delete_membership(data_dir).await;
-                self.set_membership(Membership::Inactive);
+                transition.set_membership(Membership::Inactive);
             }
             Occasion::Removed => {
-                self.set_membership(Membership::Removed);
+                transition.set_membership(Membership::Removed);
                 node.remove().await;
                 record_removal(data_dir).await;
             }
             Occasion::NewRole => match change_role(&self.launch(), node).await {
-                Ok(changed) => self.activate(changed),
+                Ok(changed) => self.activate(transition, changed),
                 Err(error) => {
                     let error = wording().message(&error);
                     if is_new_failure(node.node_id, &error) {
@@ -116,13 +115,15 @@ impl RawNode {
 
                     // If the node has stopped, the new role was persisted but failed to start.
                     if node.has_stopped() {
-                        self.resume_or_retry().await;
+                        self.resume_or_retry(transition).await;
                     }
                 }
             },
             Occasion::Superseded(successor) => {
                 let identity = node.credentials().identity;
-                if let Err(error) = self.enter_epoch(node, successor, identity).await
+                if let Err(error) = self
+                    .enter_epoch(transition, node, successor, identity)
+                    .await
                     && is_new_failure(node.node_id, &error)
                 {
                     tracing::warn!(%error, "cannot follow the recovered managers");
@@ -130,14 +131,14 @@ impl RawNode {
             }
             Occasion::NewAddress => {
                 node.stop().await;
-                self.resume_or_retry().await;
+                self.resume_or_retry(transition).await;
             }
             Occasion::CloneOf(original) => {
                 // Stop without leaving gossip or the Raft group, since we would be leaving in the original's name.
                 duplicate::save_verdict(data_dir, original).await;
                 node.stop().await;
                 self.remove_leftovers().await;
-                self.resume_or_retry().await;
+                self.resume_or_retry(transition).await;
             }
             Occasion::Failure(failure) => {
                 // A node that runs without one of its parts would look healthy, so shut it down.

@@ -9,7 +9,7 @@ use swarm_state::{
 use tokio::time::timeout;
 
 use super::{
-    Membership, RawNode,
+    Membership, RawNode, Transition,
     active::READY_TIMEOUT,
     advertise::{self, AddressOptions},
     recovery_check::{LiveManagers, RecoverySource},
@@ -38,13 +38,13 @@ impl RawNode {
         &self,
         request: InitRequest,
     ) -> Result<NodeId, RequestError> {
-        self.transition(async move |node| {
+        self.transition(async move |node, transition| {
             // A new cluster may be the only way to repair a manager that fails to start, so such a node need
             // not be active.
             if !matches!(node.membership(), Membership::Failed(_)) {
                 node.require_active()?;
             }
-            node.force_new_cluster(&request).await
+            node.force_new_cluster(&transition, &request).await
         })
         .await
     }
@@ -53,6 +53,7 @@ impl RawNode {
     /// node continues as before.
     pub(super) async fn force_new_cluster(
         &self,
+        transition: &Transition,
         request: &InitRequest,
     ) -> Result<NodeId, RequestError> {
         let config = &self.inner.config;
@@ -111,7 +112,7 @@ impl RawNode {
         let rewritten = rewritten.await;
 
         // The node starts again even if the log was not rewritten.
-        self.resume_or_retry().await;
+        self.resume_or_retry(transition).await;
 
         rewritten?;
         let node = self.lead_alone().await?;

@@ -90,7 +90,7 @@ impl RawNode {
     /// The node is in a swarm, the network is not usable for tasks, or the data directory cannot be
     /// written.
     pub async fn set_gateway_network(&self, address: Option<Ipv4Net>) -> Result<(), RequestError> {
-        self.transition(async move |node| node.save_gateway_network(address).await)
+        self.transition(async move |node, _| node.save_gateway_network(address).await)
             .await
     }
 

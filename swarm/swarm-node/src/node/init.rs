@@ -2,7 +2,7 @@
 
 use swarm_state::{NodeId, RequestError, RequestErrorKind, spec::LabelPlace};
 
-use super::{RawNode, active::ActiveNode, advertise, host_check::check_host};
+use super::{RawNode, Transition, active::ActiveNode, advertise, host_check::check_host};
 use crate::{
     config::InitRequest,
     launch::{Launch, parse_availability},
@@ -18,7 +18,7 @@ impl RawNode {
     /// Fails with Docker's message if the node is already in a swarm or its addresses are unusable.
     #[cfg(feature = "unstable")]
     pub async fn init_with(&self, request: InitRequest) -> Result<NodeId, RequestError> {
-        self.enter_swarm(async move |node| node.init_now(&request).await)
+        self.enter_swarm(async move |node, transition| node.init_now(&transition, &request).await)
             .await
     }
 
@@ -27,14 +27,18 @@ impl RawNode {
         &self,
         request: InitRequest,
     ) -> Result<NodeId, RequestError> {
-        self.enter_swarm(async move |node| {
+        self.enter_swarm(async move |node, transition| {
             node.membership().check_not_removed()?;
-            node.init_now(&request).await
+            node.init_now(&transition, &request).await
         })
         .await
     }
 
-    async fn init_now(&self, request: &InitRequest) -> Result<NodeId, RequestError> {
+    async fn init_now(
+        &self,
+        transition: &Transition,
+        request: &InitRequest,
+    ) -> Result<NodeId, RequestError> {
         for (key, value) in &request.spec.labels {
             LabelPlace::Other
                 .check(key, value)
@@ -43,14 +47,16 @@ impl RawNode {
 
         // Outside a swarm, `force_new_cluster` is just an ordinary `init`.
         match self.membership().check_not_in_swarm() {
-            Err(_) if request.force_new_cluster => return self.force_new_cluster(request).await,
+            Err(_) if request.force_new_cluster => {
+                return self.force_new_cluster(transition, request).await;
+            }
             checked => checked?,
         }
         check_host(&self.inner.config).await?;
 
         let active = init(&self.launch(), request).await?;
         let id = active.node_id;
-        self.activate(active);
+        self.activate(transition, active);
         Ok(id)
     }
 }

@@ -14,7 +14,7 @@ use swarm_state::{RequestError, RequestErrorKind, Version, spec::Availability};
 use tokio::{net::lookup_host, time::sleep};
 
 use super::{
-    Membership, RawNode,
+    Membership, RawNode, Transition,
     active::ActiveNode,
     advertise::{self, AddressOptions},
     host_check::check_host,
@@ -97,17 +97,21 @@ impl RawNode {
         &self,
         request: JoinRequest,
     ) -> Result<(), RequestError> {
-        self.enter_swarm(async |node| {
+        self.enter_swarm(async move |node, transition| {
             node.membership().check_not_removed()?;
             if let Membership::Pending(_) = node.membership() {
-                node.set_membership(Membership::Inactive);
+                transition.set_membership(Membership::Inactive);
             }
-            node.join_now(request).await
+            node.join_now(&transition, request).await
         })
         .await
     }
 
-    pub(super) async fn join_now(&self, request: JoinRequest) -> Result<(), RequestError> {
+    pub(super) async fn join_now(
+        &self,
+        transition: &Transition,
+        request: JoinRequest,
+    ) -> Result<(), RequestError> {
         self.membership().check_not_in_swarm()?;
         check_host(&self.inner.config).await?;
 
@@ -115,11 +119,11 @@ impl RawNode {
         // reply does not add a second node.
         let key = NewKey::generate()?;
         match join_with_retries(&self.launch(), &request, &key).await {
-            Ok(node) => self.activate(node),
+            Ok(node) => self.activate(transition, node),
             Err(error @ (JoinError::Unreachable { .. } | JoinError::Busy)) => {
                 let retry = self.unowned().join_later(request, key);
                 let joining = self.inner.tasks.spawn("join", retry);
-                self.set_membership(Membership::Pending(Arc::new(joining)));
+                transition.set_membership(Membership::Pending(Arc::new(joining)));
                 return Err(error.into());
             }
             Err(error) => return Err(error.into()),
@@ -131,17 +135,17 @@ impl RawNode {
         loop {
             sleep(REJOIN_INTERVAL).await;
 
-            // Whoever aborts this task holds the lock too, so no attempt is interrupted halfway.
-            let Ok(_transition) = self.begin_transition().await else {
+            // Whoever aborts this task is a transition too, so no attempt is interrupted halfway.
+            let Ok(transition) = self.begin_transition().await else {
                 return;
             };
             match join(&self.launch(), &request, &key).await {
-                Ok(node) => return self.activate(node),
+                Ok(node) => return self.activate(&transition, node),
                 Err(error) if error.is_temporary() => {}
                 Err(error) => {
                     let reason = RequestError::from(error);
                     tracing::error!(error = reason.message, "cannot join the swarm");
-                    return self.set_membership(Membership::Rejected(reason));
+                    return transition.set_membership(Membership::Rejected(reason));
                 }
             }
         }

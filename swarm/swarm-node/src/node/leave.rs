@@ -4,7 +4,7 @@ use overlay_dataplane::{DataPlaneFailure, FailedObject};
 use swarm_io::files;
 use swarm_state::{RequestError, spec::NodeRole};
 
-use super::{Membership, RawNode};
+use super::{Membership, RawNode, Transition};
 use crate::{
     errors::{cannot_start, force_required, host_problem, leave_locked, not_in_swarm},
     state_file::{delete_membership, forget_removal, may_have_membership, raft_dir},
@@ -23,11 +23,13 @@ impl RawNode {
 
         // A manager that has just been demoted may leave without `force`, once the demotion has taken effect.
         let role = (!force).then_some(NodeRole::Worker);
-        self.transition_as(role, async move |node| node.leave_now(force).await)
-            .await
+        self.transition_as(role, async move |node, transition| {
+            node.leave_now(&transition, force).await
+        })
+        .await
     }
 
-    async fn leave_now(&self, force: bool) -> Result<(), RequestError> {
+    async fn leave_now(&self, transition: &Transition, force: bool) -> Result<(), RequestError> {
         let data_dir = &self.inner.config.data_dir;
         let has_raft_log = files::with(&raft_dir(data_dir), |dir| dir.exists()).await;
 
@@ -53,16 +55,16 @@ impl RawNode {
         if may_have_membership(data_dir).await {
             // Don't report success, because the next start would resume the membership. `Rejected` allows a retry.
             let error = host_problem(format!("cannot delete node.json in {}", data_dir.display()));
-            self.set_membership(Membership::Rejected(error.clone()));
+            transition.set_membership(Membership::Rejected(error.clone()));
             return Err(error);
         }
 
         if let Err(error) = forget_removal(data_dir).await {
-            self.set_membership(Membership::Removed);
+            transition.set_membership(Membership::Removed);
             return Err(error);
         }
 
-        self.set_membership(Membership::Inactive);
+        transition.set_membership(Membership::Inactive);
         if matches!(membership, Membership::Removed) {
             return Err(not_in_swarm());
         }

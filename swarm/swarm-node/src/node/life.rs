@@ -8,12 +8,12 @@ use std::{sync::Arc, time::Duration};
 
 use overlay_dataplane::host;
 use overlay_linux::link::LinkName;
-use swarm_io::{Alarm, Lock, Publisher, TaskGroup, blocking, files};
+use swarm_io::{Alarm, Lock, TaskGroup, blocking, files};
 use tokio::sync::broadcast;
 use tracing::Instrument;
 
 use super::{
-    Inner, Membership, RawNode,
+    Inner, MembershipState, RawNode,
     data_dir::{DataDirLock, StartError},
     findings::LatestFindings,
     lifecycle::{Lifecycle, Stage},
@@ -69,8 +69,7 @@ impl RawNode {
                 tasks: tasks.spawner(),
                 alarm,
                 lifecycle,
-                membership: Publisher::new(Membership::Inactive),
-                transition: Arc::default(),
+                membership: Arc::new(MembershipState::new()),
                 interruption: Lock::default(),
                 calls: CallOrder::default(),
                 attachment_calls: CallOrder::default(),
@@ -79,11 +78,9 @@ impl RawNode {
                 changes: broadcast::channel(1024).0,
                 health_changes: crate::worker::HealthChanges::default(),
                 standby: Lock::default(),
-                data_key: Publisher::default(),
                 #[cfg(feature = "unstable")]
                 gateway,
                 findings: LatestFindings::default(),
-                clone_finding: Publisher::default(),
             }),
         };
 
@@ -102,8 +99,8 @@ impl RawNode {
 
         // A restarted daemon finds the host's network in place, whereas a reboot has removed it.
         let has_network = node.config().is_test_node || blocking(has_gateway_bridge).await;
-        let resumed = node.transition(async |node| {
-            node.resume_or_retry().await;
+        let resumed = node.transition(async |node, transition| {
+            node.resume_or_retry(&transition).await;
             Ok(())
         });
         // This fails only after a panic, which the node's status then reports.
@@ -134,7 +131,7 @@ impl RawNode {
         self.interrupt_launch();
 
         // As a transition, because a change of role would replace the worker halfway through.
-        let evacuated = self.transition(async move |node| {
+        let evacuated = self.transition(async move |node, _| {
             let standby = node.inner.standby.lock().clone();
             if let Some(active) = node.active() {
                 active.worker.evacuate(shutdown).await;
@@ -184,7 +181,7 @@ impl Supervisor {
 
         // Wait for the running transition to finish, and keep the lock so that no other one starts.
         inner.interruption.lock().cancel();
-        let _transition = inner.transition.lock().await;
+        let _transition = inner.membership.lock().await;
 
         // Stop the node in a task of the group, so that a panic while stopping is reported like any other.
         let node = self.node.clone();
@@ -201,14 +198,14 @@ impl Supervisor {
 impl Drop for Supervisor {
     fn drop(&mut self) {
         self.tasks.abort();
-        let closed = Membership::Closed(self.node.inner.alarm.failure());
-        self.node.set_membership(closed);
+        let inner = &self.node.inner;
+        inner.membership.close(inner.alarm.failure());
         drop(self.node.take_standby());
 
         // Release the lock before announcing, because `shutdown` promises that the directory is free when it
         // returns.
         self.data_dir = None;
-        self.node.inner.lifecycle.confirm_stop();
+        inner.lifecycle.confirm_stop();
     }
 }
 

@@ -7,7 +7,7 @@
 //!   start ─▶ Failed, Locked ── resume                any of them ── shutdown, drop, panic ──▶ Closed
 //! ```
 //!
-//! Each arrow is a *transition*. Transitions run one at a time and always to completion.
+//! Each arrow is a [`Transition`]. Transitions run one at a time and always to completion.
 
 mod active;
 mod address;
@@ -58,16 +58,16 @@ mod stats;
 mod status;
 mod store;
 mod store_writes;
+mod transition;
 #[cfg(feature = "unstable")]
 mod unlock;
 
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
-use swarm_diagnosis::findings::Finding;
-use swarm_io::{Alarm, Lock, Publisher, Spawner, Subscriber};
+use swarm_io::{Alarm, Lock, Spawner, Subscriber};
 use swarm_state::{Change, RequestError, RequestErrorKind};
-use tokio::sync::{self, broadcast};
+use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 pub use self::data_dir::StartError;
@@ -79,7 +79,12 @@ pub(crate) use self::{
     rejoin::Invitation,
     store::{StoreReader, StoreView},
 };
-use self::{findings::LatestFindings, life::Owner, lifecycle::Lifecycle};
+use self::{
+    findings::LatestFindings,
+    life::Owner,
+    lifecycle::Lifecycle,
+    transition::{MembershipState, Transition},
+};
 #[cfg(feature = "unstable")]
 pub use self::{
     gateway::GatewayEndpoint,
@@ -91,7 +96,6 @@ use crate::{
     config::NodeConfig,
     errors,
     launch::Launch,
-    security::DataKey,
     state_file::Shown,
     worker::{Standby, attachments::CallOrder},
 };
@@ -113,9 +117,7 @@ struct Inner {
     tasks: Spawner,
     alarm: Alarm,
     lifecycle: Arc<Lifecycle>,
-    membership: Publisher<Membership>,
-    /// Held during a transition.
-    transition: Arc<sync::Mutex<()>>,
+    membership: Arc<MembershipState>,
     /// See [`Launch::interruption`].
     interruption: Lock<CancellationToken>,
     /// Serializes the caller's transitions, and separately its changes to networks, services and peers.
@@ -131,13 +133,9 @@ struct Inner {
     health_changes: crate::worker::HealthChanges,
     /// Runs while the membership is `Locked` or `Failed`.
     standby: Lock<Option<Standby>>,
-    /// The data key, cached so that an autolocked manager can restart in-process without being unlocked again.
-    data_key: Publisher<Option<DataKey>>,
     #[cfg(feature = "unstable")]
     gateway: gateway::GatewayChoice,
     findings: LatestFindings,
-    /// Set while this host is known to be a clone of another node.
-    clone_finding: Publisher<Option<Finding>>,
 }
 
 impl RawNode {
@@ -220,21 +218,5 @@ impl RawNode {
             return Err(errors::still_joining());
         }
         Err(membership.why_not_active())
-    }
-
-    fn set_membership(&self, membership: Membership) {
-        // Both belong to the swarm that the node has left, and must not carry over to the next one.
-        if matches!(
-            membership,
-            Membership::Inactive | Membership::Removed | Membership::Closed(_)
-        ) {
-            self.inner.data_key.set(None);
-            self.inner.clone_finding.set(None);
-        }
-
-        let previous = self.inner.membership.set(membership);
-        if let Membership::Pending(joining) = previous {
-            joining.abort();
-        }
     }
 }

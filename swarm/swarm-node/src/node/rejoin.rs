@@ -7,7 +7,7 @@ use swarm_state::{RequestError, RequestErrorKind, object::Epoch, spec::Availabil
 use tokio::time::sleep;
 
 use super::{
-    RawNode,
+    RawNode, Transition,
     active::ActiveNode,
     advertise,
     join::{JoinError, join_error, manager_addresses},
@@ -51,7 +51,7 @@ impl RawNode {
         if self.active().is_some() {
             return self.rejoin(request, Invitation::Operator).await;
         }
-        self.enter_swarm(async |node| node.join_now(request).await)
+        self.enter_swarm(async move |node, transition| node.join_now(&transition, request).await)
             .await
     }
 
@@ -63,7 +63,9 @@ impl RawNode {
         invitation: Invitation,
     ) -> Result<(), RequestError> {
         let expects_leader = self
-            .transition(async move |node| node.rejoin_now(&request, &invitation).await)
+            .transition(async move |node, transition| {
+                node.rejoin_now(&transition, &request, &invitation).await
+            })
             .await?;
         if expects_leader {
             self.wait_for_return().await?;
@@ -73,6 +75,7 @@ impl RawNode {
 
     async fn rejoin_now(
         &self,
+        transition: &Transition,
         request: &JoinRequest,
         invitation: &Invitation,
     ) -> Result<bool, RequestError> {
@@ -140,7 +143,7 @@ impl RawNode {
             statement: location.statement,
             manager,
         };
-        self.enter_epoch(&node, successor, Arc::new(identity))
+        self.enter_epoch(transition, &node, successor, Arc::new(identity))
             .await?;
         Ok(true)
     }

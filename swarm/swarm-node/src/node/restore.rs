@@ -4,7 +4,7 @@ use swarm_io::{blocking, files};
 use swarm_state::{NodeId, RequestError, State, epochs::Takeover};
 
 use super::{
-    Membership, RawNode,
+    Membership, RawNode, Transition,
     active::READY_TIMEOUT,
     advertise,
     force_new_cluster::with_addresses,
@@ -72,8 +72,11 @@ impl RawNode {
             advertise_addr,
             ..InitRequest::default()
         };
-        self.transition(async move |node| node.restore_now(backup, &addresses, None, mode).await)
-            .await
+        self.transition(async move |node, transition| {
+            node.restore_now(&transition, backup, &addresses, None, mode)
+                .await
+        })
+        .await
     }
 
     /// Like [`restore`](Self::restore), but with all address options, and not on a node that was removed.
@@ -84,9 +87,9 @@ impl RawNode {
         manager_port: Option<u16>,
         mode: RestoreMode,
     ) -> Result<NodeId, RequestError> {
-        self.enter_swarm(async move |node| {
+        self.enter_swarm(async move |node, transition| {
             node.membership().check_not_removed()?;
-            node.restore_now(backup, &addresses, manager_port, mode)
+            node.restore_now(&transition, backup, &addresses, manager_port, mode)
                 .await
         })
         .await
@@ -94,6 +97,7 @@ impl RawNode {
 
     async fn restore_now(
         &self,
+        transition: &Transition,
         backup: Vec<u8>,
         addresses: &InitRequest,
         manager_port: Option<u16>,
@@ -124,7 +128,7 @@ impl RawNode {
         advertise::check_gossip_port(&state.addresses, config.gossip_port).await?;
 
         delete_incomplete(&config.data_dir).await?;
-        let restored = self.start_restored(backup, state, mode).await;
+        let restored = self.start_restored(transition, backup, state, mode).await;
 
         // Roll back, so that a failed restore leaves the node outside any swarm.
         if restored.is_err() {
@@ -133,7 +137,7 @@ impl RawNode {
             }
             self.stop_standby().await;
             delete_membership(&config.data_dir).await;
-            self.set_membership(Membership::Inactive);
+            transition.set_membership(Membership::Inactive);
         }
         self.wait_for_data_plane(READY_TIMEOUT).await?;
         restored
@@ -141,6 +145,7 @@ impl RawNode {
 
     async fn start_restored(
         &self,
+        transition: &Transition,
         backup: Backup,
         mut state: StateFile,
         mode: RestoreMode,
@@ -174,7 +179,7 @@ impl RawNode {
         // Save the state file last, because it is what makes the node a member.
         state.save(data_dir).await?;
 
-        self.resume().await;
+        self.resume(transition).await;
         self.lead_alone().await
     }
 

@@ -1,4 +1,4 @@
-//! Resumes the membership that is stored in the data directory. That needs the transition lock.
+//! Resumes the membership that is stored in the data directory.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use swarm_diagnosis::wording::wording;
 use swarm_state::{InstalledVersion, RequestError, RequestErrorKind, Version};
 use tokio::time::{sleep, timeout};
 
-use super::{Membership, RawNode, active::ActiveNode, advertise};
+use super::{Membership, RawNode, Transition, active::ActiveNode, advertise};
 use crate::{
     clock,
     launch::ResumeError,
@@ -19,10 +19,10 @@ use crate::{
 impl RawNode {
     /// Resumes the stored membership, retrying in the background on failure. The cause is often transient,
     /// such as the previous daemon still holding the port.
-    pub(super) async fn resume_or_retry(&self) {
+    pub(super) async fn resume_or_retry(&self, transition: &Transition) {
         // A `Failed` membership already has a retry loop, so don't start a second one.
         let is_retrying = matches!(self.membership(), Membership::Failed(_));
-        if !self.resume().await && !is_retrying {
+        if !self.resume(transition).await && !is_retrying {
             self.inner.tasks.spawn("resume", self.unowned().retry());
         }
     }
@@ -30,28 +30,29 @@ impl RawNode {
     async fn retry(self) {
         loop {
             sleep(RETRY_INTERVAL).await;
-            let Ok(_transition) = self.begin_transition().await else {
+            let Ok(transition) = self.begin_transition().await else {
                 return;
             };
 
             // The node may have left the swarm meanwhile.
-            if !matches!(self.membership(), Membership::Failed(_)) || self.resume().await {
+            if !matches!(self.membership(), Membership::Failed(_)) || self.resume(&transition).await
+            {
                 return;
             }
         }
     }
 
     /// Resumes the stored membership, if there is one. Returns false if that failed.
-    pub(super) async fn resume(&self) -> bool {
-        match self.start_stored().await {
-            Ok(Some(node)) => self.activate(node),
+    pub(super) async fn resume(&self, transition: &Transition) -> bool {
+        match self.start_stored(transition).await {
+            Ok(Some(node)) => self.activate(transition, node),
             Ok(None) if was_removed(&self.inner.config.data_dir).await => {
-                self.set_membership(Membership::Removed);
+                transition.set_membership(Membership::Removed);
             }
-            Ok(None) => self.set_membership(Membership::Inactive),
+            Ok(None) => transition.set_membership(Membership::Inactive),
             Err(ResumeError::Locked) => {
                 tracing::warn!("{}", wording().started_locked());
-                self.set_membership(Membership::Locked);
+                transition.set_membership(Membership::Locked);
                 self.start_standby().await;
             }
             Err(ResumeError::Rejected(error)) => {
@@ -62,7 +63,7 @@ impl RawNode {
                         "cannot resume the node's membership; trying again every second"
                     );
                 }
-                self.set_membership(Membership::Failed(error));
+                transition.set_membership(Membership::Failed(error));
                 self.start_standby().await;
                 return false;
             }
@@ -81,7 +82,7 @@ impl RawNode {
                 }
 
                 // Another transition is replacing the worker, and an empty one waits for that.
-                self.transition(async |_| Ok(())).await?;
+                self.transition(async |_, _| Ok(())).await?;
             }
             Ok(())
         };
@@ -98,7 +99,10 @@ impl RawNode {
     }
 
     /// Starts the node from its data directory. Returns `None` if it is not in a swarm.
-    async fn start_stored(&self) -> Result<Option<ActiveNode>, ResumeError> {
+    async fn start_stored(
+        &self,
+        transition: &Transition,
+    ) -> Result<Option<ActiveNode>, ResumeError> {
         let launch = self.launch();
         let data_dir = &launch.config.data_dir;
         let Some(mut state) = StateFile::load(data_dir).await? else {
@@ -129,7 +133,8 @@ impl RawNode {
         };
         let identity = load_identity(data_dir, &state, data_key.clone()).await?;
         let credentials = state.credentials(&launch.config, identity).await?;
-        self.refuse_duplicate(&state, &credentials).await?;
+        self.refuse_duplicate(transition, &state, &credentials)
+            .await?;
 
         let manager = manager::resume(&launch, &credentials, &mut state, data_key).await?;
 
@@ -142,7 +147,7 @@ impl RawNode {
     /// Returns the key that encrypts the manager's files, or `None` if the key or the log is corrupt.
     pub(super) async fn data_key(&self) -> Result<Option<DataKey>, ResumeError> {
         // The cached key lets a manager that was unlocked once restart in-process without asking again.
-        if let Some(key) = self.inner.data_key.get() {
+        if let Some(key) = self.inner.membership.data_key() {
             return Ok(Some(key));
         }
 

@@ -3,7 +3,7 @@
 use swarm_io::files;
 use swarm_state::{RequestError, RequestErrorKind};
 
-use super::{Membership, RawNode, active::READY_TIMEOUT};
+use super::{Membership, RawNode, Transition, active::READY_TIMEOUT};
 use crate::{
     errors::{cannot_start, invalid_argument, not_in_swarm},
     manager::unlock::unlock,
@@ -16,12 +16,12 @@ impl RawNode {
     /// # Errors
     /// Fails with Docker's message if the node is not locked or the key is wrong.
     pub async fn unlock(&self, key: String) -> Result<(), RequestError> {
-        self.transition(async move |node| node.unlock_now(&key).await)
+        self.transition(async move |node, transition| node.unlock_now(&transition, &key).await)
             .await?;
         self.wait_for_data_plane(READY_TIMEOUT).await
     }
 
-    async fn unlock_now(&self, key: &str) -> Result<(), RequestError> {
+    async fn unlock_now(&self, transition: &Transition, key: &str) -> Result<(), RequestError> {
         match self.membership() {
             Membership::Locked => {}
             Membership::Inactive | Membership::Removed | Membership::Closed(_) => {
@@ -43,9 +43,9 @@ impl RawNode {
             unlock(data_dir, &key)
         });
         let data_key = data_key.await?;
-        self.inner.data_key.set(Some(data_key));
+        transition.note_unlocked(data_key);
 
-        self.resume_or_retry().await;
+        self.resume_or_retry(transition).await;
         if let Membership::Failed(reason) = self.membership() {
             return Err(cannot_start(&reason));
         }
