@@ -18,11 +18,20 @@ pub(super) struct ReportSenders {
     tasks: Publisher<Arc<BTreeMap<TaskId, TaskStatus>>>,
     /// The networks that the host has its own routes to. `None` until they have been read.
     host_routes: Publisher<Option<HostNetworks>>,
-    /// The node no longer uses any address that was released up to this release sequence.
-    pub(super) release_seq: Publisher<u64>,
+    release_ack: Publisher<ReleaseAck>,
     pub(super) restart: RestartNotice,
     /// Whether the host is shutting down, which is part of the node's description.
     is_shutting_down: Publisher<bool>,
+}
+
+/// Up to where the node has acknowledged the release of addresses.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) struct ReleaseAck {
+    /// The node no longer uses any address that was released up to this release sequence.
+    pub(super) release_seq: u64,
+    /// The managers' history that the sequence belongs to, counted from the worker's start. Managers that were
+    /// rolled back use the same sequences again, for other addresses.
+    history: u64,
 }
 
 /// Tells the leader that the daemon will start again, so that it does not replace the tasks.
@@ -119,6 +128,38 @@ impl ReportSenders {
     #[cfg(feature = "unstable")]
     pub(super) fn announce_shutdown(&self) {
         self.is_shutting_down.set(true);
+    }
+}
+
+/// The acknowledgement of released addresses.
+impl ReportSenders {
+    pub(super) fn release_ack(&self) -> ReleaseAck {
+        self.release_ack.get()
+    }
+
+    pub(super) fn watch_release_ack(&self) -> Subscriber<ReleaseAck> {
+        self.release_ack.subscribe()
+    }
+
+    /// Acknowledges the releases up to `release_seq`, unless the node has entered another history since the
+    /// caller read `former`.
+    pub(super) fn acknowledge_releases(&self, former: ReleaseAck, release_seq: u64) {
+        self.release_ack.update_if(|ack| {
+            let is_current = ack.history == former.history;
+            if is_current {
+                ack.release_seq = release_seq;
+            }
+            is_current
+        });
+    }
+
+    /// Withdraws the acknowledgement, because it says nothing about the releases of another history. The first
+    /// assignment of that history must have been published already.
+    pub(super) fn note_new_history(&self) {
+        self.release_ack.update(|ack| {
+            ack.history += 1;
+            ack.release_seq = 0;
+        });
     }
 }
 

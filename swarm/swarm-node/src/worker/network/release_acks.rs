@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use overlay_dataplane::State;
+use swarm_io::Subscriber;
 use swarm_state::{Assignment, object::Epoch};
 use tokio::time::sleep;
 
@@ -16,12 +17,31 @@ pub(in crate::worker) async fn run(
     epoch: Epoch,
     reports: Arc<ReportSenders>,
 ) {
-    let release_seq = &reports.release_seq;
-    let mut assignments = cluster.assignment.subscribe();
-    let mut endpoints = network.changes();
     let data_plane = &network.data_plane;
+    let find_usage = |assignment: Arc<Assignment>| {
+        check(
+            move || data_plane.read(|state| uses_released(state, &assignment)),
+            async { data_plane.sync().await.is_complete() },
+        )
+    };
 
+    let assignments = cluster.assignment.subscribe();
+    acknowledge(&reports, epoch, assignments, network.changes(), find_usage).await;
+}
+
+/// Acknowledges the releases of each assignment once `find_usage` says that their addresses are unused.
+async fn acknowledge<F: Future<Output = Usage>>(
+    reports: &ReportSenders,
+    epoch: Epoch,
+    mut assignments: Subscriber<Option<Arc<Assignment>>>,
+    mut endpoints: Subscriber<()>,
+    find_usage: impl Fn(Arc<Assignment>) -> F,
+) {
+    let mut acks = reports.watch_release_ack();
     loop {
+        // The session publishes an assignment before it announces its history. Reading in the opposite order
+        // ensures that an assignment of the old history is never acknowledged in the new one.
+        let ack = acks.latest();
         let assignment = assignments.latest();
         endpoints.mark_unchanged();
 
@@ -31,16 +51,11 @@ pub(in crate::worker) async fn run(
         if let Some(assignment) = assignment
             && assignment.epoch == epoch
             && let Some(pending) = assignment.release_seq
-            && pending > release_seq.get()
+            && pending > ack.release_seq
         {
-            usage = check(
-                || data_plane.read(|state| uses_released(state, &assignment)),
-                async { data_plane.sync().await.is_complete() },
-            )
-            .await;
-
+            usage = find_usage(assignment).await;
             if usage == Usage::Unused {
-                release_seq.set(pending);
+                reports.acknowledge_releases(ack, pending);
             }
         }
 
@@ -49,6 +64,7 @@ pub(in crate::worker) async fn run(
         tokio::select! {
             () = assignments.changed() => {}
             () = endpoints.changed() => {}
+            () = acks.changed() => {}
             () = sleep(RETRY_INTERVAL), if usage == Usage::Unknown => {}
         }
     }
@@ -108,9 +124,53 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::{cell::Cell, pin::pin};
+
+    use futures_util::FutureExt as _;
+    use swarm_io::Publisher;
+    use swarm_state::{NetworkId, NodeId, TaskId};
+    use tokio::sync::Notify;
 
     use super::*;
+    use crate::worker::network::tests::assignment;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn a_check_that_outlasts_its_history_acknowledges_nothing() {
+        let reports = ReportSenders::default();
+        let assignments = Publisher::new(releasing(9));
+        let pass = Notify::new();
+        let mut acks = pin!(run_with(&reports, &assignments, |_| {
+            pass.notified().map(|()| Usage::Unused)
+        }));
+        acks.as_mut().now_or_never();
+
+        // The managers were rolled back while the data plane's pass was running.
+        assignments.set(releasing(3));
+        reports.note_new_history();
+        pass.notify_one();
+        acks.as_mut().now_or_never();
+        assert_eq!(reports.release_ack().release_seq, 0);
+
+        pass.notify_one();
+        acks.as_mut().now_or_never();
+        assert_eq!(reports.release_ack().release_seq, 3);
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn an_assignment_that_arrives_before_the_news_of_its_history_is_acknowledged() {
+        let reports = ReportSenders::default();
+        let assignments = Publisher::new(releasing(9));
+        let mut acks = pin!(run_with(&reports, &assignments, async |_| Usage::Unused));
+        acks.as_mut().now_or_never();
+
+        assignments.set(releasing(3));
+        acks.as_mut().now_or_never();
+        reports.note_new_history();
+        acks.as_mut().now_or_never();
+        assert_eq!(reports.release_ack().release_seq, 3);
+    }
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
@@ -127,5 +187,32 @@ mod tests {
             true
         };
         assert_eq!(check(|| is_used.get(), pass).await, Usage::InUse);
+    }
+
+    async fn run_with<F: Future<Output = Usage>>(
+        reports: &ReportSenders,
+        assignments: &Publisher<Option<Arc<Assignment>>>,
+        find_usage: impl Fn(Arc<Assignment>) -> F,
+    ) {
+        let epoch = assignments.get().unwrap().epoch;
+        let endpoints = Publisher::new(()).subscribe();
+        acknowledge(
+            reports,
+            epoch,
+            assignments.subscribe(),
+            endpoints,
+            find_usage,
+        )
+        .await;
+    }
+
+    fn releasing(release_seq: u64) -> Option<Arc<Assignment>> {
+        let task = TaskId::from_random([1; 16]);
+        let node = NodeId::from_random([2; 16]);
+        let networks = [3, 4].map(|seed| NetworkId::from_random([seed; 16]));
+
+        let mut assignment = assignment(task, node, networks);
+        Arc::make_mut(&mut assignment).release_seq = Some(release_seq);
+        Some(assignment)
     }
 }

@@ -351,7 +351,7 @@ impl Swarm {
 }
 
 /// The task `web` is in the first network, which is the ingress network, but not in the second one.
-fn assignment(web: TaskId, owner: NodeId, networks: [NetworkId; 2]) -> Arc<Assignment> {
+pub(super) fn assignment(web: TaskId, owner: NodeId, networks: [NetworkId; 2]) -> Arc<Assignment> {
     let [ingress, _] = networks;
     let attachment = json!({
         "network_id": ingress, "addresses": ["10.0.0.7/24"], "mac": "02:42:0a:00:00:07", "aliases": [],

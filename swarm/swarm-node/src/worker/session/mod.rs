@@ -515,9 +515,8 @@ impl Session {
             })
             .await;
 
-        // What the node has acknowledged in another history says nothing about this one's releases.
         if self.managers.history.note_assignment() {
-            self.reports.release_seq.set(0);
+            self.reports.note_new_history();
         }
     }
 
@@ -529,7 +528,7 @@ impl Session {
         let reports = &self.reports;
         let mut tasks = reports.watch_statuses();
         let mut routes = reports.watch_host_routes();
-        let mut release_seq = reports.release_seq.subscribe();
+        let mut release_ack = reports.watch_release_ack();
 
         loop {
             while let Some(report) = self.poll_report() {
@@ -551,7 +550,7 @@ impl Session {
             tokio::select! {
                 () = tasks.changed() => {}
                 () = routes.changed() => {}
-                () = release_seq.changed() => {}
+                () = release_ack.changed() => {}
                 () = sleep_until(timeout.into()) => {}
                 () = reports.restart.requested() => {
                     let _ = writer.send(&WorkerMessage::Restarting).await;
@@ -570,7 +569,7 @@ impl Session {
         let release_seq = if self.managers.history.has_diverged() {
             0
         } else {
-            reports.release_seq.get()
+            reports.release_ack().release_seq
         };
 
         let reports = worker::Reports {
