@@ -9,7 +9,10 @@ use swarm_state::{
     TaskId,
     object::{HostNetworks, TaskState, TaskStatus},
 };
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::{Mutex, Notify},
+    time::timeout,
+};
 
 /// The node's reports. The session sends each change.
 #[derive(Debug, Default)]
@@ -18,6 +21,8 @@ pub(super) struct ReportSenders {
     tasks: Publisher<Arc<BTreeMap<TaskId, TaskStatus>>>,
     /// The networks that the host has its own routes to. `None` until they have been read.
     host_routes: Publisher<Option<HostNetworks>>,
+    /// Held from the start of a read of the routes until its result is published.
+    reading_routes: Mutex<()>,
     release_ack: Publisher<ReleaseAck>,
     pub(super) restart: RestartNotice,
     /// Whether the host is shutting down, which is part of the node's description.
@@ -111,6 +116,8 @@ impl ReportSenders {
         &self,
         read: impl Future<Output = io::Result<HostNetworks>>,
     ) -> io::Result<()> {
+        // Callers take turns, or a slow read could replace the result of one that began after it.
+        let _reading = self.reading_routes.lock().await;
         let routes = read.await?;
         self.host_routes.set_if_different(Some(routes));
         Ok(())
@@ -180,5 +187,32 @@ impl RestartNotice {
 
     pub(super) fn confirm(&self) {
         self.sent.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn a_slow_read_of_the_routes_does_not_replace_a_later_one() {
+        let reports = ReportSenders::default();
+        let changed = HostNetworks {
+            routed: vec!["10.9.0.0/16".parse().unwrap()],
+            ..HostNetworks::default()
+        };
+
+        let slow = reports.refresh_host_routes(async {
+            yield_now().await;
+            Ok(HostNetworks::default())
+        });
+        let later = reports.refresh_host_routes(async { Ok(changed.clone()) });
+        let (slow, later) = tokio::join!(biased; slow, later);
+
+        assert!(slow.is_ok() && later.is_ok());
+        assert_eq!(reports.host_routes(), Some(changed));
     }
 }
