@@ -46,15 +46,18 @@ pub(super) async fn reconcile(
     request: Option<Request>,
     is_urgent: bool,
 ) -> Report {
+    let is_stop = request == Some(Request::Stop);
     let mut run = Run {
         host,
         record,
         pass: Pass {
+            // The handler of a stop sends it to the engine itself, as soon as it is saved.
+            has_client: request.is_some() && !is_stop,
             is_urgent,
             ..Pass::default()
         },
         error: None,
-        answer: None,
+        request_result: None,
     };
 
     if let Some(request) = request
@@ -71,23 +74,8 @@ pub(super) async fn reconcile(
         Next::Retry(Some(error))
     });
 
-    // A request without an answer is still pending, and a later pass decides about it. But a program that has been
-    // started in a prepared namespace needs nothing more.
-    let last_action = match run.record.request {
-        Some(Request::StopAndStart) => Action::Resume,
-        _ => Action::Forward,
-    };
-    let is_done = run.pass.outcome(&last_action) == Outcome::Done
-        && run.record.has_pause()
-        && run.record.request != Some(Request::Create);
-    let answer = match (run.answer, run.error.filter(|_| !is_done)) {
-        (Some(answer), _) => answer,
-        (None, None) => Ok(()),
-        (None, Some(mut error)) => {
-            error.message += ". The request may still take effect; see `docker inspect`";
-            Err(error)
-        }
-    };
+    // All that a stop's handler needs to know is that the request has been saved.
+    let answer = if is_stop { Ok(()) } else { run.into_answer() };
     Report { answer, next }
 }
 
@@ -95,20 +83,14 @@ struct Run<'a, H> {
     host: &'a mut H,
     record: &'a mut Record,
     pass: Pass,
-    /// Why the latest failed action has failed.
+    /// Why the latest failed action has failed or, if none has, why the pass has ended early.
     error: Option<ApiError>,
-    answer: Option<Result<(), ApiError>>,
+    /// Set once the request has been committed or abandoned.
+    request_result: Option<Result<(), ApiError>>,
 }
 
 impl<H: Host> Run<'_, H> {
     async fn accept(&mut self, request: Request) -> Result<(), ApiError> {
-        // The handler of a stop sends it to the engine itself, as soon as it is saved.
-        if request == Request::Stop {
-            self.answer = Some(Ok(()));
-        } else {
-            self.pass.has_client = true;
-        }
-
         let (observed, _) = self.host.observe(self.record).await?;
         let record = with_request(self.record.clone(), &observed, request)?;
         self.host.save(&record).await?;
@@ -176,14 +158,46 @@ impl<H: Host> Run<'_, H> {
         self.pass.results.insert(action, result);
     }
 
-    async fn close_request(&mut self, answer: Result<(), ApiError>) -> Result<(), ApiError> {
-        self.answer.get_or_insert(answer);
+    async fn close_request(&mut self, result: Result<(), ApiError>) -> Result<(), ApiError> {
+        self.request_result.get_or_insert(result);
         self.record.request = None;
         self.record.requested_after.clear();
 
         // What has failed because of the request may succeed without it.
         self.pass.results.clear();
         self.host.save(self.record).await
+    }
+
+    /// Decides what to tell the client at the end of the pass.
+    fn into_answer(self) -> Result<(), ApiError> {
+        if let Some(result) = self.request_result {
+            return result;
+        }
+
+        // The request is still pending, and a later pass will close it. The client cannot wait for that, so it
+        // gets an error only if something has failed that the request may depend on.
+        if self.has_taken_effect() {
+            return Ok(());
+        }
+        let Some(mut error) = self.error else {
+            return Ok(());
+        };
+        error.message += ". The request may still take effect; see `docker inspect`";
+        Err(error)
+    }
+
+    /// Whether the client has got what the pending request asks for, whatever has failed since.
+    fn has_taken_effect(&self) -> bool {
+        let last_action = match self.record.request {
+            // A new container has yet to be connected to its networks.
+            Some(Request::Create) => return false,
+            Some(Request::StopAndStart) => Action::Resume,
+            _ => Action::Forward,
+        };
+
+        // A pause container's namespace is prepared before the engine is asked. Without one, the networks are
+        // only attached afterwards.
+        self.record.has_pause() && self.pass.outcome(&last_action) == Outcome::Done
     }
 }
 
@@ -240,7 +254,9 @@ fn with_request(
             removed.ok_or_else(|| not_connected(&container.id, network))?;
         }
 
-        // If that start still arrives, it fails in a way that looks like the restart policy's.
+        // The start that this stop replaces may still be on its way to the engine, where it will fail for lack of
+        // a pause container. That looks like a blocked restart, which we would complete against the user's will
+        // unless we remember the stop.
         Request::Stop
             if !is_running
                 && matches!(
