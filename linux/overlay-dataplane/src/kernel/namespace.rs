@@ -143,7 +143,7 @@ pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {
         if inventory.own_links.is_empty() {
             // The same goes for the inherited ones once any network is connected.
             if !inventory.is_connected {
-                workload_sysctls::reset_inherited();
+                workload_sysctls::reset_inherited()?;
             }
             workload_sysctls::set_common();
         }

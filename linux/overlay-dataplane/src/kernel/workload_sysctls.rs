@@ -11,8 +11,9 @@ use std::{fs, io};
 use overlay_linux::link::{IpVersion, LinkName};
 
 /// Restores the kernel's defaults for what a new namespace inherits from the host. The host's values could make
-/// the workload route between its networks, or expose its loopback services.
-pub(crate) fn reset_inherited() {
+/// the workload route between its networks, or expose its loopback services, so a workload must not be connected
+/// if this fails.
+pub(crate) fn reset_inherited() -> io::Result<()> {
     for name in [
         "ipv4/ip_forward",
         "ipv4/conf/all/route_localnet",
@@ -20,8 +21,9 @@ pub(crate) fn reset_inherited() {
         "ipv4/conf/all/arp_announce",
         "ipv6/conf/all/forwarding",
     ] {
-        write(name, "0");
+        write(name, "0")?;
     }
+    Ok(())
 }
 
 /// The settings of every workload.
@@ -87,9 +89,12 @@ fn default_time_wait_buckets() -> Option<u64> {
     Some(size.parse::<i64>().ok()?.unsigned_abs() / 2)
 }
 
+/// Only logs a failure, because a workload is safe without these settings.
 fn replace_default(name: &str, default: &str, value: &str) {
-    if read(name).is_some_and(|current| current == default) {
-        write(name, value);
+    if read(name).is_some_and(|current| current == default)
+        && let Err(error) = write(name, value)
+    {
+        tracing::warn!(%error, "a workload lacks a sysctl");
     }
 }
 
@@ -98,11 +103,34 @@ fn read(name: &str) -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-/// Logs a failure, unless the kernel lacks the setting.
-fn write(name: &str, value: &str) {
-    if let Err(error) = fs::write(format!("/proc/sys/net/{name}"), value)
-        && error.kind() != io::ErrorKind::NotFound
-    {
+/// Two errors are expected: the kernel may lack the setting, and `/proc/sys` may be read-only in a container.
+fn write(name: &str, value: &str) -> io::Result<()> {
+    let Err(error) = fs::write(format!("/proc/sys/net/{name}"), value) else {
+        return Ok(());
+    };
+
+    if error.kind() == io::ErrorKind::NotFound {
+        return Ok(());
+    }
+    if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
         tracing::warn!(name, %error, "cannot set a sysctl of a workload");
+        return Ok(());
+    }
+
+    let text = format!("cannot set the sysctl net/{name}: {error}");
+    Err(io::Error::new(error.kind(), text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_that_the_kernel_lacks_is_no_error_but_a_failed_write_is() {
+        assert!(write("ipv4/no_such_setting", "0").is_ok());
+
+        // Writing to a directory fails for any user, and changes nothing on the host.
+        let error = write("ipv4", "0").unwrap_err();
+        assert!(error.to_string().contains("net/ipv4"), "{error}");
     }
 }
