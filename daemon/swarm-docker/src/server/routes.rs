@@ -58,7 +58,7 @@ async fn read_barrier(
     app.node.raw().wait_for_role(NodeRole::Manager).await;
 
     // Workers have no state to wait for.
-    if app.node.raw().read(|_| ()).is_ok() {
+    if app.is_manager() {
         app.node.raw().read_barrier().await?;
     }
     Ok(next.run(request).await)

@@ -63,6 +63,11 @@ impl AppState {
         Ok(self.node.raw().read(query)?)
     }
 
+    /// Whether this node is a running manager, and so can [read](Self::read) the swarm's state.
+    pub(crate) fn is_manager(&self) -> bool {
+        self.read(|_| ()).is_ok()
+    }
+
     /// Reads an object that may not exist from the swarm's state.
     pub(crate) fn find<R>(
         &self,

@@ -72,7 +72,7 @@ pub(crate) async fn inspect(
     params: Params,
 ) -> Result<Json<NetworkView>, ApiError> {
     // Services can use the `host` network, so the Docker CLI expects to find it in the swarm scope.
-    let is_host_network = term == NetworkTarget::HOST && app.read(|_| ()).is_ok();
+    let is_host_network = term == NetworkTarget::HOST && app.is_manager();
     let scope = if is_host_network {
         ""
     } else {
@@ -97,8 +97,8 @@ pub(crate) async fn inspect(
         return Ok(Json(with_gateway_endpoints(view, endpoints)));
     }
 
-    // The remaining local networks, whose IDs don't parse, have no details to add.
-    let Ok(id) = view.id.parse::<NetworkId>() else {
+    // The remaining local networks have no details to add.
+    let Some(id) = swarm_id(&view) else {
         return Ok(Json(view));
     };
     Ok(Json(with_details(&app, view, id, params.flag("verbose"))))
@@ -158,7 +158,7 @@ pub(crate) async fn remove(
     }
 
     // The only local network that gets this far is the gateway bridge, which the swarm is using.
-    let id = network.id.parse::<NetworkId>().ok();
+    let id = swarm_id(&network);
     let Extension(InUseByContainers(in_use)) = in_use.unwrap_or_default();
     let Some(id) = id.filter(|id| !in_use.contains(id)) else {
         let text = format!("error while removing network: network {name} has active endpoints");
@@ -312,12 +312,13 @@ pub(crate) async fn disconnect(
     Err(no_container(&body))
 }
 
+/// The ID of a network of the swarm. `None` for a local network, whose ID has another format.
+fn swarm_id(network: &NetworkView) -> Option<NetworkId> {
+    network.id.parse().ok()
+}
+
 fn overlay_id(network: &NetworkView) -> Option<NetworkId> {
-    network
-        .id
-        .parse()
-        .ok()
-        .filter(|_| network.driver == "overlay")
+    swarm_id(network).filter(|_| network.driver == "overlay")
 }
 
 /// Adds the network's containers, peers and address usage; with `verbose` also its services.
@@ -420,6 +421,8 @@ fn check_is_manager(app: &AppState) -> Result<(), ApiError> {
     if app.node.status().role == Some(swarm_node::Role::Worker) {
         return Err(ApiError::forbidden(NOT_ON_WORKERS));
     }
+
+    // A node that has no state to read, for example because it is locked, says why.
     if let Err(error) = app.node.raw().read(|_| ()) {
         return Err(ApiError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -510,7 +513,7 @@ async fn remove_unused(
 
     let mut deleted = Vec::new();
     for network in unused {
-        let Some(id) = network.id.parse().ok().filter(|id| !in_use.0.contains(id)) else {
+        let Some(id) = swarm_id(&network).filter(|id| !in_use.0.contains(id)) else {
             continue;
         };
         match app
@@ -569,7 +572,7 @@ const CHANGED_SINCE_CHECK: [RequestErrorKind; 2] = [
 
 /// Whether this is an unused network of the swarm.
 fn is_dangling(app: &AppState, network: &NetworkView) -> bool {
-    let Ok(id) = network.id.parse::<NetworkId>() else {
+    let Some(id) = swarm_id(network) else {
         return false;
     };
 
