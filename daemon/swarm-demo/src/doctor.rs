@@ -190,7 +190,8 @@ fn runtime() -> Option<Runtime> {
     Builder::new_current_thread().enable_all().build().ok()
 }
 
-/// The errors and warnings of a daemon, and its container engine; `None` if none runs there.
+/// Checks the daemon at `address` and its container engine. A daemon that is not running is reported as such, and
+/// `None` means that we could not start the runtime to ask it.
 fn check_daemon(address: DaemonAddress) -> Option<Vec<CheckResult>> {
     let name = format!("daemon at {address}");
     let client = Client::verified(address);
