@@ -26,11 +26,14 @@ pub(super) async fn report_errors(
 
     let mut reports = Subscriber::from(tasks.network.data_plane.reports());
     let mut unreachable = tasks.unreachable.clone();
+
+    // As in Docker's API, a status without an error has an empty text.
+    let error_text = || error(&tasks, id).unwrap_or_default();
     loop {
-        if error(&tasks, id) != running.err {
+        if error_text() != running.err {
             sleep(MIN_FAILURE_DURATION).await;
 
-            let err = error(&tasks, id);
+            let err = error_text();
             if err != running.err {
                 running.err = err;
                 tasks.reports.set_task_status(id, running.clone());
@@ -63,8 +66,7 @@ pub(super) async fn report_overdue_exit(tasks: Arc<Tasks>, id: TaskId) -> Infall
     pending().await
 }
 
-/// Returns the task's current error, or an empty string.
-fn error(tasks: &Tasks, id: TaskId) -> String {
+fn error(tasks: &Tasks, id: TaskId) -> Option<String> {
     // A failure of the whole host affects at least the task's published ports or its traffic to
     // other networks.
     let report = tasks.network.report();
@@ -72,14 +74,14 @@ fn error(tasks: &Tasks, id: TaskId) -> String {
         .workload_failure(id.as_str())
         .or(report.host_failure())
     {
-        return format!("the network of the task is incomplete: {}", failure.reason);
+        return Some(format!(
+            "the network of the task is incomplete: {}",
+            failure.reason
+        ));
     }
 
     let unreachable = tasks.unreachable.get();
-    unreachable
-        .get(&id)
-        .map(ToString::to_string)
-        .unwrap_or_default()
+    unreachable.get(&id).map(ToString::to_string)
 }
 
 /// How long a busy engine may take to record an exit.
