@@ -263,6 +263,14 @@ impl EndpointSupervisor {
         }
     }
 
+    /// Ends the wait for a listener, if there is one, because the caller has its own evidence that the
+    /// workload serves.
+    pub(super) fn open_published_ports(&mut self, now: Instant) {
+        if matches!(self.condition(), Some(Condition::Listening(_))) {
+            self.advance(now);
+        }
+    }
+
     /// Whether the last [`EndpointOutput::Await`] is still in effect.
     pub fn is_waiting(&self) -> bool {
         self.condition().is_some()

@@ -408,7 +408,7 @@ impl TaskSupervisor {
             }
             (Stage::Running, false) => {
                 self.endpoints.serve(now);
-                self.open_published_ports(now);
+                self.endpoints.open_published_ports(now);
             }
             _ => {}
         }
@@ -480,7 +480,7 @@ impl TaskSupervisor {
             self.endpoints.announce();
         }
         if verdict.may_serve_ports {
-            self.open_published_ports(now);
+            self.endpoints.open_published_ports(now);
         }
         self.follow_endpoints();
 
@@ -503,13 +503,6 @@ impl TaskSupervisor {
         } else if self.endpoints.is_ready() {
             self.run(now);
         }
-    }
-
-    /// Ends the endpoint supervisor's wait for a listener. Only the kind of condition is compared, so the set of
-    /// ports can be empty.
-    fn open_published_ports(&mut self, now: Instant) {
-        let listening = Condition::Listening(BTreeSet::new());
-        self.endpoints.handle_reached(now, &listening);
     }
 
     fn run(&mut self, now: Instant) {
