@@ -70,7 +70,7 @@ pub(super) async fn adopt(task: &Task) -> Result<Option<AdoptedTask>, RuntimeErr
         }
     }
 
-    let running = task.state.get().running_task();
+    let running = task.running_task();
     let adopted = task
         .dir
         .access(|dir| AdoptedTask::from_saved(&dir.task(), dir.launch(), running, netns));

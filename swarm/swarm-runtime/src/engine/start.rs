@@ -184,9 +184,7 @@ impl Starter {
         let _permit = self.shared.start_permits.acquire().await;
         let id = self.create().await?;
 
-        self.task
-            .state
-            .update(|state| state.facts.is_fenced = false);
+        self.task.note_fence_lifted();
         let answer = perform(&self.engine.client, &id, "start", ContainerState::has_run).await;
         answer.map_err(engine_error(START))
     }

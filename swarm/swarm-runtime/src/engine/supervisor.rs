@@ -45,20 +45,13 @@ pub(super) async fn finish(shared: &Shared, task: &Task, exit: Option<TaskExit>)
     });
     cleaned_up.await;
 
-    task.state.update(|state| {
-        state.exit = exit;
-        state.is_over = true;
-    });
+    task.note_over(exit);
     shared.request_sweep();
 }
 
 /// Sends `signal` (or the container's stop signal, if empty), then kills the container after `grace`.
 pub(super) async fn stop(task: &Task, signal: &str, grace: Duration) -> TaskExit {
-    task.state.update(|state| {
-        state.facts.must_stop = true;
-        signal.clone_into(&mut state.signal);
-    });
-    task.wake();
+    task.request_stop(signal);
 
     // The grace period begins with the signal.
     task.until(|state| state.facts.is_signalled || state.facts.has_process_ended || state.is_over)
@@ -106,7 +99,7 @@ async fn reconcile(shared: &Shared, task: &Task) -> Option<TaskExit> {
                 wait(task, LONG_INTERVAL).await;
             }
             Step::Kill(cause) => {
-                task.state.update(|state| state.facts.kill = Some(cause));
+                task.note_kill(cause);
                 let client = shared.working_engine().await.client;
                 let _ = request_signal(&client, task, "SIGKILL").await; // the next inspection tells
                 wait(task, SHORT_INTERVAL).await;
@@ -173,7 +166,7 @@ async fn adopt(task: &Task, details: &ContainerDetails) {
         tracing::warn!(task = task.id, %error, "cannot save the record of a container");
     }
 
-    task.state.update(|state| state.set_container(container));
+    task.note_started(container);
 }
 
 async fn fence(task: &Task) {
@@ -184,7 +177,7 @@ async fn fence(task: &Task) {
         }
         return wait(task, LONG_INTERVAL).await;
     }
-    task.state.update(|state| state.facts.is_fenced = true);
+    task.note_fenced();
 }
 
 /// Signals the process directly if possible. When a request to the engine goes unanswered, nobody can tell
@@ -204,7 +197,7 @@ async fn send_stop_signal(shared: &Shared, task: &Task) {
     }
 
     let is_first = task.dir.access(TaskDir::claim_stop_signal).await;
-    task.state.update(|state| state.facts.is_signalled = true);
+    task.note_signalled();
     if !is_first {
         return;
     }
@@ -238,9 +231,7 @@ async fn watch_process(task: &Task) -> Infallible {
             sleep(SHORT_INTERVAL).await;
         }
 
-        task.state
-            .update(|state| state.facts.has_process_ended = true);
-        task.wake();
+        task.note_process_ended();
     }
     pending().await
 }

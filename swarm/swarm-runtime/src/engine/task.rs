@@ -34,7 +34,7 @@ pub(super) struct Task {
     pub(super) images: Vec<String>,
     pub(super) dir: TaskDir,
     pub(super) memory: MemoryDir,
-    pub(super) state: Publisher<State>,
+    state: Publisher<State>,
     pub(super) wakeups: Notify,
     /// The exec id of a health check that timed out and could not be killed.
     pub(super) stuck_exec: Mutex<Option<String>>,
@@ -113,6 +113,54 @@ impl Task {
 
     pub(super) fn is_over(&self) -> bool {
         self.state.get().is_over
+    }
+
+    pub(super) fn running_task(&self) -> Option<RunningTask> {
+        self.state.get().running_task()
+    }
+
+    pub(super) fn note_started(&self, container: Container) {
+        self.state.update(|state| state.set_container(container));
+    }
+
+    /// Records that the container cannot start any more, whatever requests the engine still has.
+    pub(super) fn note_fenced(&self) {
+        self.state.update(|state| state.facts.is_fenced = true);
+    }
+
+    pub(super) fn note_fence_lifted(&self) {
+        self.state.update(|state| state.facts.is_fenced = false);
+    }
+
+    /// An empty `signal` stands for the container's own stop signal.
+    pub(super) fn request_stop(&self, signal: &str) {
+        self.state.update(|state| {
+            state.facts.must_stop = true;
+            signal.clone_into(&mut state.signal);
+        });
+        self.wake();
+    }
+
+    pub(super) fn note_signalled(&self) {
+        self.state.update(|state| state.facts.is_signalled = true);
+    }
+
+    pub(super) fn note_kill(&self, cause: ExitCause) {
+        self.state.update(|state| state.facts.kill = Some(cause));
+    }
+
+    pub(super) fn note_process_ended(&self) {
+        self.state
+            .update(|state| state.facts.has_process_ended = true);
+        self.wake();
+    }
+
+    /// `exit` is `None` if the containers were discarded before the program ran.
+    pub(super) fn note_over(&self, exit: Option<TaskExit>) {
+        self.state.update(|state| {
+            state.exit = exit;
+            state.is_over = true;
+        });
     }
 
     pub(super) fn stop_signal(&self) -> String {
