@@ -31,7 +31,7 @@
 //! # Feature flags
 //!
 //! - `encryption` (default): AES-GCM, which needs a C compiler. Without it, [`Key`]s are refused.
-//! - `tokio`: the [`tokio`](crate::tokio) module.
+//! - `tokio`: the [`tokio`] module.
 //! - `serf`: the `serf` module, for joining clusters of serf agents; exempt from semver.
 //! - `serde`: serialisation of members, records and other data types.
 //! - `tracing`: logs membership changes and the evidence behind each suspected failure.

@@ -1,7 +1,7 @@
 //! A durable replicated log based on Raft. Every member applies the same commands in the same
 //! order, and a command only succeeds once a majority has it on disk.
 //!
-//! Implement [`StateMachine`] for your state, run it with [`tokio::start`](crate::tokio::start), and propose commands
+//! Implement [`StateMachine`] for your state, run it with [`tokio::start`], and propose commands
 //! through the [`Raft`](crate::tokio::Raft) handle. This needs the features `redb` and `tcp`:
 //!
 //! ```
