@@ -483,17 +483,16 @@ mod tests {
     use crate::{Entry, MemoryLog, Payload, PersistId};
 
     #[test]
-    fn the_source_of_an_error_is_that_of_the_operating_system() {
+    fn an_error_has_that_of_the_operating_system_and_names_it_once() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let error = RedbLog::open(file.path()).unwrap_err();
-        let source = std::error::Error::source(&error).unwrap();
-        assert!(
-            source
-                .downcast_ref::<std::io::Error>()
-                .unwrap()
-                .raw_os_error()
-                .is_some()
-        );
+        let failure = RedbLog::open(file.path()).unwrap_err();
+        let StoreError::Open { error, .. } = &failure else {
+            panic!("{failure}");
+        };
+
+        assert!(error.raw_os_error().is_some());
+        assert!(failure.to_string().ends_with(&error.to_string()));
+        assert!(std::error::Error::source(&failure).is_none());
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub(crate) struct DaemonArgs {
 /// Why the daemon did not start, or failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DaemonError {
-    #[error("{0}; please report this bug")]
+    #[error("{0:#}; please report this bug")]
     Node(swarm_node::Error),
     #[error("the Engine API has failed: {0}")]
     Api(#[source] io::Error),
@@ -91,8 +91,8 @@ pub(crate) enum DaemonError {
     Listen(#[from] ListenError),
     #[error("cannot write {path}: {source}")]
     Pidfile { path: String, source: io::Error },
-    #[error("{0}{advice}", advice = start_advice(.0))]
-    Start(#[source] swarm_node::Error),
+    #[error("{0:#}{advice}", advice = start_advice(.0))]
+    Start(swarm_node::Error),
     #[error("{0}")]
     System(#[from] SystemError),
     #[error("{0}")]

@@ -113,7 +113,7 @@ async fn serve() -> io::Result<()> {
     });
 
     let node = Node::builder("/run/scratch").start().await;
-    let node = node.map_err(io::Error::other)?;
+    let node = node.map_err(|error| io::Error::other(format!("{error:#}")))?;
     let listener = swarm_docker::listen(SOCKET)?;
     out::line("ready");
     swarm_docker::serve(node, listener, std::future::pending()).await

@@ -33,7 +33,7 @@ pub(crate) async fn run(node: &Node, plan: &Path) -> Result<()> {
     let mut failures = BTreeMap::new();
     loop {
         if let Err(error) = reconcile(node, plan, &mut failures).await {
-            warn!(%error, "cannot apply the plan");
+            warn!("cannot apply the plan: {error:#}");
         }
 
         tokio::select! {
@@ -51,7 +51,7 @@ async fn reconcile(
 ) -> Result<()> {
     let plan = Plan::load(plan)?;
     if let Err(error) = declare(node, &plan).await {
-        warn!(%error, "cannot declare the network and its services");
+        warn!("cannot declare the network and its services: {error:#}");
     }
 
     let engine = Engine::connect().await?;
@@ -66,7 +66,7 @@ async fn reconcile(
         if !failures.contains_key(name)
             && let Err(error) = start(node, &engine, name, spec).await
         {
-            warn!(name, %error, "cannot start a container");
+            warn!(name, "cannot start a container: {error:#}");
             failures.insert(name.clone(), Instant::now());
 
             // A container that has run before may hold data, and the error may pass.
@@ -167,7 +167,7 @@ async fn remove(node: &Node, engine: &Engine, name: &str) -> Result<()> {
     if let Some(attachment) = &attachment
         && let Err(error) = attachment.drain(DRAIN_TIMEOUT).await
     {
-        warn!(name, %error, "stopping a container that is not drained");
+        warn!(name, "stopping a container that is not drained: {error:#}");
     }
 
     engine.stop(name).await?;

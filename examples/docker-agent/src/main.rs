@@ -43,7 +43,7 @@ async fn main() -> ExitCode {
     };
 
     if let Err(error) = result {
-        eprintln!("{error}");
+        eprintln!("{error:#}");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
@@ -83,7 +83,7 @@ async fn enter_cluster(node: &Node, ticket: Option<&Ticket>) -> Result<()> {
 
     loop {
         match node.join(ticket).await {
-            Err(error) if error.is_retryable() => tracing::warn!(%error, "cannot join yet"),
+            Err(error) if error.is_retryable() => tracing::warn!("cannot join yet: {error:#}"),
             result => return Ok(result?),
         }
         sleep(Duration::from_secs(1)).await;

@@ -85,6 +85,18 @@ async fn a_member_can_move_while_its_log_has_an_old_address_of_the_leader() {
     third.wait_for_address_of(&first).await;
 }
 
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_context_can_be_a_host_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Member::start(1, dir.path());
+    let second = Member::start(2, dir.path());
+
+    let name = format!("localhost:{}", first.listener.local_addr().unwrap().port());
+    let joined = second.raft.join(second.addr.clone(), id(1), name.into());
+    joined.await.unwrap();
+}
+
 /// A cluster whose members all move at once stays down.
 #[test]
 #[tokio::main(flavor = "current_thread")]

@@ -60,7 +60,7 @@ pub enum ClientError {
     Api(#[from] ApiError),
     #[error(transparent)]
     Encryption(#[from] crate::encryption::EncryptionError),
-    #[error(transparent)]
+    #[error("{0:#}")]
     Backup(swarm_node::Error),
     #[error(
         "{text:?} is not a published port; use PUBLISHED:TARGET, such as 8080:80, 5353:53/udp or 8000-8009:8000-8009"

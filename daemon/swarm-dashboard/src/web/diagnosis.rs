@@ -86,7 +86,7 @@ impl DiagnosisView {
         match node.latest_diagnosis().await {
             Ok(diagnosis) => Self::of_swarm(&diagnosis),
             Err(error) => Self {
-                error: Some(error.to_string()),
+                error: Some(format!("{error:#}")),
                 ..Self::of_node(node)
             },
         }

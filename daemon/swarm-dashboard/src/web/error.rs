@@ -43,7 +43,7 @@ impl From<swarm_node::Error> for ApiError {
             .and_then(|status| StatusCode::from_u16(status).ok());
         Self::new(
             status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-            error.to_string(),
+            format!("{error:#}"),
         )
     }
 }

@@ -15,7 +15,7 @@ pub(crate) async fn run(node: &Node) -> Result<()> {
     loop {
         state.refresh().await?;
         if let Err(error) = reconcile(node, &state).await {
-            eprintln!("cannot update this host: {error}");
+            eprintln!("cannot update this host: {error:#}");
         }
     }
 }
@@ -39,7 +39,7 @@ async fn reconcile(node: &Node, state: &State) -> Result<()> {
     for (name, job) in &jobs {
         let report = match start(node, name, job).await {
             Ok(attachment) => format!("running at {:?}", attachment.addresses),
-            Err(error) => format!("failed: {error}"),
+            Err(error) => format!("failed: {error:#}"),
         };
         if state.get(&prefix, name) != Some(report.as_str()) {
             batch = batch.put(format!("{prefix}{name}"), report);
@@ -89,7 +89,7 @@ async fn stop(attachment: &Attachment) -> Result<()> {
     // A host that does not confirm must not keep the job alive.
     let name = attachment.options.name.as_str();
     if let Err(error) = attachment.drain(Duration::from_secs(10)).await {
-        eprintln!("{name}: {error}");
+        eprintln!("{name}: {error:#}");
     }
 
     runtime(&["remove", name]).await?;

@@ -47,7 +47,7 @@ async fn answer(node: Node, mut stream: UnixStream) -> Result<()> {
 
     let reply = execute(&node, &args)
         .await
-        .map_err(|error| error.to_string());
+        .map_err(|error| format!("{error:#}"));
     Ok(stream.write_all(&serde_json::to_vec(&reply)?).await?)
 }
 

@@ -40,7 +40,7 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
 
     if let Err(error) = dispatch(&args) {
-        eprintln!("{error}");
+        eprintln!("{error:#}");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
@@ -70,7 +70,7 @@ async fn run(ticket: Option<Ticket>) -> Result<()> {
             None => node.init(ClusterOptions::default()).await,
         };
         match entered {
-            Err(error) if error.is_retryable() => eprintln!("cannot join yet: {error}"),
+            Err(error) if error.is_retryable() => eprintln!("cannot join yet: {error:#}"),
             result => break result?,
         }
         sleep(Duration::from_secs(1)).await;

@@ -15,7 +15,7 @@ pub(crate) async fn run(node: &Node) -> Result<()> {
         tokio::select! {
             () = leadership.lost() => {}
             Err(error) = lead(node, &leadership) => {
-                eprintln!("cannot schedule: {error}");
+                eprintln!("cannot schedule: {error:#}");
                 sleep(Duration::from_secs(1)).await;
             }
         }

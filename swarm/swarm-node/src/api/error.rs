@@ -1,6 +1,6 @@
 //! The one error type of the stable API.
 
-use std::io;
+use std::{fmt, io, sync::Arc};
 
 use overlay_dataplane::{DataPlaneFailure, UpdateError};
 use swarm_diagnosis::wording::wording;
@@ -10,15 +10,16 @@ use crate::{errors::host_problem, node::StartError};
 
 /// The error returned by all node operations. Match on [`kind`](Self::kind); the message is meant for humans.
 ///
-/// The message is complete: it has the cause, which may lie on another host, and often a remedy after that. The
-/// error therefore has no [`source`](std::error::Error::source), and reads the same with and without `anyhow`.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{message}")]
+/// If an operation on this host has failed, [`source`](std::error::Error::source) is its [`io::Error`], and the
+/// message does not repeat it. Unless you print the sources too, as `anyhow` does, format the error with `{:#}`,
+/// which includes the cause.
+#[derive(Clone, Debug)]
 pub struct Error {
     kind: ErrorKind,
+    /// Includes the text of `source`, after a colon. A remedy may follow it.
     message: String,
     http_status: Option<u16>,
-    io_error_kind: Option<io::ErrorKind>,
+    source: Option<Arc<io::Error>>,
 }
 
 /// The category of an [`Error`].
@@ -83,13 +84,6 @@ impl Error {
         matches!(self.kind, ErrorKind::Unavailable)
     }
 
-    /// Returns the kind of the I/O error on this host that has caused the failure, if there is one. It tells a full
-    /// disk from a port in use, for example, which both have the kind [`Host`](ErrorKind::Host).
-    #[must_use]
-    pub const fn io_error_kind(&self) -> Option<io::ErrorKind> {
-        self.io_error_kind
-    }
-
     /// Returns the status that Docker's Engine API has for this error, if any. It is exempt from semver.
     #[cfg(feature = "unstable")]
     #[must_use]
@@ -104,7 +98,7 @@ impl Error {
             kind,
             message: message.into(),
             http_status: None,
-            io_error_kind: None,
+            source: None,
         }
     }
 
@@ -132,11 +126,16 @@ impl Error {
             Raw::Host => ErrorKind::Host,
             Raw::Internal => ErrorKind::Internal,
         };
+        // A cause that cannot be cut out of the message would be printed twice, so it is no source.
+        let message = wording().message(&error);
+        let source = error.source.and_then(|source| io_cause(&*source));
+        let source = source.filter(|source| message.contains(&clause(source)));
+
         Self {
             kind,
-            message: wording().message(&error),
+            message,
             http_status: Some(error.kind.http_status()),
-            io_error_kind: error.source.and_then(|source| io_error_kind(&*source)),
+            source: source.map(Arc::new),
         }
     }
 
@@ -162,31 +161,72 @@ impl Error {
     }
 }
 
-/// The kind of the first I/O error among `error` and its sources.
-fn io_error_kind(error: &(dyn std::error::Error + 'static)) -> Option<io::ErrorKind> {
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.source {
+            Some(source) if !f.alternate() => {
+                f.write_str(&self.message.replace(&clause(source), ""))
+            }
+            Some(_) | None => f.write_str(&self.message),
+        }
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(self.source.as_deref()?)
+    }
+}
+
+/// Ignores the source, because the message has its text.
+impl PartialEq for Error {
+    fn eq(&self, other: &Self) -> bool {
+        (self.kind, &self.message, self.http_status)
+            == (other.kind, &other.message, other.http_status)
+    }
+}
+
+impl Eq for Error {}
+
+/// How a cause appears in a message. Messages are written in full, because most cross the network as text.
+fn clause(cause: &io::Error) -> String {
+    format!(": {cause}")
+}
+
+/// Copies the first I/O error among `error` and its sources.
+fn io_cause(error: &(dyn std::error::Error + 'static)) -> Option<io::Error> {
     use overlay_dataplane::StartError::{Privileges, StateDir, System};
 
-    if let Some(error) = error.downcast_ref::<io::Error>() {
-        return Some(error.kind());
+    if let Some(error) = error.downcast_ref() {
+        return Some(copy(error));
     }
 
-    // The errors of the data plane have their cause in a field instead of a source.
+    // The errors of the data plane and of Raft have their cause in a field instead of a source.
     if let Some(failure) = error.downcast_ref::<DataPlaneFailure>() {
-        return failure.io_error_kind;
+        return Some(io::Error::new(
+            failure.io_error_kind?,
+            failure.reason.clone(),
+        ));
     }
     if let Some(UpdateError::Namespace { error }) = error.downcast_ref() {
-        return Some(error.kind());
+        return Some(copy(error));
     }
     if let Some(Privileges(error) | StateDir { error, .. } | System { error }) =
         error.downcast_ref()
     {
-        return Some(error.kind());
+        return Some(copy(error));
     }
-
     #[cfg(feature = "manager")]
     if let Some(error) = crate::manager::io_error_of_log(error) {
-        return Some(error.kind());
+        return Some(copy(error));
     }
 
-    io_error_kind(error.source()?)
+    io_cause(error.source()?)
+}
+
+fn copy(error: &io::Error) -> io::Error {
+    match error.raw_os_error() {
+        Some(code) => io::Error::from_raw_os_error(code),
+        None => io::Error::new(error.kind(), error.to_string()),
+    }
 }

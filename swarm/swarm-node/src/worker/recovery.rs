@@ -22,7 +22,7 @@ pub(super) struct Recovered {
 /// Why a worker did not start. The workloads and their networks are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartWorkerError {
-    // Not `transparent`, which would hide it from `Error::io_error_kind`.
+    // Not `transparent`, which would hide it from the search for the I/O error that `Error` has as its source.
     #[error("{0}")]
     DataPlane(#[from] overlay_dataplane::StartError),
     #[error(transparent)]

@@ -40,7 +40,7 @@ impl DetachNotes {
                 target.to_str().and_then(|target| target.split_once('/'))
                 && let Err(error) = node.detach(owner, network).await
             {
-                tracing::debug!(owner, network, %error, "cannot detach yet");
+                tracing::debug!(owner, network, error = %format_args!("{error:#}"), "cannot detach yet");
                 continue;
             }
             let _ = blocking(move || fs::remove_file(path)).await; // a note that stays is executed again

@@ -127,7 +127,7 @@ pub(crate) async fn ensure_network(
     // error instead.
     match app.node.ensure_network(options).await {
         Err(error) if error.kind() == ErrorKind::NotManager => {
-            Err(ApiError::forbidden(error.to_string()))
+            Err(ApiError::forbidden(format!("{error:#}")))
         }
         result => Ok(Json(result?)),
     }

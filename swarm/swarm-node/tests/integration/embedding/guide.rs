@@ -275,7 +275,7 @@ async fn report_health(attachment: &Attachment, is_healthy: bool) -> Result<(), 
 async fn stop(attachment: Attachment, stop_program: impl FnOnce()) -> Result<(), Error> {
     // A node that has not confirmed may still send connections. That must not block the stop.
     if let Err(error) = attachment.drain(Duration::from_secs(10)).await {
-        eprintln!("{}: {error}", attachment.owner);
+        eprintln!("{}: {error:#}", attachment.owner);
     }
 
     stop_program();

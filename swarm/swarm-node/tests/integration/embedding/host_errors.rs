@@ -1,6 +1,6 @@
 //! A problem of the host has its own kind, and names the operating system's error once.
 
-use std::{fs, io, iter::successors, net::TcpListener};
+use std::{error::Error as _, fs, io, net::TcpListener};
 
 use overlay_lab::Lab;
 use swarm_node::{ClusterOptions, Error, ErrorKind, State};
@@ -82,14 +82,14 @@ fn a_raft_log_that_cannot_be_opened_is_a_problem_of_the_host() {
 
 #[track_caller]
 fn kinds(error: &Error) -> (ErrorKind, io::ErrorKind) {
-    // Programs print either the message alone, or the messages of all sources as `anyhow` does.
-    let chain = successors(Some(error as &dyn std::error::Error), |error| {
-        error.source()
-    });
-    let report: Vec<String> = chain.map(ToString::to_string).collect();
-    assert!(error.to_string().contains("os error"), "{error}");
-    assert_eq!(report.concat().matches("os error").count(), 1, "{report:?}");
+    let source = error.source().unwrap_or_else(|| panic!("{error:?}"));
+    let cause: &io::Error = source.downcast_ref().unwrap();
 
-    let cause = error.io_error_kind();
-    (error.kind(), cause.unwrap_or_else(|| panic!("{error:?}")))
+    // Programs print either the messages of all sources, as `anyhow` does, or the alternate form.
+    let text = cause.to_string();
+    assert!(!error.to_string().contains(&text), "{error}");
+    assert!(format!("{error:#}").contains(&text), "{error:#}");
+    assert!(cause.source().is_none());
+
+    (error.kind(), cause.kind())
 }
