@@ -215,6 +215,11 @@ impl World {
             return;
         };
 
+        // A node that leaves ends its gossip before it has stopped its tasks.
+        if gossip.has_left() {
+            return;
+        }
+
         let key = RecordKey {
             network: &network,
             table: ENDPOINTS,
