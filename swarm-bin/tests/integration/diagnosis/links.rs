@@ -155,15 +155,18 @@ fn a_node_without_gossip_is_told_from_one_that_is_down() {
         assert!(!is_about_link, "{finding:?}");
     }
 
-    // A worker opens a new session when gossip declares its manager dead, and answers no probe in between.
-    let manager = format!("addr={}:7946", cluster.nodes[0].addr);
-    wait_until("node03 has replaced its session", TIMEOUT, || {
-        cluster
-            .daemon_log(without_gossip)
-            .lines()
-            .skip_while(|line| !(line.contains("member is dead") && line.contains(&manager)))
-            .any(|line| line.contains("session with the leader started"))
-    });
+    // A worker opens a new session when gossip declares its manager dead, and answers no probe in between. After
+    // losing the leader it goes through the other manager, so that can happen twice.
+    for manager in &cluster.nodes[..2] {
+        let manager = format!("addr={}:7946", manager.addr);
+        wait_until("node03 has replaced its session", TIMEOUT, || {
+            cluster
+                .daemon_log(without_gossip)
+                .lines()
+                .skip_while(|line| !(line.contains("member is dead") && line.contains(&manager)))
+                .any(|line| line.contains("session with the leader started"))
+        });
+    }
 
     super::trace::wait_for_tasks(&cluster, "app late");
     expect_failure(
