@@ -8,7 +8,7 @@
 //! use overlay_raft::tokio::{Start, TcpListener, TcpTransport, start};
 //! use overlay_raft::{ApplyError, Config, MemberId, RestoreError, StateMachine};
 //!
-//! /// The replicated state: all commands so far, one after the other.
+//! /// The replicated state: the concatenation of all commands so far.
 //! struct Text(Vec<u8>);
 //!
 //! impl StateMachine for Text {

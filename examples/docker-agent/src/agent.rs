@@ -155,7 +155,7 @@ fn app_container(name: &str, spec: &Spec) -> ContainerCreateBody {
 
 /// Removes whatever exists of a workload. The pause container goes last, so that an interrupted removal is found again.
 async fn remove(node: &Node, engine: &Engine, name: &str) -> Result<()> {
-    // If the pause container is gone, the node removes its attachment by itself.
+    // If the pause container is gone, the node removes its attachment automatically.
     let pause = pause_name(name);
     let owner = engine.id(&pause).await?;
     let attachment = node

@@ -79,7 +79,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     ///
     /// Without a [`handshake_timeout`](crate::Config::handshake_timeout), a TCP or SCTP connection
     /// [counts](Self::flow_counts) until it is closed, and is never expired or evicted. **Call
-    /// [`close`](Self::close) once for each `open` that returns a backend**, also if connecting to
+    /// [`close`](Self::close) once for each `open` that returns a backend**, even if connecting to
     /// that backend fails.
     ///
     /// Opening the same flow again adds a second connection, because the client may have reconnected
