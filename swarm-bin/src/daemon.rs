@@ -53,9 +53,9 @@ pub(crate) struct DaemonArgs {
     /// Container engine that runs images: the unix socket of Docker or Podman, `auto` or `none`
     #[arg(long, value_name = "SOCKET", default_value = "auto")]
     engine: EngineChoice,
-    /// `auto` forwards the traffic of tasks with eBPF where possible, which saves CPU time but is untested on physical
-    /// network cards. `docker info` shows the outcome
-    #[arg(long, value_name = "auto|off", default_value_t)]
+    /// Forwards the traffic of tasks with eBPF, which saves CPU time. `auto` does so on Linux 6.6 and later if the network
+    /// interface does not offload tunnels, as in most cloud VMs; `on` also elsewhere. `docker info` shows the outcome
+    #[arg(long, value_name = "auto|on|off", default_value_t = FastPath::Auto)]
     fast_path: FastPath,
     /// Serves Prometheus metrics on this address, such as 127.0.0.1:9323 or [::]:9323.
     /// Anyone who can reach it can read the names of nodes, services and networks [default: off]

@@ -19,10 +19,10 @@ pub(crate) enum GoalResult {
 impl Goal {
     /// All goals. Ratios to Docker's results are computed for the same underlay.
     pub(crate) const ALL: &[Self] = &[
-        Self::new("swarm/tcp_bulk/vs_docker", 1.15, 1.5),
-        Self::new("swarm/pps64/vs_docker", 1.5, 2.0),
-        Self::new("swarm/tcp_rr/vs_docker", 1.4, 2.0),
-        Self::new("swarm/tcp_connect/vs_docker", 1.3, 2.0),
+        Self::new("swarm/tcp_bulk/vs_docker", 1.05, 1.2),
+        Self::new("swarm/pps64/vs_docker", 1.25, 1.5),
+        Self::new("swarm/tcp_rr/vs_docker", 1.25, 1.5),
+        Self::new("swarm/tcp_connect/vs_docker", 1.25, 1.5),
         Self::new("swarm_vip/tcp_bulk/vs_docker", 1.35, 2.0),
         Self::new("swarm_vip/pps64/vs_docker", 1.9, 2.0),
         Self::new("swarm_vip/tcp_rr/vs_docker", 1.7, 2.0),

@@ -307,12 +307,13 @@ fn check_conventions(metrics: &str) {
 
 #[test(slow, root, programs("docker", "nsenter", "curl"))]
 fn info_doctor_and_the_metrics_say_whether_the_fast_path_is_active() {
+    // The default does not apply to veth devices, which offload tunnels, and that is not worth a word.
     let cluster = crate::diagnosis::healthy_swarm(User::current(), 1, 1);
     let report = cluster.swarm_bin(0, "doctor").stdout;
     assert!(!report.contains("fast path"), "{report}");
 
     let _daemons = [
-        restart_with_options(&cluster, 0, "--fast-path auto"),
+        restart_with_options(&cluster, 0, "--fast-path on"),
         restart_with_metrics(&cluster, 1),
     ];
 
@@ -331,8 +332,8 @@ fn info_doctor_and_the_metrics_say_whether_the_fast_path_is_active() {
         ),
         (
             1,
-            "Fast path: inactive: it is turned off",
-            r#"swarm_fast_path_active{obstacle="off"} 0"#,
+            "Fast path: inactive: the tunnel's interface offloads tunnels",
+            r#"swarm_fast_path_active{obstacle="tunnel_offload"} 0"#,
         ),
     ] {
         wait_until(status, TIMEOUT, || {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use overlay_lab::Lab;
+use overlay_linux::{fast_path::TrafficControl, link::Feature};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use test_cluster::{Isolation, SubprocessNode};
 use test_harness::{assert_no_panic, scaled, wait_until};
@@ -23,6 +24,14 @@ fn a_swarm_is_operated_without_other_programs() {
     let manager = Daemon::start(&mut lab, dir.path(), 1, listeners);
     let worker = Daemon::start(&mut lab, dir.path(), 2, &tls);
 
+    // The manager's card is like a cloud VM's, whereas the worker's offloads tunnels like a server's.
+    let card = "eth1".parse().unwrap();
+    let disabled = manager
+        .node
+        .host
+        .run(|| Feature::TunnelSegmentation.disable(&card));
+    disabled.unwrap().unwrap();
+
     // The worker gets its order over TLS.
     manager.run("swarm init --advertise-addr eth1");
     let token = manager.run("swarm join-token -q worker");
@@ -33,6 +42,7 @@ fn a_swarm_is_operated_without_other_programs() {
     CommandOutput::run(manager.node.shell(&join).env("HOME", dir.path())).expect_success();
 
     services_run_and_are_updated(&manager);
+    the_fast_path_is_used_where_it_applies(&manager, &worker);
     the_swarm_can_be_observed(&manager);
     a_policy_is_enforced_and_explained(&manager);
     secrets_and_configs_are_stored(&manager);
@@ -62,6 +72,28 @@ fn services_run_and_are_updated(manager: &Daemon) {
     manager.run("service update --env-add VERSION=2 web");
     manager.expect_output("service ps web", "Shutdown");
     manager.expect_page("192.0.2.1:80", "/", "hello from");
+}
+
+fn the_fast_path_is_used_where_it_applies(manager: &Daemon, worker: &Daemon) {
+    let status = match TrafficControl::has_tcx() {
+        Ok(true) => r#"["Fast path","active"]"#,
+        Ok(false) => "the kernel lacks tcx",
+        Err(_) => "eBPF needs root",
+    };
+    manager.expect_page(API, "/info", status);
+    assert!(worker.node.log().contains("offloads tunnels"));
+
+    // Nobody has asked for it, so its absence is not worth a remark or a warning.
+    let report = manager.try_run("doctor").stdout;
+    assert!(
+        report.contains("Checked:") && !report.contains("inactive"),
+        "{report}"
+    );
+    for daemon in [manager, worker] {
+        let log = daemon.node.log();
+        let is_warning = |line: &str| line.contains("WARN") && line.contains("fast path");
+        assert!(!log.lines().any(is_warning));
+    }
 }
 
 fn the_swarm_can_be_observed(manager: &Daemon) {

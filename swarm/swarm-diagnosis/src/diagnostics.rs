@@ -90,7 +90,10 @@ impl Diagnostics {
             fast_path: None,
             #[cfg(feature = "fast-path")]
             fast_path: Some(self.node.data_plane.fast_path())
-                .filter(|status| status.obstacle != Some(overlay_dataplane::FastPathObstacle::Off))
+                // Only an operator who has asked for the fast path wants to hear why it is inactive.
+                .filter(|status| {
+                    status.is_active() || status.setting == overlay_dataplane::FastPath::On
+                })
                 .map(|status| status.to_string()),
         }
     }

@@ -44,7 +44,7 @@ pub struct NodeReport {
     pub findings: Vec<Finding>,
     /// Its tunnels to the other nodes.
     pub links: Vec<LinkReport>,
-    /// Whether its fast path is active or why not, in words. `None` if it is turned off.
+    /// Whether its fast path is active or why not, in words. `None` if it is inactive and the setting is not `on`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fast_path: Option<String>,
 }

@@ -223,7 +223,7 @@ impl SwarmCheck {
             }
         }
 
-        // No node has it turned on.
+        // No node uses it, and none was told to.
         if active == 0 && remarks.is_empty() {
             return Ok(());
         }

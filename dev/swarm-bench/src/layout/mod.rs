@@ -94,7 +94,7 @@ impl Layout {
         ),
         Self::new(
             "swarm",
-            "our daemons with the fast path, to a task's address",
+            "our daemons with default settings, to a task's address",
             |config| Daemon::Tested.build(config, Route::Address),
             &[
                 baseline("docker", "vs_docker"),
@@ -112,7 +112,7 @@ impl Layout {
         .runs(Software::OtherDaemon),
         Self::new(
             "swarm_rules",
-            "to a task's address, without it (the default)",
+            "to a task's address, without the fast path",
             |config| Daemon::RulesOnly.build(config, Route::Address),
             &[
                 baseline("docker", "vs_docker"),
@@ -147,7 +147,7 @@ impl Layout {
         Self::new(
             "swarm_outside",
             "from a task to an outside host",
-            |config| Daemon::RulesOnly.build(config, Route::Outside),
+            |config| Daemon::Tested.build(config, Route::Outside),
             &[baseline("other_outside", "vs_other")],
         )
         .runs(Software::TestedDaemon),
@@ -178,7 +178,7 @@ impl Layout {
         Self::new(
             "swarm_encrypted",
             "to a task's address on an encrypted network",
-            |config| Daemon::RulesOnly.build(config, Route::Encrypted),
+            |config| Daemon::Tested.build(config, Route::Encrypted),
             &[
                 baseline("docker", "vs_plain_docker"),
                 baseline("wireguard_go", "vs_wireguard_go"),

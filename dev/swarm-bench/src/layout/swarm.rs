@@ -13,7 +13,9 @@ use super::services::{CLIENT, SERVER, Task, create_network, run_task, virtual_ip
 use crate::error::BenchError;
 use crate::managers::host::{ManagerHost, wait_for_answer};
 use crate::process::own_program;
-use crate::testbed::{Node, OUTSIDE_ADDR, PORT, PUBLIC_ADDR, Testbed, TestbedConfig, block_on};
+use crate::testbed::{
+    Node, OUTSIDE_ADDR, PORT, PUBLIC_ADDR, Testbed, TestbedConfig, Underlay, block_on,
+};
 
 /// The way from the client to the server.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -33,9 +35,9 @@ pub(super) enum Route {
 /// The daemon that both nodes run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Daemon {
-    /// The built-in one, or that of `--swarm-bin`, with `--fast-path auto`.
+    /// The built-in one, or that of `--swarm-bin`, with its default settings.
     Tested,
-    /// The same with its default settings.
+    /// The same with `--fast-path off`.
     RulesOnly,
     /// That of `--other`, with its default settings.
     Other,
@@ -85,7 +87,9 @@ impl Daemon {
             }
         }
 
-        if !matches!(route, Route::Encrypted | Route::Outside)
+        // A plain veth pair offloads tunnels, so by default a daemon does not use the fast path there.
+        if config.underlay == Underlay::Segmenting
+            && !matches!(route, Route::Encrypted | Route::Outside)
             && self.has_fast_path(&manager).await?
         {
             fast_path::wait_until_used(&api, &testbed).await?;
@@ -126,8 +130,8 @@ impl Daemon {
 
         let mut host = ManagerHost::from(config.boot(node, name, Isolation::Network)?);
         let mut command = host.daemon_command(program, "data");
-        if self == Self::Tested {
-            command.args(["--fast-path", "auto"]);
+        if self == Self::RulesOnly {
+            command.args(["--fast-path", "off"]);
         }
         host.spawn_daemon(command).context("start a daemon")?;
         wait_for_answer(&host, &host.client()).await?;

@@ -8,8 +8,9 @@ use std::{fmt, str::FromStr};
 
 /// Whether eBPF programs carry known unicast traffic past the host's network stack.
 ///
-/// The fast path only saves CPU time: workloads can reach exactly the same things without it. It is off by
-/// default, because it has not been seen to work on physical network cards yet.
+/// The fast path only saves CPU time: workloads can reach exactly the same things without it. Whatever the
+/// setting, it needs root, and is not used where it would bypass something that the administrator has set up.
+/// A library should not load eBPF programs unasked, so the default is [`Off`](Self::Off).
 ///
 /// ```
 /// use overlay_dataplane::FastPath;
@@ -21,8 +22,11 @@ use std::{fmt, str::FromStr};
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum FastPath {
-    /// Use it wherever it is available and bypasses nothing that the administrator has set up.
+    /// Use it while the uplink does not offload tunnels (`tx-udp_tnl-segmentation` in `ethtool -k`), if the
+    /// kernel has tcx (Linux 6.6). Such an uplink is handed finished frames, and its qdiscs stay as they are.
     Auto,
+    /// Use it with any Ethernet uplink and any kernel. No physical card that offloads tunnels has been tested.
+    On,
     /// Load no eBPF programs, and remove those of an earlier run.
     #[default]
     Off,
@@ -30,7 +34,7 @@ pub enum FastPath {
 
 /// The text is not a [`FastPath`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("expected auto or off")]
+#[error("expected auto, on or off")]
 #[non_exhaustive]
 pub struct ParseFastPathError;
 
@@ -38,6 +42,7 @@ impl fmt::Display for FastPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Auto => "auto",
+            Self::On => "on",
             Self::Off => "off",
         })
     }
@@ -49,6 +54,7 @@ impl FromStr for FastPath {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "auto" => Ok(Self::Auto),
+            "on" => Ok(Self::On),
             "off" => Ok(Self::Off),
             _ => Err(ParseFastPathError),
         }

@@ -100,7 +100,7 @@ impl Shared {
     pub(crate) fn new(config: Config, state: State, seal_session: SealSession) -> Self {
         let keeper_failure = KeeperFailure::default();
         let keeper = kept_sockets::take_over(&config, &keeper_failure);
-        let fast_path = Arc::default();
+        let fast_path = Arc::new(Accelerator::new(config.fast_path));
         Self {
             config,
             state: RwLock::new(state),

@@ -83,7 +83,7 @@ impl Passes {
             }
         }
 
-        if shared.fast_path.start(&shared.config) {
+        if shared.fast_path.start(&topology.underlay) {
             self.reconciler.anchor_fast_path();
         }
 

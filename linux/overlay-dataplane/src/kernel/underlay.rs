@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use overlay_core::Vni;
 use overlay_linux::{
     firewall::Firewall,
-    link::{Desired, Interface, IpVersion, Link, LinkError, Netlink, Route, Vxlan},
+    link::{Desired, Feature, Interface, IpVersion, Link, LinkError, Netlink, Route, Vxlan},
     netns::NetNs,
 };
 
@@ -24,7 +24,9 @@ use crate::{
     },
     model::{
         link_names,
-        underlay::{Bridge, HostIpv6, IpForwarding, ProbeResults, Underlay, Uplink, is_reachable},
+        underlay::{
+            Bridge, Card, HostIpv6, IpForwarding, ProbeResults, Underlay, Uplink, is_reachable,
+        },
     },
 };
 
@@ -85,6 +87,7 @@ impl Underlay {
         Ok(Self {
             addr,
             interface: interface.map(|interface| interface.name.to_string()),
+            card: interface.map_or(Card::Other, Card::read),
             mtu: tunnel_mtu,
             path: ProbeResults::default(),
             devices,
@@ -104,6 +107,24 @@ impl Underlay {
                 .unwrap_or_else(|_| vec![IpVersion::V4, IpVersion::V6]),
             is_ipv6_only,
         })
+    }
+}
+
+impl Card {
+    fn read(interface: &Interface) -> Self {
+        // Bridges and VRFs are left out because they run netfilter hooks of their own.
+        let is_ethernet = matches!(interface.kind.as_str(), "device" | "veth" | "bond" | "vlan")
+            && interface.mac.is_some()
+            && interface.master.is_none();
+        if !is_ethernet {
+            return Self::Other;
+        }
+
+        // If the query fails, nothing shows that the card leaves tunnels to the kernel.
+        match Feature::TunnelSegmentation.is_on(&interface.name) {
+            Ok(false) => Self::Plain,
+            Ok(true) | Err(_) => Self::OffloadsTunnels,
+        }
     }
 }
 

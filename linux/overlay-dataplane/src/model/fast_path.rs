@@ -6,12 +6,14 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::HostId;
+use crate::{FastPath, HostId};
 
 /// The state of the [fast path](crate::FastPath). It displays as one line for an operator.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct FastPathStatus {
+    /// The setting of this host.
+    pub setting: FastPath,
     /// Why this host does not use it at all, or `None` if it is active.
     pub obstacle: Option<FastPathObstacle>,
     /// The number of hosts that are reached through it.
@@ -45,6 +47,10 @@ pub enum FastPathObstacle {
     Ipsec,
     #[error("the tunnel address is not on a plain Ethernet interface")]
     NotEthernet,
+    #[error("the tunnel's interface offloads tunnels")]
+    TunnelOffload,
+    #[error("the kernel lacks tcx, which came with Linux 6.6")]
+    NoTcx,
     #[error("it would bypass {rule}")]
     Firewall { rule: String },
     #[error("the route does not lead through the tunnel's interface to a single next hop")]
@@ -109,6 +115,8 @@ impl FastPathObstacle {
             Self::Failed { .. } => "failed",
             Self::Ipsec => "ipsec",
             Self::NotEthernet => "not_ethernet",
+            Self::TunnelOffload => "tunnel_offload",
+            Self::NoTcx => "no_tcx",
             Self::Firewall { .. } => "firewall",
             Self::Route => "route",
             Self::Diverted => "diverted",

@@ -19,6 +19,8 @@ pub(crate) struct Underlay {
     pub(crate) addr: IpAddr,
     /// The interface with that address.
     pub(crate) interface: Option<String>,
+    /// The kind of that interface.
+    pub(crate) card: Card,
     /// The MTU of that interface.
     pub(crate) mtu: u16,
     /// What is known about the paths to the other hosts.
@@ -51,6 +53,17 @@ pub(crate) struct Underlay {
     pub(crate) is_ipv6_only: bool,
     /// Identifies the loaded `br_netfilter`, if the host has both that module and a bridge that is not ours.
     pub(crate) bridge_netfilter: Option<u64>,
+}
+
+/// The kind of interface through which the tunnels leave, as far as the fast path cares.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Card {
+    /// An Ethernet interface for which the kernel segments tunnel packets.
+    Plain,
+    /// An Ethernet interface that segments tunnel packets itself.
+    OffloadsTunnels,
+    /// There is none, or it is something else, such as WireGuard or a bridge.
+    Other,
 }
 
 /// What a foreign bridge connects to.

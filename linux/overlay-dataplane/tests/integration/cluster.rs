@@ -373,10 +373,10 @@ pub(crate) fn use_fast_path() {
     USES_FAST_PATH.store(true, Ordering::Relaxed);
 }
 
-/// Tests have the setting that we ship, unless they ask for the fast path or `TEST_FAST_PATH=auto` repeats them with it.
+/// Tests have the library's default, unless they ask for the fast path or `TEST_FAST_PATH=on` repeats them with it.
 fn fast_path_setting() -> FastPath {
     if USES_FAST_PATH.load(Ordering::Relaxed) {
-        return FastPath::Auto;
+        return FastPath::On;
     }
     std::env::var("TEST_FAST_PATH").map_or(FastPath::default(), |text| text.parse().unwrap())
 }

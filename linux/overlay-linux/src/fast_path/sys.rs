@@ -313,6 +313,10 @@ impl Tcx {
     /// The ids of the attached programs in the order in which they run, or `None` if this kernel or
     /// this process cannot use tcx.
     pub(super) fn programs(self) -> Option<Vec<u32>> {
+        self.query().ok()
+    }
+
+    pub(super) fn query(self) -> io::Result<Vec<u32>> {
         #[derive(Default)]
         #[repr(C)]
         struct Query {
@@ -333,9 +337,9 @@ impl Tcx {
         };
 
         // SAFETY: `ids` has room for `count` ids, and the struct covers all fields that the kernel writes.
-        unsafe { bpf(PROG_QUERY, &mut attributes) }.ok()?;
+        unsafe { bpf(PROG_QUERY, &mut attributes) }?;
         ids.truncate(attributes.count as usize);
-        Some(ids)
+        Ok(ids)
     }
 
     /// Attaches a program on the side of the host's stack: first on the way out, and last on the way

@@ -61,6 +61,23 @@ struct Header {
 }
 
 impl TrafficControl {
+    /// Whether the kernel has tcx. Distributions backport it, so the kernel's version would not tell.
+    ///
+    /// # Errors
+    ///
+    /// [`PermissionDenied`](io::ErrorKind::PermissionDenied) if the process may not use eBPF.
+    pub fn has_tcx() -> io::Result<bool> {
+        let loopback = Tcx {
+            link: 1,
+            is_egress: false,
+        };
+        match loopback.query() {
+            Ok(_) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
+            Err(_) => Ok(false),
+        }
+    }
+
     /// Reads the qdiscs of the calling thread's namespace.
     ///
     /// # Errors

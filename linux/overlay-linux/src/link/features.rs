@@ -27,11 +27,28 @@ pub enum Feature {
     UdpSegmentation,
     /// Segmenting the lists of `rx-gro-list`, in which each packet keeps its own headers.
     ListSegmentation,
-    /// Every other kind of segmentation that the kernel knows, such as that of tunnels and of SCTP.
+    /// Segmenting large packets inside a UDP tunnel such as VXLAN, if they have no outer checksum.
+    TunnelSegmentation,
+    /// Every other kind of segmentation that the kernel knows, such as that of GRE and of SCTP.
     OtherSegmentation,
 }
 
 impl Feature {
+    /// Whether a link in the calling thread's namespace does this work, or a part of it.
+    ///
+    /// # Errors
+    ///
+    /// The link does not exist.
+    pub fn is_on(self, link: &LinkName) -> io::Result<bool> {
+        let known = kernel_names(link)?;
+        let blocks = read_blocks(link, known.len() / 32)?;
+
+        Ok(known.chunks(32).zip(blocks).any(|(names, block)| {
+            let mut bits = names.iter().enumerate();
+            bits.any(|(bit, name)| block.active >> bit & 1 == 1 && Self::named(name) == Some(self))
+        }))
+    }
+
     /// Turns the feature off for a link in the calling thread's namespace, so that the kernel does the
     /// work itself.
     ///
@@ -53,10 +70,8 @@ impl Feature {
 
         // A `struct ethtool_sfeatures` has a mask and the new values for each block of 32 features.
         let mut blocks = Vec::new();
-        for (names, present) in known
-            .chunks(32)
-            .zip(present_features(link, known.len() / 32)?)
-        {
+        for (names, block) in known.chunks(32).zip(read_blocks(link, known.len() / 32)?) {
+            let present = block.changeable | block.active;
             let [mut mask, mut values] = [0, 0];
             for (bit, name) in names.iter().enumerate() {
                 for (feature, is_on) in features {
@@ -89,6 +104,7 @@ impl Feature {
             | "tx-tcp-mangleid-segmentation"
             | "tx-tcp6-segmentation" => Self::TcpSegmentation,
             "tx-udp-segmentation" => Self::UdpSegmentation,
+            "tx-udp_tnl-segmentation" => Self::TunnelSegmentation,
             "tx-gso-list" => Self::ListSegmentation,
             // This is the kernel's own segmentation, which stands in for the offloads.
             "tx-generic-segmentation" => return None,
@@ -98,8 +114,13 @@ impl Feature {
     }
 }
 
-/// For each block of 32 features, those that are on or can be changed.
-fn present_features(link: &LinkName, blocks: usize) -> io::Result<Vec<u32>> {
+/// The state of 32 features, with a bit for each.
+struct Block {
+    changeable: u32,
+    active: u32,
+}
+
+fn read_blocks(link: &LinkName, blocks: usize) -> io::Result<Vec<Block>> {
     let count = u32::try_from(blocks).map_err(io::Error::other)?;
     let mut command = vec![ETHTOOL_GFEATURES, count];
     let header_len = command.len();
@@ -111,7 +132,7 @@ fn present_features(link: &LinkName, blocks: usize) -> io::Result<Vec<u32>> {
     let (blocks, _) = words.as_chunks();
     Ok(blocks
         .iter()
-        .map(|[changeable, _requested, active, _fixed]| changeable | active)
+        .map(|&[changeable, _requested, active, _fixed]| Block { changeable, active })
         .collect())
 }
 

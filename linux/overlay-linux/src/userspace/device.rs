@@ -92,6 +92,7 @@ impl PacketSocket {
         let features = [
             (Feature::UdpSegmentation, kernel_version::is_at_least(6, 2)),
             (Feature::ListSegmentation, false),
+            (Feature::TunnelSegmentation, false),
             (Feature::OtherSegmentation, false),
             (Feature::SctpChecksum, false),
         ];

@@ -5,29 +5,29 @@ mod server;
 use self::server::{Hardware, Server};
 use crate::machine::{Machine, Site};
 
-#[test(slow, root, programs("ssh", "curl"))]
+#[test(slow, root, programs("ssh", "curl", "ethtool"))]
 fn docker_is_restarted_and_the_server_rebooted() {
     Week::begin(Hardware::Container, "docker").live(&[Week::restart_engine, Week::reboot]);
 }
 
-#[test(slow, root, programs("ssh", "curl"))]
+#[test(slow, root, programs("ssh", "curl", "ethtool"))]
 fn a_server_with_podman_is_reconfigured_and_rebooted() {
     Week::begin(Hardware::Container, "podman").live(&[Week::reconfigure_network, Week::reboot]);
 }
 
-#[test(slow, root, programs("ssh", "curl"))]
+#[test(slow, root, programs("ssh", "curl", "ethtool"))]
 #[ignore = "the long form: .ci/full runs it"]
 fn a_week_with_docker() {
     Week::begin(Hardware::Container, "docker").live(ALL_STEPS);
 }
 
-#[test(slow, root, programs("ssh", "curl"))]
+#[test(slow, root, programs("ssh", "curl", "ethtool"))]
 #[ignore = "the long form: .ci/full runs it"]
 fn a_week_with_podman() {
     Week::begin(Hardware::Container, "podman").live(ALL_STEPS);
 }
 
-#[test(slow, root, programs("ssh", "curl", "qemu-system-x86_64"))]
+#[test(slow, root, programs("ssh", "curl", "ethtool", "qemu-system-x86_64"))]
 #[ignore = "the long form: .ci/full runs it"]
 fn a_week_in_a_virtual_machine_with_apparmor() {
     let week = Week::begin(Hardware::VirtualMachine, "docker");
@@ -45,7 +45,10 @@ fn a_week_in_a_virtual_machine_with_apparmor() {
 }
 
 /// The server is the manager and runs all containers. The peer is a worker without an engine, where clients connect.
+///
+/// With default settings, one of the two uses the fast path and the other does not.
 struct Week {
+    hardware: Hardware,
     server: Server,
     peer: Machine,
     engine: &'static str,
@@ -63,6 +66,9 @@ impl Week {
 
         server.sh("docker swarm init --advertise-addr eth0");
         let token = server.sh("docker swarm join-token -q worker");
+        if hardware == Hardware::Container {
+            peer.sh("ethtool -K eth1 tx-udp_tnl-segmentation off");
+        }
         peer.start_daemon();
         peer.sh(&format!(
             "swarm-bin swarm join --token {token} {}",
@@ -75,6 +81,7 @@ impl Week {
              docker stack deploy --detach=true --resolve-image never -c stack.yml week
              docker run -d --name standalone --network week_net --restart always --stop-signal KILL busybox sleep 99999");
         Self {
+            hardware,
             server,
             peer,
             engine,
@@ -109,7 +116,16 @@ impl Week {
              docker service ls | grep 'week_unfinished.* 1/1 (0/1 completed'",
         );
         assert_eq!(server.sh("cat /srv/finished"), "ran");
-        server.eventually("swarm-bin doctor");
+
+        // A container may not load eBPF programs, so there the peer is the fast one.
+        let status = match self.hardware {
+            Hardware::Container => "inactive",
+            Hardware::VirtualMachine => "active",
+        };
+        server.eventually(&format!("docker info | grep 'Fast path: {status}'"));
+        server.eventually(
+            "swarm-bin doctor > report; grep 'fast path is active on 1 of 2 nodes' report",
+        );
 
         // Tasks share a shim with their pause containers, and no shim is left without a container. The exact
         // number is not ours to decide: containerd starts a second shim if connecting to the first takes 100 ms.

@@ -42,7 +42,8 @@ pub struct Observations {
     pub findings: Vec<Finding>,
     /// Its tunnels to the other nodes.
     pub links: Vec<Link>,
-    /// Whether its [fast path](Node::fast_path) is active or why not, in words. `None` if it is turned off.
+    /// Whether its [fast path](Node::fast_path) is active or why not, in words. `None` if it is inactive
+    /// and the setting is not [`On`](crate::FastPath::On).
     #[cfg(feature = "fast-path")]
     pub fast_path: Option<String>,
 }

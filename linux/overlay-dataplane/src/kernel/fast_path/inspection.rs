@@ -18,9 +18,13 @@ use overlay_linux::{
 };
 
 use crate::{
-    FastPathObstacle as Obstacle, Host, Protocol,
+    FastPath, FastPathObstacle as Obstacle, Host, Protocol,
     kernel::host::is_own_link,
-    model::{link_names::FAST_PATH_ANCHOR, topology::Topology},
+    model::{
+        link_names::FAST_PATH_ANCHOR,
+        topology::Topology,
+        underlay::{Card, Underlay},
+    },
 };
 
 /// What the programs are needed for.
@@ -49,6 +53,7 @@ impl Inspector {
     pub(super) fn run(
         &mut self,
         programs: &Programs,
+        setting: FastPath,
         topology: &Topology,
         needs: &Needs,
     ) -> io::Result<Result<Inspection, Obstacle>> {
@@ -56,12 +61,17 @@ impl Inspector {
         let interfaces = netlink.interfaces().map_err(io::Error::other)?;
         let mut control = TrafficControl::read()?;
 
-        let uplink = interfaces
-            .iter()
-            .find(|interface| is_usable_uplink(interface, topology));
-        self.leave_former_uplinks(&mut control, &interfaces, uplink)?;
-        let Some(uplink) = uplink else {
-            return Ok(Err(Obstacle::NotEthernet));
+        let uplink = check_uplink(setting, &topology.underlay).and_then(|()| {
+            let name = topology.underlay.interface.as_deref();
+            interfaces
+                .iter()
+                .find(|interface| Some(interface.name.as_str()) == name)
+                .ok_or(Obstacle::NotEthernet)
+        });
+        self.leave_former_uplinks(&mut control, &interfaces, uplink.clone().ok())?;
+        let uplink = match uplink {
+            Ok(uplink) => uplink,
+            Err(obstacle) => return Ok(Err(obstacle)),
         };
 
         let hooked = Nft::open()
@@ -149,6 +159,16 @@ impl Inspector {
     }
 }
 
+/// Whether the setting allows the fast path on the host's uplink.
+pub(super) const fn check_uplink(setting: FastPath, underlay: &Underlay) -> Result<(), Obstacle> {
+    match (setting, underlay.card) {
+        (FastPath::Off, _) => Err(Obstacle::Off),
+        (_, Card::Other) => Err(Obstacle::NotEthernet),
+        (FastPath::Auto, Card::OffloadsTunnels) => Err(Obstacle::TunnelOffload),
+        (FastPath::Auto, Card::Plain) | (FastPath::On, _) => Ok(()),
+    }
+}
+
 /// The ordinary path of the tunnels.
 struct Tunnels<'a> {
     topology: &'a Topology,
@@ -223,14 +243,6 @@ impl Tunnels<'_> {
             blocker.or_else(|| self.firewall.find_selective_rule(hook, packet))
         })
     }
-}
-
-/// Bridges and VRFs are left out because they run netfilter hooks of their own.
-fn is_usable_uplink(interface: &Interface, topology: &Topology) -> bool {
-    topology.underlay.interface.as_deref() == Some(interface.name.as_str())
-        && matches!(interface.kind.as_str(), "device" | "veth" | "bond" | "vlan")
-        && interface.mac.is_some()
-        && interface.master.is_none()
 }
 
 /// A source port from each group that the policy rules can tell apart. On most hosts, that is a single port.

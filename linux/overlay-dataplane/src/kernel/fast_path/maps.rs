@@ -22,13 +22,13 @@ pub(super) struct Maps {
     pub(super) desired: Option<DesiredState>,
     pub(super) peers: Peers,
     pub(super) excluded_links: BTreeSet<u32>,
+    pub(super) host: Result<(), Obstacle>,
     pub(super) ipsec: Result<(), Obstacle>,
     /// After a failed change, the maps are unknown until they are [repaired](Self::repair).
     pub(super) last_change: Result<(), Obstacle>,
-    /// The highest index of the links that existed before this data plane, and may already carry traffic.
+    /// The highest index of the links that existed before the programs were loaded, and may already carry traffic.
     pub(super) last_inherited_link: Option<u32>,
     used_links: BTreeSet<u32>,
-    host: Result<(), Obstacle>,
     layout: Layout,
     remotes: Remotes,
 }
@@ -39,11 +39,11 @@ impl Default for Maps {
             desired: None,
             peers: Peers::default(),
             excluded_links: BTreeSet::new(),
+            host: Err(Obstacle::Starting),
             ipsec: Err(Obstacle::Starting),
             last_change: Ok(()),
             last_inherited_link: None,
             used_links: BTreeSet::new(),
-            host: Err(Obstacle::Starting),
             layout: Layout::default(),
             remotes: Remotes::default(),
         }

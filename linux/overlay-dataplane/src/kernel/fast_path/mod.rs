@@ -21,7 +21,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError},
 };
 
 use nix::net::if_::{if_nameindex, if_nametoindex};
@@ -34,47 +34,79 @@ use tokio::sync::{Notify, watch};
 pub(crate) use self::inspection::Inspector;
 use self::maps::Maps;
 use crate::{
-    Config, FastPath, FastPathObstacle as Obstacle, FastPathStatus,
+    FastPath, FastPathObstacle as Obstacle, FastPathStatus,
     kernel::host::is_own_link,
-    model::{link_names::FAST_PATH_ANCHOR, topology::DesiredState},
+    model::{link_names::FAST_PATH_ANCHOR, topology::DesiredState, underlay::Underlay},
 };
 
 /// The programs of this data plane.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Accelerator {
     /// Signals that the desired state has changed since the last inspection.
     pub(crate) changed: Notify,
     /// The VTEPs to probe.
     pub(crate) candidates: watch::Sender<BTreeSet<IpAddr>>,
+    setting: FastPath,
+    takeover: Once,
+    /// Empty until the host has had an uplink that suits the setting.
     programs: OnceLock<Result<Programs, Obstacle>>,
     maps: Mutex<Maps>,
 }
 
 impl Accelerator {
-    /// On the first call, takes over from the previous data plane. Returns whether the programs are loaded.
-    pub(crate) fn start(&self, config: &Config) -> bool {
-        let programs = self.programs.get_or_init(|| {
+    pub(crate) fn new(setting: FastPath) -> Self {
+        Self {
+            changed: Notify::new(),
+            candidates: watch::Sender::default(),
+            setting,
+            takeover: Once::new(),
+            programs: OnceLock::new(),
+            maps: Mutex::default(),
+        }
+    }
+
+    /// Loads the programs as soon as the uplink suits the setting, and returns whether they are loaded. The
+    /// first call also takes over from the previous data plane.
+    pub(crate) fn start(&self, underlay: &Underlay) -> bool {
+        self.takeover.call_once_force(|_| {
             // Suspend the old programs before the rules change, because nobody updates their maps.
-            let inherited = retire_predecessor(IpVersion::of(config.addr));
+            let inherited = retire_predecessor(IpVersion::of(underlay.addr));
             if let Ok(counters) = &inherited {
                 self.lock().peers.inherited.clone_from(counters);
             }
 
-            if let Ok(links) = if_nameindex() {
-                self.lock().last_inherited_link = links.iter().map(|link| link.index()).max();
-            }
-
-            let programs = load(config.fast_path);
-            if let Err(obstacle) = &programs {
-                tracing::info!(reason = %obstacle, "the fast path is inactive");
-            }
-            if (programs.is_err() || inherited.is_err())
+            if (!self.load_if_wanted(underlay) || inherited.is_err())
                 && let Err(error) = detach_all()
             {
                 tracing::warn!(%error, "cannot remove the previous programs of the fast path");
             }
-            programs
         });
+        self.load_if_wanted(underlay)
+    }
+
+    /// A host on which the fast path never applies gets no programs, links or qdiscs, and no inspections.
+    fn load_if_wanted(&self, underlay: &Underlay) -> bool {
+        if let Some(programs) = self.programs.get() {
+            return programs.is_ok();
+        }
+
+        if let Err(obstacle) = inspection::check_uplink(self.setting, underlay) {
+            let former = std::mem::replace(&mut self.lock().host, Err(obstacle.clone()));
+            if former.as_ref() != Err(&obstacle) {
+                tracing::info!(reason = %obstacle, "the fast path is inactive");
+            }
+            return false;
+        }
+
+        if let Ok(links) = if_nameindex() {
+            self.lock().last_inherited_link = links.iter().map(|link| link.index()).max();
+        }
+        self.lock().host = Err(Obstacle::Starting);
+
+        let programs = self.programs.get_or_init(|| load(self.setting));
+        if let Err(obstacle) = programs {
+            tracing::info!(reason = %obstacle, "the fast path is inactive");
+        }
         programs.is_ok()
     }
 
@@ -116,8 +148,8 @@ impl Accelerator {
 
         // A list can be interrupted by a change, which is no reason to suspend anything yet.
         let outcome = inspector
-            .run(programs, &topology, &needs)
-            .or_else(|_| inspector.run(programs, &topology, &needs))
+            .run(programs, self.setting, &topology, &needs)
+            .or_else(|_| inspector.run(programs, self.setting, &topology, &needs))
             .unwrap_or_else(|error| Err(Obstacle::failed(error)));
         self.change(|maps, programs| maps.record(programs, outcome));
         self.publish_candidates();
@@ -169,15 +201,16 @@ impl Accelerator {
         allow(dead_code, reason = "the feature exports it")
     )]
     pub(crate) fn status(&self) -> FastPathStatus {
+        let maps = self.lock();
         let programs = match self.programs.get() {
             Some(Ok(programs)) => programs,
-            Some(Err(obstacle)) => return inactive(obstacle.clone()),
-            None => return inactive(Obstacle::Starting),
+            Some(Err(obstacle)) => return self.inactive(obstacle.clone()),
+            None => return self.inactive(maps.host.clone().err().unwrap_or(Obstacle::Starting)),
         };
 
-        let maps = self.lock();
         let traffic = maps.peers.total_traffic(programs);
         let mut status = FastPathStatus {
+            setting: self.setting,
             obstacle: maps.obstacle(),
             excluded_links: maps.excluded_links.len(),
             sent_packets: traffic.sent_packets,
@@ -191,6 +224,14 @@ impl Accelerator {
             maps.peers.add_verdicts(&mut status, &desired.topology);
         }
         status
+    }
+
+    fn inactive(&self, obstacle: Obstacle) -> FastPathStatus {
+        FastPathStatus {
+            setting: self.setting,
+            obstacle: Some(obstacle),
+            ..FastPathStatus::default()
+        }
     }
 
     /// Changes the maps if the programs are loaded, and suspends those if that fails.
@@ -260,20 +301,17 @@ fn retire_predecessor(version: IpVersion) -> io::Result<BTreeMap<IpAddr, Traffic
 }
 
 fn load(setting: FastPath) -> Result<Programs, Obstacle> {
-    if setting == FastPath::Off {
-        return Err(Obstacle::Off);
-    }
-    match Programs::load() {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Err(Obstacle::NotPermitted)
+    let to_obstacle = |error: io::Error| {
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            Obstacle::NotPermitted
+        } else {
+            Obstacle::failed(error)
         }
-        result => result.map_err(Obstacle::failed),
-    }
-}
+    };
 
-fn inactive(obstacle: Obstacle) -> FastPathStatus {
-    FastPathStatus {
-        obstacle: Some(obstacle),
-        ..FastPathStatus::default()
+    // Without tcx we would add a qdisc to the uplink, and the administrator could no longer add `ingress`.
+    if setting == FastPath::Auto && !TrafficControl::has_tcx().map_err(to_obstacle)? {
+        return Err(Obstacle::NoTcx);
     }
+    Programs::load().map_err(to_obstacle)
 }

@@ -131,6 +131,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
             bridge_netfilter: None,
             networks: Vec::new(),
             interface: None,
+            card: crate::model::underlay::Card::Other,
             addr: "192.0.2.1".parse().unwrap(),
             mtu: 1500,
             path: Default::default(),

@@ -23,9 +23,9 @@ use crate::{
 
 #[test(slow, root, programs("ip", "nft"))]
 fn wrong_checksums_suspend_it_on_both_hosts_so_that_the_loss_is_reported() {
-    use FastPath::{Auto, Off};
+    use FastPath::{Off, On};
 
-    let pairs = [[Auto, Auto], [Auto, Off], [Off, Auto]].map(|settings| {
+    let pairs = [[On, On], [On, Off], [Off, On]].map(|settings| {
         let mut pair = Pair::new();
         for (host, setting) in settings.into_iter().enumerate() {
             pair.cluster

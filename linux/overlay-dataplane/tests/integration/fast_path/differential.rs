@@ -26,7 +26,7 @@ use crate::{
 #[test(slow, root, programs("ip", "nft"))]
 fn both_paths_deliver_the_same_frames() {
     let seed = std::env::var("PROPTEST_RNG_SEED").unwrap().parse().unwrap();
-    let [fast, ordinary] = [FastPath::Auto, FastPath::Off].map(|setting| exchange(setting, seed));
+    let [fast, ordinary] = [FastPath::On, FastPath::Off].map(|setting| exchange(setting, seed));
 
     for port in (0..=ENTRY_HOST).filter(|port| *port != STRANGER) {
         let copies = ordinary.values().flatten();
@@ -83,7 +83,7 @@ fn exchange(setting: FastPath, seed: u64) -> Arrivals {
         after.received_packets - before.received_packets,
         after.local_packets - before.local_packets,
     ] {
-        assert_eq!(carried > 50, setting == FastPath::Auto, "{after:?}");
+        assert_eq!(carried > 50, setting == FastPath::On, "{after:?}");
     }
     arrivals
 }

@@ -8,7 +8,8 @@ use std::{
 };
 
 use overlay_dataplane::{Config, FastPath, FastPathObstacle, remove_all};
-use test_harness::wait_until;
+use overlay_linux::fast_path::TrafficControl;
+use test_harness::{cannot_run, wait_until};
 
 use super::{
     LEASE, Pair, TIMEOUT, expect_carried,
@@ -95,9 +96,46 @@ fn by_default_it_is_off_and_leaves_nothing_behind() {
     assert_eq!(counted_in_switch(&pair), 0);
 
     pair.cluster
-        .restart_plane_with(0, |config| config.fast_path = FastPath::Auto);
+        .restart_plane_with(0, |config| config.fast_path = FastPath::On);
     pair.expect_fast();
     assert_ne!(counted_in_switch(&pair), 0);
+}
+
+#[test(root, programs("ip", "tc", "ethtool", "bpftool"))]
+fn auto_follows_the_tunnel_offload_of_the_uplink() {
+    if !TrafficControl::has_tcx().unwrap() {
+        cannot_run("the kernel lacks tcx");
+    }
+    let set_offload = |pair: &Pair, value: &str| {
+        pair.shell(
+            0,
+            &format!("ethtool -K eth1 tx-udp_tnl-segmentation {value}"),
+        );
+    };
+
+    // A veth device offloads tunnels, so nothing may remain of the earlier setting `on`.
+    let mut pair = Pair::new();
+    let map = map_id(&pair, "peers");
+    pair.cluster
+        .restart_plane_with(0, |config| config.fast_path = FastPath::Auto);
+    assert_eq!(
+        pair.status(0).obstacle,
+        Some(FastPathObstacle::TunnelOffload)
+    );
+    assert!(!pair.shell(0, "ip link").contains("swarm-fast-path"));
+    assert!(!pair.shell(0, "tc qdisc").contains("clsact"));
+    expect_freed(&pair, map);
+    pair.expect_ordinary();
+
+    for _ in 0..2 {
+        set_offload(&pair, "off");
+        pair.expect_fast();
+        assert!(!pair.shell(0, "tc qdisc show dev eth1").contains("clsact"));
+
+        set_offload(&pair, "on");
+        pair.expect_status("offloads tunnels");
+        pair.expect_ordinary();
+    }
 }
 
 /// This is how an operator stops the fast path without a daemon.
