@@ -127,6 +127,7 @@ impl DaemonArgs {
             tracing::warn!(%error, "cannot raise the open-file limit");
         }
 
+        overlay_linux::malloc::limit_arenas(MALLOC_ARENAS);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(WORKER_THREADS)
             .max_blocking_threads(MAX_BLOCKING_THREADS)
@@ -292,3 +293,5 @@ const WORKER_THREADS: usize = 2;
 /// Threads for blocking calls, such as those to the kernel and the disk. Up to 16 tasks start at once,
 /// and a hanging file system under their mounts must leave threads for Raft.
 const MAX_BLOCKING_THREADS: usize = 32;
+/// One heap for each worker thread. The blocking threads mostly wait for the kernel, so they can share those.
+const MALLOC_ARENAS: u8 = 2;

@@ -16,7 +16,7 @@ pub struct Process {
     pub resident_kib: u64,
     /// Part of the resident memory that is mapped from files. Processes of the same program share
     /// it.
-    file_kib: u64,
+    pub file_kib: u64,
     /// First argument: the subcommand, if the process runs this program.
     pub subcommand: String,
 }

@@ -192,6 +192,7 @@ fn containers_are_measured_beside_dockers_swarm_mode() {
         "create/one_node/vs_docker",
         "update/requests",
         "containers/memory",
+        "containers/private",
     ] {
         let row = row(&report, name);
         assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");

@@ -43,6 +43,7 @@
 //! | [`untrusted_file`] | files that a container controls |
 //! | [`mount`] | a task's mounts and hostname |
 //! | [`process`] | process handles that are safe against PID reuse |
+//! | [`malloc`] | a limit on the memory that the allocator keeps |
 //!
 //! This is the only library in the project that contains `unsafe` code.
 
@@ -65,6 +66,7 @@ pub mod ipsec;
 pub mod keeper;
 mod kernel_version;
 pub mod link;
+pub mod malloc;
 pub mod mount;
 mod netlink;
 pub mod netns;

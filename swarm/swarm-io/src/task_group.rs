@@ -138,6 +138,8 @@ impl Spawner {
             };
         };
 
+        // An async block has room for a future that it captures, and again for awaiting it. Boxing saves one copy.
+        let future = Box::pin(future);
         let alarm = group.alarm.clone();
         let watched = async move {
             match AssertUnwindSafe(future).catch_unwind().await {

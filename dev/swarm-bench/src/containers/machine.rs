@@ -95,12 +95,13 @@ impl Machine {
         Ok(client)
     }
 
-    /// Resident memory of our daemon in bytes.
-    pub(super) fn daemon_memory(&self) -> Option<f64> {
+    /// The resident memory of our daemon, and the part of it that is not backed by files, in bytes.
+    pub(super) fn daemon_memory(&self) -> Option<[f64; 2]> {
         let processes = Processes::read();
         let tree = processes.tree(self.node.init_pid());
         let daemon = tree.iter().find(|process| process.subcommand == "daemon")?;
-        Some(daemon.resident_kib as f64 * 1024.0)
+        let private_kib = daemon.resident_kib.saturating_sub(daemon.file_kib);
+        Some([daemon.resident_kib, private_kib].map(|kib| kib as f64 * 1024.0))
     }
 
     /// Succeeds if the engine has no containers.

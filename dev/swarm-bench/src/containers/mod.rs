@@ -38,7 +38,8 @@ Rows:
   …/vs_docker         divided by its time in the same round
   update/requests     requests to a published port of nginx, 200 per second, during --updates rolling updates
   update/failed       those without a complete answer within 5 s
-  containers/memory   memory of the worker's daemon with --containers containers
+  containers/memory   resident memory of the worker's daemon with --containers containers
+  containers/private  the same without the pages of its program file
 
 Examples:
   swarm-bench containers                              takes about 4 minutes
@@ -126,9 +127,10 @@ impl ContainersArgs {
             let service = idle_service(self.containers, on_worker);
             testbed.ours.create_service(&service).await?;
 
-            let bytes = testbed.ours.worker.daemon_memory();
-            let megabytes = bytes.iter().map(|bytes| bytes / 1e6).collect();
-            rows.extend(Row::new("containers/memory", megabytes, "MB"));
+            if let Some([resident, private]) = testbed.ours.worker.daemon_memory() {
+                rows.extend(Row::new("containers/memory", vec![resident / 1e6], "MB"));
+                rows.extend(Row::new("containers/private", vec![private / 1e6], "MB"));
+            }
         }
         Ok(rows)
     }

@@ -167,7 +167,8 @@ impl Starter {
             () = task.until(|state| state.facts.must_stop || state.facts.kill.is_some()) => {
                 Err(engine_error(START)("the task was stopped"))
             }
-            result = self.start() => result,
+            // This future is large, and would otherwise take up memory for as long as the container runs.
+            result = Box::pin(self.start()) => result,
         };
         let _ = caller.send(result);
 
