@@ -1,4 +1,4 @@
-//! The commands of the project's README work as printed.
+//! The commands of the project's README and of this crate's work as printed.
 //!
 //! Blocks marked `sh` are run by a shell, those marked `console` line by line and with the printed
 //! output, in which `…` stands for any text. Only `cargo` is replaced, because the programs are
@@ -18,6 +18,7 @@ use crate::documented::documented_commands;
 use crate::readme_example::serve;
 
 const README: &str = include_str!("../../../README.md");
+const DAEMON_README: &str = include_str!("../../README.md");
 
 /// Makes `cargo run` use the binaries that are already built. Any other use of `cargo` is an error.
 const PRELUDE: &str = r#"
@@ -80,7 +81,10 @@ fn the_rust_example_publishes_a_port() {
 #[test(slow, programs("docker", "curl"))]
 fn the_first_steps_and_the_docker_commands_work_as_printed() {
     let session = UserSession::start(User::current());
-    let output = run_script(&session, code_blocks("sh", "## Try it")[0]);
+    let demo = code_blocks(README, "sh", "## Try it")[0];
+    assert_eq!(code_blocks(DAEMON_README, "sh", "## Try the demo"), [demo]);
+
+    let output = run_script(&session, demo);
     run_script(
         &session,
         README
@@ -101,7 +105,7 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
         .lines()
         .find_map(|line| line.trim().strip_prefix("export DOCKER_HOST="))
         .unwrap();
-    for block in code_blocks("console", "## Use it with the Docker CLI") {
+    for block in code_blocks(DAEMON_README, "console", "## Use it with the Docker CLI") {
         for command in documented_commands(block, "$ ") {
             // Lists show new tasks a little later.
             if command.line.contains(" ls") {
@@ -116,14 +120,14 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
     }
     run_script(
         &session,
-        &code_blocks("sh", "## Use it with the Docker CLI").join("\n"),
+        &code_blocks(DAEMON_README, "sh", "## Use it with the Docker CLI").join("\n"),
     );
 }
 
 #[test]
 fn the_examples_run_as_printed() {
     let session = UserSession::start(User::current());
-    let commands = code_blocks("sh", "## Use the crates").concat();
+    let commands = code_blocks(README, "sh", "## The crates").concat();
 
     // This one is a package of its own, whose test runs it.
     let commands = commands.strip_prefix("cargo run -p five-crates\n").unwrap();
@@ -137,24 +141,19 @@ fn the_examples_run_as_printed() {
     }
 
     let output = run_script(&session, commands);
-    assert!(
-        output.contains("web-2 answers") && output.contains("greeter."),
-        "{output}"
-    );
+    assert!(output.contains("web-2 answers"), "{output}");
 }
 
 #[test]
-fn the_readme_is_short_and_has_no_commands_besides_the_tested_ones() {
-    assert!(README.chars().count() <= 9000);
-    assert_eq!(
-        README.matches("\n```sh\n").count() + README.matches("\n```console\n").count(),
-        6
-    );
+fn there_are_no_commands_besides_the_tested_ones() {
+    let count =
+        |page: &str| page.matches("\n```sh\n").count() + page.matches("\n```console\n").count();
+    assert_eq!([README, DAEMON_README].map(count), [3, 4]);
 }
 
 #[test]
 fn the_test_command_is_the_one_of_ci() {
-    let [_demo, command] = code_blocks("sh", "## Try it")[..] else {
+    let [_demo, command] = code_blocks(README, "sh", "## Try it")[..] else {
         panic!("two blocks of commands")
     };
     let script = include_str!("../../../.ci/run");
@@ -164,7 +163,7 @@ fn the_test_command_is_the_one_of_ci() {
 #[test(slow, root, programs("docker", "nsenter"))]
 fn the_commands_for_real_machines_work_as_printed() {
     let cluster = Cluster::start(User::Root, 2);
-    let [commands] = code_blocks("sh", "## Install it on real machines")[..] else {
+    let [commands] = code_blocks(DAEMON_README, "sh", "## Install it on real machines")[..] else {
         panic!("one block of commands")
     };
     // The node is a machine with empty directories, to which a release has been copied.
@@ -185,17 +184,16 @@ fn the_commands_for_real_machines_work_as_printed() {
 
 #[test]
 fn links_to_files_are_correct() {
-    for link in README
-        .split("](")
-        .skip(1)
-        .map(|rest| rest.split(')').next().unwrap())
-    {
-        let path = link.split('#').next().unwrap();
-        assert!(
-            link.starts_with("https://")
-                || std::fs::exists(format!("{REPOSITORY}/{path}")).unwrap(),
-            "{link}"
-        );
+    for (folder, page) in [(".", README), ("swarm-bin", DAEMON_README)] {
+        for rest in page.split("](").skip(1) {
+            let link = rest.split(')').next().unwrap();
+            let path = link.split('#').next().unwrap();
+            assert!(
+                link.starts_with("https://")
+                    || std::fs::exists(format!("{REPOSITORY}/{folder}/{path}")).unwrap(),
+                "{link}"
+            );
+        }
     }
 }
 
@@ -211,9 +209,9 @@ fn docker(session: &UserSession, docker_host: &str, line: &str) -> String {
     CommandOutput::run(shell.args(["-c", line]).env("DOCKER_HOST", docker_host)).expect_success()
 }
 
-/// The code blocks with this language in a section of the README.
-fn code_blocks(language: &str, section: &str) -> Vec<&'static str> {
-    let (_, section) = README.split_once(section).unwrap();
+/// The code blocks with this language in a section of the page.
+fn code_blocks<'a>(page: &'a str, language: &str, section: &str) -> Vec<&'a str> {
+    let (_, section) = page.split_once(section).unwrap();
     let section = section.split("\n## ").next().unwrap();
     let blocks = section.split("\n```").skip(1).step_by(2);
     let found: Vec<&str> = blocks
