@@ -58,6 +58,30 @@ fn wrong_checksums_suspend_it_on_both_hosts_so_that_the_loss_is_reported() {
     assert!(pairs[0].1.status(1).to_string().contains("wrong checksums"));
 }
 
+/// Between VMs, the packet that renews the sender's lease has an unfinished checksum, which the programs cannot verify.
+#[test(root, programs("nft"))]
+fn a_packet_that_is_left_to_the_kernel_is_not_overtaken() {
+    let pair = Pair::new();
+    add_rule_in_switch(&pair, "udp length 1058 @th,48,16 set 1");
+    pair.shell(
+        1,
+        "nft 'table inet test { chain input { type filter hook input priority 0; udp length 558 counter; }; }'",
+    );
+    pair.expect_fast();
+
+    // The outer checksum of each first datagram is changed, so the second has to follow it on the ordinary path.
+    let socket = udp_socket(&pair.client, ip("10.0.1.11"), 80);
+    for _ in 0..100 {
+        socket.send(&[0; 1000]).unwrap();
+        socket.send(&[0; 500]).unwrap();
+    }
+
+    wait_until("the successors take the ordinary path", TIMEOUT, || {
+        let count = pair.shell(1, "nft list table inet test | grep -o 'packets [0-9]*'");
+        count["packets".len()..].trim().parse::<u32>().unwrap() > 50
+    });
+}
+
 #[test(root, programs("ethtool"))]
 fn segments_that_gro_has_chained_keep_their_verified_checksums() {
     let pair = Pair::new();

@@ -358,20 +358,23 @@ int from_uplink(struct __sk_buff *skb)
         return ORDINARY_PATH;
 
     struct packet inner;
-    if (!pull_and_parse(skb, overhead_of(outer->version), &inner) || !is_intact(skb, &tunnel, &inner))
+    if (!pull_and_parse(skb, overhead_of(outer->version), &inner))
         return ORDINARY_PATH;
 
-    // The kernel knows how to pass a congestion mark on (RFC 6040).
+    // The kernel can verify more checksums than we can, and knows how to pass a congestion mark on (RFC 6040).
     __u32 ecn = outer->traffic_class & ECN_MASK;
-    if (ecn && ecn != (inner.traffic_class & ECN_MASK))
-        return ORDINARY_PATH;
+    bool needs_kernel = !is_intact(skb, &tunnel, &inner) || (ecn && ecn != (inner.traffic_class & ECN_MASK));
 
     const struct destination *to = route_inwards(host, tunnel.header.vxlan.vni, &inner);
-    const __u64 *lease = element(&arrivals, peer->slot);
+    __u64 *lease = element(&arrivals, peer->slot);
     if (!to || !lease)
         return ORDINARY_PATH;
 
-    if (has_expired(*lease)) {
+    // The packet will wait in the queue of the VXLAN device. Without a lease, its successors queue behind it.
+    if (needs_kernel)
+        *lease = 0;
+
+    if (needs_kernel || has_expired(*lease)) {
         // A packet that IPsec has decrypted does not show that plaintext is welcome.
         struct bpf_xfrm_state ipsec;
         if (bpf_skb_get_xfrm_state(skb, 0, &ipsec, sizeof(ipsec), 0))
