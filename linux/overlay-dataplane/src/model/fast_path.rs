@@ -39,7 +39,7 @@ pub enum FastPathObstacle {
     Off,
     #[error("its checks have not passed yet")]
     Starting,
-    #[error("eBPF needs root, and a user namespace is not enough")]
+    #[error("this process may not use eBPF, which needs root outside of a user namespace")]
     NotPermitted,
     #[error("its eBPF programs cannot be set up: {reason}")]
     Failed { reason: String },

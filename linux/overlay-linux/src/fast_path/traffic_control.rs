@@ -65,7 +65,8 @@ impl TrafficControl {
     ///
     /// # Errors
     ///
-    /// [`PermissionDenied`](io::ErrorKind::PermissionDenied) if the process may not use eBPF.
+    /// [`PermissionDenied`](io::ErrorKind::PermissionDenied) if the process may not use eBPF, or another
+    /// error if the kernel has none.
     pub fn has_tcx() -> io::Result<bool> {
         let loopback = Tcx {
             link: 1,
@@ -73,8 +74,8 @@ impl TrafficControl {
         };
         match loopback.query() {
             Ok(_) => Ok(true),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
-            Err(_) => Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(false),
+            Err(error) => Err(error),
         }
     }
 
