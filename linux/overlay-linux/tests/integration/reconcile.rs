@@ -255,6 +255,31 @@ fn an_address_that_vanishes_with_ipv6_needs_no_deletion() {
 }
 
 #[test(namespaces)]
+fn an_update_changes_the_addresses_of_a_veth_peer_unless_that_switches_ipv6() {
+    let netlink = Netlink::open_in(&netns()).unwrap();
+    let workload = netns();
+    let with = |address: &str| {
+        let mut other_end = NetnsLink::new(Arc::clone(&workload), name("eth0"))
+            .with_address(address.parse::<IpNet>().unwrap());
+        other_end.has_ipv6_on_demand = true;
+
+        let mut desired = Desired::default();
+        desired.links.insert(name("oe1"), Link::veth(other_end));
+        desired
+    };
+
+    for (from, to, is_updated) in [
+        ("10.0.1.2/24", "10.0.2.2/24", true),
+        ("10.0.1.2/24", "fd00::2/64", false),
+        ("fd00::2/64", "10.0.1.2/24", false),
+    ] {
+        reconcile(&netlink, &with(from));
+        let report = netlink.update(&common::ownership(), &with(from), &with(to));
+        assert_eq!(report.is_some(), is_updated, "{from} to {to}");
+    }
+}
+
+#[test(namespaces)]
 fn a_pinned_namespace_can_be_opened_by_name() {
     let made = netns();
     let dir = tempfile::tempdir().unwrap();
