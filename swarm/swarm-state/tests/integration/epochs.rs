@@ -238,6 +238,22 @@ fn a_readmitted_node_is_not_taken_for_a_failed_join() {
     assert!(world.state.node(id).is_some());
 }
 
+#[test]
+fn an_update_from_before_a_recovery_does_not_promote_a_lost_manager_again() {
+    let mut world = World::new(2);
+    let id = world.nodes[1];
+    world.update_node(id, |spec| spec.role = NodeRole::Manager);
+    let read = world.state.node(id).unwrap().clone();
+
+    recover(&mut world);
+    let text = world.refused(Operation::UpdateNode {
+        id,
+        version: read.meta.version,
+        spec: read.spec,
+    });
+    assert!(text.contains("update out of sequence"), "{text}");
+}
+
 fn recover(world: &mut World) {
     world.ok(Operation::ForceNewCluster {
         node: world.nodes[0],
