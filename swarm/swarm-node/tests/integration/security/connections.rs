@@ -261,6 +261,25 @@ async fn idle_connections_do_not_block_the_port() {
 
 #[test]
 #[tokio::main(flavor = "current_thread")]
+async fn connections_that_have_ended_do_not_displace_a_slow_handshake() {
+    let (addr, handle, _server) = accept_one(&manager("m1")).await;
+    let mut slow = dial(addr, tls::client_config(&worker("w1")).unwrap())
+        .await
+        .unwrap();
+
+    for _ in 0..Listener::MAX_HANDSHAKES {
+        let mut probe = TcpStream::connect(addr).await.unwrap();
+        probe.shutdown().await.unwrap();
+        probe.read_to_end(&mut Vec::new()).await.unwrap();
+    }
+    assert_eq!(handle.stats().over_limit, 0);
+
+    slow.send(&Hello::Session).await.unwrap();
+    wait_for(&handle, |stats| stats.accepted == 1).await;
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn many_clients_without_certificate_do_not_lock_out_peers() {
     let (addr, handle, mut listener) = listen(&manager("m1")).await;
     let accepting = tokio::spawn(async move {
