@@ -103,12 +103,13 @@ async fn update_attachments(
     detach: Vec<TaskId>,
     attach: Vec<AttachRequest>,
 ) -> Result<Response, RequestError> {
-    // `State::apply` would reject these too, but only after they had been written to the log.
+    // `State::apply` does not limit the number of changes in one log entry.
     if detach.len().max(attach.len()) > AttachRequest::MAX_PER_OPERATION {
         let text = "too many attachments in one request";
         return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
     }
 
+    // `State::apply` would reject these too, but only after they had been written to the log.
     for request in &attach {
         request.check()?;
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
+use swarm_state::{AttachRequest, TaskId};
 use tokio::time::{sleep, timeout};
 
 use super::{Peer, Sender, TIMEOUT, enroll, former_node, found};
@@ -44,6 +45,48 @@ async fn a_removed_worker_cannot_finish_its_return() {
     // Silence alone would end the connection only after 30 s.
     let closed = timeout(Duration::from_secs(20), connection.recv_bytes(None)).await;
     closed.unwrap().unwrap_err();
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_return_may_be_as_long_as_a_message_of_a_session() {
+    let dir = tempfile::tempdir().unwrap();
+    let manager = found(dir.path()).await;
+    let identity = former_node(dir.path(), &manager, Sender::Worker).await;
+    let peer = Peer::new(&manager, Sender::Worker, Some(identity)).await;
+
+    // A node with hundreds of attachments needs more than the limit of a new connection.
+    for (len, is_served) in [(1 << 20, true), (5 << 20, false)] {
+        let request = json!({
+            "running": {"services": {}, "attachments": [], "subnets": {}},
+            "padding": "x".repeat(len),
+        });
+        let reply = peer
+            .exchange(json!({"hello": "return"}), &[request], "")
+            .await;
+        assert_eq!(reply.is_some(), is_served, "{len}");
+    }
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_request_changes_a_limited_number_of_attachments() {
+    let dir = tempfile::tempdir().unwrap();
+    let manager = found(dir.path()).await;
+    let identity = former_node(dir.path(), &manager, Sender::Worker).await;
+    let peer = Peer::new(&manager, Sender::Worker, Some(identity)).await;
+
+    let max = AttachRequest::MAX_PER_OPERATION;
+    for (count, is_served) in [(max, true), (max + 1, false)] {
+        let detach = vec![TaskId::from_random([1; 16]); count];
+        let request = json!({"request": {"update_attachments": {"detach": detach, "attach": []}}});
+        let messages = [peer.registration(), request];
+        let response = peer
+            .exchange(json!({"hello": "session"}), &messages, "/response")
+            .await
+            .unwrap();
+        assert_eq!(response.get("Ok").is_some(), is_served, "{response}");
+    }
 }
 
 #[test]
