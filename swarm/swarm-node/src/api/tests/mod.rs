@@ -9,6 +9,7 @@ mod table;
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 use serde_json::json;
+use swarm_state::State;
 use tokio::time::{sleep, timeout};
 
 use self::{
@@ -140,6 +141,33 @@ async fn a_managers_certificate_is_recorded_before_it_is_handed_out() {
         assert_eq!(issued.subject().role, CertRole::Manager);
         assert_eq!(issued.subject().generation, recorded.unwrap());
     }
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn renewals_with_a_copy_of_its_key_do_not_lock_a_node_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let manager = found(dir.path()).await;
+    let original = enroll(&manager, Role::Worker).await;
+    let renew = async |identity: &NodeIdentity| {
+        let key = NodeKey::generate().unwrap();
+        enrollment::renew_certificate(address(&manager), identity, &key).await
+    };
+
+    let copy = renew(&original).await.unwrap();
+    renew(&copy).await.unwrap();
+
+    // A worker gets its certificate before the renewal is recorded.
+    let subject = copy.subject();
+    let presented = |state: &State| state.node(subject.node_id).unwrap().renewal.presented;
+    let recorded = async {
+        while manager.raw.read(presented).unwrap() < subject.generation {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, recorded).await.unwrap();
+
+    renew(&original).await.unwrap();
 }
 
 async fn check_table(manager: &Node, senders: &[(Sender, Option<NodeIdentity>)]) {
