@@ -606,3 +606,38 @@ impl Session {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClusterOptions, Node, Role};
+
+    /// Managers that were rolled back would take the old number for an acknowledgement of their next releases,
+    /// and hand out addresses that the node still uses.
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn an_assignment_of_another_history_withdraws_the_acknowledgement_of_releases() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = |name| Node::test_builder(dir.path().join(name)).hostname(name);
+        let node = start("first").start().await.unwrap();
+        node.init(ClusterOptions::default()).await.unwrap();
+
+        let worker = Arc::clone(&node.raw().active().unwrap().worker);
+        let reports = &worker.reports;
+        reports.acknowledge_releases(reports.release_ack(), 1000);
+        worker.managers.history.note_divergence();
+
+        // A new peer causes an assignment.
+        let ticket = node.cluster().ticket(Role::Worker).await.unwrap();
+        let peer = start("second").start().await.unwrap();
+        peer.join(&ticket).await.unwrap();
+
+        let mut acks = reports.watch_release_ack();
+        let withdrawn = async {
+            while acks.latest().release_seq == 1000 {
+                acks.changed().await;
+            }
+        };
+        timeout(Duration::from_secs(30), withdrawn).await.unwrap();
+    }
+}
