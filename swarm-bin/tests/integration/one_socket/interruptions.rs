@@ -69,6 +69,11 @@ fn restart_policies(node: &mut Machine) {
         node.start_engine();
         node.start_daemon();
         node.expect_output("docker ps --format '{{.Names}}' | sort | xargs", running);
+
+        // Docker's `start` rejects this container without recording why.
+        if change == "rmdir" && engine != "podman" {
+            node.eventually("docker inspect -f '{{.State.Error}}' disk | grep /root/disk");
+        }
     }
 
     node.eventually("docker exec disk wget -qO- kept");
