@@ -101,7 +101,7 @@ fn unkept_sockets(reason: &str) -> Finding {
             "the socket-keeper helper failed ({reason}), so restarting the daemon may drop DNS \
              queries and encrypted traffic"
         ),
-        "Check that the daemon has /bin/sh, sleep, CAP_SYS_PTRACE and a high enough open-file limit, then restart it",
+        "Check that the daemon has /bin/sh, sleep, CAP_SYS_PTRACE, free disk space and a high enough open-file limit, then restart it",
     )
 }
 
