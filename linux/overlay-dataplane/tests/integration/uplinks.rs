@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_dataplane::{GroPort, Host, NetNs, Protocol, Service};
+use overlay_dataplane::{FastPath, FastPathObstacle, GroPort, Host, NetNs, Protocol, Service};
 use overlay_lab::Lab;
 use overlay_linux::proc_net::DropCounters;
 use test_harness::wait_until;
@@ -57,6 +57,13 @@ const IN_NAMESPACES: [Uplink; 3] = [
     },
 ];
 
+const BOND: Uplink = Uplink {
+    name: "bond",
+    host: "ip link add up0 type bond mode active-backup miimon 100
+           ip link set eth1 down; ip link set eth1 master up0",
+    ..PLAIN
+};
+
 const IN_VIRTUAL_MACHINE: [Uplink; 3] = [
     Uplink {
         name: "VLAN",
@@ -64,12 +71,7 @@ const IN_VIRTUAL_MACHINE: [Uplink; 3] = [
         switch: "ip link set port1 nomaster; ip link add trunk up link port1 master switch type vlan id 7",
         ..PLAIN
     },
-    Uplink {
-        name: "bond",
-        host: "ip link add up0 type bond mode active-backup miimon 100
-               ip link set eth1 down; ip link set eth1 master up0",
-        ..PLAIN
-    },
+    BOND,
     Uplink {
         name: "virtio-net",
         host: "ip link set eth1 down; ip link set card0 name up0",
@@ -108,6 +110,22 @@ fn everything_works_on_the_uplinks_of_a_virtual_machine() {
     let cluster = BRIDGE.start();
     shell(&machine, "modprobe br_netfilter");
     check(&cluster);
+}
+
+#[test(root, programs("ip", "sysctl", "ethtool"))]
+#[ignore = "loads the bonding module; run it with dev/scripts/kernels"]
+fn auto_avoids_a_bond_even_if_its_card_does_not_offload_tunnels() {
+    let mut cluster = BOND.start();
+    shell(
+        cluster.hosts[0].netns(),
+        "ethtool -K eth1 tx-udp_tnl-segmentation off",
+    );
+
+    cluster.restart_plane_with(0, |config| config.fast_path = FastPath::Auto);
+    assert_eq!(
+        cluster.planes[0].fast_path().obstacle,
+        Some(FastPathObstacle::TunnelOffload)
+    );
 }
 
 impl Uplink {

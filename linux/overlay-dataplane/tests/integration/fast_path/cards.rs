@@ -60,16 +60,26 @@ fn wrong_checksums_suspend_it_on_both_hosts_so_that_the_loss_is_reported() {
 
 /// Between VMs, the packet that renews the sender's lease has an unfinished checksum, which the programs cannot verify.
 #[test(root, programs("nft"))]
-fn a_packet_that_is_left_to_the_kernel_is_not_overtaken() {
+fn a_packet_with_an_unverified_checksum_is_not_overtaken() {
+    expect_no_overtaking("@th,48,16 set 1");
+}
+
+#[test(root, programs("nft"))]
+fn a_packet_with_a_congestion_mark_is_not_overtaken() {
+    expect_no_overtaking("ip ecn set ce");
+}
+
+/// Sends pairs of datagrams. The switch applies the nftables `statement` to the outer headers of the first one, which
+/// leaves it to the kernel, so the second has to follow it on the ordinary path.
+fn expect_no_overtaking(statement: &str) {
     let pair = Pair::new();
-    add_rule_in_switch(&pair, "udp length 1058 @th,48,16 set 1");
+    add_rule_in_switch(&pair, &format!("udp length 1058 {statement}"));
     pair.shell(
         1,
         "nft 'table inet test { chain input { type filter hook input priority 0; udp length 558 counter; }; }'",
     );
     pair.expect_fast();
 
-    // The outer checksum of each first datagram is changed, so the second has to follow it on the ordinary path.
     let socket = udp_socket(&pair.client, ip("10.0.1.11"), 80);
     for _ in 0..100 {
         socket.send(&[0; 1000]).unwrap();

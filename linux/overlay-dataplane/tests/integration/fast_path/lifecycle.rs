@@ -7,8 +7,10 @@ use std::{
     time::Duration,
 };
 
+use nix::libc;
 use overlay_dataplane::{Config, FastPath, FastPathObstacle, remove_all};
 use overlay_linux::fast_path::TrafficControl;
+use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use test_harness::{cannot_run, wait_until};
 
 use super::{
@@ -156,6 +158,48 @@ fn it_stops_when_its_link_is_deleted() {
     let socket = udp_socket(&pair.client, ip("10.0.1.12"), 80);
     expect("local 10.0.1.10", || ask_udp(&socket));
     assert_eq!(pair.status(0), before);
+}
+
+#[test(root, programs("ip"))]
+fn it_stops_under_a_successor_that_may_not_use_ebpf() {
+    let mut pair = Pair::new();
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            forbid_ebpf();
+            pair.cluster.restart_plane(0);
+        });
+    });
+    assert_eq!(
+        pair.status(0).obstacle,
+        Some(FastPathObstacle::NotPermitted)
+    );
+    thread::sleep(LEASE);
+
+    // The successor cannot read the counters of the old programs. Only the ordinary path passes the VXLAN device.
+    let passed = || -> [u64; 2] {
+        let links = pair.shell(0, "ip -json -stats link show ov001001");
+        let links: serde_json::Value = serde_json::from_str(&links).unwrap();
+        ["tx", "rx"].map(|direction| links[0]["stats64"][direction]["packets"].as_u64().unwrap())
+    };
+    let before = passed();
+    for _ in 0..100 {
+        pair.expect_answer();
+    }
+    for (before, after) in before.into_iter().zip(passed()) {
+        assert!(after - before >= 100, "{before} to {after}");
+    }
+}
+
+/// Makes `bpf(2)` fail for the calling thread and those that it starts, as a service manager or a container may do.
+fn forbid_ebpf() {
+    let filter = SeccompFilter::new(
+        [(libc::SYS_bpf, Vec::new())].into(),
+        SeccompAction::Allow,
+        SeccompAction::Errno(libc::EPERM.cast_unsigned()),
+        std::env::consts::ARCH.try_into().unwrap(),
+    );
+    let program = BpfProgram::try_from(filter.unwrap()).unwrap();
+    seccompiler::apply_filter(&program).unwrap();
 }
 
 #[test(slow, root, programs("ip", "tc", "bpftool"))]
