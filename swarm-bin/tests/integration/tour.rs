@@ -78,7 +78,7 @@ fn the_fast_path_is_used_where_it_applies(manager: &Daemon, worker: &Daemon) {
     let status = match TrafficControl::has_tcx() {
         Ok(true) => r#"["Fast path","active"]"#,
         Ok(false) => "the kernel lacks tcx",
-        Err(_) => "may not use eBPF",
+        Err(_) => "not allowed to use eBPF",
     };
     manager.expect_page(API, "/info", status);
     assert!(worker.node.log().contains("offloads tunnels"));

@@ -39,7 +39,9 @@ pub enum FastPathObstacle {
     Off,
     #[error("its checks have not passed yet")]
     Starting,
-    #[error("this process may not use eBPF, which needs root outside of a user namespace")]
+    #[error(
+        "this process is not allowed to use eBPF; it has to run as root, and not in a user namespace"
+    )]
     NotPermitted,
     #[error("its eBPF programs cannot be set up: {reason}")]
     Failed { reason: String },
