@@ -5,7 +5,8 @@ use crate::machine::{Machine, Site};
 
 with_each_engine!(
     each_run_has_a_new_namespace,
-    restart_policies_count_and_back_off
+    restart_policies_count_and_back_off,
+    a_restart_that_the_engine_has_begun_is_completed
 );
 
 fn each_run_has_a_new_namespace(layer: &str) {
@@ -117,6 +118,36 @@ fn restart_policies_count_and_back_off(layer: &str) {
     assert_eq!(node.sh(state), "exited");
 
     node.sh("docker rm looping");
+    expect_nothing_left(&node);
+}
+
+/// On a busy host, the engine may begin a restart before it hears that the pause container has ended.
+fn a_restart_that_the_engine_has_begun_is_completed(layer: &str) {
+    let node = add_manager(&Site::new(), layer);
+    let inspect = |name: &str, field: &str| {
+        let engine = node.engine_command();
+        node.sh(&format!("{engine} inspect -f '{{{{{field}}}}}' {name}"))
+    };
+
+    for policy in ["on-failure:3", "unless-stopped"] {
+        node.sh(&format!(
+            "docker run -d --name db --restart {policy} --network app busybox sleep 999"
+        ));
+        let program = inspect("db", ".State.Pid");
+        let mode = inspect("db", ".HostConfig.NetworkMode");
+        let pause = inspect(mode.trim_start_matches("container:"), ".State.Pid");
+
+        // The parent of the pause process is the monitor that tells the engine about its exit.
+        let monitor = node.sh(&format!(
+            "awk '/^PPid/ {{ print $2 }}' /proc/{pause}/status"
+        ));
+        node.sh(&format!(
+            "kill -STOP {monitor}; kill -KILL {program}; sleep 3; kill -CONT {monitor}"
+        ));
+
+        node.eventually("docker exec db ip -o address | grep 10.7.0.");
+        node.sh("docker rm -f db");
+    }
     expect_nothing_left(&node);
 }
 

@@ -35,11 +35,13 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// `may_exist` is false as long as the request to create the container has not been sent.
+    /// `may_exist` is false as long as the request to create the container has not been sent. `earlier_attempts`
+    /// is the number of restarts that Podman had counted before the last run, if we know it.
     pub(super) async fn take(
         app: &AppState,
         record: &Record,
         may_exist: bool,
+        earlier_attempts: Option<u32>,
     ) -> Result<Self, ApiError> {
         let Some(engine) = app.engine() else {
             let text = "this node has no container engine; see `docker info`";
@@ -92,7 +94,9 @@ impl Snapshot {
         };
         if !snapshot.details.id.is_empty() {
             let mut policy = Policy::of(&snapshot.details).filter(|_| record.has_pause());
-            let phase = snapshot.phase(policy.as_mut(), &held.name()).await?;
+            let phase = snapshot
+                .phase(policy.as_mut(), earlier_attempts, &held.name())
+                .await?;
             snapshot.container = Some(Container {
                 id: snapshot.details.id.clone(),
                 name: snapshot.details.name().to_owned(),
@@ -106,10 +110,11 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// Also adds a failed attempt to the policy's count if the engine has not.
+    /// Also corrects the policy's count, so that a failed restart is one attempt.
     async fn phase(
         &self,
         policy: Option<&mut Policy>,
+        earlier_attempts: Option<u32>,
         pause_name: &str,
     ) -> Result<Phase, ApiError> {
         let own = self
@@ -152,10 +157,26 @@ impl Snapshot {
 
         let path = format!("/v4.0.0/libpod/containers/{}/json", self.details.id);
         let own: LibpodContainer = self.engine.get(&path).await?;
-        policy.attempts += u32::from(own.state.status == "stopped");
+
+        // If Podman has not heard of the pause container's end yet, its restart fails only in the OCI runtime. That
+        // leaves no trace except for a higher count, which Podman 4 keeps raising until it hears of it.
+        let mut has_failed_restart = false;
+        if own.state.status == "stopped" {
+            policy.attempts += 1;
+        } else if let Some(earlier) = earlier_attempts
+            && policy.attempts > earlier
+        {
+            has_failed_restart = true;
+            policy.attempts = earlier + 1;
+        }
 
         let name = &self.details.host_config.restart_policy.name;
-        Ok(podman_phase(&own.state, name, self.engine.release()))
+        Ok(podman_phase(
+            &own.state,
+            name,
+            has_failed_restart,
+            self.engine.release(),
+        ))
     }
 }
 
@@ -242,7 +263,13 @@ async fn find_created(
 }
 
 /// The phase of a container that has run and has a restart policy, but was not running a moment ago.
-fn podman_phase(state: &LibpodState, policy: &str, release: (u32, u32)) -> Phase {
+fn podman_phase(
+    state: &LibpodState,
+    policy: &str,
+    has_failed_restart: bool,
+    release: (u32, u32),
+) -> Phase {
+    let does_policy_apply = policy != "on-failure" || state.exit_code != 0;
     let is_wanted = match state.status.as_str() {
         "initialized" | "running" => return Phase::Restarting,
 
@@ -251,7 +278,8 @@ fn podman_phase(state: &LibpodState, policy: &str, release: (u32, u32)) -> Phase
         _ if state.stopped_by_user => false,
 
         // The policy has not been applied yet, and never will be if the pause container has died.
-        "stopped" => policy != "on-failure" || state.exit_code != 0,
+        "stopped" => does_policy_apply,
+        "created" | "exited" if has_failed_restart => does_policy_apply,
 
         // A reboot leaves one of these. Older releases do not say whether the user has stopped the container.
         "created" => policy != "on-failure",

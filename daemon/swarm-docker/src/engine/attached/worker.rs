@@ -51,11 +51,18 @@ struct Worker {
     /// The ports that the container has had, so that it gets the same ones after a restart, or after it has lost
     /// its attachments.
     ports: Vec<HostPort>,
-    /// The PID of the last process that [`watch_process`](Self::watch_process) has seen.
-    watched: Option<u32>,
+    /// The last process that [`watch_process`](Self::watch_process) has seen.
+    watched: Option<Watched>,
     /// The client's request to the engine, until it is sent.
     call: Option<EngineCall>,
     response: Option<Response>,
+}
+
+#[derive(Clone, Copy)]
+struct Watched {
+    pid: u32,
+    /// The restarts that the engine had counted before this process.
+    attempts: u32,
 }
 
 impl Worker {
@@ -125,9 +132,10 @@ impl Worker {
     /// A pending request gets another look after an error, because its client is owed a definite answer.
     async fn look(&mut self, record: &Record) -> Result<Snapshot, ApiError> {
         let may_exist = record.request.is_some() && self.call.is_none();
+        let earlier_attempts = self.watched.map(|watched| watched.attempts);
         let start = Instant::now();
         loop {
-            let seen = Snapshot::take(&self.app, record, may_exist).await;
+            let seen = Snapshot::take(&self.app, record, may_exist, earlier_attempts).await;
 
             // Time in which the engine does not answer proves nothing, so an error restarts the clock.
             self.unchanged.take_if(|_| seen.is_err());
@@ -140,22 +148,26 @@ impl Worker {
 
     /// Ends the namespace as soon as a program in Podman exits. Its event would come after the restart.
     fn watch_process(&mut self, record: &Record, seen: &Snapshot) {
-        let is_in_pause = seen.container.as_ref().is_some_and(|container| {
-            container.policy.is_some()
-                && matches!(
-                    container.phase,
-                    Phase::Initialized(Namespace::OfPause) | Phase::Running(Namespace::OfPause)
-                )
-        });
-        let pid = Some(seen.details.state.pid);
-        if !seen.engine.is_podman() || !is_in_pause || self.watched == pid {
+        let Some(Container {
+            policy: Some(policy),
+            phase: Phase::Initialized(Namespace::OfPause) | Phase::Running(Namespace::OfPause),
+            ..
+        }) = &seen.container
+        else {
+            return;
+        };
+        let pid = seen.details.state.pid;
+        if !seen.engine.is_podman() || self.watched.is_some_and(|watched| watched.pid == pid) {
             return;
         }
         let Some((program, end)) = run_end::open(&seen.details).zip(RunEnd::of(seen)) else {
             return;
         };
 
-        self.watched = pid;
+        self.watched = Some(Watched {
+            pid,
+            attempts: policy.attempts,
+        });
         let app = self.app.clone();
         let key = record.key.clone();
         self.app
