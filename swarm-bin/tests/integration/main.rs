@@ -13,21 +13,22 @@
 extern crate test_harness;
 
 /// Makes a test for each engine from functions that take its layer.
+/// A name may be followed by one more requirement of the harness, as in `name(alone)`.
 macro_rules! with_each_engine {
-    ($($test:ident),* $(,)?) => {$(
+    ($($test:ident $(($need:ident))?),* $(,)?) => {$(
         mod $test {
-            #[test(slow, root)]
+            #[test(slow, root $(, $need)?)]
             fn docker() {
                 super::$test("docker");
             }
 
-            #[test(slow, root)]
+            #[test(slow, root $(, $need)?)]
             #[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
             fn podman4() {
                 super::$test("podman4");
             }
 
-            #[test(slow, root)]
+            #[test(slow, root $(, $need)?)]
             #[ignore = "a repetition on another engine: dev/scripts/engines runs it"]
             fn podman5() {
                 super::$test("podman5");

@@ -3,9 +3,10 @@
 use super::{add_manager, add_node, expect_error, expect_nothing_left};
 use crate::machine::{Machine, Site};
 
+// The first two hold only if the daemon reacts within the engine's back-off, which begins at 100 ms.
 with_each_engine!(
-    each_run_has_a_new_namespace,
-    restart_policies_count_and_back_off,
+    each_run_has_a_new_namespace(alone),
+    restart_policies_count_and_back_off(alone),
     a_restart_that_the_engine_has_begun_is_completed
 );
 
