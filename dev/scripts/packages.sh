@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Packages all crates as for crates.io, and compiles the first example of each README, as printed, the two examples
-# of the main README, the embedding guide's program and test, and swarm-bin against the packages only, with the oldest supported Rust if it is installed.
+# of the main README, the embedding guide's program and test, and swarm-bin against the packages only.
 # Writes to `target/packages`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -56,10 +56,5 @@ copy_example swarm-node functions
 } >"$dir/examples/guide/src/lib.rs"
 
 cp Cargo.lock "$dir/Cargo.lock" # the tested versions of the dependencies
-cargo=dev/scripts/cargo-msrv
-if ! $cargo --version >/dev/null; then
-  [ -z "${CI:-}" ] || exit 1
-  cargo=cargo
-fi
-CARGO_TARGET_DIR=$PWD/target $cargo check --quiet --workspace --manifest-path "$dir/Cargo.toml"
-echo "packages: ok with $($cargo --version)"
+CARGO_TARGET_DIR=$PWD/target cargo check --quiet --workspace --manifest-path "$dir/Cargo.toml"
+echo "packages: ok"

@@ -17,7 +17,7 @@ pub(crate) fn encode<'b>(entry: &Entry, buffer: &'b mut Vec<u8>) -> Cow<'b, [u8]
     }
 
     let mut compressed = vec![COMPRESSED];
-    compressed.extend(lz4_flex::compress_prepend_size(buffer));
+    compressed.extend(lz4_flex::block::compress_prepend_size(buffer));
     if compressed.len() < buffer.len() {
         compressed.into()
     } else {
@@ -36,7 +36,7 @@ pub(crate) fn decode(mut stored: Bytes) -> Result<Entry, DecodeError> {
         return Err(DecodeError::TooLong);
     }
 
-    let decompressed = lz4_flex::decompress(block, len).map_err(|_| INVALID)?;
+    let decompressed = lz4_flex::block::decompress(block, len).map_err(|_| INVALID)?;
     Bytes::from(decompressed).take_entry()
 }
 

@@ -1,6 +1,5 @@
 //! Talks to systemd when the daemon runs as a `Type=notify` service; see `sd_notify(3)`.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -38,11 +37,11 @@ impl Systemd {
     }
 
     /// Reports that the daemon is ready, then feeds the watchdog for as long as the node makes progress.
-    pub(crate) async fn report_health(&self, node: &Node) -> Infallible {
+    pub(crate) async fn report_health(&self, node: &Node) -> ! {
         self.notify("READY=1").await;
 
         let Some(limit) = watchdog_timeout() else {
-            return pending().await;
+            pending::<!>().await;
         };
         loop {
             sleep(limit / PINGS_PER_TIMEOUT).await;
@@ -74,7 +73,7 @@ impl Systemd {
     }
 
     /// Keeps pushing back the unit's stop timeout, because no fixed value covers every grace period.
-    pub(crate) async fn extend_stop_timeout(&self) -> Infallible {
+    pub(crate) async fn extend_stop_timeout(&self) -> ! {
         let message = format!("EXTEND_TIMEOUT_USEC={}", STOP_EXTENSION.as_micros());
         loop {
             self.notify(&message).await;

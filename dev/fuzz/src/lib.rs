@@ -6,7 +6,7 @@
 use libfuzzer_sys::fuzzer_mutate;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 /// Makes libFuzzer use [`mutate`] and [`cross_over`].

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use overlay_gossip::{MemberState, Membership, NetworkId, Profile};
 use overlay_raft::MemberId;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use swarm_state::epochs::{EpochChain, Takeover};
 use swarm_state::object::Epoch;

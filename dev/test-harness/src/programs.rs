@@ -63,22 +63,24 @@ fn runtimes_dir() -> PathBuf {
 pub fn example(package: &str, name: &str) -> PathBuf {
     // Cargo is not asked first. It selects features for the packages on its command line, so it
     // would compile the dependencies again after `cargo test --workspace`.
-    let program = profile_dir().join("examples").join(name);
-    if is_up_to_date(&program) {
-        return program;
-    }
-    build_example(package, name)
+    profile_dir()
+        .map(|dir| dir.join("examples").join(name))
+        .filter(|program| is_up_to_date(program))
+        .unwrap_or_else(|| build_example(package, name))
 }
 
-/// `target/debug`, for a test in `target/debug/deps`.
-fn profile_dir() -> PathBuf {
+/// `target/debug`, for a test below `target/debug/build`. `None` if the test has been copied elsewhere.
+fn profile_dir() -> Option<PathBuf> {
     let test = env::current_exe().expect("the path of the test");
-    let dir = test.ancestors().nth(2).expect("the test is in `deps`");
+    let dir = test
+        .ancestors()
+        .find(|dir| dir.ends_with("build"))?
+        .parent()?;
 
     // With `build.build-dir`, tests are not in the target directory.
     match (env::var_os("CARGO_TARGET_DIR"), dir.file_name()) {
-        (Some(target), Some(profile)) => Path::new(&target).join(profile),
-        _ => dir.to_owned(),
+        (Some(target), Some(profile)) => Some(Path::new(&target).join(profile)),
+        _ => Some(dir.to_owned()),
     }
 }
 

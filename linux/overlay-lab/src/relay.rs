@@ -12,7 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{pipe, read, write};
 use overlay_linux::netns::NetNs;
 use overlay_linux::userspace::PacketSocket;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 /// Delay, loss and rate limit of a link, the same in both directions.
 #[derive(Clone, Copy, Debug, PartialEq)]

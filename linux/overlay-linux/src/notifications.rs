@@ -336,7 +336,7 @@ enum Notification {
 }
 
 fn subscribe(protocol: i32, groups: &[u32], buffer_len: usize) -> io::Result<Socket> {
-    let mut socket = Socket::new(protocol as isize)?;
+    let socket = Socket::new(protocol)?;
     socket.bind_auto()?;
 
     // A small buffer is enough: if it overflows, only the details are lost.

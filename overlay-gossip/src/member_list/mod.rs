@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hashbrown::HashTable;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 pub(crate) use self::digest::bucket_of;

@@ -1,6 +1,6 @@
 //! Picks members, either in probe order or at random.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IteratorRandom, SliceRandom};
 

@@ -139,9 +139,11 @@ impl Membership {
         };
 
         let own_buckets = self.digest_buckets(count);
-        let differs: Vec<bool> = own_buckets
-            .chunks_exact(BUCKET_LEN)
-            .zip(buckets.chunks_exact(BUCKET_LEN))
+        let (ours, _) = own_buckets.as_chunks::<BUCKET_LEN>();
+        let (theirs, _) = buckets.as_chunks::<BUCKET_LEN>();
+        let differs: Vec<bool> = ours
+            .iter()
+            .zip(theirs)
             .map(|(own, other)| own != other)
             .collect();
         if !differs.contains(&true) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 use super::Membership;
@@ -69,7 +69,7 @@ impl Membership {
             .iter()
             .filter(|(_, seed)| is_alone || !seed.has_replied)
             .map(|(peer, _)| *peer)
-            .choose_multiple(&mut self.rng, SEEDS_PER_RECONNECT);
+            .sample(&mut self.rng, SEEDS_PER_RECONNECT);
         for peer in seeds {
             self.dial_seed(peer);
         }
@@ -112,10 +112,7 @@ impl Membership {
             }
         }
 
-        for peer in due
-            .into_iter()
-            .choose_multiple(&mut self.rng, SEEDS_PER_RECONNECT)
-        {
+        for peer in due.into_iter().sample(&mut self.rng, SEEDS_PER_RECONNECT) {
             if self.is_among_diallers(DIALLERS_PER_ADDRESS) {
                 self.push_pull_to(peer, true);
             }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 use super::bucket::{Bucket, group};
@@ -152,7 +152,7 @@ impl Tables {
             let usable = peers
                 .into_iter()
                 .filter(|peer| members.get(peer.as_str()).is_some_and(has_tables));
-            selected.extend(usable.choose_multiple(&mut self.rng, JOIN_REQUESTS));
+            selected.extend(usable.sample(&mut self.rng, JOIN_REQUESTS));
         }
 
         for peer in selected {

@@ -1,7 +1,7 @@
 //! The layers that wrap the messages in a datagram.
 
 use bytes::Bytes;
-use rand::RngCore;
+use rand::Rng;
 
 use super::keyring::{self, Keyring};
 use super::{WireError, Writer, lzw, tag};
@@ -79,7 +79,7 @@ impl Envelope {
 
     /// Wraps a message for sending as a datagram. Set `checksum` if the receiver supports
     /// checksums.
-    pub(crate) fn wrap(&self, message: &[u8], checksum: bool, rng: &mut impl RngCore) -> Bytes {
+    pub(crate) fn wrap(&self, message: &[u8], checksum: bool, rng: &mut impl Rng) -> Bytes {
         // Compression can make a short message longer, in which case the original is sent.
         let compressed = self.compressed(message);
         let message = match &compressed {

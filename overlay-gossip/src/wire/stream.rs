@@ -1,7 +1,7 @@
 //! TCP streams: one message in each direction.
 
 use bytes::Bytes;
-use rand::RngCore;
+use rand::Rng;
 
 use super::message::Message;
 use super::packet::{self, Envelope};
@@ -193,7 +193,7 @@ impl Envelope {
         &self,
         message: &[u8],
         is_request: bool,
-        rng: &mut impl RngCore,
+        rng: &mut impl Rng,
     ) -> Bytes {
         let compressed = self.compressed(message);
         let message = compressed.as_deref().unwrap_or(message);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use rand::{TryRngCore, rngs::OsRng};
+use rand::{TryRng, rngs::SysRng};
 use swarm_state::Timestamp;
 
 /// Returns the wall-clock time.
@@ -37,7 +37,7 @@ pub(crate) fn instant() -> Instant {
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     // Ask the kernel, because a generator in this process would repeat itself after a VM snapshot is restored.
-    OsRng
+    SysRng
         .try_fill_bytes(&mut bytes)
         .expect("the kernel has random bytes after boot");
     bytes

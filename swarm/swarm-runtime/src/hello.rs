@@ -15,7 +15,6 @@
 )]
 
 use std::{
-    convert::Infallible,
     ffi::OsString,
     io, iter,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -168,7 +167,7 @@ async fn serve_connection(socket: TcpStream, identity: Arc<Identity>) -> io::Res
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        async { Ok::<_, Infallible>(response) }
+        async { Ok::<_, !>(response) }
     });
 
     // Neither a silent client nor one that stops reading may keep its connection indefinitely.
@@ -189,7 +188,7 @@ fn respond(
     identity: &Identity,
     local: SocketAddr,
     peer: SocketAddr,
-) -> Response<BoxBody<Bytes, Infallible>> {
+) -> Response<BoxBody<Bytes, !>> {
     let path = request.uri().path();
     if let Some(len) = requested_bytes(path) {
         return filler(len);
@@ -233,7 +232,7 @@ fn accepts_html(request: &Request<Incoming>) -> bool {
 }
 
 /// Repeats one chunk, so that a long response takes no memory.
-fn filler(len: usize) -> Response<BoxBody<Bytes, Infallible>> {
+fn filler(len: usize) -> Response<BoxBody<Bytes, !>> {
     let chunk = Bytes::from_static(&[b'x'; 8192]);
     let rest = chunk.slice(..len % chunk.len());
     let frames = iter::repeat_n(chunk.clone(), len / chunk.len())
@@ -247,11 +246,7 @@ fn filler(len: usize) -> Response<BoxBody<Bytes, Infallible>> {
         .expect("the headers are valid")
 }
 
-fn text(
-    status: StatusCode,
-    content_type: &'static str,
-    body: &str,
-) -> Response<BoxBody<Bytes, Infallible>> {
+fn text(status: StatusCode, content_type: &'static str, body: &str) -> Response<BoxBody<Bytes, !>> {
     Response::builder()
         .status(status)
         .header(CONTENT_TYPE, content_type)

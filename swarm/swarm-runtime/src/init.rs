@@ -1,7 +1,6 @@
 //! The first process in a task's namespaces: prepares its mounts, then executes the program.
 
 use std::{
-    convert::Infallible,
     ffi::OsString,
     fs::{self, File},
     io::{self, Write},
@@ -53,7 +52,7 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
     127
 }
 
-fn exec_program(dir: &TaskDir, files: Option<&OsString>) -> Result<Infallible, io::Error> {
+fn exec_program(dir: &TaskDir, files: Option<&OsString>) -> Result<!, io::Error> {
     reset_process()?;
     let launch = dir.launch()?;
     let program = Catalog

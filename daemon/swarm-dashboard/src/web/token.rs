@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::{fmt, iter};
 
 use rand::distr::Alphanumeric;
-use rand::rngs::OsRng;
-use rand::{Rng as _, TryRngCore as _};
+use rand::rngs::SysRng;
+use rand::{RngExt as _, rand_core::UnwrapErr};
 use subtle::ConstantTimeEq as _;
 use swarm_io::files;
 
@@ -19,7 +19,7 @@ pub struct Token(Arc<str>);
 impl Token {
     /// Generates a token of 32 alphanumeric characters (190 bits of entropy).
     pub fn random() -> Self {
-        let mut random = OsRng.unwrap_err();
+        let mut random = UnwrapErr(SysRng);
         let characters = iter::repeat_with(|| char::from(random.sample(Alphanumeric)));
         Self(characters.take(LEN).collect::<String>().into())
     }

@@ -1,7 +1,6 @@
 //! `GET /events`: changes to swarm objects and to the health of this node's tasks.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::body::{Body, Bytes};
@@ -233,7 +232,7 @@ struct Subscription {
 }
 
 /// Formats each event as a line of JSON.
-fn json_lines(subscription: Subscription) -> impl Stream<Item = Result<Bytes, Infallible>> {
+fn json_lines(subscription: Subscription) -> impl Stream<Item = Result<Bytes, !>> {
     stream::unfold(subscription, |mut subscription| async move {
         let event = subscription.next().await?;
 

@@ -29,7 +29,7 @@ use overlay_gossip::{
     Config, DialId, Event, Member, MemberState, Membership, NodeName, ProtocolVersions,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sim_network::{EventQueue, Network};
 
 pub use sim_network::Link;

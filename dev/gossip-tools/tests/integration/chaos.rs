@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use gossip_tools::sim::{Link, Stall, World, name};
 use overlay_gossip::*;
-use rand::Rng;
+use rand::RngExt;
 
 const NODES: usize = 6;
 

@@ -75,7 +75,7 @@ impl Writers {
 }
 
 async fn write(client: Client, prefix: String, written: Arc<Mutex<Written>>) {
-    for number in 0_u32.. {
+    for number in 0..=u32::MAX {
         let name = format!("{prefix}.{number}");
         let body = json!({"Name": name, "Data": ""});
         let answer = timeout(WRITE_TIMEOUT, client.post("/configs/create", &body)).await;

@@ -9,7 +9,7 @@ use overlay_raft::{
     ApplyError, Input, LogStore, MemberId, MemoryLog, Persist, PersistentState, RestoreError,
     SoleMember, StateMachine,
 };
-use rand::Rng;
+use rand::RngExt;
 use swarm_state::epochs::LogPosition;
 use swarm_state::object::Epoch;
 use swarm_state::{Command, Operation, State, Timestamp};

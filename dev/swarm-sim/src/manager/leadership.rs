@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use overlay_raft::Input as RaftInput;
-use rand::Rng;
+use rand::RngExt;
 use swarm_state::{Operation, ReplyValue, TaskId};
 use swarm_state::{
     leader::{Input, Output},

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use overlay_gossip::Phase;
-use rand::Rng;
+use rand::RngExt;
 use swarm_state::object::{
     ContainerStatus, NetworkAttachment, Task, TaskExit, TaskPort, TaskState, TaskStatus,
 };

@@ -8,7 +8,7 @@ use swarm_state::{ConfigId, Operation, State};
 use super::{ReadId, RequestId, World};
 use crate::NodeIndex;
 use crate::check::Violation;
-use rand::Rng;
+use rand::RngExt;
 
 /// What clients know about the state.
 #[derive(Debug, Default)]

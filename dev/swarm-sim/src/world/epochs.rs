@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use swarm_state::epochs::{Decision, EpochChain, LogPosition};
 use swarm_state::object::Epoch;
 

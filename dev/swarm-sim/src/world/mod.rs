@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use overlay_gossip::{DialId, Membership};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sim_network::{EventQueue, Network};
 use swarm_state::epochs::EpochChain;
 use swarm_state::{Reply, RequestError, State, Timestamp};

@@ -14,7 +14,7 @@ use swarm_state::{
 use super::{RequestId, World};
 use crate::NodeIndex;
 use crate::manager::{Request, RequestFailure};
-use rand::Rng;
+use rand::RngExt;
 
 impl World {
     /// Sends an operation after all earlier requests.

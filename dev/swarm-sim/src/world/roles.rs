@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use swarm_state::Operation;
 use swarm_state::spec::{Availability, NodeRole};
 use swarm_state::worker::{ManagerState, RoleChange};

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use swarm_sim::{Config, Mutation, NodeIndex, RequestId, StoreAnswer, World};
 use swarm_state::RequestErrorKind;
 use swarm_state::store::{Batch, Condition, Store};

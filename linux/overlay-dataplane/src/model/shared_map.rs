@@ -150,7 +150,7 @@ const MAX_CHUNK_LEN: usize = 128;
 mod tests {
     use std::collections::BTreeMap;
 
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
 

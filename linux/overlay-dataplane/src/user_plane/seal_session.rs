@@ -12,7 +12,7 @@ use std::{
 };
 
 use overlay_core::seal::Session;
-use rand::{Rng, TryRngCore, rngs::OsRng};
+use rand::{RngExt, rand_core::UnwrapErr, rngs::SysRng};
 
 use crate::log_context::LogContext;
 
@@ -79,7 +79,7 @@ impl SealSession {
         let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
 
         // A memory snapshot restores the clock, the last session and any generator in this process.
-        let mut next = Session::at(since_1970, OsRng.unwrap_err().random());
+        let mut next = Session::at(since_1970, UnwrapErr(SysRng).random());
         if let Some(last) = self.session {
             next = next.or_after(last);
         }

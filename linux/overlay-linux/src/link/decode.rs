@@ -14,7 +14,7 @@ use netlink_packet_route::link::{
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
-use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
+use netlink_packet_route::nsid::{NsIdAttribute, NsIdMessage};
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteProtocol, RouteType,
 };
@@ -150,13 +150,13 @@ fn vxlan(options: &[InfoVxlan]) -> ObservedVxlan {
         port: first!(options, InfoVxlan::Port(port) => Some(*port)).unwrap_or_default(),
         learning: options.contains(&InfoVxlan::Learning(true)),
         proxy: options.contains(&InfoVxlan::Proxy(true)),
-        checksums: options.contains(&InfoVxlan::UDPCsum(true)),
+        checksums: options.contains(&InfoVxlan::UdpCsum(true)),
     }
 }
 
 /// Extracts a namespace id. A negative value means that none is assigned.
-pub(super) fn nsid(message: &NsidMessage) -> Option<i32> {
-    first!(message.attributes, NsidAttribute::Id(id) => Some(*id)).filter(|id| *id >= 0)
+pub(super) fn nsid(message: &NsIdMessage) -> Option<i32> {
+    first!(message.attributes, NsIdAttribute::Id(id) => Some(*id)).filter(|id| *id >= 0)
 }
 
 /// The index of the link, and an address with its prefix length.
@@ -267,7 +267,7 @@ pub(super) fn route(message: &RouteMessage) -> Option<RawRoute> {
             via: first!(attributes, RouteAttribute::Gateway(addr) => route_addr(addr)),
             tos: header.tos,
             dev: None,
-            onlink: header.flags.contains(RouteFlags::Onlink),
+            onlink: header.flags.contains(RouteFlags::OnLink),
             src: first!(attributes, RouteAttribute::PrefSource(addr) => route_addr(addr)),
         },
     })
@@ -302,7 +302,7 @@ pub(super) fn rule(message: &RuleMessage) -> Option<Rule> {
     Some(Rule {
         ip_version,
         pref: first!(attributes, RuleAttribute::Priority(pref) => Some(*pref)).unwrap_or_default(),
-        iif: first!(attributes, RuleAttribute::Iifname(name) => LinkName::new(name.as_str()).ok()),
+        iif: first!(attributes, RuleAttribute::IifName(name) => LinkName::new(name.as_str()).ok()),
         mark: mask.map(|mask| Mark {
             value: value.unwrap_or_default(),
             mask,

@@ -11,13 +11,13 @@ use netlink_packet_route::address::{
 };
 use netlink_packet_route::link::{
     BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoMacVlan, InfoPortData,
-    InfoPortKind, InfoVeth, InfoVxlan, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo,
-    LinkMessage, MacVlanMode, VxlanDf,
+    InfoPortKind, InfoVeth, InfoVxlan, LinkAttribute, LinkExtMask, LinkFlags, LinkInfo,
+    LinkMessage, MacVlanMode, VxlanDf, VxlanPortRange,
 };
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
-use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
+use netlink_packet_route::nsid::{NsIdAttribute, NsIdMessage};
 use netlink_packet_route::route::{
     RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
 };
@@ -85,7 +85,7 @@ pub(super) fn new_link(name: &LinkName, link: &Link, group: LinkGroup) -> Option
             ]
         }
         LinkKind::Veth(peer) => {
-            let data = InfoData::Veth(InfoVeth::Peer(netns_link(peer, group)));
+            let data = InfoData::Veth(vec![InfoVeth::Peer(netns_link(peer, group))]);
             vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(data)]
         }
         LinkKind::Macvlan(_) | LinkKind::Existing => return None,
@@ -117,7 +117,7 @@ pub(super) fn new_veth_with_index(
     message.header.index = index;
     message.attributes.push(LinkAttribute::LinkInfo(vec![
         LinkInfo::Kind(InfoKind::Veth),
-        LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
+        LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(peer)])),
     ]));
     Some(message)
 }
@@ -138,7 +138,7 @@ pub(super) fn new_macvlan(lower: u32, macvlan: &Macvlan, group: LinkGroup) -> Li
 
 /// Identifies a macvlan in a namespace that we know only by its nsid.
 pub(super) fn orphan_macvlan(macvlan: &OrphanMacvlan) -> LinkMessage {
-    link_with(&macvlan.name, LinkAttribute::IfNetnsId(macvlan.nsid))
+    link_with(&macvlan.name, LinkAttribute::IfNetNsId(macvlan.nsid))
 }
 
 /// A request for all links, without their statistics.
@@ -146,14 +146,14 @@ pub(super) fn all_links() -> LinkMessage {
     let mut message = LinkMessage::default();
     message
         .attributes
-        .push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
+        .push(LinkAttribute::ExtMask(LinkExtMask::SkipStats));
     message
 }
 
 /// A request for all macvlans in another namespace.
 pub(super) fn macvlans_in(nsid: i32) -> LinkMessage {
     let mut message = all_links();
-    message.attributes.push(LinkAttribute::IfNetnsId(nsid));
+    message.attributes.push(LinkAttribute::IfNetNsId(nsid));
     message
         .attributes
         .push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(
@@ -163,21 +163,21 @@ pub(super) fn macvlans_in(nsid: i32) -> LinkMessage {
 }
 
 /// A request for the nsid by which this namespace refers to `netns`.
-pub(super) fn nsid_request(netns: &NetNs) -> NsidMessage {
-    let mut message = NsidMessage::default();
+pub(super) fn nsid_request(netns: &NetNs) -> NsIdMessage {
+    let mut message = NsIdMessage::default();
     // Descriptors are never negative.
     message
         .attributes
-        .extend(u32::try_from(netns.as_fd().as_raw_fd()).map(NsidAttribute::Fd));
+        .extend(u32::try_from(netns.as_fd().as_raw_fd()).map(NsIdAttribute::Fd));
     message
 }
 
 /// A request to assign `netns` a free nsid.
-pub(super) fn new_nsid(netns: &NetNs) -> NsidMessage {
+pub(super) fn new_nsid(netns: &NetNs) -> NsIdMessage {
     let mut message = nsid_request(netns);
     message
         .attributes
-        .push(NsidAttribute::Id(NSID_NOT_ASSIGNED));
+        .push(NsIdAttribute::Id(NSID_NOT_ASSIGNED));
     message
 }
 
@@ -211,10 +211,13 @@ fn vxlan_options(vxlan: &Vxlan) -> Vec<InfoVxlan> {
             IpAddr::V6(local) => InfoVxlan::Local6(local),
         },
         InfoVxlan::Port(vxlan.port),
-        InfoVxlan::PortRange((Vxlan::SOURCE_PORTS.start, Vxlan::SOURCE_PORTS.end)),
+        InfoVxlan::PortRange(VxlanPortRange::new(
+            Vxlan::SOURCE_PORTS.start,
+            Vxlan::SOURCE_PORTS.end,
+        )),
         InfoVxlan::Learning(false),
         InfoVxlan::Proxy(vxlan.proxy),
-        InfoVxlan::UDPCsum(true),
+        InfoVxlan::UdpCsum(true),
         InfoVxlan::Df(VxlanDf::Unset),
     ]
 }
@@ -277,10 +280,10 @@ pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {
 
     // Skip duplicate address detection so that the address is usable immediately.
     if net.addr().is_ipv6() {
-        message.header.flags = AddressHeaderFlags::Nodad;
+        message.header.flags = AddressHeaderFlags::NoDad;
         message
             .attributes
-            .push(AddressAttribute::Flags(AddressFlags::Nodad));
+            .push(AddressAttribute::Flags(AddressFlags::NoDad));
     }
     message
 }
@@ -323,7 +326,7 @@ pub(super) fn sticky_mac(port: u32, mac: MacAddr) -> NeighbourMessage {
     message.header.family = AddressFamily::Bridge;
     message.header.ifindex = port;
     // To a bridge this means "static", whereas a permanent address would be one of its own.
-    message.header.state = NeighbourState::Noarp;
+    message.header.state = NeighbourState::NoArp;
     message.header.flags = NeighbourFlags::Controller | NeighbourFlags::Sticky;
 
     let mac = NeighbourAttribute::LinkLayerAddress(mac.octets().to_vec());
@@ -347,7 +350,7 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
         None => (RouteType::Unicast, RouteScope::Link),
     };
     if route.onlink && route.via.is_some() {
-        message.header.flags = RouteFlags::Onlink;
+        message.header.flags = RouteFlags::OnLink;
     }
 
     let attributes = &mut message.attributes;
@@ -377,7 +380,7 @@ fn is_to_groups(dest: IpNet) -> bool {
 pub(super) fn deleted_route(index: Option<u32>, deleted: &Route) -> RouteMessage {
     let mut message = route(index, deleted);
     message.header.protocol = RouteProtocol::Unspec;
-    message.header.scope = RouteScope::NoWhere;
+    message.header.scope = RouteScope::Nowhere;
     message
 }
 
@@ -401,7 +404,7 @@ pub(super) fn rule(rule: &Rule) -> RuleMessage {
     attributes.push(RuleAttribute::Priority(rule.pref));
     attributes.push(RuleAttribute::Table(rule.table));
     if let Some(iif) = &rule.iif {
-        attributes.push(RuleAttribute::Iifname(iif.to_string()));
+        attributes.push(RuleAttribute::IifName(iif.to_string()));
     }
 
     if let Some(mark) = rule.mark {

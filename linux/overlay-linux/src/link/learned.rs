@@ -46,7 +46,7 @@ impl Netlink {
         let stale = self.list_neighbours(NeighbourMessage::default(), |message| {
             let is_learned = !matches!(
                 message.header.state,
-                NeighbourState::Permanent | NeighbourState::Noarp
+                NeighbourState::Permanent | NeighbourState::NoArp
             );
             decode::resolved_neighbour(message).filter(|entry| {
                 is_learned && entry.index == link.index && !keep(entry.ip, entry.mac)

@@ -224,7 +224,7 @@ impl Netlink {
             attributes.push(RouteAttribute::Source(source.into()));
         }
         if let Some(protocol) = query.protocol {
-            attributes.push(RouteAttribute::IpProto(protocol));
+            attributes.push(RouteAttribute::IpProtocol(protocol.into()));
             attributes.push(RouteAttribute::Sport(query.source_port));
             attributes.push(RouteAttribute::Dport(query.destination_port));
         }

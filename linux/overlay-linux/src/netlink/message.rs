@@ -5,6 +5,11 @@ use nix::errno::Errno;
 
 use super::attributes::find_str;
 
+/// The [kind](Message::kind) of an [`ErrorReply`].
+pub(crate) const NLMSG_ERROR: u16 = 2;
+/// The kind of the message that ends a dump.
+pub(super) const NLMSG_DONE: u16 = 3;
+
 /// A message from the kernel.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'a> {

@@ -10,5 +10,7 @@ mod socket;
 pub(crate) use attributes::{
     Attributes, attributes, find, find_str, find_u16, find_u32, find_u64, text,
 };
-pub(crate) use message::{ErrorReply, Message, messages, netfilter_header, put_request};
+pub(crate) use message::{
+    ErrorReply, Message, NLMSG_ERROR, messages, netfilter_header, put_request,
+};
 pub(crate) use socket::{RequestError, Socket, explanation};

@@ -3,14 +3,14 @@
 use std::io;
 use std::os::fd::AsFd;
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLMSG_DONE, NLMSG_ERROR};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR};
 use netlink_sys::SocketAddr;
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
 
-use super::message::{ErrorReply, Message, messages, put_request};
+use super::message::{ErrorReply, Message, NLMSG_DONE, NLMSG_ERROR, messages, put_request};
 use crate::socket_option::set_int_option;
 
 /// A socket for requests. It belongs to the network namespace of the thread that opened it.
@@ -42,7 +42,7 @@ pub(crate) enum RequestError {
 impl Socket {
     /// Opens a socket of a netlink protocol, such as `NETLINK_ROUTE`.
     pub(crate) fn open(protocol: i32) -> io::Result<Self> {
-        let mut socket = netlink_sys::Socket::new(protocol as isize)?;
+        let socket = netlink_sys::Socket::new(protocol)?;
         socket.bind_auto()?;
 
         // Port id 0 is the kernel.

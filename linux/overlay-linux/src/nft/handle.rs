@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-use netlink_packet_core::{NLM_F_ACK, NLMSG_ERROR};
+use netlink_packet_core::NLM_F_ACK;
 use nix::errno::Errno;
 use nix::libc::{MSG_DONTWAIT, NETLINK_NETFILTER};
 
@@ -15,8 +15,8 @@ use super::plan::{plan, plan_update};
 use super::ruleset::{Ruleset, TableKey};
 use super::uapi::*;
 use crate::netlink::{
-    Attributes, ErrorReply, RequestError, Socket, find_str, find_u32, messages, netfilter_header,
-    put_request,
+    Attributes, ErrorReply, NLMSG_ERROR, RequestError, Socket, find_str, find_u32, messages,
+    netfilter_header, put_request,
 };
 use crate::netns::NetNs;
 

@@ -6,7 +6,7 @@ use aws_lc_rs::aead::{
     AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
 };
 use aws_lc_rs::{hkdf, hmac};
-use rand::RngCore;
+use rand::Rng;
 
 use super::OVERHEAD;
 use crate::{Key, WireError};
@@ -28,7 +28,7 @@ impl Keyring {
     }
 
     /// Encrypts to `version nonce ciphertext tag` using format version 1.
-    pub(crate) fn seal(&self, plain: &[u8], aad: &[u8], rng: &mut impl RngCore) -> Vec<u8> {
+    pub(crate) fn seal(&self, plain: &[u8], aad: &[u8], rng: &mut impl Rng) -> Vec<u8> {
         let mut random = [0; NONCE_LEN];
         rng.fill_bytes(&mut random);
 

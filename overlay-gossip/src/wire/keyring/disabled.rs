@@ -1,6 +1,6 @@
 //! Stands in for the ciphers in a build without the feature `encryption`.
 
-use rand::RngCore;
+use rand::Rng;
 
 use crate::{Key, WireError};
 
@@ -14,7 +14,7 @@ impl Keyring {
         None
     }
 
-    pub(crate) fn seal(&self, _plain: &[u8], _aad: &[u8], _rng: &mut impl RngCore) -> Vec<u8> {
+    pub(crate) fn seal(&self, _plain: &[u8], _aad: &[u8], _rng: &mut impl Rng) -> Vec<u8> {
         match *self {}
     }
 

@@ -7,7 +7,7 @@ mod steps;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use test_harness::{replay_corpus, scaled};
 
 use crate::allocator::measure_peak;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use overlay_gossip::tokio::{Agent, Events};
 use overlay_gossip::{Event, serf};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 

@@ -42,8 +42,8 @@ impl Cluster {
             events,
             stopped: BTreeSet::new(),
         };
-        for i in 1..roles.len() {
-            cluster.nodes[i].join(now, addr(0));
+        for node in &mut cluster.nodes[1..] {
+            node.join(now, addr(0));
         }
         cluster.run(3000);
         for node in &cluster.nodes {

@@ -1,7 +1,7 @@
 //! Reads while leaders are paused and replaced. The world checks that each one is linearizable.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::world::World;
 

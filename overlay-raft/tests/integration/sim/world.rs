@@ -10,7 +10,7 @@ use overlay_raft::{
     Persist, PersistentState, ProposalId, Role, Status,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sim_network::{EventQueue, Link, Network};
 
 /// The replicated state: all applied values, and a digest of them in their order.

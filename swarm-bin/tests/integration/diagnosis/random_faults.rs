@@ -4,7 +4,7 @@
 
 use std::{env, fmt::Write as _, thread};
 
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::Value;
 use test_harness::wait_until;
 

@@ -1,6 +1,6 @@
 //! Decides which host runs each job. Every node has a scheduler, but only the leader's is active.
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use swarm_node::store::{Batch, Leadership};
 use swarm_node::{Id, NetworkOptions, Node, Peer, ServiceOptions};
@@ -22,7 +22,7 @@ pub(crate) async fn run(node: &Node) -> Result<()> {
     }
 }
 
-async fn lead(node: &Node, leadership: &Leadership) -> Result<Infallible> {
+async fn lead(node: &Node, leadership: &Leadership) -> Result<!> {
     for network in NETWORKS.map(NetworkOptions::new) {
         node.ensure_network(network.encrypted()).await?;
     }

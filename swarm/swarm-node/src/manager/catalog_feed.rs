@@ -1,6 +1,6 @@
 //! Sends the changes of the catalog to a node whose program has subscribed to events.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use swarm_io::{Subscriber, tick};
 use swarm_state::{ListChanges, NodeId, worker::batch_interval};
@@ -15,7 +15,7 @@ pub(super) async fn serve(
     node: NodeId,
     mut requests: Subscriber<Option<u64>>,
     messages: mpsc::Sender<LeaderMessage>,
-) -> Option<Infallible> {
+) -> Option<!> {
     let mut log = manager.watch_raft();
     let mut sent: Option<Arc<Catalog>> = None;
     let mut answered = None;

@@ -1,6 +1,6 @@
 //! Reads the output of tasks for this manager's own program.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 use swarm_io::Progress;
@@ -77,10 +77,7 @@ async fn next_request(mut outbox: LogOutbox) -> Option<(LogRequest, LogOutbox)> 
     Some((outbox.next().await?, outbox))
 }
 
-async fn receive_batches(
-    mut reader: FrameReader,
-    inbox: LogInbox,
-) -> Result<Infallible, FrameError> {
+async fn receive_batches(mut reader: FrameReader, inbox: LogInbox) -> Result<!, FrameError> {
     loop {
         if let Some(batch) = reader.recv(ANSWER_TIMEOUT).await? {
             inbox.deliver(batch);

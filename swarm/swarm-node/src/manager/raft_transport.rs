@@ -1,7 +1,7 @@
 //! Sends Raft messages to the other managers, over one connection per peer, and another one for
 //! snapshots.
 
-use std::{collections::BTreeMap, convert::Infallible, io::ErrorKind, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use overlay_raft::{MemberId, Transmit};
@@ -171,7 +171,7 @@ async fn adjust_ack_timeout(
     manager: &ManagerCore,
     long_messages: &Notify,
     set_timeout: impl Fn(Option<Duration>),
-) -> Infallible {
+) -> ! {
     loop {
         set_timeout(Some(ACK_TIMEOUT));
         long_messages.notified().await;

@@ -7,7 +7,7 @@
 //! The follower has verified the node's certificate, and the leader trusts managers. Frames pass
 //! unchanged, so the timeouts of both ends cover the whole path.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use swarm_io::is_new_failure;
 use swarm_state::{
@@ -69,7 +69,7 @@ async fn copy_frames(
     mut from: FrameReader,
     mut to: FrameWriter,
     timeout: Option<Duration>,
-) -> Result<Infallible, FrameError> {
+) -> Result<!, FrameError> {
     loop {
         to.send_frame(from.recv_frame(timeout).await?).await?;
     }

@@ -2,7 +2,6 @@
 //! [`Leader`](swarm_state::leader::Leader) decides.
 
 use std::{
-    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -308,7 +307,7 @@ async fn read_loop(
     logs: LogInbox,
     feed: &StoreFeed,
     catalog: &Publisher<Option<u64>>,
-) -> Result<Infallible, SessionEnd> {
+) -> Result<!, SessionEnd> {
     let node = session.node();
     let progress = manager.node_requests.progress(node);
     let mut last_route_report = clock::instant();
@@ -471,7 +470,7 @@ async fn write_loop(
     mut responses: mpsc::Receiver<LeaderMessage>,
     mut logs: LogOutbox,
     feed: &StoreFeed,
-) -> Result<Infallible, SessionEnd> {
+) -> Result<!, SessionEnd> {
     let time = manager.time();
     writer.send(&LeaderMessage::Registered { time }).await?;
 

@@ -103,7 +103,7 @@ pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, RequestError> {
 
 /// Encodes a snapshot as the length of the JSON followed by an LZ4 block.
 fn compress(json: &[u8]) -> Vec<u8> {
-    lz4_flex::compress_prepend_size(json)
+    lz4_flex::block::compress_prepend_size(json)
 }
 
 /// The inverse of [`compress`].
@@ -118,7 +118,7 @@ fn decompress(snapshot: &[u8]) -> Result<Vec<u8>, RestoreError> {
         )));
     }
 
-    lz4_flex::decompress(block, len).map_err(damaged)
+    lz4_flex::block::decompress(block, len).map_err(damaged)
 }
 
 fn damaged(error: DecompressError) -> RestoreError {

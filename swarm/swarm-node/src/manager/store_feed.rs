@@ -4,7 +4,6 @@
 //! and larger updates, and nothing is sent while nothing changes.
 
 use std::{
-    convert::Infallible,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -58,7 +57,7 @@ impl StoreFeed {
         manager: &ManagerCore,
         node: NodeId,
         messages: mpsc::Sender<LeaderMessage>,
-    ) -> impl Future<Output = Option<Infallible>> {
+    ) -> impl Future<Output = Option<!>> {
         let mut requests = self.requests.subscribe();
         async move {
             // The first answer tells the worker that it is up to date, so it is sent even if it is empty.

@@ -199,7 +199,7 @@ mod tests {
             ];
             let later = join_all(requests.into_iter().cycle().take(8).map(&read));
             let answering = async {
-                for number in 1.. {
+                for number in 1..=u64::MAX {
                     answers.send(Ok(Response::Revision(number))).await.unwrap();
                     sent.recv().await;
                 }

@@ -2,7 +2,7 @@
 //!
 //! The types are uninhabited, so the rest of the worker compiles without any `cfg` attributes.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::stream::{self, Empty};
 use swarm_diagnosis::trace::runner::NameFiles;
@@ -21,7 +21,7 @@ use crate::{
 
 pub(super) enum Adopted {}
 pub(super) enum Tasks {}
-pub(super) type AdoptError = Infallible;
+pub(super) type AdoptError = !;
 
 /// The one inhabited type, because every node holds one. Nothing is ever sent through it.
 #[derive(Clone, Debug, Default)]

@@ -370,8 +370,8 @@ fn leave_removes_ipv6_rules_and_routes() {
             "a client reaches a task's own address: {direct:?}"
         );
     }
-    for node in 0..2 {
-        let listed = cluster.nodes[node]
+    for node in &cluster.nodes[..2] {
+        let listed = node
             .netns
             .run(|| Command::new("nft").args(["list", "ruleset"]).output())
             .unwrap()

@@ -134,7 +134,7 @@ fn a_shutdown_ends_a_slow_join_which_leaves_no_node_behind() {
 /// Makes a snapshot from the first node take more than 20 s.
 fn slow_down_snapshots(cluster: &Cluster) {
     let mut noise = vec![0; 900_000];
-    rand::fill::<[u8]>(&mut noise);
+    rand::fill::<u8>(&mut noise);
     let spec = json!({"Name": "noise", "Data": STANDARD.encode(noise)});
     let create = Operation::CreateConfig {
         id: ConfigId::from_random(unique()),

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    convert::Infallible,
     io,
     path::{Path, PathBuf},
     str::FromStr,
@@ -69,9 +68,9 @@ impl EngineChoice {
 }
 
 impl FromStr for EngineChoice {
-    type Err = Infallible;
+    type Err = !;
 
-    fn from_str(text: &str) -> Result<Self, Infallible> {
+    fn from_str(text: &str) -> Result<Self, !> {
         Ok(match text {
             "auto" => Self::Auto,
             "none" => Self::None,

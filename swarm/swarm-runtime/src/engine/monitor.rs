@@ -1,7 +1,6 @@
 //! Monitors the engine's health and follows its container events.
 
 use std::{
-    convert::Infallible,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -114,7 +113,7 @@ async fn ping_until_failure(client: &Client, events_ended: &Notify) -> EngineErr
     }
 }
 
-async fn follow_swarm_mode(shared: &Shared) -> Infallible {
+async fn follow_swarm_mode(shared: &Shared) -> ! {
     loop {
         tick(SWARM_MODE_INTERVAL).await;
         if let Some(mut engine) = shared.engine()
@@ -126,7 +125,7 @@ async fn follow_swarm_mode(shared: &Shared) -> Infallible {
     }
 }
 
-async fn follow_events(shared: &Shared, client: &Client, ended: &Notify) -> Infallible {
+async fn follow_events(shared: &Shared, client: &Client, ended: &Notify) -> ! {
     loop {
         if let Err(error) = read_events(shared, client).await {
             tracing::debug!(%error, "cannot read the events of the container engine");

@@ -1,6 +1,6 @@
 //! Performs the steps that [`lifecycle`](super::lifecycle) decides on, for new and recovered tasks alike.
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use swarm_api::ContainerDetails;
 use swarm_io::engine::{Client, EngineError};
@@ -221,7 +221,7 @@ async fn request_signal(client: &Client, task: &Task, signal: &str) -> Result<()
 }
 
 /// Notices the end of the process without the engine's help.
-async fn watch_process(task: &Task) -> Infallible {
+async fn watch_process(task: &Task) -> ! {
     task.until(|state| state.container.is_some()).await;
     if let Some(process) = task.process() {
         if !process.has_ended() {

@@ -454,8 +454,9 @@ fn a_rollback_that_fails_pauses_or_continues() {
         for _ in 0..30 {
             world.settle();
             let rollback = world.state.service(service).unwrap();
-            let version =
-                Some(rollback.spec_version).filter(|_| rollback.is_rollback_in_progress());
+            let version = rollback
+                .is_rollback_in_progress()
+                .then_some(rollback.spec_version);
             fail(&mut world, service, |task| {
                 Some(task.spec_version) == version
             });

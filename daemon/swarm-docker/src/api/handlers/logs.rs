@@ -1,7 +1,6 @@
 //! `docker service logs`: the output of tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -375,7 +374,7 @@ fn produce<F: Future + Send + 'static>(
 
 fn respond(items: impl Stream<Item = LogItem> + Send + 'static, format: LogFormat) -> Response {
     let content_type = if format.multiplexed { MULTIPLEXED } else { RAW };
-    let body = Body::from_stream(frames(items, format).map(Ok::<_, Infallible>));
+    let body = Body::from_stream(frames(items, format).map(Ok::<_, !>));
     ([(header::CONTENT_TYPE, content_type)], body).into_response()
 }
 

@@ -1,7 +1,6 @@
 //! `docker stats`. The engine only counts traffic on interfaces that it created, so we read the counters from
 //! the kernel.
 
-use std::convert::Infallible;
 use std::fs;
 
 use axum::body::Body;
@@ -44,7 +43,7 @@ pub(super) fn with_interfaces(mut response: Response, details: &ContainerDetails
                 if let Some(networks) = blocking(move || interfaces(pid, &ids)).await {
                     sample.networks = networks;
                 }
-                Ok::<_, Infallible>(format!("{}\n", json!(sample)))
+                Ok::<_, !>(format!("{}\n", json!(sample)))
             }
         }))
     })

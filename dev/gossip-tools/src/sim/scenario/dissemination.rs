@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use overlay_gossip::{Event, NetworkId, Phase, RecordKey};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     Metric, Outcome, Plan, count, outcome, run_for, run_until, seconds, sent_bytes,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_gossip::Event;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     Outcome, Plan, Scenario, count, outcome, run_for, run_until, seconds, traffic_per_node,

@@ -20,7 +20,7 @@ use overlay_core::{
     },
 };
 use overlay_linux::link::Vxlan;
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::{Vni, kernel::probe_rules::SAMPLE_MAC};
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use overlay_linux::{link::Vxlan, nft::Counter};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     environment::Environment,

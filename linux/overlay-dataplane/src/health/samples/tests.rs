@@ -9,7 +9,7 @@ use std::{
 
 use overlay_core::wire::{Checksum, Ipv4Packet};
 use overlay_linux::nft::Counter;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     Environment, Event, Loss, PeerStatus, ReceiveErrors, Sampler, Template, message::Message,

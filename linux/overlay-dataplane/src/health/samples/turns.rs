@@ -5,7 +5,7 @@ use std::{
     net::IpAddr,
 };
 
-use rand::Rng;
+use rand::{Rng, RngExt};
 
 #[derive(Debug, Default)]
 pub(super) struct Turns {

@@ -12,7 +12,7 @@ use nix::{
     },
 };
 use overlay_dataplane::{AccessPolicy, FastPath, MacAddr, NetNs, Service};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use socket2::{Domain, Socket, Type};
 
 use super::{Pair, expect_carried};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use overlay_dataplane::{AccessPolicy, Protocol};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::swarm::{PORTS, SERVICES, Swarm, is_answered, lan_addr, published, vip};
 use crate::cluster::Kind;

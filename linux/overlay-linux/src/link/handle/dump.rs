@@ -128,13 +128,15 @@ fn run(
     dump: &Dump,
     each: &mut dyn FnMut(Message),
 ) -> Result<(), RequestError> {
+    let request = &dump.request;
+    let body = body(request)?;
+
     // The option also changes what the kernel accepts in other requests, so it does not stay on.
     if dump.is_filtered {
         socket.set_strict(true)?;
     }
 
-    let request = &dump.request;
-    let listed = socket.list(request.message_type(), &[&body(request)], |entry| {
+    let listed = socket.list(request.message_type(), &[&body], |entry| {
         if let Some(message) = parse(entry) {
             each(message);
         }

@@ -8,8 +8,8 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use netlink_packet_core::{Emitable, NetlinkDeserializable, NetlinkHeader};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
-use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use netlink_packet_route::route::RouteProtocol;
@@ -140,8 +140,8 @@ impl Netlink {
     /// See [`set_up`](Self::set_up).
     pub fn receive_all_multicast(&self, name: &LinkName) -> Result<(), LinkError> {
         let mut message = encode::named_link(name);
-        message.header.change_mask = LinkFlags::Allmulti;
-        message.header.flags = LinkFlags::Allmulti;
+        message.header.change_mask = LinkFlags::AllMulti;
+        message.header.flags = LinkFlags::AllMulti;
 
         let operation = format!("link {name:?}: receive all multicast");
         self.request(&RouteNetlinkMessage::SetLink(message), 0)
@@ -319,7 +319,7 @@ impl Netlink {
     ) -> Result<Vec<RouteNetlinkMessage>, RequestError> {
         let mut replies = Vec::new();
         let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
-        socket.request(message.message_type(), flags, &[&body(message)], |reply| {
+        socket.request(message.message_type(), flags, &[&body(message)?], |reply| {
             replies.extend(parse(reply));
         })?;
         Ok(replies)
@@ -332,10 +332,12 @@ impl fmt::Debug for Netlink {
     }
 }
 
-fn body(message: &RouteNetlinkMessage) -> Vec<u8> {
-    let mut body = vec![0; message.buffer_len()];
-    message.serialize(&mut body);
-    body
+fn body(message: &RouteNetlinkMessage) -> io::Result<Vec<u8>> {
+    let mut body = Vec::new();
+    message
+        .emit(&mut body)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+    Ok(body)
 }
 
 /// Returns `None` if the library cannot parse the message, so that one unknown message does not

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
-use netlink_packet_route::nsid::NsidMessage;
+use netlink_packet_route::nsid::NsIdMessage;
 use netlink_packet_route::route::RouteProtocol;
 
 use super::Netlink;
@@ -339,7 +339,7 @@ impl Netlink {
 
     /// All nsids assigned in this namespace.
     fn nsids(&self) -> Result<Vec<i32>, LinkError> {
-        let dump = Dump::new("namespaces", Message::GetNsId(NsidMessage::default()));
+        let dump = Dump::new("namespaces", Message::GetNsId(NsIdMessage::default()));
         let mut nsids = self.list(&dump, nsid)?.entries;
 
         // Each costs a further dump, and a workload may create namespaces of its own.

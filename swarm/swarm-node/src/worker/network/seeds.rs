@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use overlay_gossip::tokio::Agent;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
+use rand::{Rng, RngExt, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use swarm_state::{
     Assignment,
     worker::{GossipMember, join_batch_interval},
@@ -31,7 +31,7 @@ pub(super) async fn run(cluster: &ClusterWatch, agent: &Agent) {
             .iter()
             .filter(|peer| peer.down)
             .filter_map(|peer| Some(SocketAddr::new(peer.addr?, port)));
-        agent.join(addrs.choose_multiple(&mut rng, MAX_DOWN_SEEDS));
+        agent.join(addrs.sample(&mut rng, MAX_DOWN_SEEDS));
     }
 
     let mut waited_for = BTreeMap::new();
@@ -95,7 +95,7 @@ fn select(missing: Vec<SocketAddr>, up: usize, rng: &mut impl Rng) -> Vec<Socket
             selected.push(addr);
         }
     }
-    selected.into_iter().choose_multiple(rng, CONTACTS)
+    selected.into_iter().sample(rng, CONTACTS)
 }
 
 /// Interval between rounds, which in a small swarm is enough for gossip to find a new node.

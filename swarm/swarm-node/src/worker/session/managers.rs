@@ -37,19 +37,16 @@ pub(crate) enum RenewError {
     #[error("manager {addr}: {source}")]
     Manager {
         addr: SocketAddr,
-        source: EnrollmentError,
+        source: Box<EnrollmentError>,
     },
 }
 
 impl RenewError {
-    const fn is_refusal(&self) -> bool {
-        matches!(
-            self,
-            Self::Manager {
-                source: EnrollmentError::Refused { .. },
-                ..
-            }
-        )
+    fn is_refusal(&self) -> bool {
+        let Self::Manager { source, .. } = self else {
+            return false;
+        };
+        matches!(**source, EnrollmentError::Refused { .. })
     }
 }
 
@@ -152,7 +149,10 @@ impl ManagerAccess {
                 Err(EnrollmentError::Removed) => return Err(RenewError::Removed),
                 // One manager's reason says more than another one's silence.
                 Err(EnrollmentError::Dial(_)) if last_error.is_refusal() => {}
-                Err(source) => last_error = RenewError::Manager { addr, source },
+                Err(error) => {
+                    let source = Box::new(error);
+                    last_error = RenewError::Manager { addr, source };
+                }
             }
         }
 

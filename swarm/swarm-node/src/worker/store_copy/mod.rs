@@ -9,7 +9,6 @@
 mod journal;
 
 use std::{
-    convert::Infallible,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
@@ -141,7 +140,7 @@ impl StoreCopy {
         self: Arc<Self>,
         messages: mpsc::Sender<WorkerMessage>,
         mut pages: mpsc::Receiver<StorePage>,
-    ) -> Option<Infallible> {
+    ) -> Option<!> {
         let journal = self.journal.as_ref()?;
         let _following = Following {
             copy: &self,

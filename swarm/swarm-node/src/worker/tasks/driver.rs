@@ -1,6 +1,6 @@
 //! Drives one task's [`TaskSupervisor`], connecting it to the runtime, the data plane and gossip.
 
-use std::{collections::BTreeSet, convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 
 use swarm_diagnosis::checks::listening::PortWatcher;
 use swarm_io::Subscriber;
@@ -138,12 +138,12 @@ struct Driver {
     action: Option<Pending<Event>>,
     exit: Option<Pending<TaskExit>>,
     process_end: Option<Pending<()>>,
-    overdue_exit: Option<Pending<Infallible>>,
+    overdue_exit: Option<Pending<!>>,
     /// The next change of the task's health.
     health: Option<Pending<Event>>,
     ports: Option<PortWatcher>,
-    errors: Option<Pending<Infallible>>,
-    dns_updates: Option<Pending<Infallible>>,
+    errors: Option<Pending<!>>,
+    dns_updates: Option<Pending<!>>,
     /// The last report.
     status: TaskStatus,
 }

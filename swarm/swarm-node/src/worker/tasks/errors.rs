@@ -1,7 +1,7 @@
 //! Determines the error shown for a running task: a data plane failure or, failing that, sockets that clients
 //! cannot reach.
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use swarm_io::Subscriber;
 use swarm_state::{
@@ -14,14 +14,10 @@ use super::Tasks;
 
 /// Re-reports the `running` status whenever its error changes. The task is not failed, because a replacement
 /// could land on the same node or bind the same sockets.
-pub(super) async fn report_errors(
-    tasks: Arc<Tasks>,
-    id: TaskId,
-    mut running: TaskStatus,
-) -> Infallible {
+pub(super) async fn report_errors(tasks: Arc<Tasks>, id: TaskId, mut running: TaskStatus) -> ! {
     // A task in the host's network does not depend on the data plane.
     if tasks.network.netns(id).is_none() {
-        return pending().await;
+        pending::<!>().await;
     }
 
     let mut reports = Subscriber::from(tasks.network.data_plane.reports());
@@ -49,7 +45,7 @@ pub(super) async fn report_errors(
 
 /// Tells the managers if the process is gone and its exit status is slow to follow. The task has not ended,
 /// but they can replace it if the status would make no difference.
-pub(super) async fn report_overdue_exit(tasks: Arc<Tasks>, id: TaskId) -> Infallible {
+pub(super) async fn report_overdue_exit(tasks: Arc<Tasks>, id: TaskId) -> ! {
     tasks.runtime.wait_for_process(id.as_str()).await;
     sleep(USUAL_EXIT_DELAY).await;
 

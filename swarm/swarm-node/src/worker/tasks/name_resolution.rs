@@ -1,6 +1,6 @@
 //! Applies the engine's defaults to the `/etc/resolv.conf` and `/etc/hosts` of a task.
 
-use std::{convert::Infallible, io, net::IpAddr, sync::Arc};
+use std::{io, net::IpAddr, sync::Arc};
 
 use overlay_dataplane::{dns, health::Pace};
 use overlay_linux::resolv_conf::Setting;
@@ -57,7 +57,7 @@ pub(super) fn queries_host_servers(launch: &LaunchSpec) -> bool {
 }
 
 /// Keeps the `resolv.conf` of a task that queries the host's DNS servers in sync with the host's.
-pub(super) async fn follow_host_servers(runtime: Arc<dyn TaskRuntime>, task: TaskId) -> Infallible {
+pub(super) async fn follow_host_servers(runtime: Arc<dyn TaskRuntime>, task: TaskId) -> ! {
     let mut applied = Vec::new();
     loop {
         // The host's file is briefly empty while it is being rewritten.

@@ -126,11 +126,7 @@ pub(super) async fn prepare(
 }
 
 /// Periodically reports the runtime's latest progress as the task's status message.
-async fn report_progress(
-    tasks: &Tasks,
-    id: TaskId,
-    mut texts: Subscriber<String>,
-) -> std::convert::Infallible {
+async fn report_progress(tasks: &Tasks, id: TaskId, mut texts: Subscriber<String>) -> ! {
     loop {
         sleep(PROGRESS_INTERVAL).await;
         texts.changed().await;

@@ -15,7 +15,7 @@ use std::{
 
 use futures_util::FutureExt;
 use overlay_lab::Lab;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use swarm_node::{AttachOptions, Error, ErrorKind, Id, Node, Role, store::outbox_prefix};
 use test_harness::{scaled, wait_until};
 use tokio::time::{sleep, timeout};

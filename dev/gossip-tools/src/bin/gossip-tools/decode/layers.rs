@@ -125,10 +125,8 @@ fn message(message: &[u8], depth: usize) -> Result<Value> {
                 .split_at_checked(usize::from(count) * 2)
                 .ok_or("truncated")?;
             let mut parts = Vec::new();
-            for len in lens.chunks_exact(2) {
-                let len = len
-                    .iter()
-                    .fold(0, |len, byte| len * 256 + usize::from(*byte));
+            for len in lens.as_chunks().0 {
+                let len = usize::from(u16::from_be_bytes(*len));
                 let (part, after) = bodies.split_at_checked(len).ok_or("truncated")?;
                 bodies = after;
                 parts.push(self::message(part, depth + 1)?);
