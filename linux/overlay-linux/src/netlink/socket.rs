@@ -9,6 +9,8 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
+use rustix::buffer::spare_capacity;
+use rustix::net::{RecvFlags, recv};
 
 use super::message::{ErrorReply, Message, NLMSG_DONE, NLMSG_ERROR, messages, put_request};
 use crate::socket_option::set_int_option;
@@ -187,13 +189,15 @@ impl Socket {
         datagram.clear();
         datagram.reserve(MAX_DATAGRAM_LEN);
 
+        // `netlink_sys` reads only into initialised memory, which would mean zeroing the whole buffer each time.
+        let flags = RecvFlags::from_bits_retain(flags.cast_unsigned());
         loop {
-            match self.socket.recv(datagram, flags) {
+            match recv(&self.socket, spare_capacity(datagram), flags).map_err(io::Error::from) {
                 Ok(_) => return Ok(true),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
 
                 // On a blocking read, `WouldBlock` means that the receive timeout has expired, which is an error.
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && flags != 0 => {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && !flags.is_empty() => {
                     return Ok(false);
                 }
                 Err(error) => return Err(error),
