@@ -72,7 +72,7 @@ fn a_certificate_has_the_requested_subject_and_validity() {
 
 #[test]
 fn the_subject_in_a_request_is_ignored() {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::new(["swarm-manager".to_owned()]).unwrap();
     params
         .distinguished_name
