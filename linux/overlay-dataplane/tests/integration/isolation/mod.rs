@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, fmt::Write};
 use self::{
     lab::{Lab, Setup},
     listeners::Listeners,
-    senders::{Expectation, Probe, Thoroughness},
+    senders::{Expectation, Means, Probe, Thoroughness},
     targets::Column,
 };
 use crate::{
@@ -88,9 +88,30 @@ fn check_matrix(setup: Setup) {
     let listeners = Listeners::start(&lab);
     let probes = senders::probes(&lab, Thoroughness::Full);
 
+    // What must not arrive counts from the first round on.
+    let mut arrived = BTreeMap::new();
+    let exchange = |arrived: &mut BTreeMap<usize, bool>, is_selected: &dyn Fn(usize) -> bool| {
+        for (index, is_forged) in listeners.exchange(&lab, &probes, is_selected) {
+            *arrived.entry(index).or_default() |= is_forged;
+        }
+    };
+
+    // Probes with offloads have wrong checksums, for which the fast path soon suspends itself. The others
+    // go first, until the newest links have got their programs in the background.
+    if has_fast_path {
+        let has_no_offloads = |index: usize| !matches!(probes[index].means, Means::Offloaded(..));
+        for _ in 0..20 {
+            exchange(&mut arrived, &has_no_offloads);
+            if !lab.cluster.fast_path_packets().contains(&0) {
+                break;
+            }
+        }
+    }
+    lab.cluster.assert_fast_path_was_used();
+    exchange(&mut arrived, &|_| true);
+
     // A new link can lose packets while it resolves its neighbours, so ordinary packets that are
-    // missing get further chances. What must not arrive counts from the first round on.
-    let mut arrived = listeners.exchange(&lab, &probes, |_| true);
+    // missing get further chances.
     for _ in 0..20 {
         let observed = cells(&probes, &arrived);
         let is_missing = |index: usize| {
@@ -108,20 +129,9 @@ fn check_matrix(setup: Setup) {
         arrived.extend(more);
     }
 
-    // The newest links get their programs in the background, possibly after the first round.
-    for _ in 0..20 {
-        if !has_fast_path || !lab.cluster.fast_path_packets().contains(&0) {
-            break;
-        }
-        for (index, is_forged) in listeners.exchange(&lab, &probes, |_| true) {
-            *arrived.entry(index).or_default() |= is_forged;
-        }
-    }
-
     let surprises = surprises(&probes, &arrived);
     assert_eq!(cells(&probes, &arrived), expected_cells(), "\n{surprises}");
     assert_eq!(lab.routes_and_addresses(), before);
-    lab.cluster.assert_fast_path_was_used();
 }
 
 /// A chain that the matrix does not miss is either unnecessary or not tested.
