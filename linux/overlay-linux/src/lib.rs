@@ -43,6 +43,7 @@
 //! | [`untrusted_file`] | files that a container controls |
 //! | [`mount`] | a task's mounts and hostname |
 //! | [`process`] | process handles that are safe against PID reuse |
+//! | [`shell`](mod@shell) | command lines that we suggest, with every name quoted |
 //! | [`malloc`] | a limit on the memory that the allocator keeps |
 //!
 //! This is the only library in the project that contains `unsafe` code.
@@ -76,6 +77,7 @@ pub mod nss;
 pub mod proc_net;
 pub mod process;
 pub mod resolv_conf;
+pub mod shell;
 mod socket_option;
 pub mod sockets;
 pub mod untrusted_file;
