@@ -177,6 +177,11 @@ impl fmt::Display for Version {
     }
 }
 
+impl ClusterVersion {
+    /// Release 0.4.
+    pub const V0_4: Self = Self(0, 4);
+}
+
 impl From<Version> for ClusterVersion {
     fn from(version: Version) -> Self {
         Self(version.release.0, version.release.1)
@@ -225,7 +230,6 @@ mod tests {
     fn this_release_supports_the_previous_minor_release() {
         let Version { release, oldest } = Version::current();
         match release {
-            Release(0, 3, _) => assert_eq!(oldest, FIRST_RELEASE),
             Release(major, 0, _) => assert_eq!((oldest.0, oldest.2), (major - 1, 0)),
             Release(major, minor, _) => assert_eq!(oldest, Release(major, minor - 1, 0)),
         }
