@@ -9,6 +9,7 @@ use nix::unistd::Group;
 use swarm_client::connection_args::ConnectionArgs;
 use swarm_client::daemon_address::{DEFAULT_SOCKET, DaemonAddress};
 use swarm_docker::{Listener, MutualTls, TlsFileError};
+use swarm_node::unstable::shell;
 
 /// Where the daemon listens. The options are checked, but nothing is open yet.
 #[derive(Debug)]
@@ -42,7 +43,7 @@ pub(crate) enum ListenError {
     TlsWithoutPort,
     #[error("{0}")]
     Tls(#[from] TlsFileError),
-    #[error("there is no group {name}; create it with `groupadd {name}`")]
+    #[error("there is no group {name}; create it with `{}`", shell!("groupadd {name}", name))]
     NoGroup { name: String },
     #[error("cannot listen on {}: {source}; use another path with --host unix://PATH", path.display())]
     Socket { path: PathBuf, source: io::Error },

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use swarm_dashboard::web::Token;
 use swarm_docker::WebServer;
 use swarm_node::Node;
+use swarm_node::unstable::shell;
 
 /// The daemon's option for the page.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -28,7 +29,8 @@ pub(crate) enum WebError {
     InvalidAddress,
     #[error(
         "the page has no TLS, so it listens only on loopback addresses\n\
-         use --web 127.0.0.1:{port}, and on your own computer `ssh -L {port}:127.0.0.1:{port} HOST`"
+         use --web 127.0.0.1:{port}, and on your own computer `{}`",
+        shell!("ssh -L {port}:127.0.0.1:{port} HOST", port)
     )]
     NotLoopback { port: u16 },
     #[error("cannot write the token of the web page to {}: {source}", path.display())]
@@ -62,10 +64,10 @@ impl WebArgs {
 
         // More users can read the log than the data directory, so log a command that reads the token rather than the
         // token itself.
+        let read_token = shell!("sudo cat {path}", path = path.display());
         tracing::info!(
-            "serving the web page; this prints its URL: echo \"http://{}/?token=$(sudo cat {})\"",
+            "serving the web page; this prints its URL: echo \"http://{}/?token=$({read_token})\"",
             server.address(),
-            path.display(),
         );
         Ok(Some(server))
     }

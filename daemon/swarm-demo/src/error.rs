@@ -56,7 +56,7 @@ pub enum DemoError {
     UntrustedDirectory { dir: String },
     #[error("no demo is running; start one with `swarm-bin demo --keep`")]
     NoneRunning,
-    #[error("several demos are running; choose one, for example with --dir {example}")]
+    #[error("several demos are running; choose one, for example with {}", swarm_node::unstable::shell!("--dir {example}", example))]
     SeveralRunning { example: String },
     #[error("the demo has no node {node:?}")]
     UnknownNode { node: String },

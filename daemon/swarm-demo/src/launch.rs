@@ -1,12 +1,13 @@
 //! `swarm-bin demo`: starts the supervisor, and with it all processes of the demo.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use serde_json::json;
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
 use swarm_node::runtime::EngineChoice;
+use swarm_node::unstable::shell;
 
 use crate::demo_dir::{self, DIRECTORY_PREFIX};
 use crate::engine::{DemoEngine, Guard};
@@ -141,8 +142,8 @@ impl DemoArgs {
         engine: &DemoEngine,
     ) {
         let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("swarm-bin"));
-        let program = shell_quoted(&program);
-        let stop_command = format!("{program} demo-stop {}", shell_quoted(sandbox.dir()));
+        let (program, dir) = (program.display(), sandbox.dir().display());
+        let stop_command = shell!("{program} demo-stop {dir}", program, dir).to_string();
 
         let processes = Processes::read();
         let mut demo = with_outer_pids(demo, &stop_command, |pid| {
@@ -200,7 +201,7 @@ fn instructions(
     let mut lines = vec!["\nThe demo is now running in the background.".to_owned()];
     lines.push("\nPoint docker or swarm-bin at one of its nodes:".to_owned());
     for node in nodes {
-        lines.push(format!("  export DOCKER_HOST={}", node.docker_host));
+        lines.push(shell!("  export DOCKER_HOST={host}", host = node.docker_host).into());
     }
 
     lines.push("\nOpen a shell on a node, or on the client outside the swarm:".to_owned());
@@ -213,7 +214,7 @@ fn instructions(
     lines.push(format!("\n{}", engine.explain()));
     lines.push(format!(
         "Published ports are forwarded to localhost, as listed in {}",
-        shell_quoted(Path::new(&demo.ports_file))
+        shell!("{file}", file = demo.ports_file)
     ));
 
     if let Some(kill_command) = kill_command {
@@ -230,19 +231,6 @@ fn instructions(
         demo.web_url
     ));
     lines.join("\n")
-}
-
-/// Quotes a path for a shell if necessary.
-fn shell_quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_safe = text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "/._-+=:@%".contains(c));
-    if is_safe {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', "'\\''"))
-    }
 }
 
 #[cfg(test)]
@@ -275,14 +263,5 @@ mod tests {
             text.contains("nsenter --preserve-credentials -U -t 507 -n -m -u -p"),
             "{text}"
         );
-    }
-
-    #[test]
-    fn paths_are_quoted_for_a_shell() {
-        assert_eq!(
-            shell_quoted(Path::new("/tmp/swarm-demo.x")),
-            "/tmp/swarm-demo.x"
-        );
-        assert_eq!(shell_quoted(Path::new("/a b/it's")), "'/a b/it'\\''s'");
     }
 }

@@ -160,7 +160,8 @@ fn unshare_when_alone() -> Result<(), Errno> {
 fn explain_refusal(kind: &str, errno: Errno) -> io::Error {
     if errno == Errno::ENOSPC {
         let message = format!(
-            "the limit on {kind} namespaces is reached: raise it on the host with `sudo sysctl user.max_{kind}_namespaces=1000000`"
+            "the limit on {kind} namespaces is reached: raise it on the host with `{}`",
+            crate::shell!("sudo sysctl user.max_{kind}_namespaces=1000000", kind)
         );
         io::Error::new(io::ErrorKind::QuotaExceeded, message)
     } else if errno == Errno::EPERM || errno == Errno::EACCES {

@@ -1,4 +1,4 @@
-//! Makes text from other nodes and from workloads safe to print on a terminal, or to paste into a shell.
+//! Makes text from other nodes and from workloads safe to print on a terminal.
 
 /// Flattens `text` to a single line without control characters, truncated to `max_len` characters.
 pub fn printable(text: &str, max_len: usize) -> String {
@@ -19,18 +19,10 @@ pub fn is_control(character: char) -> bool {
         )
 }
 
-/// Whether a shell and `nft` read this text as one word without a special meaning.
+/// Whether a program that splits its arguments once more, as `nft` does, reads this text as one ordinary word.
 pub(crate) fn is_plain(text: &str) -> bool {
     !text.is_empty()
         && text
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/=".contains(&byte))
-}
-
-/// The text as one argument of a shell command.
-pub fn shell_word(text: &str) -> String {
-    if is_plain(text) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -3,6 +3,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::{fs, io};
 
+use swarm_node::unstable::shell;
+
 use crate::daemon_address::{DEFAULT_SOCKET, DaemonAddress};
 
 /// Why a request to a daemon failed.
@@ -43,20 +45,23 @@ pub enum ApiError {
 fn remedy(host: &DaemonAddress, source: &io::Error) -> String {
     // A process's directory belongs to its effective user.
     let is_root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
-    let sudo = if is_root { "" } else { "sudo " };
+    let sudo = if is_root { shell!("") } else { shell!("sudo ") };
 
     match (host, source.kind()) {
         (DaemonAddress::Unix(path), io::ErrorKind::PermissionDenied) => format!(
-            "only the owner and the group of {} may use the daemon: run `sudo swarm-bin -H {host} …` (sudo drops DOCKER_HOST)",
-            path.display()
+            "only the owner and the group of {} may use the daemon: run `{} …` (sudo drops DOCKER_HOST)",
+            path.display(),
+            shell!("sudo swarm-bin -H {host}", host)
         ),
         (DaemonAddress::Unix(_), _) => format!(
-            "start one with `{sudo}swarm-bin daemon --host {host}`, or select another with -H or DOCKER_HOST; \
-             `swarm-bin demo --keep` starts a whole swarm without root"
+            "start one with `{}`, or select another with -H or DOCKER_HOST; \
+             `swarm-bin demo --keep` starts a whole swarm without root",
+            shell!("{sudo}swarm-bin daemon --host {host}", sudo, host)
         ),
         (DaemonAddress::Tcp(_) | DaemonAddress::Tls(..), _) => format!(
-            "the daemon needs `-H {host}`, and both sides need certificates from the same CA; \
-             -H ssh://USER@HOST needs neither"
+            "the daemon needs `{}`, and both sides need certificates from the same CA; \
+             -H ssh://USER@HOST needs neither",
+            shell!("-H {host}", host)
         ),
         (DaemonAddress::Ssh(_), _) => "ssh:// requires the ssh command to be installed".to_owned(),
     }

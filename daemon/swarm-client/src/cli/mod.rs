@@ -28,6 +28,7 @@ mod wait;
 
 use serde::Serialize;
 use serde_json::json;
+use swarm_node::unstable::shell;
 
 use crate::api::{ApiError, with_own_commands};
 use crate::out;
@@ -99,7 +100,8 @@ pub enum ClientError {
     )]
     StillRotating,
     #[error(
-        "service {service} has not converged after {seconds} s: {reason}\nsee `swarm-bin service ps {service}`"
+        "service {service} has not converged after {seconds} s: {reason}\nsee `{}`",
+        shell!("swarm-bin service ps {service}", service)
     )]
     NotConverged {
         service: String,
@@ -116,7 +118,8 @@ pub enum ClientError {
         source: std::io::Error,
     },
     #[error(
-        "the update of {service} has failed and was rolled back; see `swarm-bin service ps {service}`"
+        "the update of {service} has failed and was rolled back; see `{}`",
+        shell!("swarm-bin service ps {service}", service)
     )]
     RolledBack { service: String },
     #[error(

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use swarm_api::{InitBody, JoinBody, NodeView, SwarmView, SystemInfo};
+use swarm_node::unstable::{shell, shell::CommandLine};
 use swarm_state::spec::NodeRole;
 use swarm_state::spec::parse_duration;
 
@@ -228,13 +229,16 @@ async fn init(client: &Client, body: &InitBody, replace: bool) -> Result<(), Cli
 
     out::line(format_args!(
         "Swarm initialized: current node ({id}) is now a manager.\n\n\
-         To add a worker to this swarm, run the following command:\n\n    \
-         swarm-bin swarm join --token {} {}\n\n\
+         To add a worker to this swarm, run the following command:\n\n    {}\n\n\
          To add a manager to this swarm, run 'swarm-bin swarm join-token manager' and follow the instructions.",
-        swarm.join_tokens.worker,
-        node.manager_status.unwrap_or_default().addr,
+        join_command(&swarm.join_tokens.worker, node),
     ));
     Ok(())
+}
+
+fn join_command(token: &str, manager: NodeView) -> CommandLine {
+    let addr = manager.manager_status.unwrap_or_default().addr;
+    shell!("swarm-bin swarm join --token {token} {addr}", token, addr)
 }
 
 async fn join(client: &Client, body: &JoinBody) -> Result<(), ClientError> {
@@ -284,9 +288,9 @@ async fn join_token(
         .get_as(&format!("/nodes/{}", info.swarm.node_id))
         .await?;
     out::line(format_args!(
-        "To add a {} to this swarm, run the following command:\n\n    swarm-bin swarm join --token {token} {}\n",
+        "To add a {} to this swarm, run the following command:\n\n    {}\n",
         NodeRole::from(role),
-        node.manager_status.unwrap_or_default().addr,
+        join_command(&token, node),
     ));
     Ok(())
 }

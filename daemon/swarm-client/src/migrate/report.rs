@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
+use swarm_node::unstable::shell;
 
 use super::error::MigrateError;
 use crate::{escape, out};
@@ -53,7 +54,7 @@ impl Report {
             .objects
             .iter()
             .filter(|entry| entry.status >= threshold)
-            .map(|entry| format!("--skip {}", entry.object))
+            .map(|entry| shell!("--skip {object}", object = entry.object).into())
             .collect();
         (!options.is_empty()).then(|| Vec::from_iter(options).join(" "))
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use swarm_api::{ContainerConfig, EndpointIpamConfig, EndpointSettings, SwarmView};
+use swarm_node::unstable::{shell, shell::CommandLine};
 use swarm_state::spec::{
     Availability, ConfigSpec, Labels, Mount, NetworkSpec, NodeSpec, PortConfig, RestartCondition,
     SecretSpec, ServiceSpec, Storage,
@@ -225,25 +226,25 @@ impl<'a> Spec<'a> {
 }
 
 /// The options of `swarm init` that reproduce a swarm's other settings, each preceded by a space.
-pub(super) fn init_options(swarm: &SwarmView) -> String {
-    let mut options = String::new();
+pub(super) fn init_options(swarm: &SwarmView) -> CommandLine {
+    let mut options = CommandLine::default();
     let pools = &swarm.default_addr_pool;
     let size = swarm.subnet_size;
     if size != 24 || *pools != ["10.0.0.0/8"] {
         for pool in pools {
-            options += &format!(" --default-addr-pool {pool}");
+            options += shell!(" --default-addr-pool {pool}", pool);
         }
     }
     if !matches!(size, 0 | 24) {
-        options += &format!(" --default-addr-pool-mask-length {size}");
+        options += shell!(" --default-addr-pool-mask-length {size}", size);
     }
 
     let port = swarm.data_path_port;
     if !matches!(port, 0 | 4789) {
-        options += &format!(" --data-path-port {port}");
+        options += shell!(" --data-path-port {port}", port);
     }
     if swarm.spec.encryption_config.auto_lock_managers {
-        options += " --autolock";
+        options += shell!(" --autolock");
     }
     options
 }

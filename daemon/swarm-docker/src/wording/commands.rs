@@ -1,65 +1,77 @@
 //! The command lines that traces suggest.
 
-use swarm_node::unstable::diagnosis::{untrusted_text::shell_word, wording::Command};
+use overlay_linux::{shell, shell::CommandLine};
+use swarm_node::unstable::diagnosis::wording::Command;
 
-pub(super) fn command_line(command: Command<'_>) -> String {
+pub(super) fn command_line(command: Command<'_>) -> CommandLine {
     match command {
-        Command::Diagnose => "swarm-bin doctor".to_owned(),
+        Command::Diagnose => shell!("swarm-bin doctor"),
         Command::Trace {
             source,
             destination,
-        } => format!(
-            "swarm-bin trace {} {}",
-            shell_word(source),
-            shell_word(destination)
+        } => shell!(
+            "swarm-bin trace {source} {destination}",
+            source,
+            destination
         ),
-        Command::ExplainAddress(addr) => format!("swarm-bin ipam explain {addr}"),
-        Command::ListAttachments => "swarm-bin attachment ls".to_owned(),
-        Command::ListNodes => "docker node ls".to_owned(),
-        Command::ListServices => "docker service ls".to_owned(),
-        Command::ListTasks(service) => format!("docker service ps {service}"),
-        Command::ShowTaskErrors(service) => format!("docker service ps --no-trunc {service}"),
-        Command::ShowLogs(service) => format!("docker service logs --tail 20 {service}"),
-        Command::StartTask(service) => format!("docker service scale {service}=1"),
-        Command::CreateNetwork(name) => format!("docker network create -d overlay {name}"),
-        Command::Connect { service, network } => format!(
-            "docker service update --network-add {} {service}",
-            shell_word(network)
-        ),
-        Command::AddLabel { service, label } => format!(
-            "docker service update --label-add {} {service}",
-            shell_word(label)
-        ),
-        Command::RemoveLabel { service, label } => {
-            format!("docker service update --label-rm {label} {service}")
+        Command::ExplainAddress(addr) => shell!("swarm-bin ipam explain {addr}", addr),
+        Command::ListAttachments => shell!("swarm-bin attachment ls"),
+        Command::ListNodes => shell!("docker node ls"),
+        Command::ListServices => shell!("docker service ls"),
+        Command::ListTasks(name) => shell!("docker service ps {name}", name),
+        Command::ShowTaskErrors(name) => shell!("docker service ps --no-trunc {name}", name),
+        Command::ShowLogs(name) => shell!("docker service logs --tail 20 {name}", name),
+        Command::StartTask(name) => shell!("docker service scale {name}=1", name),
+        Command::CreateNetwork(name) => shell!("docker network create -d overlay {name}", name),
+        Command::Connect { service, network } => {
+            update(service, shell!("--network-add {network}", network))
         }
-        Command::SetVariable { service, variable } => format!(
-            "docker service update --env-add {} {service}",
-            shell_word(variable)
-        ),
-        Command::SetArguments { service, arguments } => format!(
-            "docker service update --args {} {service}",
-            shell_word(arguments)
-        ),
+        Command::AddLabel { service, label } => {
+            update(service, shell!("--label-add {label}", label))
+        }
+        Command::RemoveLabel { service, label } => {
+            update(service, shell!("--label-rm {label}", label))
+        }
+        Command::SetVariable { service, variable } => {
+            update(service, shell!("--env-add {variable}", variable))
+        }
+        Command::SetArguments { service, arguments } => {
+            update(service, shell!("--args {arguments}", arguments))
+        }
         Command::Publish {
             service,
             port,
             protocol,
-        } => format!("docker service update --publish-add {port}:{port}/{protocol} {service}"),
+        } => update(
+            service,
+            shell!("--publish-add {port}:{port}/{protocol}", port, protocol),
+        ),
         Command::ChangeTarget {
             service,
             port,
             target,
         } => {
-            let unchanged = format!(
-                "published={},protocol={},mode={}",
-                port.published_port,
-                port.protocol(),
-                port.mode()
+            let unchanged = shell!(
+                "published={published},protocol={protocol},mode={mode}",
+                published = port.published_port,
+                protocol = port.protocol(),
+                mode = port.mode()
             );
-            let old = format!("{unchanged},target={}", port.target_port);
-            let new = format!("{unchanged},target={target}");
-            format!("docker service update --publish-rm {old} --publish-add {new} {service}")
+            let options = shell!(
+                "--publish-rm {unchanged},target={old} --publish-add {unchanged},target={target}",
+                unchanged,
+                old = port.target_port,
+                target
+            );
+            update(service, options)
         }
     }
+}
+
+pub(super) fn update(service: &str, options: CommandLine) -> CommandLine {
+    shell!(
+        "docker service update {options} {service}",
+        options,
+        service
+    )
 }

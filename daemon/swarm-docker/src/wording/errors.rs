@@ -5,6 +5,7 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use overlay_linux::shell;
 use swarm_node::unstable::diagnosis::wording::{Errors, Setting};
 use swarm_state::RequestError;
 
@@ -210,8 +211,8 @@ impl Errors for Docker {
 
     fn source_not_running(&self, term: &str) -> String {
         format!(
-            "service {term} has no running task that could connect; \"docker service ps \
-             --no-trunc {term}\" shows why"
+            "service {term} has no running task that could connect; \"{}\" shows why",
+            shell!("docker service ps --no-trunc {term}", term)
         )
     }
 

@@ -2,13 +2,17 @@
 
 use std::{fmt::Display, net::IpAddr};
 
+use overlay_linux::{shell, shell::CommandLine};
 use swarm_node::unstable::diagnosis::wording::{Command, Remedies};
 use swarm_state::{
     object::TaskPort,
     spec::{PortConfig, Protocol, PublishMode},
 };
 
-use super::{Docker, commands::command_line};
+use super::{
+    Docker,
+    commands::{command_line, update},
+};
 
 impl Remedies for Docker {
     fn correct_advertised_address(&self) -> String {
@@ -18,7 +22,8 @@ impl Remedies for Docker {
     }
 
     fn confirm_data_path(&self, advertised: IpAddr, local: IpAddr) -> String {
-        format!("Correct the address, or confirm it with --data-path-addr {advertised}={local}")
+        let option = shell!("--data-path-addr {advertised}={local}", advertised, local);
+        format!("Correct the address, or confirm it with {option}")
     }
 
     fn repair_engine(&self) -> String {
@@ -35,9 +40,9 @@ impl Remedies for Docker {
 
     fn end_engine_swarm_mode(&self, socket: &str) -> String {
         format!(
-            "Only if you no longer need the services and secrets of Docker's own swarm, end it with `docker -H \
-             unix://{socket} swarm leave --force`. If an installer has created it, run that again \
-             with this daemon's socket as root's Docker context"
+            "Only if you no longer need the services and secrets of Docker's own swarm, end it with `{}`. If an \
+             installer has created it, run that again with this daemon's socket as root's Docker context",
+            shell!("docker -H unix://{socket} swarm leave --force", socket)
         )
     }
 
@@ -72,10 +77,8 @@ impl Remedies for Docker {
     }
 
     fn allow_loopback(&self, advice: &str, service: &str, label: &str) -> String {
-        format!(
-            "{advice}. If the service needs no clients, run \"docker service update -d \
-             --label-add {label} {service}\""
-        )
+        let command = update(service, shell!("-d --label-add {label}", label));
+        format!("{advice}. If the service needs no clients, run \"{command}\"")
     }
 
     fn change_target_port(
@@ -87,18 +90,17 @@ impl Remedies for Docker {
     ) -> String {
         let old = publish_option(port, target);
         let new = publish_option(port, likely);
-        format!(
-            "If {likely} is the right port, run \"docker service update -d --publish-rm {old} \
-             --publish-add {new} {service}\""
-        )
+        let options = shell!("-d --publish-rm {old} --publish-add {new}", old, new);
+        let command = update(service, options);
+        format!("If {likely} is the right port, run \"{command}\"")
     }
 
     fn open_target_port(&self, service: &str, port: &PortConfig, target: TaskPort) -> String {
         let old = publish_option(port, target);
         format!(
             "Configure the application to listen on {target}, or change the target port. If it is \
-             just slow to start, give the service a health check. If the port is not needed, run \
-             \"docker service update -d --publish-rm {old} {service}\""
+             just slow to start, give the service a health check. If the port is not needed, run \"{}\"",
+            update(service, shell!("-d --publish-rm {old}", old))
         )
     }
 
@@ -114,14 +116,18 @@ impl Remedies for Docker {
         // The ingress network cannot be removed while a service publishes a port through it.
         format!(
             "Publish the ports with mode=host, or encrypt the ingress network: remove the \
-             published ports of all services, run \"docker network rm {name}\" and \"docker \
-             network create -d overlay --ingress --opt encrypted {name}\", then publish them \
-             again"
+             published ports of all services, run \"{}\" and \"{}\", then publish them again",
+            shell!("docker network rm {name}", name),
+            shell!(
+                "docker network create -d overlay --ingress --opt encrypted {name}",
+                name
+            )
         )
     }
 
     fn grow_network(&self, name: &str) -> String {
-        format!("Add a subnet with \"swarm-bin network grow {name} SUBNET\", or remove tasks")
+        let command = shell!("swarm-bin network grow {name} SUBNET", name);
+        format!("Add a subnet with \"{command}\", or remove tasks")
     }
 
     fn change_subnet(&self) -> String {
@@ -144,52 +150,57 @@ impl Remedies for Docker {
             .to_owned()
     }
 
-    fn replace_managers(&self, nodes: &str) -> String {
+    fn replace_managers(&self, nodes: &[&str]) -> String {
+        let nodes = CommandLine::words(nodes);
         format!(
-            "Start the missing managers. If they are gone for good, run \"docker node demote \
-             {nodes}\" and promote other nodes"
+            "Start the missing managers. If they are gone for good, run \"{}\" and promote other nodes",
+            shell!("docker node demote {nodes}", nodes)
         )
     }
 
-    fn remove_nodes(&self, nodes: &str, managers: &str) -> String {
-        if managers.is_empty() {
-            return format!("run \"docker node rm {nodes}\"");
+    fn remove_nodes(&self, nodes: &[&str], managers: &[&str]) -> String {
+        let nodes = CommandLine::words(nodes);
+        let mut command = shell!("docker node rm {nodes}", nodes);
+        if !managers.is_empty() {
+            let managers = CommandLine::words(managers);
+            command = shell!(
+                "docker node demote {managers} && {command}",
+                managers,
+                command
+            );
         }
-        format!("run \"docker node demote {managers} && docker node rm {nodes}\"")
+        format!("run \"{command}\"")
     }
 
     fn correct_policy(&self, name: &str) -> String {
-        format!(
-            "Create the service, or correct the label with \"docker service update --label-add \
-             allow-from=SERVICES {name}\""
-        )
+        let command = update(name, shell!("--label-add allow-from=SERVICES"));
+        format!("Create the service, or correct the label with \"{command}\"")
     }
 
     fn examine_tasks(&self, name: &str, has_logs: bool) -> String {
-        let mut remedy = format!("See \"docker service ps --no-trunc {name}\"");
+        let mut remedy = format!("See \"{}\"", command_line(Command::ShowTaskErrors(name)));
         if has_logs {
-            remedy += &format!(" and \"docker service logs {name}\"");
+            remedy += &format!(" and \"{}\"", shell!("docker service logs {name}", name));
         }
         remedy
     }
 
     fn compare_constraints(&self, name: &str) -> String {
-        format!(
-            "Compare \"docker service inspect {name}\" with the labels and resources of the nodes"
-        )
+        let command = shell!("docker service inspect {name}", name);
+        format!("Compare \"{command}\" with the labels and resources of the nodes")
     }
 
-    fn return_to_volume(&self, name: &str, host: &str) -> String {
+    fn return_to_volume(&self, name: &str, _host: &str, constraint: &str) -> String {
         format!(
-            "Move it back with \"docker service update --constraint-add node.hostname=={host} {name}\", \
-             or copy the data. To accept the new volume, run \"docker service update --force {name}\""
+            "Move it back with \"{}\", or copy the data. To accept the new volume, run \"{}\"",
+            update(name, shell!("--constraint-add {constraint}", constraint)),
+            update(name, shell!("--force"))
         )
     }
 
     fn resume_update(&self, name: &str) -> String {
-        format!(
-            "Correct the service and update it again, or run \"docker service rollback {name}\""
-        )
+        let command = shell!("docker service rollback {name}", name);
+        format!("Correct the service and update it again, or run \"{command}\"")
     }
 
     fn join_again(&self) -> String {
@@ -240,9 +251,10 @@ impl Remedies for Docker {
     }
 
     fn publish_port(&self, port: u16, protocol: Protocol, node: &str) -> String {
+        let option = shell!("--publish-add {port}:TARGET/{protocol}", port, protocol);
         format!(
-            "Publish the port with \"docker service update --publish-add {port}:TARGET/{protocol} \
-             SERVICE\", or check the process on {node} that should listen there"
+            "Publish the port with \"{}\", or check the process on {node} that should listen there",
+            update("SERVICE", option)
         )
     }
 
@@ -259,23 +271,28 @@ impl Remedies for Docker {
         )
     }
 
-    fn enter(&self, workload: &str) -> String {
-        format!("swarm-bin enter {workload} -- ")
+    fn enter(&self, workload: &str) -> CommandLine {
+        shell!("swarm-bin enter {workload} -- ", workload)
     }
 
-    fn command(&self, command: Command<'_>) -> Option<String> {
+    fn command(&self, command: Command<'_>) -> Option<CommandLine> {
         Some(command_line(command))
     }
 }
 
 /// The value of `--publish-add` and `--publish-rm` for a published port with this target.
-fn publish_option(port: &PortConfig, target: TaskPort) -> String {
-    let mut option = format!("target={},protocol={}", target.number, target.protocol);
+fn publish_option(port: &PortConfig, target: TaskPort) -> CommandLine {
+    let mut option = CommandLine::default();
     if port.published_port != 0 {
-        option = format!("published={},{option}", port.published_port);
+        option += shell!("published={number},", number = port.published_port);
     }
+    option += shell!(
+        "target={number},protocol={protocol}",
+        number = target.number,
+        protocol = target.protocol
+    );
     if port.mode() == PublishMode::Host {
-        option.push_str(",mode=host");
+        option += shell!(",mode=host");
     }
     option
 }
@@ -283,6 +300,28 @@ fn publish_option(port: &PortConfig, target: TaskPort) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_is_one_word_in_every_command() {
+        let name = "a;b";
+        for remedy in [
+            Docker.end_engine_swarm_mode(name),
+            Docker.allow_loopback("", name, name),
+            Docker.grow_network(name),
+            Docker.replace_managers(&[name, name]),
+            Docker.remove_nodes(&[name, name], &[name]),
+            Docker.correct_policy(name),
+            Docker.examine_tasks(name, true),
+            Docker.compare_constraints(name),
+            Docker.return_to_volume(name, name, name),
+            Docker.resume_update(name),
+            Docker.enter(name).into(),
+            command_line(Command::CreateNetwork(name)).into(),
+        ] {
+            assert!(remedy.contains("'a;b'"), "{remedy}");
+            assert!(!remedy.replace("'a;b'", "").contains(name), "{remedy}");
+        }
+    }
 
     #[test]
     fn a_wrong_target_port_is_replaced_or_removed_under_its_published_number() {

@@ -14,6 +14,7 @@ use swarm_client::api::ApiError;
 use swarm_client::connection_args::{ConnectionArgs, ConnectionArgsError};
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::out;
+use swarm_node::unstable::shell;
 
 use self::files::{Action, Change};
 use self::runtime::{NetworkConfig, Runtime};
@@ -97,7 +98,8 @@ pub enum InstallError {
     #[error("plugins cannot use the daemon at {host}; name a unix socket with -H")]
     NotUnix { host: DaemonAddress },
     #[error(
-        "DOCKER_HOST or DOCKER_CONTEXT names {host}, where no daemon of swarm-bin responds; nothing was changed\nunset the variable, or pass -H {host} if the daemon will listen there"
+        "DOCKER_HOST or DOCKER_CONTEXT names {host}, where no daemon of swarm-bin responds; nothing was changed\nunset the variable, or pass {} if the daemon will listen there",
+        shell!("-H {host}", host)
     )]
     Unconfirmed { host: DaemonAddress },
     #[error("{0}")]

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use swarm_node::unstable::shell;
 
 use super::InstallError;
 use super::files::{MARK_KEY, MARK_VALUE};
@@ -115,28 +116,32 @@ impl Runtime {
     /// A hint on how to start a container in the named network, or on how to add a network.
     pub(super) fn usage(self, name: Option<&str>, socket: Option<&str>) -> String {
         let Some(name) = name else {
-            let option = socket.map(|path| format!(" -o socket={path}"));
+            let option = socket.map(|path| shell!(" -o socket={path}", path));
             let next = match self {
-                Self::PodmanNetavark => format!(
-                    "podman network create -d {PLUGIN_NAME}{} NETWORK",
-                    option.unwrap_or_default()
+                Self::PodmanNetavark => shell!(
+                    "podman network create -d {PLUGIN_NAME}{option} NETWORK",
+                    PLUGIN_NAME,
+                    option = option.unwrap_or_default()
                 ),
                 Self::PodmanCni | Self::Nomad | Self::Containerd => {
-                    "swarm-bin plugins install NETWORK".to_owned()
+                    shell!("swarm-bin plugins install NETWORK")
                 }
             };
             return format!("{}: add a network with `{next}`", self.title());
         };
 
         let usage = match self {
-            Self::PodmanCni | Self::PodmanNetavark => format!("podman run --network {name} IMAGE"),
+            Self::PodmanCni | Self::PodmanNetavark => {
+                shell!("podman run --network {name} IMAGE", name).into()
+            }
             Self::Nomad => {
                 format!(
                     "restart the agent, then use network {{ mode = \"cni/{name}\" }} in a group"
                 )
             }
             Self::Containerd => format!(
-                "nerdctl run --network {name} --dns 127.0.0.11 IMAGE; `ctr run --cni` uses the first file in /etc/cni/net.d"
+                "{}; `ctr run --cni` uses the first file in /etc/cni/net.d",
+                shell!("nerdctl run --network {name} --dns 127.0.0.11 IMAGE", name)
             ),
         };
         format!("{}: {usage}", self.title())

@@ -7,6 +7,7 @@ use overlay_core::mtu::MIN_IPV6;
 use overlay_linux::{
     link::{Netlink, Vxlan},
     proc_net::DropCounters,
+    shell,
 };
 
 use super::{
@@ -272,9 +273,12 @@ impl Group<'_> {
                 ),
                 format!(
                     "Check the firewalls and traffic control of both hosts, and any device between them \
-                     that inspects VXLAN. To rule out the sender's network card, try \"ethtool -K \
-                     {interface} tx-udp_tnl-segmentation off tx-udp_tnl-csum-segmentation off \
-                     tx-checksum-ip-generic off\""
+                     that inspects VXLAN. To rule out the sender's network card, try \"{}\"",
+                    shell!(
+                        "ethtool -K {interface} tx-udp_tnl-segmentation off \
+                         tx-udp_tnl-csum-segmentation off tx-checksum-ip-generic off",
+                        interface
+                    )
                 ),
             ),
         };
@@ -335,15 +339,19 @@ impl Group<'_> {
                     "The reverse path filter of {own} drops these packets, because its route back to {peer} does not use {interface}"
                 ),
                 format!(
-                    "Make the routes symmetric, or run \"sysctl -w net/ipv4/conf/{interface}/rp_filter=2\" on {own}"
+                    "Make the routes symmetric, or run \"{}\" on {own}",
+                    shell!("sysctl -w net/ipv4/conf/{interface}/rp_filter=2", interface)
                 ),
             ),
             Some(ProvenCause::BadChecksums) => (
                 format!("They reach {peer} with a bad UDP checksum (UdpInCsumErrors)"),
                 format!(
-                    "Faulty checksum offload is the most common reason, so try \"ethtool -K {interface} \
-                     tx-checksum-ip-generic off\" on the sender. If that does not help, check the devices \
-                     between the hosts"
+                    "Faulty checksum offload is the most common reason, so try \"{}\" on the sender. If \
+                     that does not help, check the devices between the hosts",
+                    shell!(
+                        "ethtool -K {interface} tx-checksum-ip-generic off",
+                        interface
+                    )
                 ),
             ),
         };
@@ -369,7 +377,8 @@ fn explain_mtu(own: &str, peers: &str, mtu: u16, interface_mtu: u16, interface: 
     // A smaller MTU would turn IPv6 off on the interface.
     let mut remedy = format!("Raise the MTU of the network between the hosts to {interface_mtu}");
     if mtu >= MIN_IPV6 {
-        remedy += &format!(", or run \"ip link set dev {interface} mtu {mtu}\" on {own}");
+        let command = shell!("ip link set dev {interface} mtu {mtu}", interface, mtu);
+        remedy += &format!(", or run \"{command}\" on {own}");
     }
     Finding::new(Cause::SmallPathMtu, problem, remedy).about(link)
 }

@@ -5,6 +5,7 @@ use std::{
 
 use ipnet::Ipv4Net;
 use overlay_core::Vni;
+use overlay_linux::shell;
 
 use crate::{
     HostId, LinkName, MacAddr, NetworkId, ObjectId, PortKey, ServiceId, WorkloadId,
@@ -100,7 +101,8 @@ pub enum UpdateError {
     /// The TAP device must already exist, in the host's namespace or the one that the workload
     /// specifies.
     #[error(
-        "the namespace has no device {device}; create it with `ip tuntap add {device} mode tap`"
+        "the namespace has no device {device}; create it with `{}`",
+        shell!("ip tuntap add {device} mode tap", device)
     )]
     UnknownDevice { device: LinkName },
     /// The device is of another kind, such as a TUN device or a macvtap.

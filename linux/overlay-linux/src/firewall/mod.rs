@@ -22,6 +22,8 @@ use std::{fmt, io};
 use crate::{
     link::IpVersion,
     nft::{Hook, Nft, TableKey},
+    shell,
+    shell::CommandLine,
 };
 pub use packet::{Device, FlowState, Packet, Transport};
 use rules::Table;
@@ -216,17 +218,19 @@ impl Blocker {
     /// The start of a command that inserts a rule at the top of the base chain, such as
     /// `iptables-nft -I INPUT`.
     #[must_use]
-    pub fn insert_command(&self) -> String {
+    pub fn insert_command(&self) -> CommandLine {
         let tool = self.tool;
-        let table = &self.table;
         let chain = &self.base_chain;
+
+        // For nft, the table's family is a word of its own.
+        let table = CommandLine::words(self.table.splitn(2, ' '));
         match tool {
-            Tool::Nft => format!("nft insert rule {table} {chain}"),
-            Tool::IptablesLegacy(_) | Tool::IptablesNft(_) if table == "filter" => {
-                format!("{tool} -I {chain}")
+            Tool::Nft => shell!("nft insert rule {table} {chain}", table, chain),
+            Tool::IptablesLegacy(_) | Tool::IptablesNft(_) if self.table == "filter" => {
+                shell!("{tool} -I {chain}", tool, chain)
             }
             Tool::IptablesLegacy(_) | Tool::IptablesNft(_) => {
-                format!("{tool} -t {table} -I {chain}")
+                shell!("{tool} -t {table} -I {chain}", tool, table, chain)
             }
         }
     }

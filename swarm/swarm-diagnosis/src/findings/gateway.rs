@@ -1,5 +1,6 @@
 //! Detects host networks that overlap with the gateway bridge.
 
+use overlay_linux::shell;
 use swarm_state::object::HostNetworks;
 
 use super::{Cause, Finding};
@@ -22,8 +23,9 @@ pub fn examine(host: &HostNetworks) -> Option<Finding> {
              {gateway} of the gateway bridge; containers and machines in that network lose traffic"
         ),
         format!(
-            "Find its device with \"ip route show {other}\", and give that network another subnet. If \
-             it is a bridge of the container engine, a new one gets a free subnet"
+            "Find its device with \"{}\", and give that network another subnet. If it is a bridge of the \
+             container engine, a new one gets a free subnet",
+            shell!("ip route show {other}", other)
         ),
     );
     Some(finding.about(other.to_string()))

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use overlay_linux::{shell, shell::CommandLine};
 use serde::{Deserialize, Serialize};
 
 use super::Remedy;
@@ -47,36 +48,34 @@ impl LossCause {
 
     /// States the evidence and what to do. `place` is the node or workload where it was found, and
     /// `enter` is the prefix that runs a command there.
-    pub(super) fn remedy(&self, place: &str, enter: &str) -> Remedy {
+    pub(super) fn remedy(&self, place: &str, enter: &CommandLine) -> Remedy {
         match self {
             Self::FirewallRule {
                 packets,
                 rule,
                 command,
-            } => Remedy::command(
-                format!(
+            } => Remedy {
+                advice: format!(
                     "{place} drops packets {packets} by {rule}. Accept them in that firewall's saved \
                          configuration. Until then, run on {place}"
                 ),
-                command,
-            ),
+                // The host on which it is to run has built and quoted it.
+                command: Some(command.clone()),
+            },
             Self::NoForwarding { problem, remedy } => {
                 Remedy::advice(format!("On {place}, {problem}. {remedy}"))
             }
 
             Self::NoRoute { to } => Remedy::command(
                 format!("{place} has no route to {to}. Check its routing tables and rules"),
-                format!("{enter}ip route show table all && {enter}ip rule"),
+                shell!("{enter}ip route show table all && {enter}ip rule", enter),
             ),
             Self::ReversePathFilter { from, device } => Remedy::command(
                 format!(
                     "{place} drops packets from {from} that arrive on {device}, because its route back \
                          does not use that interface (rp_filter). Correct the route, or run on {place}"
                 ),
-                format!(
-                    "sysctl -w {}",
-                    super::text::shell_word(&format!("net/ipv4/conf/{device}/rp_filter=2"))
-                ),
+                shell!("sysctl -w net/ipv4/conf/{device}/rp_filter=2", device),
             ),
             Self::DuplicateAddress { addr, mac } => Remedy::advice(format!(
                 "Another machine ({mac}) answers {} for {addr}, the address of {place}. Give one of \

@@ -1,9 +1,10 @@
 //! A policy that does not allow a connection, and the command that would change that.
 
 use overlay_dataplane::{AccessPolicy, AccessRule};
+use overlay_linux::shell;
 use swarm_state::object::{Network, Service};
 
-use super::{Remedy, Step, StepKind, text::shell_word};
+use super::{Remedy, Step, StepKind};
 use crate::wording::{Command, wording};
 
 /// A service or a single attachment, with the policy that applies to it.
@@ -131,7 +132,7 @@ impl Denial {
             Some(label) => format!("{label}, {entry}"),
         };
         let setting = format!("{}={value}", self.key);
-        let label = shell_word(&setting);
+        let label = shell!("{setting}", setting);
         if !self.is_service {
             return Remedy::advice(format!(
                 "If this connection should be allowed, attach {} again with {label}",

@@ -29,6 +29,7 @@ mod text;
 pub mod tracer;
 pub mod workload;
 
+use overlay_linux::shell::CommandLine;
 use serde::{Deserialize, Serialize};
 
 use crate::wording::{Command, wording};
@@ -264,7 +265,7 @@ impl Remedy {
     pub(crate) fn suggest(advice: impl Into<String>, commands: &[Command<'_>]) -> Self {
         let lines: Option<Vec<String>> = commands
             .iter()
-            .map(|command| wording().command(*command))
+            .map(|command| wording().command(*command).map(String::from))
             .collect();
         Self {
             advice: advice.into(),
@@ -273,7 +274,7 @@ impl Remedy {
     }
 
     /// Advice with a command line for a shell.
-    pub(crate) fn command(advice: impl Into<String>, command: impl Into<String>) -> Self {
+    pub(crate) fn command(advice: impl Into<String>, command: CommandLine) -> Self {
         Self {
             advice: advice.into(),
             command: Some(command.into()),

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use overlay_linux::shell;
 use swarm_state::{
     State,
     object::{Network, Service, Task, TaskState},
@@ -14,7 +15,6 @@ use super::{
     remedies,
     source::Source,
     spelling::{nearest, without_prefix},
-    text::shell_word,
     workload::{Workload, WorkloadKind, find_node},
 };
 use crate::wording::{Command, wording};
@@ -328,7 +328,7 @@ fn unknown_name(
             "Check the name, and the DNS servers in /etc/resolv.conf of {}{own_servers}. There, run",
             source.host.name
         ),
-        format!("getent hosts {host}"),
+        shell!("getent hosts {host}", host),
     )
 }
 
@@ -342,7 +342,7 @@ fn check_resolver(source: &Source, destination: &Destination, resolution: &Resol
                  interface. On {}, run",
                 source.host.name
             ),
-            format!("{}nft list ruleset", wording().enter(&shell_word(name))),
+            shell!("{enter}nft list ruleset", enter = wording().enter(name)),
         );
     }
 

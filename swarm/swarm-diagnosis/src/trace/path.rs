@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use overlay_linux::shell::CommandLine;
 use swarm_state::{
     NetworkId, NodeId, State,
     object::{Network, Node, Service},
@@ -75,7 +76,7 @@ pub(crate) struct BackendService {
     /// The explanation and remedy to show if no task is ready.
     pub(crate) absence: (String, Remedy),
     /// The command to suggest if it listens only on loopback.
-    pub(crate) listen_everywhere: Option<String>,
+    pub(crate) listen_everywhere: Option<CommandLine>,
 }
 
 impl Path {

@@ -1,5 +1,6 @@
 //! Remedies that change the specification of a service, or explain its tasks.
 
+use overlay_linux::shell::CommandLine;
 use swarm_state::{
     State,
     object::{Network, Service, TaskState},
@@ -177,7 +178,7 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
 
 /// The update that replaces a loopback address by `0.0.0.0`, if exactly one argument or variable of
 /// the service has such an address.
-pub(super) fn listen_everywhere(service: &Service, port: u16) -> Option<String> {
+pub(super) fn listen_everywhere(service: &Service, port: u16) -> Option<CommandLine> {
     let container = service.spec.task_template.container_spec.as_ref()?;
     let change = replace_loopback(&container.args, &container.env, port)?;
     let service = &service.spec.name;

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-pub(super) use crate::untrusted_text::{is_plain, shell_word};
+pub(super) use crate::untrusted_text::is_plain;
 
 /// Joins items with commas. A long list is cut short with "and N more".
 pub(super) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
@@ -29,10 +29,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_other_nodes_control_neither_a_terminal_nor_a_shell() {
+    fn texts_of_other_nodes_do_not_control_a_terminal() {
         assert_eq!(printable("a\x1b[2J\nb"), "a[2J b");
-        assert_eq!(shell_word("web.1"), "web.1");
-        assert_eq!(shell_word("a'; reboot"), r"'a'\''; reboot'");
         assert_eq!(list(1..=6), "1, 2, 3, 4 and 2 more");
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use swarm_state::spec::{PortConfig, Protocol};
 
-/// A step for the operator. Its texts are not yet [quoted](crate::untrusted_text::shell_word) for a shell.
+/// A step for the operator. Its texts are not yet [quoted](overlay_linux::shell!) for a shell.
 #[derive(Clone, Copy, Debug)]
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Command<'a> {

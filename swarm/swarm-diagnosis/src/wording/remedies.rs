@@ -2,6 +2,7 @@
 
 use std::{fmt::Display, net::IpAddr};
 
+use overlay_linux::{shell, shell::CommandLine};
 use swarm_state::{
     object::TaskPort,
     spec::{PortConfig, Protocol},
@@ -147,17 +148,18 @@ pub trait Remedies {
     }
 
     /// The quorum is at risk, because these managers are down.
-    fn replace_managers(&self, _nodes: &str) -> String {
+    fn replace_managers(&self, _nodes: &[&str]) -> String {
         "Start the missing managers. If they are gone for good, make them workers with \
          `Cluster::set_role`, and promote others"
             .to_owned()
     }
 
-    /// Continues "If they are gone for good, ". Both lists are separated by spaces.
-    fn remove_nodes(&self, _nodes: &str, managers: &str) -> String {
+    /// Continues "If they are gone for good, ".
+    fn remove_nodes(&self, _nodes: &[&str], managers: &[&str]) -> String {
         if managers.is_empty() {
             return "call `Cluster::remove_peer`".to_owned();
         }
+        let managers = managers.join(" ");
         format!("demote {managers} with `Cluster::set_role`, and call `Cluster::remove_peer`")
     }
 
@@ -184,8 +186,8 @@ pub trait Remedies {
         format!("Compare the requirements of {name} with the labels and resources of the nodes")
     }
 
-    /// A replica has left the content of a volume behind on `host`.
-    fn return_to_volume(&self, name: &str, host: &str) -> String {
+    /// A replica has left the content of a volume behind on `host`, which `constraint` selects.
+    fn return_to_volume(&self, name: &str, host: &str, _constraint: &str) -> String {
         format!(
             "Constrain {name} to {host}, or copy the data. To accept the new volume, restart the service"
         )
@@ -265,13 +267,13 @@ pub trait Remedies {
         format!("Check the routes, neighbours and tc filters inside {place}")
     }
 
-    /// The prefix that runs a command in a workload's network. The name is already quoted for a shell.
-    fn enter(&self, workload: &str) -> String {
-        format!("nsenter --net=NETNS_OF_{workload} ")
+    /// The prefix that runs a command in a workload's network.
+    fn enter(&self, workload: &str) -> CommandLine {
+        shell!("nsenter --net=NETNS_OF_{workload} ", workload)
     }
 
     /// The command line for a step that a trace suggests. The library has none, so the advice stands alone.
-    fn command(&self, _command: Command<'_>) -> Option<String> {
+    fn command(&self, _command: Command<'_>) -> Option<CommandLine> {
         None
     }
 }

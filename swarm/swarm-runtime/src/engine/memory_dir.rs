@@ -14,6 +14,7 @@ use nix::{
     sys::statfs::{TMPFS_MAGIC, statfs},
     unistd::geteuid,
 };
+use overlay_linux::shell;
 
 use crate::{launch::TaskFile, process::container_id};
 
@@ -46,9 +47,10 @@ impl MemoryDir {
 
         // Secrets must never reach a disk, and nothing guarantees that this directory is a tmpfs.
         if !files.is_empty() && statfs(parent)?.filesystem_type() != TMPFS_MAGIC {
+            let parent = parent.display();
             return Err(io::Error::other(format!(
-                "{0} is on a disk; run `mount -t tmpfs tmpfs {0}`",
-                parent.display()
+                "{parent} is on a disk; run `{}`",
+                shell!("mount -t tmpfs tmpfs {parent}", parent)
             )));
         }
 

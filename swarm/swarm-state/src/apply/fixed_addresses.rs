@@ -66,9 +66,11 @@ impl State {
 
         fixed.of_slot(task.slot).into_iter().find_map(|addr| {
             let node = self.node(self.task_holding(addr)?.node_id?)?;
-            let name = node.display_name();
+
+            // The command has the ID, because a node chooses its own name.
+            let (name, id) = (node.display_name(), node.id);
             (node.status.state == NodeState::Down).then(|| format!(
-                "{addr} may still be in use on {name}, which is down. Bring the node back. If it is gone for good, run \"docker node rm {name}\""
+                "{addr} may still be in use on {name}, which is down. Bring the node back. If it is gone for good, run \"docker node rm {id}\""
             ))
         })
     }

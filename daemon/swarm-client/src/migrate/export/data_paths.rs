@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 use swarm_api::{ContainerConfig, Created, NetworkView, SystemInfo};
+use swarm_node::unstable::shell;
 use swarm_state::spec::Mount;
 
 use super::helper;
@@ -50,12 +51,13 @@ impl DataPaths {
         paths.by_host.retain(|_, addr| paths.all.contains(addr));
 
         for addr in &paths.all {
+            let option = shell!("--data-path-addr {addr}", addr);
             let detail = match paths.by_host.iter().find(|(_, own)| *own == addr) {
-                Some((host, _)) => format!(
-                    "{host} has its tunnels on {addr}, so its step below has `--data-path-addr {addr}`"
-                ),
+                Some((host, _)) => {
+                    format!("{host} has its tunnels on {addr}, so its step below has `{option}`")
+                }
                 None => format!(
-                    "a node has its tunnels on {addr}; add `--data-path-addr {addr}` to its `swarm init` or `swarm join`"
+                    "a node has its tunnels on {addr}; add `{option}` to its `swarm init` or `swarm join`"
                 ),
             };
             report.add(Status::Differs, "swarm", detail);

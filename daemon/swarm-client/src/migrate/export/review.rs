@@ -1,6 +1,7 @@
 //! Finds the ways in which a valid service could still lose its data, in either direction.
 
 use swarm_api::ServiceView;
+use swarm_node::unstable::shell;
 use swarm_state::object::UpdateState;
 
 use crate::migrate::report::{Report, Status};
@@ -63,7 +64,8 @@ pub(super) fn review_update(service: &ServiceView, report: &mut Report) {
     ) {
         let name = &service.spec.name;
         let detail = format!(
-            "has not completed, and only the newest version would start; finish it, or run `docker service rollback {name}`"
+            "has not completed, and only the newest version would start; finish it, or run `{}`",
+            shell!("docker service rollback {name}", name)
         );
         report.add(Status::Lost, &format!("update/{name}"), detail);
     }
@@ -121,9 +123,10 @@ fn review_replicas(service: &Service, snapshot: &Snapshot, report: &mut Report) 
                 .iter()
                 .any(|replica| replica.is_running && replica.host == node.host);
         if is_serving && !can_move {
+            let host = &node.host;
             let detail = format!(
-                "runs on {0}, which accepts no new tasks; run `docker node update --availability active {0}`",
-                node.host
+                "runs on {host}, which accepts no new tasks; run `{}`",
+                shell!("docker node update --availability active {host}", host)
             );
             report.add(Status::Lost, object, detail);
         } else if service.pinned().any(|replica| replica.host == node.host) {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use swarm_api::ContainerSummary;
+use swarm_node::unstable::{shell, shell::CommandLine};
 use swarm_state::spec::{Availability, NodeRole};
 
 use super::data_paths::DataPaths;
@@ -32,26 +33,34 @@ pub(super) async fn remaining(
     nodes.sort_by_key(|node| (node.host != *manager, node.spec.role != NodeRole::Manager));
 
     let mut form = format!(
-        "Create the new swarm; `docker -H unix://{new} swarm join-token ROLE` prints a token:"
+        "Create the new swarm; `{}` prints a token:",
+        shell!("docker -H unix://{new} swarm join-token ROLE", new)
     );
     for node in &nodes {
         let host = &node.host;
         let first = nodes.first().unwrap_or(node);
-        form += &format!(
-            "\n{host}# docker -H unix://{new} swarm {}",
-            init_or_join(node, first, snapshot, data_paths)
+        let enter = init_or_join(node, first, snapshot, data_paths);
+        form += &on(
+            host,
+            shell!("docker -H unix://{new} swarm {enter}", new, enter),
         );
 
         // A node cannot join if the first ingress network happens to cover its address. The import creates a new one.
         if swarm.is_docker && node.id == first.id && subnets::pools_cover_a_node(snapshot) {
-            form += &format!("\n{host}# echo y | docker -H unix://{new} network rm ingress");
+            form += &on(
+                host,
+                shell!("echo y | docker -H unix://{new} network rm ingress", new),
+            );
         }
     }
 
     // A Docker worker needs a manager to detach its standalone containers.
     let mut leave = "Leave the old swarm:".to_owned();
     for Node { host, .. } in nodes.iter().rev() {
-        leave += &format!("\n{host}# docker -H unix://{old} swarm leave --force");
+        leave += &on(
+            host,
+            shell!("docker -H unix://{old} swarm leave --force", old),
+        );
     }
 
     if !swarm.is_docker {
@@ -67,7 +76,10 @@ pub(super) async fn remaining(
     steps.extend([
         stop_tasks(swarm, &nodes, old).await?,
         leave,
-        format!("On every host:\n# systemctl {service} --now swarm-bin"),
+        format!(
+            "On every host:\n# {}",
+            shell!("systemctl {service} --now swarm-bin", service)
+        ),
         form,
     ]);
     for object in &snapshot.skipped {
@@ -84,8 +96,9 @@ pub(super) async fn remaining(
     if swarm.is_docker {
         steps.push(format!(
             "On every host, point the Docker CLI at the new swarm (for Coolify, see platforms.md in the handbook instead):\n\
-             # docker context ls -q | grep -qx swarm || docker context create swarm --docker host=unix://{new}\n\
-             # docker context use swarm"
+             # docker context ls -q | grep -qx swarm || {}\n\
+             # docker context use swarm",
+            shell!("docker context create swarm --docker host=unix://{new}", new)
         ));
     } else {
         steps.push(
@@ -100,8 +113,11 @@ pub(super) async fn remaining(
 
 fn import(swarm: &Swarm, snapshot: &Snapshot, file: &str, socket: &str) -> Vec<String> {
     let manager = &swarm.host;
-    let mut import =
-        format!("Import the file:\n{manager}# swarm-bin -H unix://{socket} migrate import {file}");
+    let mut import = shell!(
+        "swarm-bin -H unix://{socket} migrate import {file}",
+        socket,
+        file
+    );
     let hosts: BTreeSet<&String> = snapshot
         .containers
         .iter()
@@ -113,17 +129,17 @@ fn import(swarm: &Swarm, snapshot: &Snapshot, file: &str, socket: &str) -> Vec<S
         .partition(|host| swarm.engines.contains_key(*host));
     for host in reached {
         let login = swarm.logins.get(host).unwrap_or(host);
-        import += &format!(" --node ssh://{login}{socket}");
+        import += shell!(" --node ssh://{login}{socket}", login, socket);
     }
     let replaces = snapshot
         .containers
         .iter()
         .any(|container| container.replacement.is_some());
     if replaces {
-        import += " --recreate";
+        import += shell!(" --recreate");
     }
 
-    let mut steps = vec![import];
+    let mut steps = vec![format!("Import the file:{}", on(manager, import))];
     for host in unreached {
         steps.push(format!("Copy the file to {host}, and import it there too."));
     }
@@ -137,32 +153,37 @@ fn import(swarm: &Swarm, snapshot: &Snapshot, file: &str, socket: &str) -> Vec<S
 /// first, so that no task starts elsewhere on an empty volume.
 async fn stop_tasks(swarm: &Swarm, nodes: &[&Node], socket: &str) -> Result<String, ApiError> {
     let manager = &swarm.host;
-    let docker = format!("docker -H unix://{socket}");
+    let docker = shell!("docker -H unix://{socket}", socket);
     let mut step = "Only if the file is safe and current, stop all tasks and wait for them. The downtime begins:".to_owned();
     for availability in [Availability::Pause, Availability::Drain] {
         for node in nodes
             .iter()
             .filter(|node| node.spec.availability != Availability::Drain)
         {
-            step += &format!(
-                "\n{manager}# {docker} node update --availability {availability} {}",
-                node.id
+            let update = shell!(
+                "{docker} node update --availability {availability} {id}",
+                docker,
+                availability,
+                id = node.id
             );
+            step += &on(manager, update);
         }
     }
     if swarm.is_docker {
         step += &stop_abandoned_tasks(swarm, &docker).await?;
     }
     for Node { host, .. } in nodes {
-        step += &format!(
-            "\n{host}# while {docker} ps -qf label=com.docker.swarm.task | grep -q .; do sleep 1; done"
+        let wait = shell!(
+            "while {docker} ps -qf label=com.docker.swarm.task | grep -q .; do sleep 1; done",
+            docker
         );
+        step += &on(host, wait);
     }
     Ok(step)
 }
 
 /// Docker 20.10 keeps running the task of a job that was removed, even on a drained node.
-async fn stop_abandoned_tasks(swarm: &Swarm, docker: &str) -> Result<String, ApiError> {
+async fn stop_abandoned_tasks(swarm: &Swarm, docker: &CommandLine) -> Result<String, ApiError> {
     let mut commands = String::new();
     for (host, engine) in &swarm.engines {
         // In this order, the task of a new service cannot look abandoned.
@@ -176,8 +197,13 @@ async fn stop_abandoned_tasks(swarm: &Swarm, docker: &str) -> Result<String, Api
                 && !owner.is_empty()
                 && services.iter().all(|service| service.id != *owner)
             {
-                commands +=
-                    &format!("\n{host}# {docker} ps -qf id={id:.12} | xargs -r {docker} stop");
+                let id = format!("{id:.12}");
+                let stop = shell!(
+                    "{docker} ps -qf id={id} | xargs -r {docker} stop",
+                    docker,
+                    id
+                );
+                commands += &on(host, stop);
             }
         }
     }
@@ -194,9 +220,10 @@ fn remove_engine_networks(snapshot: &Snapshot) -> String {
         for container in &snapshot.containers {
             if network.driver != "overlay" && container.networks.contains_key(name) {
                 let host = &container.host;
-                let prefix = format!("\n{host}# docker -H unix://{DOCKER_SOCKET} network");
-                commands += &format!("{prefix} disconnect {name} {}", container.name);
-                removals.insert(format!("{prefix} rm {name}"));
+                let prefix = shell!("docker -H unix://{DOCKER_SOCKET} network", DOCKER_SOCKET);
+                let names = CommandLine::words([name, &container.name]);
+                commands += &on(host, shell!("{prefix} disconnect {names}", prefix, names));
+                removals.insert(on(host, shell!("{prefix} rm {name}", prefix, name)));
             }
         }
     }
@@ -204,24 +231,35 @@ fn remove_engine_networks(snapshot: &Snapshot) -> String {
     commands
 }
 
-fn init_or_join(node: &Node, first: &Node, snapshot: &Snapshot, data_paths: &DataPaths) -> String {
-    let mut options = format!("--advertise-addr {}", address(node));
+fn init_or_join(
+    node: &Node,
+    first: &Node,
+    snapshot: &Snapshot,
+    data_paths: &DataPaths,
+) -> CommandLine {
+    let mut options = shell!("--advertise-addr {addr}", addr = address(node));
     if node.port.is_some() {
-        options += &format!(" --listen-addr {}", address(node));
+        options += shell!(" --listen-addr {addr}", addr = address(node));
     }
     if let Some(addr) = data_paths.by_host.get(&node.host) {
-        options += &format!(" --data-path-addr {addr}");
+        options += shell!(" --data-path-addr {addr}", addr);
     }
     let availability = node.spec.availability;
     if availability != Availability::Active {
-        options += &format!(" --availability {availability}");
+        options += shell!(" --availability {availability}", availability);
     }
 
     if node.id == first.id {
-        return format!("init {options}{}", init_options(&snapshot.swarm));
+        options += init_options(&snapshot.swarm);
+        return shell!("init {options}", options);
     }
     let role = node.spec.role.as_str().to_uppercase();
-    format!("join {options} --token {role}-TOKEN {}", address(first))
+    shell!(
+        "join {options} --token {role}-TOKEN {addr}",
+        options,
+        role,
+        addr = address(first)
+    )
 }
 
 fn address(node: &Node) -> String {
@@ -229,6 +267,11 @@ fn address(node: &Node) -> String {
         (Ok(addr), Some(port)) => SocketAddr::new(addr, port).to_string(),
         _ => node.addr.clone(),
     }
+}
+
+/// A new line of a step. The host's name is quoted too, because people paste the prompt along with the command.
+fn on(host: &str, command: CommandLine) -> String {
+    shell!("\n{host}# {command}", host, command).into()
 }
 
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";

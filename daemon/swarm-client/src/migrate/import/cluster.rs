@@ -1,6 +1,7 @@
 //! Imports the settings of the swarm and of its nodes. Only defaults are ever overwritten.
 
 use swarm_api::NodeView;
+use swarm_node::unstable::shell;
 use swarm_state::spec::{Availability, NodeSpec, SwarmSpec};
 
 use super::pass::{Comparison, Mode, Pass};
@@ -79,10 +80,15 @@ pub(super) async fn import_nodes(pass: &mut Pass<'_>) -> Result<(), MigrateError
         }
         let (role, availability) = (old.spec.role, old.spec.availability);
         if (role, availability) != (wanted.role, wanted.availability) {
+            let host = &old.host;
+            let command = shell!(
+                "docker node update --role {role} --availability {availability} {host}",
+                role,
+                availability,
+                host
+            );
             pass.report.steps.push(format!(
-                "{0} had another role or availability. Unless you meant to change that, run \
-                 `docker node update --role {role} --availability {availability} {0}`.",
-                old.host
+                "{host} had another role or availability. Unless you meant to change that, run `{command}`."
             ));
         }
 

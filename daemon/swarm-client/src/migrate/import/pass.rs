@@ -1,6 +1,7 @@
 //! One pass over the objects of a file.
 
 use serde::Serialize;
+use swarm_node::unstable::shell;
 
 use super::progress::Progress;
 use crate::api::ApiError;
@@ -62,7 +63,7 @@ impl Pass<'_> {
                 Comparison::Different(field) => (Status::Changed, format!("differs in {field}")),
                 Comparison::Missing | Comparison::Waiting(_) => (
                     Status::Changed,
-                    format!("--restore {object} imports it again"),
+                    format!("{} imports it again", shell!("--restore {object}", object)),
                 ),
             };
             self.report.add(status, object, detail);

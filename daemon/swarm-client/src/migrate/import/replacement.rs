@@ -7,6 +7,7 @@ use std::cell::Cell;
 
 use serde_json::{Value, json};
 use swarm_api::{ContainerDetails, Created};
+use swarm_node::unstable::shell;
 
 use super::host::Host;
 use super::pass::{Comparison, Pass};
@@ -57,7 +58,8 @@ pub(super) async fn import(
     let Container { id, name, .. } = container;
     if successor(host, container).await?.is_some() && host.inspect(id).await?.is_some() {
         pass.report.steps.push(format!(
-            "Once {name} works, run `docker rm {id:.12}` on {} to remove its original, which Compose would start again.",
+            "Once {name} works, run `{}` on {} to remove its original, which Compose would start again.",
+ shell!("docker rm {id}", id = format!("{id:.12}")),
             container.host
         ));
     }

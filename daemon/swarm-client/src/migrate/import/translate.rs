@@ -3,6 +3,7 @@
 //! Our managers understand the `migrated.*` labels, and keep them when a stack is deployed. Docker
 //! gets the nearest thing that constraints and replica counts can express.
 
+use swarm_node::unstable::shell;
 use swarm_state::spec::migrated::{FINISHED, MIGRATED, NODE_IDS, NODES, PORTS};
 use swarm_state::spec::{EndpointSpec, NetworkSpec, PortConfig, PublishMode, ServiceSpec};
 
@@ -129,21 +130,24 @@ fn keep_with_data(
         add_constraint(spec, &constraint);
         (
             "a constraint, which belongs in your stack file too",
-            format!("--constraint-rm {constraint}"),
+            shell!("--constraint-rm {constraint}", constraint),
         )
     } else {
         add_label(spec, NODES, &places);
         (
             "a label that survives `stack deploy`, but not `stack rm`",
-            "--label-rm migrated.nodes".to_owned(),
+            shell!("--label-rm migrated.nodes"),
         )
     };
 
     let detail = format!(
-        "replica {}, by {means}; it does not fail over until you run `docker service update {option} {}`; \
-         {NAMES_ARE_CLAIMED}",
+        "replica {}, by {means}; it does not fail over until you run `{}`; {NAMES_ARE_CLAIMED}",
         places.join(", ").replace('=', " on "),
-        service.name()
+        shell!(
+            "docker service update {option} {name}",
+            option,
+            name = service.name()
+        )
     );
     report.add(Status::Placed, &service.object(), detail);
 }
@@ -197,8 +201,11 @@ fn keep_finished(spec: &mut ServiceSpec, service: &Service, for_docker: bool, re
     let condition = if !for_docker {
         add_label(spec, FINISHED, &finished);
         format!(
-            "you change the service, or run `docker service update --force {}`",
-            service.name()
+            "you change the service, or run `{}`",
+            shell!(
+                "docker service update --force {name}",
+                name = service.name()
+            )
         )
     } else if let Some(count) = spec.mode.scale_mut() {
         let remaining = count.unwrap_or(0).saturating_sub(finished.len() as u64);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
+use overlay_linux::shell;
 use swarm_node::{AttachOptions, Attachment, AttachmentStatus, ErrorKind, Network, NetworkOptions};
 
 use crate::api::app::AppState;
@@ -111,7 +112,8 @@ pub(crate) async fn network(
     network.map(Json).ok_or_else(|| {
         let name = truncated(&name);
         ApiError::not_found(format!(
-            "network {name} not found; create it on a manager with \"docker network create -d overlay --attachable {name}\""
+            "network {name} not found; create it on a manager with \"{}\"",
+            shell!("docker network create -d overlay --attachable {name}", name)
         ))
     })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_linux::proc_net;
+use overlay_linux::{proc_net, shell};
 
 use super::read_number;
 use crate::{
@@ -190,8 +190,8 @@ const fn is_nearly_full(count: u64, max: u64) -> bool {
 fn conntrack_remedy(max: u64) -> String {
     let raised = max.saturating_mul(2).max(262_144);
     format!(
-        "Run \"sysctl -w net.netfilter.nf_conntrack_max={raised}\" and save that in /etc/sysctl.d, or \
-         stop the program that opens so many connections"
+        "Run \"{}\" and save that in /etc/sysctl.d, or stop the program that opens so many connections",
+        shell!("sysctl -w net.netfilter.nf_conntrack_max={raised}", raised)
     )
 }
 
@@ -207,9 +207,13 @@ fn full_neighbour_table(version: &str) -> Finding {
              further addresses are dropped"
         ),
         format!(
-            "Run \"sysctl -w {prefix}.gc_thresh2={} {prefix}.gc_thresh3={}\" and save that in /etc/sysctl.d",
-            max.saturating_mul(4),
-            max.saturating_mul(8),
+            "Run \"{}\" and save that in /etc/sysctl.d",
+            shell!(
+                "sysctl -w {prefix}.gc_thresh2={soft} {prefix}.gc_thresh3={hard}",
+                prefix,
+                soft = max.saturating_mul(4),
+                hard = max.saturating_mul(8)
+            )
         ),
     );
     finding.about(version)

@@ -293,7 +293,10 @@ fn examine_sysctl(device: &str) -> Option<Finding> {
         ),
         // Suggest 2 rather than 1, which the data plane would take to mean that the interface should route other
         // traffic as well.
-        format!("Run \"sysctl -w {setting}=2\", and look for the setting in /etc/sysctl.d"),
+        format!(
+            "Run \"{}\", and look for the setting in /etc/sysctl.d",
+            overlay_linux::shell!("sysctl -w {setting}=2", setting)
+        ),
     );
     Some(finding.about(device))
 }

@@ -6,6 +6,7 @@ use nix::{
     errno::Errno,
     sys::resource::{Resource, getrlimit},
 };
+use overlay_linux::shell;
 
 use crate::{Cause, Finding};
 
@@ -28,9 +29,13 @@ pub(super) fn examine() -> Option<Finding> {
              tasks nor accept connections"
         ),
         format!(
-            "Run \"prlimit --pid {} --nofile={raised}:{}\", and raise LimitNOFILE in its systemd unit",
-            process::id(),
-            hard_limit.max(raised),
+            "Run \"{}\", and raise LimitNOFILE in its systemd unit",
+            shell!(
+                "prlimit --pid {pid} --nofile={raised}:{hard}",
+                pid = process::id(),
+                raised,
+                hard = hard_limit.max(raised)
+            )
         ),
     ))
 }

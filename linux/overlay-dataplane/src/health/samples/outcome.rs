@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use overlay_linux::shell;
+
 use super::packet::{FLOWS, FULL_SIZE, PER_FLOW, TCP, Template, indexes};
 use crate::Vni;
 
@@ -81,8 +83,10 @@ impl LostSamples {
                 "Check for a device between the hosts that drops or corrupts large VXLAN packets".to_owned()
             }
             Pattern::Scattered => format!(
-                "Check for a congested or faulty link, or a rate limit; \"ip -s link show dev {interface}\" \
-                 and \"tc -s qdisc show dev {interface}\" show the sender's errors and drops"
+                "Check for a congested or faulty link, or a rate limit; \"{}\" and \"{}\" show the \
+                 sender's errors and drops",
+                shell!("ip -s link show dev {interface}", interface),
+                shell!("tc -s qdisc show dev {interface}", interface)
             ),
         }
     }

@@ -41,7 +41,7 @@ pub(super) fn examine(state: &State, running: &BTreeSet<NodeId>) -> Vec<Finding>
     }
     for node in state.nodes().values() {
         if let Some(hold) = &node.status.hold {
-            let subject = format!("node {}", arguments(state, &[node]));
+            let subject = format!("node {}", argument(state, node));
             findings.push(held_node(&subject, hold).about(subject));
         }
     }
@@ -148,22 +148,23 @@ fn removal_step(state: &State, nodes: &[&Node]) -> String {
 }
 
 /// The arguments that identify these nodes in a command.
-fn arguments(state: &State, nodes: &[&Node]) -> String {
-    let words = nodes.iter().map(|node| {
-        // Fall back to the id if the name is ambiguous, as after a rejoin, or is unsafe to paste into a
-        // shell. Nodes choose their own names.
-        let name = node.display_name();
-        let namesakes = state
-            .nodes()
-            .values()
-            .filter(|node| node.display_name() == name);
-        if namesakes.count() == 1 && is_host_name(name) {
-            name
-        } else {
-            node.id.as_str()
-        }
-    });
-    Vec::from_iter(words).join(" ")
+fn arguments<'a>(state: &State, nodes: &[&'a Node]) -> Vec<&'a str> {
+    nodes.iter().map(|node| argument(state, node)).collect()
+}
+
+fn argument<'a>(state: &State, node: &'a Node) -> &'a str {
+    usable_name(state, node).unwrap_or(node.id.as_str())
+}
+
+/// The node's name, if a command can select it by that. Nodes choose their own names, which may be ambiguous,
+/// as after a rejoin, or look like an option.
+pub(super) fn usable_name<'a>(state: &State, node: &'a Node) -> Option<&'a str> {
+    let name = node.display_name();
+    let namesakes = state
+        .nodes()
+        .values()
+        .filter(|node| node.display_name() == name);
+    (namesakes.count() == 1 && is_host_name(name)).then_some(name)
 }
 
 fn is_host_name(name: &str) -> bool {

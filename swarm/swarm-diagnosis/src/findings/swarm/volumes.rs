@@ -8,6 +8,7 @@ use swarm_state::{
     object::{Service, Task, TaskState},
 };
 
+use super::nodes::usable_name;
 use crate::{
     findings::{Cause, Finding},
     wording::wording,
@@ -63,7 +64,13 @@ fn left_behind(state: &State, service: &Service, history: &[&Task]) -> Option<Fi
     let volume = volumes.first()?;
 
     let here = state.node(node?)?.display_name();
-    let there = state.node(predecessor.node_id?)?.display_name();
+    let former = state.node(predecessor.node_id?)?;
+    let there = former.display_name();
+    let constraint = match usable_name(state, former) {
+        Some(host) => format!("node.hostname=={host}"),
+        None => format!("node.id=={}", former.id),
+    };
+
     let name = &service.spec.name;
     let finding = Finding::new(
         Cause::EmptyVolume,
@@ -71,7 +78,7 @@ fn left_behind(state: &State, service: &Service, history: &[&Task]) -> Option<Fi
             "{} started on {here} with {kind} volume {volume}; its data is still on {there}",
             first.name
         ),
-        wording().return_to_volume(name, there),
+        wording().return_to_volume(name, there, &constraint),
     );
     Some(finding.about(name))
 }

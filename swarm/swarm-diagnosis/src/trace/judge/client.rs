@@ -3,6 +3,8 @@
 
 use std::net::SocketAddr;
 
+use overlay_linux::shell::CommandLine;
+
 use super::{Evidence, LossQuestion, Topic};
 use crate::trace::{
     Remedy, Step, StepKind,
@@ -107,7 +109,7 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
 
     // Whether the other causes affect this client depends on the network in front of the node.
     let LossCause::FirewallRule { command, .. } = &mut cause else {
-        return Some(step.warning(cause.remedy(entry, "")));
+        return Some(step.warning(cause.remedy(entry, &CommandLine::default())));
     };
 
     // The next trace would fail again unless the stand-in is accepted as well.
@@ -118,5 +120,5 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
         *command += &format!(" && {second}");
     }
     step.cause = Some(cause.name().to_owned());
-    Some(step.failed(cause.remedy(entry, "")))
+    Some(step.failed(cause.remedy(entry, &CommandLine::default())))
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use overlay_dataplane::host::GATEWAY_BRIDGE;
+use overlay_linux::{shell, shell::CommandLine};
 use swarm_state::spec::Protocol;
 
 use super::{
@@ -19,7 +20,7 @@ use crate::{
         path::{Path, Route},
         probe::{Filter, Header, HostPacket, PacketKind, Passage, ProbeReply, Tap},
         remedies,
-        text::{is_plain, list, shell_word},
+        text::{is_plain, list},
     },
     wording::wording,
 };
@@ -173,7 +174,10 @@ pub(super) fn cause(evidence: &Evidence, lost: &[&Journey<'_>]) -> Option<(&'sta
 
     for (question, examination) in evidence.answers(Topic::Loss) {
         if let Some(cause) = &examination.cause {
-            return Some((cause.name(), cause.remedy(&question.host.name, "")));
+            return Some((
+                cause.name(),
+                cause.remedy(&question.host.name, &CommandLine::default()),
+            ));
         }
     }
 
@@ -348,17 +352,30 @@ fn check_own_firewall(evidence: &Evidence, last: &Stop<'_>, missed: &Stop<'_>) -
             ..
         } = filter;
 
-        // The workload chose these names, and the operator will run the command as root.
+        // The workload chose these names, and nft parses its arguments again, whatever their quotes.
         if ![family, table, chain].iter().all(|name| is_plain(name)) {
-            format!("{enter}nft list ruleset")
+            shell!("{enter}nft list ruleset", enter)
         } else if filter.is_legacy {
             let program = if family == "ip6" { "ip6" } else { "ip" };
-            format!(
-                "{enter}{program}tables-legacy -I {chain} -p {protocol} --{field} {port} -j ACCEPT"
+            shell!(
+                "{enter}{program}tables-legacy -I {chain} -p {protocol} --{field} {port} -j ACCEPT",
+                enter,
+                program,
+                chain,
+                protocol,
+                field,
+                port
             )
         } else {
-            format!(
-                "{enter}nft insert rule {family} {table} {chain} {protocol} {field} {port} accept"
+            shell!(
+                "{enter}nft insert rule {family} {table} {chain} {protocol} {field} {port} accept",
+                enter,
+                family,
+                table,
+                chain,
+                protocol,
+                field,
+                port
             )
         }
     });
@@ -369,16 +386,14 @@ fn check_own_firewall(evidence: &Evidence, last: &Stop<'_>, missed: &Stop<'_>) -
         list(&filters),
         last.host.name
     );
-    Some(Remedy::command(
-        advice,
-        Vec::from_iter(commands).join(" && "),
-    ))
+    let command = commands.reduce(|first, next| shell!("{first} && {next}", first, next))?;
+    Some(Remedy::command(advice, command))
 }
 
-fn enter(stop: &Stop<'_>) -> String {
+fn enter(stop: &Stop<'_>) -> CommandLine {
     let prefix = stop
         .workload
-        .map(|workload| wording().enter(&shell_word(&workload.name)));
+        .map(|workload| wording().enter(&workload.name));
     prefix.unwrap_or_default()
 }
 

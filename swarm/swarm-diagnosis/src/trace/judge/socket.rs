@@ -176,7 +176,7 @@ fn explain_address(evidence: &Evidence, bound: &[SocketAddr]) -> (String, Remedy
         && let Some(service) = &path.service
         && let Some(command) = &service.listen_everywhere
     {
-        return (problem, Remedy::command(advice, command));
+        return (problem, Remedy::command(advice, command.clone()));
     }
     (problem, Remedy::advice(advice))
 }

@@ -12,6 +12,8 @@ use overlay_linux::{
     firewall::{Blocker, Device, Firewall, FlowState, Packet, Tool},
     link::{Interface, IpVersion, Netlink, ResolvedRoute, Route, RouteDecision, RouteQuery},
     nft::Hook,
+    shell,
+    shell::CommandLine,
 };
 use swarm_state::spec::Protocol;
 
@@ -208,12 +210,12 @@ fn dropping_rule(asked: &HostPacket, device: &str, hooks: &[Hook]) -> Option<Los
     Some(LossCause::FirewallRule {
         packets: format!("from {sender} to {to}/{}", asked.protocol),
         rule: blocker.to_string(),
-        command: accept_command(&blocker, asked, is_of_workload),
+        command: accept_command(&blocker, asked, is_of_workload).into(),
     })
 }
 
 /// The command accepts only this peer and port, because the rule may be meant for others.
-fn accept_command(blocker: &Blocker, packet: &HostPacket, is_of_workload: bool) -> String {
+fn accept_command(blocker: &Blocker, packet: &HostPacket, is_of_workload: bool) -> CommandLine {
     let Header { from, to, .. } = packet.header;
     let protocol = packet.protocol;
     let port = to.port();
@@ -223,17 +225,19 @@ fn accept_command(blocker: &Blocker, packet: &HostPacket, is_of_workload: bool) 
     // The zones of firewalld only apply to incoming packets.
     if blocker.table.ends_with("firewalld") && is_inbound {
         let family = if peer.is_ipv4() { "ipv4" } else { "ipv6" };
-        return format!(
-            "firewall-cmd --add-rich-rule='rule family={family} source address={peer} port port={port} protocol={protocol} accept'"
+        let rule = format!(
+            "rule family={family} source address={peer} port port={port} protocol={protocol} accept"
         );
+        return shell!("firewall-cmd --add-rich-rule={rule}", rule);
     }
 
     // firewalld refuses or discards rules that are added with `nft`.
     if blocker.table.ends_with("firewalld") {
         let family = if peer.is_ipv4() { "ipv4" } else { "ipv6" };
-        return format!(
-            "firewall-cmd --policy=POLICY --add-rich-rule='rule priority=-1 family={family} destination address={peer} port port={port} protocol={protocol} accept'"
+        let rule = format!(
+            "rule priority=-1 family={family} destination address={peer} port port={port} protocol={protocol} accept"
         );
+        return shell!("firewall-cmd --policy=POLICY --add-rich-rule={rule}", rule);
     }
 
     let insert = blocker.insert_command();
@@ -241,16 +245,29 @@ fn accept_command(blocker: &Blocker, packet: &HostPacket, is_of_workload: bool) 
 
     if blocker.tool == Tool::Nft {
         let family = if peer.is_ipv4() { "ip" } else { "ip6" };
-        let mut condition = format!("{family} {end}addr {peer} {protocol} dport {port}");
+        let mut condition = shell!(
+            "{family} {end}addr {peer} {protocol} dport {port}",
+            family,
+            end,
+            peer,
+            protocol,
+            port
+        );
         if is_of_workload {
-            condition += &format!(" iifname {GATEWAY_BRIDGE}");
+            condition += shell!(" iifname {GATEWAY_BRIDGE}", GATEWAY_BRIDGE);
         }
-        return format!("{insert} {condition} accept");
+        return shell!("{insert} {condition} accept", insert, condition);
     }
 
-    let mut condition = format!("-{end} {peer} -p {protocol} --dport {port}");
+    let mut condition = shell!(
+        "-{end} {peer} -p {protocol} --dport {port}",
+        end,
+        peer,
+        protocol,
+        port
+    );
     if is_of_workload {
-        condition += &format!(" -i {GATEWAY_BRIDGE}");
+        condition += shell!(" -i {GATEWAY_BRIDGE}", GATEWAY_BRIDGE);
     }
-    format!("{insert} {condition} -j ACCEPT")
+    shell!("{insert} {condition} -j ACCEPT", insert, condition)
 }
