@@ -41,7 +41,7 @@ pub fn run(input: &[u8]) {
         b'p' => drop(crate::api::json::from_slice(rest).map(|body| check_port_bindings(&body))),
         b'q' => drop(query(&text)),
         b's' => scenario(serde_json::from_str(&text).unwrap_or_default()),
-        b't' => drop(Placeholders::default().render(&text, &TemplateData::default())),
+        b't' => drop(Placeholders::default().render(rest, &TemplateData::default())),
         _ => {}
     }
 }

@@ -86,12 +86,14 @@ impl LogsArgs {
         is_stderr: bool,
         line: &[u8],
     ) -> Result<(), ClientError> {
-        let line = String::from_utf8_lossy(line).into_owned();
+        // The daemon's fields come first and are text, but the task may have written any bytes.
+        let text = line.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        let (_, binary) = line.split_at(text.len());
         let LogLine {
             time,
             details,
             rest,
-        } = split_line(&line, self.timestamps);
+        } = split_line(text, self.timestamps);
 
         let prefix = if self.raw || details.is_empty() {
             String::new()
@@ -102,7 +104,10 @@ impl LogsArgs {
         // The prefix contains a hostname, which the node chose itself, so escape it. The task's output is left as it
         // is.
         let prefix = escape::single_line(&format!("{time}{prefix}"));
-        out::bytes(is_stderr, format!("{prefix}{rest}").as_bytes());
+        out::bytes(
+            is_stderr,
+            &[prefix.as_bytes(), rest.as_bytes(), binary].concat(),
+        );
         Ok(())
     }
 

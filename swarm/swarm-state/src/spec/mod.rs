@@ -5,6 +5,7 @@
 
 mod access;
 mod attachable;
+mod byte_strings;
 pub(crate) mod closed;
 mod container;
 mod duration;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use gotmpl::{TemplateError, Value, tmap};
 
+use super::byte_strings::{decode, encode, encode_value, with_byte_functions};
 use super::template::Evaluator;
 use super::{ContainerSpec, Labels, Mount};
 
@@ -49,9 +50,9 @@ pub struct TemplateData {
     /// The task's environment. A missing variable is empty.
     pub env: BTreeMap<String, String>,
     /// The task's secrets by their targets.
-    pub secrets: BTreeMap<String, String>,
+    pub secrets: BTreeMap<String, Vec<u8>>,
     /// The task's configs by their targets.
-    pub configs: BTreeMap<String, String>,
+    pub configs: BTreeMap<String, Vec<u8>>,
 }
 
 /// Why a template cannot be filled.
@@ -115,24 +116,29 @@ impl<'a> Placeholders<'a> {
         Ok(())
     }
 
-    /// The content of a secret or config that is a template.
+    /// The content of a secret or config that is a template. Neither it nor what it inserts needs to be UTF-8.
     ///
     /// # Errors
     ///
     /// The template is invalid or too expensive. The error does not contain the template.
-    pub fn render(&self, template: &str, data: &TemplateData) -> Result<String, PlaceholderError> {
-        let env = shared(&data.env);
-        let secrets = shared(&data.secrets);
-        let configs = shared(&data.configs);
+    pub fn render(
+        &self,
+        template: &[u8],
+        data: &TemplateData,
+    ) -> Result<Vec<u8>, PlaceholderError> {
+        let env = encoded(&data.env);
+        let secrets = encoded(&data.secrets);
+        let configs = encoded(&data.configs);
 
-        let evaluator = Evaluator::new(self.context(), BUDGET)
+        let evaluator = Evaluator::new(encode_value(&self.context()), BUDGET)
             .with_lookup("env", move |name| {
                 Ok(env.get(name).cloned().unwrap_or_else(|| "".into()))
             })
             .with_lookup("secret", move |target| find(&secrets, "secret", target))
             .with_lookup("config", move |target| find(&configs, "config", target));
-        evaluator
-            .evaluate(template)
+        with_byte_functions(evaluator)
+            .evaluate(&encode(template))
+            .map(|text| decode(&text))
             .map_err(|error| PlaceholderError::File {
                 reason: describe(&error),
             })
@@ -212,6 +218,18 @@ fn shared(texts: &BTreeMap<String, String>) -> BTreeMap<Arc<str>, Value> {
     texts
         .iter()
         .map(|(key, text)| (key.as_str().into(), text.as_str().into()))
+        .collect()
+}
+
+fn encoded(contents: &BTreeMap<String, impl AsRef<[u8]>>) -> BTreeMap<Arc<str>, Value> {
+    contents
+        .iter()
+        .map(|(key, content)| {
+            (
+                encode(key.as_bytes()).into(),
+                encode(content.as_ref()).into(),
+            )
+        })
         .collect()
 }
 

@@ -63,6 +63,26 @@ impl Evaluator {
         self
     }
 
+    /// Adds or replaces a function that reads its strings, and charges for them.
+    pub(super) fn with_function(
+        mut self,
+        name: &'static str,
+        function: impl Fn(&[Value]) -> Result<Value> + Send + Sync + 'static,
+    ) -> Self {
+        let budget = self.budget.clone();
+        self.base = self.base.func(name, move |args| {
+            budget.pay(args.iter().filter_map(Value::as_str).map(str::len).sum())?;
+            function(args)
+        });
+        self
+    }
+
+    /// The function `printf`, for a replacement that builds on it.
+    pub(super) fn printf(&self) -> impl Fn(&[Value]) -> Result<Value> + Send + Sync + use<> {
+        let budget = self.budget.clone();
+        move |args| printf(&budget, args)
+    }
+
     pub(super) fn evaluate(&self, text: &str) -> Result<String> {
         self.budget.pay(text.len())?;
         let (mut main, definitions) = parse(&with_separate_trims(text))?;
@@ -321,10 +341,14 @@ fn printf(budget: &Budget, args: &[Value]) -> Result<Value> {
         pad_strings_with_zeros(format, operands);
     }
 
-    // The library does not export its functions, so a second template has to call this one.
+    call_builtin("printf", &args)
+}
+
+/// The library does not export its functions, so a second template has to call them. The result is a string.
+pub(super) fn call_builtin(function: &str, args: &[Value]) -> Result<Value> {
     let names: Vec<String> = (0..args.len()).map(|n| format!("A{n}")).collect();
-    let text = format!("{{{{printf .{}}}}}", names.join(" ."));
-    let context: BTreeMap<String, Value> = names.into_iter().zip(args).collect();
+    let text = format!("{{{{{function} .{}}}}}", names.join(" ."));
+    let context: BTreeMap<String, Value> = names.into_iter().zip(args.to_vec()).collect();
     gotmpl::execute(&text, &context.into()).map(Value::from)
 }
 
@@ -368,7 +392,7 @@ fn join(budget: &Budget, args: &[Value]) -> Result<Value> {
 }
 
 /// Unlike the library's `index`, Go's needs no key, and gives an empty string for a missing label.
-fn index(args: &[Value]) -> Result<Value> {
+pub(super) fn index(args: &[Value]) -> Result<Value> {
     let Some((first, keys)) = args.split_first() else {
         return Err(error("index needs an argument"));
     };
@@ -383,7 +407,7 @@ fn index(args: &[Value]) -> Result<Value> {
     Ok(value)
 }
 
-fn error(message: impl Into<String>) -> TemplateError {
+pub(super) fn error(message: impl Into<String>) -> TemplateError {
     TemplateError::Exec(message.into())
 }
 

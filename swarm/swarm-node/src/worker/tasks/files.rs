@@ -46,19 +46,19 @@ pub(super) fn task_files(
     for source in sources {
         let path = source.target.path(source.is_secret)?;
         let content = if source.is_template {
-            let text = String::from_utf8_lossy(&source.content);
-            with_placeholders(config, assigned, |values| values.render(&text, &data))
-                .map_err(|error| {
-                    let problem = format!("the template {} is invalid", path.display());
+            with_placeholders(config, assigned, |values| {
+                values.render(&source.content, &data)
+            })
+            .map_err(|error| {
+                let problem = format!("the template {} is invalid", path.display());
 
-                    // The reason quotes the template, and ends up in logs and in `service ps`.
-                    if source.is_secret {
-                        format!("{problem}; the details would reveal the secret")
-                    } else {
-                        format!("{problem}: {error}")
-                    }
-                })?
-                .into_bytes()
+                // The reason quotes the template, and ends up in logs and in `service ps`.
+                if source.is_secret {
+                    format!("{problem}; the details would reveal the secret")
+                } else {
+                    format!("{problem}: {error}")
+                }
+            })?
         } else {
             source.content
         };
@@ -147,13 +147,12 @@ fn template_data(sources: &[Source<'_>], launch: &LaunchSpec) -> TemplateData {
     }
 
     for source in sources {
-        let texts = if source.is_secret {
+        let contents = if source.is_secret {
             &mut data.secrets
         } else {
             &mut data.configs
         };
-        let text = String::from_utf8_lossy(&source.content).into_owned();
-        texts.insert(source.target.name.clone(), text);
+        contents.insert(source.target.name.clone(), source.content.clone());
     }
 
     for (name, value) in launch

@@ -202,19 +202,69 @@ fn host_names_and_mounts_are_templates() {
 fn files_read_the_environment_and_other_files() {
     let data = TemplateData {
         env: [("USER".to_owned(), "app".to_owned())].into(),
-        secrets: [("app".to_owned(), "s3cret".to_owned())].into(),
+        secrets: [("app".to_owned(), b"s3cret".to_vec())].into(),
         configs: BTreeMap::new(),
     };
-    let render = |template| Placeholders::default().render(template, &data);
+    let render = |template: &str| Placeholders::default().render(template.as_bytes(), &data);
 
     let template = r#"{{or (env "HOST") "db"}} {{env "USER" | secret | printf "%q"}}"#;
-    assert_eq!(render(template).as_deref(), Ok(r#"db "s3cret""#));
+    assert_eq!(render(template).unwrap(), br#"db "s3cret""#);
 
     let error = render(r#"password {{config "app"}}"#).unwrap_err();
     assert_eq!(
         error.to_string(),
         r#"the task has no config with the target "app""#
     );
+}
+
+#[test]
+fn a_file_keeps_every_byte_of_its_text_and_of_what_it_inserts() {
+    // The last characters of Unicode are those that stand for invalid bytes during the rendering.
+    let unusual = "\u{feff}ö\u{a0}\u{fffd}\u{10ff41}\u{10ffff}\r\n";
+    let content = [&Vec::from_iter(0..=u8::MAX), unusual.as_bytes(), b"\xc3"].concat();
+    let data = TemplateData {
+        env: [("A".to_owned(), unusual.to_owned())].into(),
+        secrets: [("a".to_owned(), content.clone())].into(),
+        configs: [("a".to_owned(), content.clone())].into(),
+    };
+    let labels = Labels::from([("a".to_owned(), unusual.to_owned())]);
+
+    let actions = br#"{{secret "a"}}{{config "a" | printf "%s"}}{{env "A"}}{{.Service.Labels.a}}"#;
+    let rendered = values(&labels).render(&[&content, &actions[..]].concat(), &data);
+    assert_eq!(
+        rendered.unwrap(),
+        [content.repeat(3), unusual.repeat(2).into()].concat()
+    );
+}
+
+#[test]
+fn functions_see_the_bytes_of_a_secret_as_in_go() {
+    let data = TemplateData {
+        secrets: [("a".to_owned(), b"K\xf6\"\xc3\xb6".to_vec())].into(),
+        ..TemplateData::default()
+    };
+    let render = |action: &str| {
+        let template = format!(r#"{{{{$s := secret "a"}}}}{action}"#);
+        Placeholders::default().render(template.as_bytes(), &data)
+    };
+
+    for (action, expected) in [
+        ("{{len $s}} {{index $s 1}}", &b"5 246"[..]),
+        ("{{slice $s 1 4}}", b"\xf6\"\xc3"),
+        ("{{urlquery $s}}", b"K%F6%22%C3%B6"),
+        ("{{html $s}}", b"K\xf6&#34;\xc3\xb6"),
+        ("{{js $s}}", b"K\xf6\\\"\xc3\xb6"),
+        (
+            r#"{{printf "%d%% %x %5s" 7 $s $s}}"#,
+            b"7% 4bf622c3b6  K\xf6\"\xc3\xb6",
+        ),
+        (r#"{{printf "%q" $s}}"#, r#""K\xf6\"ö""#.as_bytes()),
+        ("\u{a0} {{- 1 -}}\n\x0c", b"\xc2\xa01\x0c"),
+    ] {
+        assert_eq!(render(action).unwrap(), expected, "{action}");
+    }
+    render(r#"{{printf "% x" $s}}"#).unwrap_err();
+    render("{{index $s 5}}").unwrap_err();
 }
 
 fn expand(template: &str) -> Result<String, PlaceholderError> {
