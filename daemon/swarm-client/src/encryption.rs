@@ -5,8 +5,10 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use age::{DecryptError, scrypt};
+use swarm_node::unstable::candidate_originals;
 
 use crate::out;
+use crate::passphrase::Passphrase;
 use crate::prompt::read_secret;
 
 /// Why a file could not be encrypted or decrypted.
@@ -22,6 +24,8 @@ pub enum EncryptionError {
         "the passphrase is empty, or was not repeated exactly; type it again, or use --passphrase-file"
     )]
     InvalidPassphrase,
+    #[error("the passphrase {flaw}; choose one short line of text, which you could also type")]
+    UnsuitablePassphrase { flaw: &'static str },
     #[error(
         "the file is not encrypted, or is damaged; if you trust it, leave out --passphrase-file"
     )]
@@ -46,13 +50,16 @@ pub(crate) struct EncryptArgs {
 
 impl EncryptArgs {
     /// Asks twice on a terminal, because a typing error would only show once the swarm is gone.
-    pub(crate) async fn passphrase(&self) -> Result<Option<String>, EncryptionError> {
+    pub(crate) async fn passphrase(&self) -> Result<Option<Passphrase>, EncryptionError> {
         let file = self.passphrase_file.as_deref();
         if !self.encrypt && file.is_none() {
             return Ok(None);
         }
 
         let first = passphrase(file, "Passphrase:").await?;
+        if let Some(flaw) = first.flaw() {
+            return Err(EncryptionError::UnsuitablePassphrase { flaw });
+        }
         if file.is_none()
             && io::stdin().is_terminal()
             && passphrase(None, "Repeat the passphrase:").await? != first
@@ -77,22 +84,37 @@ pub(crate) async fn read(
     decrypt(&bytes, &passphrase(passphrase_file, "Passphrase:").await?)
 }
 
-pub(crate) fn encrypt(plain: Vec<u8>, passphrase: Option<&str>) -> Vec<u8> {
+pub(crate) fn encrypt(plain: Vec<u8>, passphrase: Option<&Passphrase>) -> Vec<u8> {
     let Some(passphrase) = passphrase else {
         return plain;
     };
 
-    let mut recipient = scrypt::Recipient::new(passphrase.into());
+    let mut recipient = scrypt::Recipient::new(passphrase.as_typed().into());
     recipient.set_work_factor(WORK_FACTOR);
     age::encrypt(&recipient, &plain).expect("there is one recipient, and the output is in memory")
 }
 
 /// Rejects a plain file, because anybody could have written it.
-pub(crate) fn decrypt(bytes: &[u8], passphrase: &str) -> Result<Vec<u8>, EncryptionError> {
+pub(crate) fn decrypt(bytes: &[u8], passphrase: &Passphrase) -> Result<Vec<u8>, EncryptionError> {
     if !is_encrypted(bytes) {
         return Err(EncryptionError::NotEncrypted);
     }
 
+    // The passphrase is checked against the header, which is the same in all candidates.
+    'spellings: for spelling in passphrase.spellings() {
+        for candidate in candidate_originals(bytes) {
+            match decrypt_exact(&candidate, &spelling) {
+                Err(EncryptionError::WrongPassphrase) => continue 'spellings,
+                Err(EncryptionError::Damaged) => {}
+                result => return result,
+            }
+        }
+        return Err(EncryptionError::Damaged);
+    }
+    Err(EncryptionError::WrongPassphrase)
+}
+
+fn decrypt_exact(bytes: &[u8], passphrase: &str) -> Result<Vec<u8>, EncryptionError> {
     if bytes.starts_with(ARMOUR) {
         return Err(EncryptionError::OtherEncryption);
     }
@@ -110,10 +132,11 @@ pub(crate) fn decrypt(bytes: &[u8], passphrase: &str) -> Result<Vec<u8>, Encrypt
 }
 
 pub(crate) fn is_encrypted(bytes: &[u8]) -> bool {
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     bytes.starts_with(b"age-encryption.org/") || bytes.starts_with(ARMOUR)
 }
 
-async fn passphrase(file: Option<&Path>, prompt: &str) -> Result<String, EncryptionError> {
+async fn passphrase(file: Option<&Path>, prompt: &str) -> Result<Passphrase, EncryptionError> {
     let text = match file {
         Some(path) => fs::read_to_string(path).map_err(file_error(path))?,
         None => read_secret(prompt)
@@ -121,11 +144,11 @@ async fn passphrase(file: Option<&Path>, prompt: &str) -> Result<String, Encrypt
             .map_err(file_error(Path::new("/dev/stdin")))?,
     };
 
-    // Spaces count, as they do for the `age` program.
-    match text.trim_end_matches(['\r', '\n']) {
-        "" => Err(EncryptionError::InvalidPassphrase),
-        trimmed => Ok(trimmed.to_owned()),
+    let passphrase = Passphrase::new(&text);
+    if passphrase.is_empty() {
+        return Err(EncryptionError::InvalidPassphrase);
     }
+    Ok(passphrase)
 }
 
 fn file_error(path: &Path) -> impl FnOnce(io::Error) -> EncryptionError {
@@ -141,3 +164,45 @@ const ARMOUR: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 /// of this machine, so that a busy host would encrypt weakly, or refuse the file of a fast one.
 const WORK_FACTOR: u8 = 18;
 const MAX_WORK_FACTOR: u8 = 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_opens_after_an_editor_has_saved_it() {
+        let file = encrypt_quickly("right");
+        let crlf = Vec::from_iter(file.split(|byte| *byte == b'\n')).join(&b"\r\n"[..]);
+
+        for saved in [
+            [&file[..], b"\n"].concat(),
+            [b"\xef\xbb\xbf", &crlf[..], b"\r\n"].concat(),
+        ] {
+            assert_eq!(
+                decrypt(&saved, &Passphrase::new("right")).unwrap(),
+                b"plain"
+            );
+            let wrong = decrypt(&saved, &Passphrase::new("wrong"));
+            assert!(matches!(wrong, Err(EncryptionError::WrongPassphrase)));
+        }
+    }
+
+    #[test]
+    fn what_version_0_3_encrypted_with_a_whole_passphrase_file_opens() {
+        for (used, given) in [
+            ("\u{feff}a", "\u{feff}a\r\n"),
+            ("\u{feff}a", "a"),
+            ("\u{feff}a\r\nb", "\u{feff}a\r\nb\r\n"),
+            ("\na", "\na\n"),
+        ] {
+            let plain = decrypt(&encrypt_quickly(used), &Passphrase::new(given));
+            assert_eq!(plain.unwrap(), b"plain", "{given:?}");
+        }
+    }
+
+    fn encrypt_quickly(passphrase: &str) -> Vec<u8> {
+        let mut recipient = scrypt::Recipient::new(passphrase.into());
+        recipient.set_work_factor(2);
+        age::encrypt(&recipient, b"plain").unwrap()
+    }
+}

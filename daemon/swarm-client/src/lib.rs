@@ -21,6 +21,7 @@ pub mod encryption;
 pub mod escape;
 pub mod migrate;
 pub mod out;
+mod passphrase;
 mod private_file;
 pub mod prompt;
 pub mod system_error;

@@ -48,4 +48,4 @@ fn read_line() -> io::Result<String> {
     Ok(line)
 }
 
-const MAX_LINE_LEN: u64 = 1024;
+pub(crate) const MAX_LINE_LEN: u64 = 1024;

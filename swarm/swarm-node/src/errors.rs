@@ -44,6 +44,13 @@ pub(super) fn locked() -> RequestError {
     request_error(RequestErrorKind::NeedsOperator, |words| words.locked())
 }
 
+#[cfg(feature = "manager")]
+pub(super) fn plain_backup() -> RequestError {
+    request_error(RequestErrorKind::FailedPrecondition, |words| {
+        words.plain_backup()
+    })
+}
+
 pub(super) fn leave_locked() -> RequestError {
     request_error(RequestErrorKind::NeedsOperator, |words| {
         words.leave_locked()

@@ -12,6 +12,7 @@ pub use swarm_state::{
 pub use crate::{
     config::{InitRequest, JoinRequest, NodeConfig},
     manager::{
+        edited_file::candidate_originals,
         stored_log::{ReadLogError, read_log},
         temporary_states::ManagerHealth,
     },

@@ -17,6 +17,7 @@ use crate::{out, private_file};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The file contains all services, networks, secrets and keys. Anybody who has it can control the swarm.
+A swarm with autolock needs --encrypt or --passphrase-file.
 
 Examples:
   swarm-bin backup /root/swarm-$(date +%F).backup
@@ -72,7 +73,11 @@ impl BackupArgs {
     /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         let passphrase = self.encryption.passphrase().await?;
-        let answer = client.post_stream("/swarm/backup").await?.collect().await;
+        let path = format!(
+            "/swarm/backup?clientEncrypts={}",
+            u8::from(passphrase.is_some())
+        );
+        let answer = client.post_stream(&path).await?.collect().await;
         let backup = answer
             .map_err(|error| file_error(&self.file, io::Error::other(error)))?
             .to_bytes();
@@ -81,7 +86,7 @@ impl BackupArgs {
         if BackupSummary::check(&backup).is_ok_and(|summary| !summary.is_complete) {
             out::stderr_line(format_args!("warning: {INCOMPLETE}"));
         }
-        let backup = encryption::encrypt(backup.into(), passphrase.as_deref());
+        let backup = encryption::encrypt(backup.into(), passphrase.as_ref());
         private_file::write(&self.file, &backup).map_err(|error| file_error(&self.file, error))?;
 
         // Use stderr, because the backup itself may be going to stdout.

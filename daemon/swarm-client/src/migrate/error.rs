@@ -27,6 +27,10 @@ pub enum MigrateError {
     Damaged,
     #[error("the file has version {version}; import it with the swarm-bin that wrote it")]
     Version { version: u32 },
+    #[error(
+        "the swarm has autolock, and a plain export would give away its secrets; add --encrypt or --passphrase-file"
+    )]
+    NeedsEncryption,
     #[error(transparent)]
     Encryption(#[from] EncryptionError),
     #[error("{} exists, and may be all that is left of another swarm; choose another name, or give its passphrase if it is an encrypted export of this one", path.display())]

@@ -6,10 +6,12 @@ use std::path::Path;
 
 use aws_lc_rs::digest;
 use serde::{Deserialize, Serialize};
+use swarm_node::unstable::candidate_originals;
 
 use super::error::MigrateError;
 use super::snapshot::Snapshot;
 use crate::encryption::{self, decrypt, encrypt};
+use crate::passphrase::Passphrase;
 use crate::private_file;
 
 #[derive(Deserialize, Serialize)]
@@ -25,7 +27,7 @@ struct Header {
 pub(super) fn write(
     path: &Path,
     snapshot: &Snapshot,
-    passphrase: Option<&str>,
+    passphrase: Option<&Passphrase>,
 ) -> Result<(), MigrateError> {
     private_file::write(path, &encode(snapshot, passphrase)).map_err(MigrateError::file(path))
 }
@@ -41,7 +43,7 @@ pub(super) async fn read(
 pub(super) fn check_replaceable(
     path: &Path,
     swarm_id: &str,
-    passphrase: Option<&str>,
+    passphrase: Option<&Passphrase>,
 ) -> Result<(), MigrateError> {
     if !path.is_file() {
         return Ok(());
@@ -59,7 +61,7 @@ pub(super) fn check_replaceable(
     })
 }
 
-fn encode(snapshot: &Snapshot, passphrase: Option<&str>) -> Vec<u8> {
+fn encode(snapshot: &Snapshot, passphrase: Option<&Passphrase>) -> Vec<u8> {
     let content = serde_json::to_vec_pretty(snapshot).expect("all keys are strings");
     let header = Header {
         version: VERSION,
@@ -74,10 +76,17 @@ fn decode(plain: &[u8]) -> Result<Snapshot, MigrateError> {
     let (_, content) = parse(plain)?;
 
     // The parser's message could quote a secret.
-    serde_json::from_slice(content).map_err(|_| MigrateError::Damaged)
+    serde_json::from_slice(&content).map_err(|_| MigrateError::Damaged)
 }
 
-fn parse(bytes: &[u8]) -> Result<(Header, &[u8]), MigrateError> {
+fn parse(file: &[u8]) -> Result<(Header, Vec<u8>), MigrateError> {
+    candidate_originals(file)
+        .map(|candidate| parse_exact(&candidate))
+        .find(|result| !matches!(result, Err(MigrateError::Damaged)))
+        .unwrap_or(Err(MigrateError::Damaged))
+}
+
+fn parse_exact(bytes: &[u8]) -> Result<(Header, Vec<u8>), MigrateError> {
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
     let (Some(line), Some(content)) = (parts.next(), parts.next()) else {
         return Err(MigrateError::Damaged);
@@ -92,7 +101,7 @@ fn parse(bytes: &[u8]) -> Result<(Header, &[u8]), MigrateError> {
     if header.sha256 != checksum(&header.swarm, content) {
         return Err(MigrateError::Damaged);
     }
-    Ok((header, content))
+    Ok((header, content.to_vec()))
 }
 
 fn checksum(swarm: &str, content: &[u8]) -> String {
@@ -119,8 +128,22 @@ mod tests {
             "/tests/fixtures/0.3/swarm.export"
         ))
         .unwrap();
-        let recorded: Value = serde_json::from_slice(parse(&bytes).unwrap().1).unwrap();
+        let recorded: Value = serde_json::from_slice(&parse(&bytes).unwrap().1).unwrap();
         assert_eq!(difference(&decode(&bytes).unwrap(), &recorded), None);
+    }
+
+    #[test]
+    fn a_file_opens_after_an_editor_has_saved_it() {
+        let text = String::from_utf8(encode(&snapshot(), None)).unwrap();
+        for saved in [
+            format!("{text}\n"),
+            format!("\u{feff}{text}\n").replace('\n', "\r\n"),
+        ] {
+            assert_eq!(
+                decode(saved.as_bytes()).unwrap().secrets,
+                snapshot().secrets
+            );
+        }
     }
 
     #[test]
@@ -128,7 +151,7 @@ mod tests {
         let bytes = encode(&snapshot(), None);
         assert_eq!(decode(&bytes).unwrap().secrets, snapshot().secrets);
         assert!(matches!(
-            decrypt(&bytes, "right"),
+            decrypt(&bytes, &Passphrase::new("right")),
             Err(EncryptionError::NotEncrypted)
         ));
 
@@ -142,28 +165,33 @@ mod tests {
 
     #[test]
     fn an_encrypted_file_is_read_or_replaced_only_with_its_passphrase() {
-        let bytes = encode(&snapshot(), Some("right"));
+        let bytes = encode(&snapshot(), Some(&Passphrase::new("right")));
         assert!(!String::from_utf8_lossy(&bytes).contains("swordfish"));
         assert!(matches!(
-            decrypt(&bytes, "wrong"),
+            decrypt(&bytes, &Passphrase::new("wrong")),
             Err(EncryptionError::WrongPassphrase)
         ));
         assert!(matches!(
-            decrypt(&bytes[..bytes.len() - 1], "right"),
+            decrypt(&bytes[..bytes.len() - 1], &Passphrase::new("right")),
             Err(EncryptionError::Damaged)
         ));
 
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, bytes).unwrap();
-        check_replaceable(file.path(), "old", Some("right")).unwrap();
-        check_replaceable(file.path(), "new", Some("right")).unwrap_err();
+        check_replaceable(file.path(), "old", Some(&Passphrase::new("right"))).unwrap();
+        check_replaceable(file.path(), "new", Some(&Passphrase::new("right"))).unwrap_err();
         check_replaceable(file.path(), "old", None).unwrap_err();
     }
 
     #[test(programs("age", "script"))]
     fn the_standard_tool_opens_an_encrypted_file() {
         let dir = tempfile::tempdir().unwrap();
-        write(&dir.path().join("export"), &snapshot(), Some("right")).unwrap();
+        write(
+            &dir.path().join("export"),
+            &snapshot(),
+            Some(&Passphrase::new("right")),
+        )
+        .unwrap();
 
         // It reads a passphrase only from a terminal.
         let line = "echo right | script -qec 'age --decrypt -o plain export' /dev/null";

@@ -183,6 +183,12 @@ impl Errors for Docker {
         )
     }
 
+    fn plain_backup(&self) -> String {
+        "the swarm has autolock, and a plain backup would give away its secrets and its unlock key; \
+         use `swarm-bin backup` with --encrypt or --passphrase-file"
+            .to_owned()
+    }
+
     fn locked_log(&self) -> String {
         "the log is encrypted with the unlock key, which `docker swarm unlock-key` prints on \
          another manager"

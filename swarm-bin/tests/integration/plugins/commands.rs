@@ -114,7 +114,24 @@ fn keys_tokens_and_certificates_are_replaced_and_a_manager_is_unlocked() {
         assert_eq!(host.run(command), after, "{command}");
     }
 
+    let home = &cluster.session().home;
+    for file in ["backup", "/dev/stdout"] {
+        let refused = cluster.swarm_bin(0, &format!("backup {file}"));
+        assert_eq!(refused.stdout, "");
+        assert!(refused.expect_error().contains("has autolock"));
+    }
+    assert!(!home.join("backup").exists());
+    std::fs::write(home.join("passphrase"), "swordfish").unwrap();
+    host.run("backup encrypted --passphrase-file passphrase");
+    host.run("restore encrypted --passphrase-file passphrase --check");
+
     host.run("swarm update --autolock=false --cert-expiry 720h");
+    host.run("backup backup");
+    let backup = std::fs::read(home.join("backup")).unwrap();
+    let crlf = Vec::from_iter(backup.split(|byte| *byte == b'\n')).join(&b"\r\n"[..]);
+    std::fs::write(home.join("backup"), [&crlf[..], b"\r\n"].concat()).unwrap();
+    host.run("restore backup --check");
+
     let info = host.json("info --json");
     let expiry = &info["Swarm"]["Cluster"]["Spec"]["CAConfig"]["NodeCertExpiry"];
     assert_eq!(expiry, 720 * 3600 * 1_000_000_000_u64);

@@ -170,6 +170,13 @@ pub trait Errors {
         )
     }
 
+    /// A backup of a cluster with autolock would not be encrypted.
+    fn plain_backup(&self) -> String {
+        "the managers are locked, and a plain backup would give away the cluster's secrets and its unlock key; \
+         encrypt the result of `RawNode::backup_for_encryption` instead"
+            .to_owned()
+    }
+
     /// A stored log cannot be read without the unlock key.
     fn locked_log(&self) -> String {
         "the log is encrypted with the cluster's unlock key".to_owned()

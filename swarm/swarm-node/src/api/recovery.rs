@@ -77,7 +77,8 @@ impl Cluster {
     /// - **Needs:** a manager, but no leader.
     ///
     /// # Errors
-    /// `Host` if the data directory cannot be read.
+    /// `Host` if the data directory cannot be read; `FailedPrecondition` if the managers are locked with an unlock
+    /// key, which only the daemon and the `unstable` feature can do.
     pub async fn backup(&self) -> Result<Vec<u8>, Error> {
         let raw = &self.node.raw;
         raw.require_manager_role()

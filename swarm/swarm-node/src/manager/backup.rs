@@ -12,13 +12,24 @@ use overlay_raft::{Snapshot, SoleMember, StateMachine as _};
 use serde::{Deserialize, Serialize};
 use swarm_state::{Command, NodeId, RequestError, State, Timestamp, object::Cluster};
 
-use super::{Manager, ReplicatedState, certificates::issue_certificate, raft_group::open_log};
+use super::{
+    Manager, ReplicatedState, autolock, certificates::issue_certificate,
+    edited_file::candidate_originals, raft_group::open_log,
+};
 use crate::{
     clock,
-    errors::{host_error, internal, invalid_argument},
+    errors::{host_error, internal, invalid_argument, plain_backup},
     security::{CertRole, NodeIdentity, NodeKey, store},
     state_file::{StateFile, VersionStamp, identity_dir},
 };
+
+/// How the receiver of a backup is going to store it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum BackupStorage {
+    Plain,
+    #[cfg(feature = "unstable")]
+    Encrypted,
+}
 
 /// A backup that has been checked.
 pub(crate) struct Backup {
@@ -51,6 +62,7 @@ pub(crate) async fn create(
     manager: &Manager,
     data_dir: &Path,
     is_complete: bool,
+    storage: BackupStorage,
 ) -> Result<Vec<u8>, RequestError> {
     let snapshot = manager
         .raft
@@ -58,6 +70,13 @@ pub(crate) async fn create(
         .await
         .map_err(|error| manager.request_error(&error))?
         .to_bytes();
+
+    // The snapshot has everything that autolock protects, and the unlock key as well. Checking afterwards also
+    // covers a swarm that was locked in the meantime.
+    if storage == BackupStorage::Plain && autolock::unlock_key(manager).is_some() {
+        return Err(plain_backup());
+    }
+
     let header = BackupHeader {
         created_at: clock::now(),
         is_complete,
@@ -78,30 +97,10 @@ pub(crate) async fn create(
 }
 
 /// Checks a backup before anything is changed.
-pub(crate) fn parse(backup: &[u8]) -> Result<Backup, RequestError> {
-    let end_of_line = backup
-        .iter()
-        .position(|byte| *byte == b'\n')
-        .ok_or_else(not_a_backup)?;
-    let (first_line, snapshot) = backup.split_at(end_of_line + 1);
+pub(crate) fn parse(file: &[u8]) -> Result<Backup, RequestError> {
+    let (header, snapshot) = find_intact(file)?;
 
-    // Check the version first, or the backup of a distant one would be reported as corrupt.
-    let stamp: HeaderStamp = serde_json::from_slice(first_line).map_err(|_| not_a_backup())?;
-    if let Err(error) = stamp.membership.check() {
-        return Err(invalid_argument(format!(
-            "cannot restore the backup: {error}"
-        )));
-    }
-
-    let header: BackupHeader = serde_json::from_slice(first_line).map_err(|_| not_a_backup())?;
-
-    if header.sha256 != sha256(snapshot) {
-        return Err(invalid_argument(
-            "the backup is damaged: its digest is wrong",
-        ));
-    }
-
-    let snapshot = Snapshot::from_bytes(snapshot.to_vec().into())
+    let snapshot = Snapshot::from_bytes(snapshot.into())
         .map_err(|error| invalid_argument(error.to_string()))?;
     let mut replayed = ReplicatedState::detached();
     replayed
@@ -116,6 +115,37 @@ pub(crate) fn parse(backup: &[u8]) -> Result<Backup, RequestError> {
         cluster,
         snapshot,
     })
+}
+
+/// Returns the header, and the snapshot that has its digest.
+fn find_intact(file: &[u8]) -> Result<(BackupHeader, Vec<u8>), RequestError> {
+    for mut first_line in candidate_originals(file) {
+        let end_of_line = first_line
+            .iter()
+            .position(|byte| *byte == b'\n')
+            .ok_or_else(not_a_backup)?;
+        let snapshot = first_line.split_off(end_of_line + 1);
+
+        let header = parse_header(&first_line)?;
+        if header.sha256 == sha256(&snapshot) {
+            return Ok((header, snapshot));
+        }
+    }
+    Err(invalid_argument(
+        "the backup is damaged: its digest is wrong",
+    ))
+}
+
+fn parse_header(line: &[u8]) -> Result<BackupHeader, RequestError> {
+    // Check the version first, or the backup of a distant one would be reported as corrupt.
+    let stamp: HeaderStamp = serde_json::from_slice(line).map_err(|_| not_a_backup())?;
+    if let Err(error) = stamp.membership.check() {
+        return Err(invalid_argument(format!(
+            "cannot restore the backup: {error}"
+        )));
+    }
+
+    serde_json::from_slice(line).map_err(|_| not_a_backup())
 }
 
 /// Parses the input as a backup and as the Raft snapshot inside one. The fuzzer could not get past

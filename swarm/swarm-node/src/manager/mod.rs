@@ -13,7 +13,7 @@
 //! | decide who may join and connect | `access`, `joins`, `certificates` |
 //! | serve the node that it runs on | `running`, `temporary_states` |
 //! | protect its files | `autolock`, `unlock` |
-//! | recover from a disaster | `backup`, `sole_member`, `forced_options`, `greeting`, `returns`, `stored_log` |
+//! | recover from a disaster | `backup`, `edited_file`, `sole_member`, `forced_options`, `greeting`, `returns`, `stored_log` |
 //!
 //! Without the `manager` feature, `absent.rs` replaces this module.
 
@@ -26,6 +26,7 @@ mod catalog_feed;
 mod certificates;
 mod control;
 mod diagnosis;
+pub(crate) mod edited_file;
 pub(crate) mod forced_options;
 mod greeting;
 mod joins;

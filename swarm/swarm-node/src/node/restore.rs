@@ -16,7 +16,7 @@ use crate::{
     config::InitRequest,
     errors::{internal, invalid_argument},
     manager::{
-        backup::{self, Backup},
+        backup::{self, Backup, BackupStorage},
         bootstrap,
         sole_member::{begin_epoch, sole_member},
     },
@@ -40,8 +40,24 @@ impl RawNode {
     /// Without a leader, it contains what this manager has applied.
     ///
     /// # Errors
-    /// This node is not a manager.
+    /// This node is not a manager, or the swarm has autolock.
     pub async fn backup(&self) -> Result<Vec<u8>, RequestError> {
+        self.backup_for(BackupStorage::Plain).await
+    }
+
+    /// Like [`backup`](Self::backup), but also for a swarm with autolock. The caller must encrypt the result
+    /// before it stores it.
+    ///
+    /// # Errors
+    /// This node is not a manager.
+    #[cfg(feature = "unstable")]
+    pub async fn backup_for_encryption(&self) -> Result<Vec<u8>, RequestError> {
+        self.require_manager_role().await?;
+        self.call("backup", self.backup_for(BackupStorage::Encrypted))
+            .await
+    }
+
+    async fn backup_for(&self, storage: BackupStorage) -> Result<Vec<u8>, RequestError> {
         let barrier = self.read_barrier().await;
         let manager = self.manager()?;
 
@@ -50,7 +66,13 @@ impl RawNode {
             barrier.clone()?;
         }
         manager.replay_log().await;
-        backup::create(&manager, &self.inner.config.data_dir, barrier.is_ok()).await
+        backup::create(
+            &manager,
+            &self.inner.config.data_dir,
+            barrier.is_ok(),
+            storage,
+        )
+        .await
     }
 
     /// Restores a swarm from a backup, with this node as its only manager.

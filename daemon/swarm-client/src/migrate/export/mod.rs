@@ -26,6 +26,7 @@ use super::{file, portable};
 use crate::daemon_address::DaemonAddress;
 use crate::encryption::EncryptArgs;
 use crate::out;
+use crate::passphrase::Passphrase;
 
 pub use helper::HelperArgs;
 
@@ -77,7 +78,8 @@ impl ExportArgs {
         let settings = swarm.settings().await?;
 
         let passphrase = self.encryption.passphrase().await?;
-        file::check_replaceable(&self.file, &settings.id, passphrase.as_deref())?;
+        check_protection(&settings, passphrase.as_ref())?;
+        file::check_replaceable(&self.file, &settings.id, passphrase.as_ref())?;
 
         let mut report = Report::default();
         let snapshot = self.read(&swarm, &settings, &mut report).await?;
@@ -103,7 +105,7 @@ impl ExportArgs {
         }
 
         report.steps = steps::remaining(&swarm, &snapshot, &data_paths, &self.file).await?;
-        file::write(&self.file, &snapshot, passphrase.as_deref())?;
+        file::write(&self.file, &snapshot, passphrase.as_ref())?;
         out::stderr_line(format_args!("saved the swarm in {}", self.file.display()));
         report.print(self.json);
         Ok(())
@@ -167,6 +169,18 @@ impl ExportArgs {
     }
 }
 
+/// Autolock keeps the secrets off the managers' disks, and so must the export. Docker knows nothing of exports,
+/// so unlike for a backup, the daemon cannot decide this.
+fn check_protection(
+    settings: &SwarmView,
+    passphrase: Option<&Passphrase>,
+) -> Result<(), MigrateError> {
+    if settings.spec.encryption_config.auto_lock_managers && passphrase.is_none() {
+        return Err(MigrateError::NeedsEncryption);
+    }
+    Ok(())
+}
+
 /// The settings that an import needs. An export must not let its reader join the swarm.
 fn without_credentials(settings: &SwarmView) -> SwarmView {
     SwarmView {
@@ -183,7 +197,17 @@ fn without_credentials(settings: &SwarmView) -> SwarmView {
 mod tests {
     use serde_json::{from_value, json, to_string};
 
-    use super::{SwarmView, without_credentials};
+    use super::{Passphrase, SwarmView, check_protection, without_credentials};
+
+    #[test]
+    fn a_swarm_with_autolock_is_exported_only_with_a_passphrase() {
+        let mut settings = SwarmView::default();
+        check_protection(&settings, None).unwrap();
+
+        settings.spec.encryption_config.auto_lock_managers = true;
+        check_protection(&settings, None).unwrap_err();
+        check_protection(&settings, Some(&Passphrase::new("a"))).unwrap();
+    }
 
     #[test]
     fn an_export_has_no_join_token() {

@@ -9,14 +9,20 @@ use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::{Params, read_body};
 
-/// `POST /swarm/backup`: the swarm's state with all secrets and keys.
+/// `POST /swarm/backup`: the swarm's state with all secrets and keys. With autolock, only a client that encrypts
+/// the response gets it, and says so with `clientEncrypts=1`.
 ///
 /// This is a POST even though it changes nothing, because socket proxies that grant read-only access filter
 /// by method and would let a GET leak every secret.
 pub(crate) async fn backup(
     State(app): State<AppState>,
+    params: Params,
 ) -> Result<([(HeaderName, &'static str); 1], Vec<u8>), ApiError> {
-    let backup = app.node.cluster().backup().await?;
+    let backup = if params.flag("clientEncrypts") {
+        app.node.raw().backup_for_encryption().await?
+    } else {
+        app.node.cluster().backup().await?
+    };
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], backup))
 }
 
