@@ -25,6 +25,9 @@ pub struct EngineStatus {
     pub incompatibility: Option<String>,
     /// Whether the engine is a node of a swarm of its own.
     pub is_in_swarm_mode: bool,
+    /// Whether the engine has authorization plugins. They would not see a container's requests for the swarm, so
+    /// a mount of the engine's socket is then left as it is.
+    pub has_authorization_plugins: bool,
     /// The engine's labels, available to placement constraints as `engine.labels`.
     pub labels: BTreeMap<String, String>,
     /// What services can reserve on this node besides CPUs and memory, such as GPUs.

@@ -1,7 +1,7 @@
 //! Turns what a swarm reports into specifications without IDs, which another swarm can accept.
 
 use swarm_api::{EndpointSettings, NetworkView, ServiceView, move_networks_into_template};
-use swarm_state::spec::{IpamConfig, NetworkSpec, ServiceSpec, VXLAN_ID_LIST};
+use swarm_state::spec::{BuiltInImage, IpamConfig, NetworkSpec, ServiceSpec, VXLAN_ID_LIST};
 
 use super::swarm::Swarm;
 use crate::api::{ApiError, encode};
@@ -49,6 +49,13 @@ pub(super) async fn service(swarm: &Swarm, service: &ServiceView) -> Result<Serv
     }
 
     if let Some(container) = &mut spec.task_template.container_spec {
+        // In a Docker swarm, `hello` is always the user's own image.
+        if swarm.is_docker
+            && let Some(name) = BuiltInImage::full_name_of_namesake(&container.image)
+        {
+            container.image = name;
+        }
+
         for secret in &mut container.secrets {
             secret.secret_id.clear();
         }

@@ -10,6 +10,7 @@ pub(crate) mod extract;
 pub(crate) mod filters;
 pub(crate) mod handlers;
 pub(crate) mod json;
+mod own_image;
 pub(crate) mod schema;
 pub(crate) mod validate;
 pub(crate) mod version;

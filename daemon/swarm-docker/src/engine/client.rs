@@ -98,6 +98,10 @@ impl Engine {
         (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
     }
 
+    pub(super) const fn has_authorization_plugins(&self) -> bool {
+        self.status.has_authorization_plugins
+    }
+
     pub(crate) fn is_podman(&self) -> bool {
         self.status.name == "Podman"
     }

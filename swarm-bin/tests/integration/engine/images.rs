@@ -10,6 +10,7 @@ use super::{Host, IDLE};
 
 with_each_engine!(
     images_are_pulled_with_the_credentials_of_service_or_node,
+    an_own_image_named_hello_wins_over_the_built_in_server,
     only_pulled_images_are_removed,
     only_images_from_the_registry_follow_their_tag
 );
@@ -148,6 +149,41 @@ fn the_image_of_the_tutorial_has_a_stand_in() {
     host.sh("engine tag busybox huyinghuan/helloworld");
     host.create("real", &IDLE.replace("busybox", "huyinghuan/helloworld"));
     assert_ne!(host.container("real"), "");
+}
+
+fn an_own_image_named_hello_wins_over_the_built_in_server(layer: &str) {
+    let host = Host::with_swarm(layer);
+    let image_of = |service| {
+        host.sh(&format!(
+            "docker service inspect -f '{{{{.Spec.TaskTemplate.ContainerSpec.Image}}}}' {service}"
+        ))
+    };
+    host.create("ours", "hello:2");
+    assert_eq!(host.container("ours"), "");
+
+    // The node decides by itself for a service that is older than the image.
+    host.sh("engine tag busybox hello:2");
+    host.create(
+        "later",
+        &format!("--replicas 0 {}", IDLE.replace("busybox", "hello:3")),
+    );
+    host.sh("engine tag busybox hello:3; docker service scale -d later=1");
+    assert_ne!(host.container("later"), "");
+    assert_eq!(image_of("later"), "hello:3");
+
+    // Otherwise the manager makes sure that no other node runs the built-in server instead.
+    host.create(
+        "own",
+        &format!("--read-only {}", IDLE.replace("busybox", "hello:2")),
+    );
+    assert_ne!(host.container("own"), "");
+    assert!(image_of("own").ends_with("/hello:2"));
+
+    host.create(
+        "pinned",
+        &format!("--replicas 0 hello@sha256:{}", "1".repeat(64)),
+    );
+    assert!(image_of("pinned").starts_with("docker.io/library/hello"));
 }
 
 #[test(slow, root)]

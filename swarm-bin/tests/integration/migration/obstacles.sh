@@ -7,7 +7,7 @@ here="--constraint node.hostname==node01"
 docker network create -d overlay --attachable --subnet 10.77.0.0/24 private
 docker network create -d overlay --attachable front
 
-docker run -d --name fixed --network private --ip 10.77.0.50 --network-alias web --label allow-from=none -p 80 busybox sleep 9999
+docker run -d --name fixed --network private --ip 10.77.0.50 --network-alias web --network-alias web.front --label allow-from=none -p 80 busybox sleep 9999
 docker create --name options --network name=front,driver-opt=a=b --link fixed --link-local-ip 169.254.1.1 -p 9:9/sctp busybox
 docker run -d --name squatter -p 8080:80 -v /var/run/docker.sock:/api.sock busybox sleep 9999
 
@@ -22,7 +22,7 @@ while docker service ls | grep -q 0/1; do sleep 0.5; done
 
 ssh node02 docker run -d --network front busybox sleep 9999
 docker commit squatter rebuilt
-create hello --replicas 0 hello
+create hello --replicas 0 builtin/hello
 create stopped $here --replicas 0 --mount source=notes,target=/data busybox
 create failed $here --restart-condition none busybox false
 until docker service ps failed | grep Failed; do sleep 0.5; done

@@ -55,6 +55,43 @@ fn containers_that_mount_dockers_socket_see_the_swarm() {
     expect_swarm(&node, "installer", TARGETS);
 }
 
+#[test(slow, root)]
+fn a_socket_that_authorization_plugins_guard_is_not_replaced() {
+    let node = add_node(&Site::new(), "manager", "docker");
+    node.write(
+        "/root/plugin.py",
+        include_str!("../migration/authorization_plugin.py"),
+    );
+    node.start("plugin", "/usr/bin/python3 plugin.py");
+    node.write("/etc/docker/plugins/allow.spec", "tcp://127.0.0.1:8111");
+    node.write(
+        "/etc/docker/daemon.json",
+        r#"{"authorization-plugins": ["allow"]}"#,
+    );
+    node.stop("daemon", "TERM");
+    node.stop("engine", "TERM");
+    node.start_engine();
+    node.start_daemon();
+
+    node.sh(&format!(
+        "docker swarm init --advertise-addr eth1
+         docker {RUN} --name alone -v {SOCKET}:/engine -v /run:/parent -v /run/swarm-bin.sock:/own {PROGRAMS} {SLEEP}
+         docker service create -d --name task --no-resolve-image --mount type=bind,src={SOCKET},dst=/engine {SLEEP}"
+    ));
+    expect_swarm(&node, "alone", "/own");
+
+    let of_engine = node.sh(&format!("stat -Lc %d:%i {SOCKET}"));
+    for place in [
+        "alone stat /engine",
+        "alone stat /parent/docker.sock",
+        "$(docker ps -qf name=task.1) stat /engine",
+    ] {
+        node.eventually(&format!(
+            "docker exec {place} -c %d:%i | grep -x {of_engine}"
+        ));
+    }
+}
+
 /// Coolify mounts root's `config.json` into the container that runs `docker`.
 #[test(slow, root)]
 fn the_handbooks_wrapper_needs_no_context() {

@@ -13,7 +13,7 @@ pub struct EngineConfig {
     /// Which engine to use. Defaults to the first one found.
     pub engine: EngineChoice,
     /// The socket to substitute when a task bind mounts `/var/run/docker.sock` or another path to the
-    /// engine's socket. By default, tasks get whatever is at that path.
+    /// engine's socket. By default, and if the engine has authorization plugins, tasks get whatever is at that path.
     pub api_socket: Option<PathBuf>,
     /// Whether to run the built-in stand-in for `huyinghuan/helloworld` even if the engine could
     /// pull the real image. Defaults to `false`.

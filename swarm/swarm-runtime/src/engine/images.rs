@@ -285,6 +285,12 @@ fn read_record(path: &Path) -> Result<BTreeSet<String>, LoadError> {
     Ok(complete.map(str::to_owned).collect())
 }
 
+/// Whether the engine has the image.
+pub(super) async fn exists(client: &Client, image: &str) -> Result<bool, RuntimeError> {
+    let found = inspect(client, image).await;
+    Ok(found.map_err(engine_error(INSPECT))?.is_some())
+}
+
 async fn inspect(client: &Client, image: &str) -> Result<Option<Image>, EngineError> {
     client.get(&format!("/images/{image}/json")).find().await
 }

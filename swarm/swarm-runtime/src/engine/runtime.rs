@@ -21,7 +21,7 @@ use super::{
     create_request::mounts,
     discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
     exec, image_hold,
-    images::{ImageRequest, Images},
+    images::{self, ImageRequest, Images},
     monitor, name_probe, networks, options,
     own_mounts::EtcDir,
     recovery,
@@ -83,6 +83,8 @@ enum Place {
     Engine,
     /// In the engine if it can pull the image, otherwise as the built-in stand-in.
     EngineOrStandIn,
+    /// In the engine if it already has an image of that name, otherwise as the built-in server.
+    EngineOrBuiltIn,
 }
 
 impl EngineRuntime {
@@ -166,6 +168,7 @@ impl EngineRuntime {
         match BuiltInImage::parse(&launch.image) {
             None => Place::Engine,
             Some(BuiltInImage::HelloWorld) if launch.spec.needs_engine() => Place::Engine,
+            Some(BuiltInImage::Hello) if engine.works() => Place::EngineOrBuiltIn,
             Some(_) if self.shared.config.prefers_stand_in => Place::Process,
             Some(BuiltInImage::HelloWorld) if engine.works() => Place::EngineOrStandIn,
             Some(_) => Place::Process,
@@ -221,6 +224,21 @@ impl EngineRuntime {
         lock(&self.prepared).insert(launch.task.clone(), images);
         Ok(prepared)
     }
+
+    /// An image that the engine lacks is not pulled, because anybody may own that name in a registry.
+    async fn prepare_own_or_built_in(
+        &self,
+        launch: &LaunchSpec,
+        progress: &(dyn Fn(String) + Sync),
+    ) -> Result<PreparedTask, RuntimeError> {
+        let engine = self.shared.require_engine().await?;
+        if images::exists(&engine.client, &launch.image).await? {
+            return self.prepare_images(launch, progress, false).await;
+        }
+
+        self.processes.check(launch)?;
+        self.processes.prepare(launch, progress).await
+    }
 }
 
 impl TaskRuntime for EngineRuntime {
@@ -228,6 +246,8 @@ impl TaskRuntime for EngineRuntime {
         match self.place(launch) {
             Place::Engine => options::check_spec(&launch.spec),
             Place::Process | Place::EngineOrStandIn => self.processes.check(launch),
+            // What is supported depends on the image, so `prepare` checks that.
+            Place::EngineOrBuiltIn => Ok(()),
         }
     }
 
@@ -250,6 +270,7 @@ impl TaskRuntime for EngineRuntime {
                 Ok(prepared)
             }
             .boxed(),
+            Place::EngineOrBuiltIn => self.prepare_own_or_built_in(launch, progress).boxed(),
         }
     }
 
@@ -317,7 +338,7 @@ impl TaskRuntime for EngineRuntime {
     ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>> {
         let is_prepared = lock(&self.prepared).remove(&launch.task).is_some();
 
-        // For an image with a stand-in, `prepare` has already decided: only a successful pull
+        // For an image with a built-in alternative, `prepare` has already decided: only the real one
         // leaves an entry in `prepared`.
         if is_prepared || self.place(launch) == Place::Engine {
             async move {

@@ -56,6 +56,7 @@ pub(super) async fn save_labels(data_dir: &Path, labels: &BTreeMap<String, Strin
 
 fn apply(info: SystemInfo, status: &mut EngineStatus) {
     status.incompatibility = info.incompatibility().map(str::to_owned);
+    status.has_authorization_plugins = !info.plugins.authorization.is_empty();
     status.generic_resources = info.generic_resources;
     status.labels = info
         .labels

@@ -283,7 +283,10 @@ impl Starter {
             .filter(|mount| mount.kind() == Some(MountKind::Bind))
             .map(|mount| mount.source.clone())
             .collect();
-        if sources.is_empty() || self.shared.config.api_socket.is_none() {
+        if sources.is_empty()
+            || self.shared.config.api_socket.is_none()
+            || self.engine.status.has_authorization_plugins
+        {
             return Vec::new();
         }
 

@@ -1,12 +1,12 @@
 //! What a task needs from its node: which images and options work only with a container engine.
 
 use super::lenient::is_default;
-use super::{ContainerSpec, Storage, TaskSpec};
+use super::{ContainerSpec, Mount, Storage, TaskSpec};
 
 /// An image that every node can run, even without a container engine.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum BuiltInImage {
-    /// A small HTTP server.
+    /// A small HTTP server, which runs unless the node's engine has an image of that name.
     Hello,
     /// The image used in Docker's tutorials. If no engine can pull it, [`Hello`](Self::Hello) runs in its place.
     HelloWorld,
@@ -52,6 +52,22 @@ impl BuiltInImage {
             "huyinghuan/helloworld" => Some(Self::HelloWorld),
             _ => None,
         }
+    }
+
+    /// If the image is called `hello`, returns the full name that Docker gives it, which is never taken for ours.
+    ///
+    /// ```
+    /// use swarm_state::spec::BuiltInImage;
+    ///
+    /// let name = BuiltInImage::full_name_of_namesake("hello:2").unwrap();
+    /// assert_eq!(name, "docker.io/library/hello:2");
+    /// assert_eq!(BuiltInImage::parse(&name), None);
+    /// assert_eq!(BuiltInImage::full_name_of_namesake("builtin/hello"), None);
+    /// ```
+    pub fn full_name_of_namesake(image: &str) -> Option<String> {
+        let name = image.strip_prefix("docker.io/").unwrap_or(image);
+        let is_namesake = name.starts_with("hello") && Self::parse(image) == Some(Self::Hello);
+        is_namesake.then(|| format!("docker.io/library/{name}"))
     }
 }
 
@@ -135,6 +151,18 @@ impl TaskSpec {
             .iter()
             .map(Storage::of)
             .any(Storage::holds_data)
+    }
+
+    /// The mounts whose data is on the disk of the task's node.
+    pub(crate) fn local_mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.mounts()
+            .iter()
+            .filter(|mount| Storage::of(mount).is_on_local_disk())
+    }
+
+    /// Whether the task keeps data on its node's disk.
+    pub(crate) fn has_local_data(&self) -> bool {
+        self.local_mounts().next().is_some()
     }
 
     fn has_limits(&self) -> bool {

@@ -216,7 +216,7 @@ async fn check_engines(swarm: &Swarm, report: &mut Report) -> Result<(), ApiErro
             );
         }
         if !info.plugins.authorization.is_empty() {
-            let detail = "its authorization plugins will not see the requests for services, secrets and other swarm objects";
+            let detail = "its authorization plugins will not see the requests for services, secrets and other swarm objects, so a container that needs those must mount /run/swarm-bin.sock instead of docker.sock";
             report.add(Status::Differs, object, detail);
         }
     }

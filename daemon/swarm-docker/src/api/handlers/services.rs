@@ -15,6 +15,7 @@ use crate::api::app::{AppState, warning};
 use crate::api::error::{ApiError, truncated};
 use crate::api::extract::{Params, Spec};
 use crate::api::handlers::networks;
+use crate::api::own_image;
 use crate::api::schema::with_newer_fields;
 use crate::api::validate::check_service;
 use crate::api::version::ApiVersion;
@@ -79,7 +80,8 @@ pub(crate) async fn create(
     }
 
     spec.registry_auth = registry_auth(&headers)?;
-    let spec = Box::new(normalise(&app, spec)?);
+    let mut spec = Box::new(normalise(&app, spec)?);
+    own_image::qualify(&app, &mut spec).await;
     let rejection = rejection_warning(&app, &spec);
     let unencrypted = app.node.raw().unencrypted_ingress(&spec);
 
@@ -115,6 +117,12 @@ pub(crate) async fn update(
     spec.registry_auth = registry_auth(&headers)?.or(stored_auth);
     let mut spec = Box::new(normalise(&app, spec)?);
     swarm_state::reconcile::keep_migrated(&service.spec, &mut spec);
+
+    // Another name replaces all tasks, which scaling a service must not do.
+    let (old, new) = (&service.spec.task_template, &spec.task_template);
+    if old.image() != new.image() || old.force_update != new.force_update {
+        own_image::qualify(&app, &mut spec).await;
+    }
 
     // A rollback ignores the specification in the request.
     let rejection = if rollback {

@@ -80,6 +80,8 @@ struct Host {
     sockets: Arc<ContainerSockets>,
     engine: PathBuf,
     is_podman: bool,
+    /// Whether authorization plugins guard the engine's socket. Ours would lead around them.
+    is_guarded: bool,
 }
 
 impl<'a> Bind<'a> {
@@ -119,6 +121,7 @@ impl Host {
             sockets: Arc::clone(&app.sockets),
             engine: engine.socket().to_owned(),
             is_podman: engine.is_podman(),
+            is_guarded: engine.has_authorization_plugins(),
         }
     }
 
@@ -189,13 +192,14 @@ impl Host {
             return Some(Original::Daemon);
         }
 
-        is_engine_socket(source, &self.engine, self.is_podman).then_some(Original::Engine)
+        (!self.is_guarded && is_engine_socket(source, &self.engine, self.is_podman))
+            .then_some(Original::Engine)
     }
 
     /// Where Docker's socket appears in a container that mounts a directory above it.
     fn socket_below(&self, bind: &Bind<'_>) -> Option<PathBuf> {
         // A mount below a shared one would propagate to the host, and hide the engine from us.
-        if self.is_podman || bind.is_shared {
+        if self.is_podman || self.is_guarded || bind.is_shared {
             return None;
         }
 
