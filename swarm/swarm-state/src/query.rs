@@ -2,16 +2,19 @@
 
 use std::fmt::Display;
 use std::str::FromStr;
+use std::time::Duration;
 
 use crate::object::{
     AttachmentGrant, Cluster, Config, EngineNetwork, Network, Node, Readiness, Secret, Service,
     Task, TaskState,
 };
-use crate::spec::{NetworkTarget, NodeRole, NodeState, ServiceMode, ServiceSpec, TaskSpec};
+use crate::spec::{
+    Dispatcher, NetworkTarget, NodeRole, NodeState, ServiceMode, ServiceSpec, TaskSpec,
+};
 use crate::table::{Indexed, Key, Table};
 use crate::{
-    ConfigId, Id, NetworkId, NodeId, ObjectKind, RequestError, RequestErrorKind, SecretId,
-    ServiceId, State, TaskId, reconcile,
+    ClusterVersion, ConfigId, Id, NetworkId, NodeId, ObjectKind, RequestError, RequestErrorKind,
+    SecretId, ServiceId, State, TaskId, reconcile,
 };
 
 /// Task counts for one service.
@@ -275,6 +278,20 @@ impl State {
         self.cluster
             .as_ref()
             .map_or(Some(5), |cluster: &Cluster| cluster.spec.history_limit())
+    }
+
+    /// The period by which the silence of a node is judged.
+    pub(crate) fn heartbeat_period(&self) -> Duration {
+        self.cluster()
+            .map(|cluster| cluster.spec.dispatcher.heartbeat_period.duration())
+            .filter(|period| !period.is_zero())
+            .unwrap_or(Dispatcher::DEFAULT_PERIOD.duration())
+    }
+
+    /// Whether all nodes have reached a release, so that its rules for applying commands are in force.
+    pub(crate) fn has_reached(&self, version: ClusterVersion) -> bool {
+        self.cluster()
+            .is_some_and(|cluster| cluster.version >= version)
     }
 
     /// Counts a service's tasks and members as `docker service ls` shows them. A member is considered

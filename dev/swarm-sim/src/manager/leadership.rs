@@ -184,7 +184,7 @@ impl Manager {
                     update.message
                 );
                 self.out.push_back(ManagerOutput::Note(text));
-                if update.message == "heartbeat failure" {
+                if update.message.starts_with("heartbeat failure") {
                     self.out.push_back(ManagerOutput::GivesUp(update.id));
                 }
             }

@@ -116,6 +116,7 @@ impl Week {
              docker service ls | grep 'week_unfinished.* 1/1 (0/1 completed'",
         );
         assert_eq!(server.sh("cat /srv/finished"), "ran");
+        assert_eq!(server.eventually("cat /srv/once"), "ran");
 
         // A container may not load eBPF programs, so there the peer is the fast one.
         let status = match self.hardware {
@@ -222,6 +223,6 @@ const ALL_STEPS: &[fn(&Week)] = &[
     Week::reboot,
     Week::reboot_without_daemon,
 ];
-/// The services are named after their restart conditions.
-const SERVERS: &str = "any on-failure none";
+/// The services are named after their restart conditions, or their mode.
+const SERVERS: &str = "any on-failure global";
 const CONTAINERS: &str = "docker inspect -f '{{.Name}} {{.State.Pid}}' $(docker ps -q) | sort";

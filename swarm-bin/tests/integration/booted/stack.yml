@@ -25,19 +25,24 @@ services:
     ports: ["8002:80"]
     deploy:
       restart_policy: {condition: on-failure, delay: 1s}
-  none:
+  global:
     <<: *server
-    command: sh /srv/serve.sh none
+    command: sh /srv/serve.sh global
     ports: ["8003:80"]
     deploy:
       mode: global
       placement: {constraints: [node.role == manager]}
-      restart_policy: {condition: none, delay: 1s}
+      restart_policy: {condition: on-failure, delay: 1s}
 
   finished:
     <<: *task
     command: sh -c 'echo ran >> /srv/finished'
     deploy: {mode: replicated-job}
+  once:
+    <<: *task
+    command: sh -c 'echo ran >> /srv/once; trap "exit 0" TERM; sleep 99999 & wait'
+    deploy:
+      restart_policy: {condition: none, delay: 1s}
   # Its exit code is 0 whether or not it has done its work.
   unfinished:
     <<: *task

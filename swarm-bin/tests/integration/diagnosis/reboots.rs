@@ -13,7 +13,7 @@ fn reboots_are_not_reported_as_a_crash_loop() {
     cluster.create_swarm("worker");
     for options in [
         "steady --restart-delay 100ms",
-        "once --restart-delay 100ms --restart-condition none",
+        "limited --restart-delay 100ms --restart-max-attempts 1",
     ] {
         let create =
             format!("service create --constraint node.role==worker --name {options} hello");
@@ -33,7 +33,7 @@ fn reboots_are_not_reported_as_a_crash_loop() {
         fs::rename(&records, records.with_extension(reboots.to_string())).unwrap();
 
         let daemon = cluster.start_daemon(1);
-        for service in ["steady", "once"] {
+        for service in ["steady", "limited"] {
             let list = format!("service ps {service} --format {STATE_AND_ERROR}");
             wait_until("the task is replaced", TIMEOUT, || {
                 let tasks = cluster.docker(0, &list).stdout;

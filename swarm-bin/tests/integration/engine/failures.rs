@@ -114,7 +114,10 @@ fn an_engine_may_start_late_hang_and_restart(layer: &str) {
     host.sh("docker swarm init --advertise-addr eth1");
     host.start_engine();
     host.eventually("grep 'using a container engine' /var/log/daemon.log");
-    host.create("kept", IDLE);
+    host.create(
+        "kept",
+        &format!("--restart-condition on-failure --restart-delay 0s {IDLE}"),
+    );
     host.create("removed", IDLE);
     let kept = host.container("kept");
     let removed = host.container("removed");

@@ -30,7 +30,7 @@ fn no_request_is_lost_when_a_host_shuts_down_in_any_role() {
     peer.sh(&format!(
         "{CREATE} --name web --mode global --hostname '{{{{.Node.Hostname}}}}' -p 8080:80 \
              --restart-condition on-failure --restart-delay 0s host://{WORKLOAD} serve
-         {CREATE} --name stubborn --constraint node.role==worker --restart-condition none \
+         {CREATE} --name stubborn --constraint node.role==worker --restart-condition on-failure \
              --stop-grace-period 4s host:///bin/sleep 600
          swarm-bin network create --attachable app
          swarm-bin service create --name attached --network app --attachable -p 8081:80"

@@ -5,6 +5,7 @@ mod address;
 mod attachment;
 mod cluster;
 mod cluster_version;
+mod data_nodes;
 mod engine_networks;
 mod expected_ports;
 mod fixed_addresses;

@@ -102,6 +102,7 @@ impl State {
             .ok_or_else(|| not_found(ObjectKind::Service, id))?;
         self.retire_service(&service);
         self.services.remove(&id);
+        self.data_nodes.remove(&id);
 
         self.release_ports(&service.endpoint);
         self.release_members(&service);

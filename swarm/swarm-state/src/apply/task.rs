@@ -229,6 +229,9 @@ impl State {
             return false;
         }
 
+        if task.should_run() && state > TaskState::Running {
+            self.record_data_node(id);
+        }
         self.change_task(changes, id, |task| task.desired_state = state)
     }
 

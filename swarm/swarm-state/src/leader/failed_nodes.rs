@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use super::Leader;
-use crate::object::{Node, Task};
+use crate::object::{Node, NodeStatus, Task};
 use crate::spec::{Dispatcher, NodeState};
 use crate::worker::{AbsentMembers, MAX_ROUND_TRIP, PeerState, queueing_time, session_timeout};
 use crate::{NodeId, NodeStatusUpdate, Operation, State};
@@ -73,10 +73,12 @@ impl Leader {
                     .is_none_or(|session| !session.is_connected);
             let message = if has_left {
                 "the node has left"
-            } else if self.has_failed(now, state, node, contact) {
+            } else if !self.has_failed(now, state, node, contact) {
+                continue;
+            } else if self.sessions.contains_key(&node) {
                 "heartbeat failure"
             } else {
-                continue;
+                NodeStatus::SILENT_SINCE_ELECTION
             };
             failed.push(NodeStatusUpdate {
                 id: node,
@@ -117,7 +119,7 @@ impl Leader {
     ) -> Contact {
         // By raising the heartbeat period, the user asks us to tolerate longer outages, so gossip alone
         // is then not enough to take a node's tasks away.
-        let trusts_gossip = heartbeat_period(state) <= Dispatcher::DEFAULT_PERIOD.duration();
+        let trusts_gossip = state.heartbeat_period() <= Dispatcher::DEFAULT_PERIOD.duration();
         let is_overdue =
             self.silence(now, node) > CRASH_GRACE && !self.is_awaited(now, state, node);
         let mut contact = Contact {
@@ -174,7 +176,7 @@ impl Leader {
         }
 
         let silence = self.silence(now, node);
-        let period = heartbeat_period(state);
+        let period = state.heartbeat_period();
 
         // After an election or a power cut, all nodes connect at once. While the leader is still
         // admitting them, a missing one may only be waiting for its turn.
@@ -204,7 +206,7 @@ impl Leader {
             MIN_SILENCE
         };
         period
-            .saturating_mul(MISSED_PERIODS)
+            .saturating_mul(Dispatcher::MISSED_PERIODS)
             .max(shortest + queueing)
     }
 
@@ -215,14 +217,6 @@ impl Leader {
             session.map_or(self.since, |session| session.last_message.max(self.since));
         now.saturating_duration_since(last_message)
     }
-}
-
-fn heartbeat_period(state: &State) -> Duration {
-    state
-        .cluster()
-        .map(|cluster| cluster.spec.dispatcher.heartbeat_period.duration())
-        .filter(|period| !period.is_zero())
-        .unwrap_or(Dispatcher::DEFAULT_PERIOD.duration())
 }
 
 /// A node whose host seems dead is not suspected until it has also missed a heartbeat.
@@ -236,9 +230,6 @@ const RECONNECT_ROUND_TRIPS: u32 = 20;
 /// How long an announced daemon restart may take. The node keeps its tasks in the meantime, unless its
 /// host stops responding.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node is down after missing this many heartbeat periods, even if its host responds. The same as in
-/// SwarmKit.
-const MISSED_PERIODS: u32 = 3;
 /// The lower bound for a node's timeout. The node needs this long to notice a dead session and open a
 /// new one.
 const MIN_SILENCE: Duration = Duration::from_secs(5);

@@ -192,8 +192,8 @@ pub struct NodeStatus {
     pub addr: Option<IpAddr>,
     /// When the state or `is_suspected` last changed. A suspected node that goes down keeps the earlier time.
     pub since: Timestamp,
-    /// Whether the node's host is silent, but could still turn out to be slow. Replacements for its
-    /// stateless replicas start already, and are cancelled if it answers.
+    /// Whether the node's host is silent, but could still turn out to be slow. Replicas that may
+    /// run twice get their replacements already, which are cancelled if it answers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_suspected: bool,
     /// Whether the node is down because it has left the swarm.
@@ -215,6 +215,12 @@ pub struct NodeStatus {
     /// Whether the node has joined under the host name of another one, which is still running.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_duplicate_name: bool,
+}
+
+impl NodeStatus {
+    /// Docker's message for a node that a new leader has declared down without ever hearing from it.
+    pub(crate) const SILENT_SINCE_ELECTION: &str =
+        r#"heartbeat failure for node in "unknown" state"#;
 }
 
 /// Why a node keeps its workloads as they are, and takes no assignment.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Meta;
 use crate::spec::{
     EndpointSpec, GenericResource, Labels, NodeDescription, Placeholders, PortConfig, Protocol,
-    ServiceMode, TaskSpec, is_default, keywords,
+    RestartCondition, ServiceMode, TaskSpec, is_default, keywords,
 };
 use crate::{NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
@@ -81,6 +81,18 @@ impl Task {
     /// Whether the task keeps data in a mount, or in a volume that its image declares.
     pub(crate) fn holds_data(&self) -> bool {
         self.spec.holds_data() || !self.status.new_volumes.is_empty()
+    }
+
+    /// Whether the task's restart condition is `none`, so that only an update may run its program again.
+    pub(crate) fn runs_once(&self) -> bool {
+        self.spec.restart_policy().condition() == RestartCondition::None
+    }
+
+    /// Whether the task's node has reported that it started the program.
+    pub(crate) fn was_started(&self) -> bool {
+        self.running_since.is_some()
+            || self.status.container.is_some()
+            || self.status.state == TaskState::Starting
     }
 
     /// Whether the task failed because of its host or container engine, through no fault of its own.

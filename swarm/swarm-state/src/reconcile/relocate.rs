@@ -48,7 +48,7 @@ pub(super) fn leaving_task<'a>(
     let task = *tasks.iter().find(|task| task.should_run())?;
     let node = state.node(task.node_id?)?;
     let still_serves = task.is_serving() && node.status.state != NodeState::Down;
-    (still_serves && must_move(state, service, task)).then_some(task)
+    (still_serves && !task.runs_once() && must_move(state, service, task)).then_some(task)
 }
 
 fn hand_over(
@@ -115,6 +115,11 @@ pub(super) fn must_move(state: &State, service: &Service, task: &Task) -> bool {
     let Some(node) = state.node(id) else {
         return true;
     };
+
+    // A job that runs once could not be finished anywhere else, so a drain lets it finish here, as in Docker.
+    if service.spec.mode.is_job() && task.runs_once() && task.was_started() {
+        return node.status.state == NodeState::Down || node.description.is_shutting_down;
+    }
 
     node.evicts_tasks() || is_unwanted_on(node, service, task)
 }

@@ -67,8 +67,14 @@ fn create_replacement(
         .find(|old| old.is_live())
         .map(|old| old.id);
 
-    // The restart policy only applies to tasks that exited on their own. A task that lost its
-    // node is always replaced, even if the node has already stopped it in order to shut down.
+    // Once a node has been told to start such a task, only its report can show that the program has not run.
+    // The slot is then filled like an empty one.
+    if task.runs_once() && task.desired_state == TaskState::Running {
+        return;
+    }
+
+    // Otherwise the restart policy only applies to tasks that exited on their own. A task that lost its
+    // node is replaced, even if the node has already stopped it in order to shut down.
     let is_interrupted =
         !task.has_ended() || matches!(task.status.state, TaskState::Orphaned | TaskState::Shutdown);
     let was_lost = was_lost(plan.state, task);
@@ -124,18 +130,20 @@ fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Time
         return false;
     }
 
-    // The policy is about the program. It does not apply when the engine, a drain or a reboot has stopped the task.
+    // A second run may do harm, whatever has ended the first one.
+    if previous.runs_once() {
+        return previous.status.state == TaskState::Shutdown && !previous.was_started();
+    }
+
+    // Other policies are about the program, and do not apply when the engine, a drain or a reboot has stopped it.
     if was_interrupted(service, previous) {
         return true;
     }
 
     let policy = previous.spec.restart_policy();
-    let is_wanted = match policy.condition() {
-        RestartCondition::Any => true,
-        RestartCondition::OnFailure => previous.status.state != TaskState::Complete,
-        RestartCondition::None => false,
-    };
-    if !is_wanted {
+    if policy.condition() == RestartCondition::OnFailure
+        && previous.status.state == TaskState::Complete
+    {
         return false;
     }
     let Some(limit) = policy.max_attempts() else {
@@ -187,5 +195,7 @@ pub(super) fn has_given_up(service: &Service, tasks: &[&Task], now: Timestamp) -
         return false;
     }
 
-    last.has_ended() && !should_restart(service, tasks, last, now)
+    // A task that runs once is stopped without a successor, and its slot must not look empty in the meantime.
+    let is_over = last.has_ended() || (last.runs_once() && !last.should_run());
+    is_over && !should_restart(service, tasks, last, now)
 }

@@ -1,6 +1,8 @@
 //! The scheduler, which assigns pending tasks to nodes. It also retries address allocation for tasks
 //! that could not get an address when they were created.
 
+mod local_data;
+
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,14 +20,24 @@ use crate::object::{Node, Task, TaskState};
 use crate::spec::{NodeState, Storage};
 use crate::table::Key;
 use crate::{NodeId, PlanStep, State, Timestamp};
+use local_data::Return;
 
 /// Plans for these unassigned tasks.
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
     let state = plan.state;
 
-    // The oldest tasks are served first. This order also keeps the tasks of a service together, so
-    // that they can share their candidates.
-    tasks.sort_by_key(|task| (task.meta.created_at, task.service_id, task.slot, task.id));
+    // Tasks that return to their data are served first, so that no other task takes their room, and then the
+    // oldest ones. This order also keeps the tasks of a service together, so that they can share their candidates.
+    tasks.sort_by_cached_key(|task| {
+        let has_choice = state.data_node(task).is_none();
+        (
+            has_choice,
+            task.meta.created_at,
+            task.service_id,
+            task.slot,
+            task.id,
+        )
+    });
 
     let mut last_candidates: Option<Candidates<'_>> = None;
     for task in tasks {
@@ -48,12 +60,23 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
         }
 
         let demand = Demand::new(state, task);
-        let mut candidates = match last_candidates.take() {
-            Some(candidates) if candidates.are_for(&demand) => candidates,
-            Some(_) | None => Candidates::new(state, &plan.loads, demand),
+        let assigned = match Return::of(state, &plan.loads, &demand) {
+            Some(Return::Now(node)) => {
+                plan.loads.add(node, task);
+                last_candidates = None;
+                Ok(node)
+            }
+            Some(Return::Later(wait)) => Err(wait.begin(plan, task)),
+            None => {
+                let mut candidates = match last_candidates.take() {
+                    Some(candidates) if candidates.are_for(&demand) => candidates,
+                    Some(_) | None => Candidates::new(state, &plan.loads, demand),
+                };
+                let assigned = candidates.assign(state, &mut plan.loads, task);
+                last_candidates = Some(candidates);
+                assigned
+            }
         };
-        let assigned = candidates.assign(state, &mut plan.loads, task);
-        last_candidates = Some(candidates);
 
         let step = match assigned {
             Ok(node) => PlanStep::Assign {
@@ -73,7 +96,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
     }
 }
 
-/// Adds the times at which quarantines expire that may be holding up the service's unassigned tasks.
+/// Adds the times at which the service's unassigned tasks stop waiting for a node or a quarantine.
 pub(super) fn deadlines(
     state: &State,
     service_tasks: &ServiceWithTasks<'_>,
@@ -83,6 +106,7 @@ pub(super) fn deadlines(
     for task in service_tasks.tasks().filter(|task| task.is_unassigned()) {
         // A pending task has its addresses, but its node may still need one.
         if task.status.state == TaskState::Pending {
+            local_data::deadlines(state, task, deadlines);
             for attachment in &task.networks {
                 let free_at_ms = state
                     .ipam()
@@ -177,6 +201,10 @@ impl<'a> Demand<'a> {
 
     fn has_data_on(&self, node: &Node) -> bool {
         self.data_host.is_none_or(|host| node.owns_hostname(host))
+    }
+
+    fn permits(&self, node: &Node) -> bool {
+        meets_constraints(node, self.task.spec.constraints()) && self.has_data_on(node)
     }
 
     fn load_on<'l>(&self, loads: &'l Loads, node: &Node) -> Cow<'l, Load> {
@@ -414,9 +442,6 @@ fn unfit_reason(
     let task = demand.task;
     let load = demand.load_on(loads, node);
     let engine = node.description.container_engine.as_ref();
-    let placement = task.spec.placement.as_ref();
-    let max_replicas = placement.map_or(0, |placement| placement.max_replicas);
-    let platform = &node.description.platform;
 
     if node.description.has_no_runtime {
         Some(UnfitReason::NoRuntime)
@@ -424,23 +449,38 @@ fn unfit_reason(
         Some(UnfitReason::Unschedulable)
     } else if !has_resources(&load, task, node) {
         Some(UnfitReason::Resources)
-    } else if !meets_constraints(node, task.spec.constraints()) || !demand.has_data_on(node) {
+    } else if !demand.permits(node) {
         Some(UnfitReason::Constraints)
-    } else if placement.is_some_and(|placement| !placement.permits(platform)) {
+    } else if !supports_platform(task, node) {
         Some(UnfitReason::Platform)
     } else if demand.needs_engine && engine.is_none() {
         Some(UnfitReason::NoEngine)
     } else if demand.needs_engine && engine.is_some_and(|engine| engine.failure.is_some()) {
         Some(UnfitReason::FailedEngine)
-    } else if host_ports(task).any(|port| load.host_ports.contains(&port)) {
+    } else if !has_host_ports(&load, task) {
         Some(UnfitReason::HostPort)
-    } else if max_replicas > 0 && load.of(task.service_id) >= max_replicas {
+    } else if !allows_replica(&load, task) {
         Some(UnfitReason::MaxReplicas)
     } else if !can_attach(state, loads.now, task, node) {
         Some(UnfitReason::Addresses)
     } else {
         None
     }
+}
+
+fn supports_platform(task: &Task, node: &Node) -> bool {
+    let placement = task.spec.placement.as_ref();
+    placement.is_none_or(|placement| placement.permits(&node.description.platform))
+}
+
+fn has_host_ports(load: &Load, task: &Task) -> bool {
+    host_ports(task).all(|port| !load.host_ports.contains(&port))
+}
+
+fn allows_replica(load: &Load, task: &Task) -> bool {
+    let placement = task.spec.placement.as_ref();
+    let max_replicas = placement.map_or(0, |placement| placement.max_replicas);
+    max_replicas == 0 || load.of(task.service_id) < max_replicas
 }
 
 fn has_resources(load: &Load, task: &Task, node: &Node) -> bool {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::builder::PlanBuilder;
+use super::outage::blocks_successor;
 use super::pull_first::predecessor;
 use super::service_tasks::ServiceWithTasks;
 use crate::object::{Task, TaskSlot, TaskState};
@@ -18,9 +19,10 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
 
             // Two tasks of a slot should not overlap, but an old task that won't stop must not block
             // the slot forever.
-            let waits_for_old_task = service_tasks
-                .of_all_runs(slot)
-                .any(|old| is_stopping(plan.state, old));
+            let waits_for_old_task = service_tasks.of_all_runs(slot).any(|old| {
+                is_stopping(plan.state, old)
+                    || blocks_successor(plan.state, service_tasks.service, old, plan.now)
+            });
             if !waits_for_old_task || plan.now >= start_deadline(service_tasks, slot, task) {
                 plan.set_desired(task, TaskState::Running);
             }
@@ -73,4 +75,4 @@ fn start_deadline(service_tasks: &ServiceWithTasks<'_>, slot: TaskSlot, task: &T
 }
 
 /// How long a task waits for its slot's old task beyond that one's grace period. Docker waits this long in all.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Decides which mounts hold data, and where. Outage handling, migration and diagnosis all ask here.
+//! Decides which mounts hold data, and where. Scheduling, outage handling, migration and diagnosis all ask here.
 
 use std::path::{Component, Path};
 
@@ -48,6 +48,11 @@ impl Storage {
             self,
             Self::ReadOnlyPath | Self::WritablePath | Self::LocalVolume | Self::PluginVolume
         )
+    }
+
+    /// Whether a task leaves data on its node's disk that the next task there finds again.
+    pub(crate) const fn is_on_local_disk(self) -> bool {
+        matches!(self, Self::WritablePath | Self::LocalVolume)
     }
 
     fn of_volume(mount: &Mount) -> Self {

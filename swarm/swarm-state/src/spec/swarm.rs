@@ -140,6 +140,9 @@ pub struct Dispatcher {
 impl Dispatcher {
     /// The default of [`heartbeat_period`](Self::heartbeat_period).
     pub const DEFAULT_PERIOD: Nanos = Nanos::from_secs(5);
+    /// A node is down after missing this many heartbeat periods, even if its host responds. The same as in
+    /// SwarmKit.
+    pub(crate) const MISSED_PERIODS: u32 = 3;
 }
 
 /// Certificates.

@@ -116,7 +116,9 @@ impl Loads {
     pub(crate) fn update(&mut self, state: &State, node: NodeId) -> bool {
         let mut load = Load::default();
         for task in state.tasks_on(node) {
-            if task.status.state >= TaskState::Assigned && !task.has_ended() {
+            // A replica that has crashed keeps its room until its successor exists, which needs the same node.
+            let needs_room = !task.has_ended() || (task.should_run() && task.spec.has_local_data());
+            if task.status.state >= TaskState::Assigned && needs_room {
                 load.add(task);
             }
 

@@ -73,6 +73,9 @@ pub struct State {
     pub(crate) removed_services: BTreeMap<ServiceId, RemovedService>,
     #[serde(with = "stored_tasks")]
     pub(crate) tasks: Table<TaskId, Task>,
+    /// The node on whose disk each slot of a service has last left data. The task history is too short-lived to tell.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) data_nodes: BTreeMap<ServiceId, BTreeMap<u64, NodeId>>,
     pub(crate) attachments: Table<TaskId, AttachmentGrant>,
     /// Attachments with a [`reservation`](AttachmentGrant::reservation). These are kept apart because they
     /// are not workloads: they own no names and belong to no service.
@@ -127,6 +130,7 @@ impl State {
             services: Table::new(),
             removed_services: BTreeMap::new(),
             tasks: Table::new(),
+            data_nodes: BTreeMap::new(),
             attachments: Table::new(),
             reservations: Table::new(),
             former_attachments: FormerAttachments::default(),
@@ -160,6 +164,7 @@ impl State {
             services: self.services.without_index(),
             removed_services: self.removed_services.clone(),
             tasks: self.tasks.without_index(),
+            data_nodes: self.data_nodes.clone(),
             attachments: self.attachments.without_index(),
             reservations: self.reservations.without_index(),
             former_attachments: self.former_attachments.clone(),

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use super::loads::Loads;
 use crate::object::Node;
@@ -39,6 +40,7 @@ struct Conditions {
     releases: u64,
     acknowledged_releases: u64,
     history_limit: Option<usize>,
+    heartbeat_period: Duration,
 }
 
 impl PlanCache {
@@ -97,7 +99,9 @@ impl Memory {
             return;
         };
 
-        if before.history_limit != conditions.history_limit {
+        if before.history_limit != conditions.history_limit
+            || before.heartbeat_period != conditions.heartbeat_period
+        {
             self.pending.extend(state.services.keys());
         }
         if before.nodes != conditions.nodes {
@@ -179,6 +183,7 @@ impl Conditions {
             releases: state.ipam.release_seq(),
             acknowledged_releases: state.ipam.quarantine_clock().acked_seq,
             history_limit: state.history_limit(),
+            heartbeat_period: state.heartbeat_period(),
         }
     }
 }

@@ -73,8 +73,8 @@ fn only_the_first_replica_waits_for_the_monitor_time() {
 
 #[test]
 fn a_task_that_its_host_stopped_before_the_leader_could_is_replaced() {
-    let never = json!({"RestartPolicy": {"Condition": "none"}});
-    let (mut world, service) = start_first(2, 1, &never, "pause");
+    let slow = json!({"RestartPolicy": {"Delay": 3_600_000_000_000_u64}});
+    let (mut world, service) = start_first(2, 1, &slow, "pause");
     let task = newest(&world, service).id;
     let node = world
         .state

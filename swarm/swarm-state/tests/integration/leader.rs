@@ -48,7 +48,17 @@ fn a_silent_node_is_down_after_15_s_although_the_gossip_sees_it() {
     test.run(14_900);
     assert_eq!(test.down(), []);
     test.run(200);
-    assert_eq!(test.down().len(), 2, "{node} and {without_session}");
+
+    // The second message makes exclusive tasks wait longer, as after an election in Docker.
+    let mut expected = [
+        (node, "heartbeat failure"),
+        (without_session, AFTER_ELECTION),
+    ];
+    expected.sort_unstable();
+    assert_eq!(
+        test.down(),
+        expected.map(|(id, message)| (id, message.to_owned()))
+    );
 }
 
 #[test]
@@ -457,7 +467,7 @@ fn no_node_is_given_up_while_a_crowd_is_still_returning() {
     }
 
     test.run(5300);
-    assert_eq!(test.down(), [(nodes[11], "heartbeat failure".to_owned())]);
+    assert_eq!(test.down(), [(nodes[11], AFTER_ELECTION.to_owned())]);
 }
 
 #[test]
@@ -655,3 +665,5 @@ impl LeaderTest {
             .collect()
     }
 }
+
+const AFTER_ELECTION: &str = r#"heartbeat failure for node in "unknown" state"#;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use swarm_state::object::{TaskState, TaskStatus};
 use swarm_state::spec::{Availability, NodeState};
-use swarm_state::{Operation, ServiceId, TaskId, TaskStatusUpdate};
+use swarm_state::{NodeStatusUpdate, Operation, ServiceId, TaskId, TaskStatusUpdate};
 
 use crate::support::{World, create, image, images};
 
@@ -46,6 +46,7 @@ fn a_replica_stays_only_if_its_node_returns_before_the_replacement_runs() {
         (TaskState::Running, false),
     ] {
         let (mut world, service, task) = outage(json!({}));
+        world.now = world.now.plus(SECOND * 20);
         world.plan();
         let successor = world.state.tasks_on(world.nodes[1]).next().unwrap().id;
         world.report(successor, progress);
@@ -58,13 +59,18 @@ fn a_replica_stays_only_if_its_node_returns_before_the_replacement_runs() {
 }
 
 #[test]
-fn a_suspicion_starts_only_stateless_replacements_and_can_be_undone() {
+fn a_suspicion_only_replaces_one_of_several_stateless_replicas_and_can_be_undone() {
     let volume = json!({"Mounts": [{"Type": "volume", "Source": "data"}]});
     for (spec, replacements) in [
-        (json!({}), 1),
+        (two_replicas(json!({})), 1),
+        (json!({}), 0),
         (json!({"Mode": {"Global": {}}}), 0),
         (json!({"Mode": {"ReplicatedJob": {}}}), 0),
-        (json!({"TaskTemplate": {"ContainerSpec": volume}}), 0),
+        (two_replicas(json!({"ContainerSpec": volume})), 0),
+        (
+            two_replicas(json!({"RestartPolicy": {"Condition": "none"}})),
+            0,
+        ),
     ] {
         let (mut world, service, task) = outage(spec.clone());
         come_back(&mut world);
@@ -85,7 +91,7 @@ fn a_suspicion_starts_only_stateless_replacements_and_can_be_undone() {
 
 #[test]
 fn a_suspected_node_gets_new_services_but_not_its_own_replacements() {
-    let (mut world, service, _) = outage(pinned());
+    let (mut world, service, _) = outage(two_replicas(pinned()["TaskTemplate"].take()));
     come_back(&mut world);
     suspect(&mut world, 0);
 
@@ -95,7 +101,7 @@ fn a_suspected_node_gets_new_services_but_not_its_own_replacements() {
     let new = world.create_service(spec);
     world.run_for(SECOND * 3);
 
-    assert_eq!([service, new].map(|id| world.running(id).len()), [1, 1]);
+    assert_eq!([service, new].map(|id| world.running(id).len()), [2, 1]);
 }
 
 #[test]
@@ -171,19 +177,19 @@ fn a_task_with_data_waits_as_long_as_in_docker() {
         (json!({"Type": "bind", "Source": "/run/docker.sock"}), false),
         (json!({"Type": "tmpfs"}), false),
     ] {
-        let spec = json!({"TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}});
-        let (mut world, service, task) = outage(spec);
+        let spec = two_replicas(json!({"ContainerSpec": {"Mounts": [mount]}}));
+        let (mut world, service, _) = outage(spec);
         world.run_for(SECOND * 19);
-        assert_eq!(ids(&world, service) == [task], waits, "{mount}");
+        assert_eq!(ids(&world, service).len() == 2, waits, "{mount}");
 
         world.run_for(SECOND);
-        assert_ne!(world.running(service)[0].id, task);
+        assert_eq!(world.running(service).len(), 2, "{mount}");
     }
 }
 
 #[test]
 fn a_volume_that_only_the_image_declares_counts_as_data() {
-    let (mut world, service, task) = outage(json!({}));
+    let (mut world, service, task) = outage(two_replicas(json!({})));
     let status = TaskStatus {
         state: TaskState::Running,
         new_volumes: vec!["/data".to_owned()],
@@ -195,72 +201,139 @@ fn a_volume_that_only_the_image_declares_counts_as_data() {
     });
 
     world.run_for(SECOND * 19);
-    assert_eq!(ids(&world, service), [task]);
+    assert_eq!(ids(&world, service).len(), 2);
 
     world.run_for(SECOND);
-    assert_ne!(world.running(service)[0].id, task);
+    assert_eq!(world.running(service).len(), 2);
 }
 
 #[test]
-fn a_task_that_a_reboot_took_is_replaced_at_once_whatever_its_restart_policy() {
+fn an_only_replica_or_a_job_waits_as_long_as_in_docker() {
+    let after_election = r#"heartbeat failure for node in "unknown" state"#;
+    for (spec, period, message, seconds) in [
+        (json!({}), 5, "heartbeat failure", 20),
+        (
+            json!({"Mode": {"ReplicatedJob": {}}}),
+            5,
+            "heartbeat failure",
+            20,
+        ),
+        (
+            json!({"TaskTemplate": {"RestartPolicy": {"Delay": 0}}}),
+            5,
+            "heartbeat failure",
+            15,
+        ),
+        (json!({}), 1, "heartbeat failure", 8),
+        (json!({}), 5, after_election, 45),
+    ] {
+        let (mut world, service, task) = outage(spec.clone());
+        world.edit(|state| {
+            state["cluster"]["spec"]["Dispatcher"]["HeartbeatPeriod"] =
+                (period * 1_000_000_000_u64).into();
+        });
+        world.ok(Operation::SetNodeStatus {
+            nodes: vec![NodeStatusUpdate {
+                id: world.nodes[0],
+                state: NodeState::Down,
+                message: message.to_owned(),
+                has_left: false,
+            }],
+        });
+
+        world.run_for(SECOND * (seconds - 1));
+        assert_eq!(ids(&world, service), [task], "{spec}, {seconds}");
+
+        world.run_for(SECOND);
+        assert_ne!(world.running(service)[0].id, task, "{spec}, {seconds}");
+    }
+}
+
+#[test]
+fn an_only_replica_waits_even_if_its_start_was_not_reported() {
+    let mut world = World::new(2);
+    let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {}}));
+    world.plan();
+    let before = ids(&world, service);
+
+    world.set_node(world.nodes[0], NodeState::Down);
+    world.run_for(SECOND * 19);
+    come_back(&mut world);
+    assert_eq!(ids(&world, service), before);
+    assert_eq!(world.running(service).len(), 1);
+}
+
+#[test]
+fn a_command_during_an_outage_does_not_start_a_second_copy_sooner_than_in_docker() {
+    let commands: [fn(&mut World, ServiceId); 3] = [
+        |world, service| world.update_service(service, |spec| image(spec, "v2")),
+        |world, _| world.set_availability(world.nodes[0], Availability::Drain),
+        |world, service| {
+            world.scale(service, 0);
+            world.settle();
+            world.scale(service, 1);
+        },
+    ];
+    for (number, command) in commands.iter().enumerate() {
+        let (mut world, service, _) = outage(json!({}));
+        command(&mut world, service);
+        world.run_for(SECOND * 14);
+        assert!(world.running(service).is_empty(), "{number}");
+
+        world.run_for(SECOND);
+        assert_eq!(world.running(service).len(), 1, "{number}");
+    }
+}
+
+#[test]
+fn a_task_that_a_reboot_took_is_replaced_without_its_restart_delay() {
     let mut spec = pinned();
-    spec["TaskTemplate"]["RestartPolicy"] = json!({"Condition": "none"});
+    spec["TaskTemplate"]["RestartPolicy"] = json!({"Delay": 3_600_000_000_000_u64});
     let (mut world, service, task) = outage(spec);
     world.run_for(SECOND * 60);
     come_back(&mut world);
 
-    let status = TaskStatus {
-        state: TaskState::Failed,
-        is_node_at_fault: true,
-        ..TaskStatus::default()
-    };
-    world.ok(Operation::UpdateTaskStatuses {
-        node: world.nodes[0],
-        updates: vec![TaskStatusUpdate { task, status }],
-    });
+    world.report_lost(task);
     world.settle();
     assert_eq!(world.running(service).len(), 1);
 }
 
 #[test]
 fn a_task_that_its_engine_stopped_is_replaced_and_uses_up_no_attempt() {
-    for (policy, attempts) in [
-        (json!({"Condition": "none"}), 0),
-        (json!({"Condition": "on-failure", "MaxAttempts": 1}), 1),
+    let policy = json!({"Condition": "on-failure", "MaxAttempts": 1});
+    for mode in [
+        json!({"Replicated": {"Replicas": 1}}),
+        json!({"Global": {}}),
+        json!({"ReplicatedJob": {}}),
     ] {
-        for mode in [
-            json!({"Replicated": {"Replicas": 1}}),
-            json!({"Global": {}}),
-            json!({"ReplicatedJob": {}}),
-        ] {
-            let mut world = World::new(1);
-            let service = create(&mut world, "sleep", &policy, &mode);
-            world.run_for(SECOND * 600);
+        let mut world = World::new(1);
+        let service = create(&mut world, "sleep", &policy, &mode);
+        world.run_for(SECOND * 600);
 
-            for (is_node_at_fault, expected) in [(true, 1), (true, 1), (false, attempts)] {
-                let task = world.running(service)[0].id;
-                let status = TaskStatus {
-                    state: TaskState::Failed,
-                    is_node_at_fault,
-                    ..TaskStatus::default()
-                };
-                world.ok(Operation::UpdateTaskStatuses {
-                    node: world.nodes[0],
-                    updates: vec![TaskStatusUpdate { task, status }],
-                });
-                world.run_for(SECOND * 10);
-                assert_eq!(world.running(service).len(), expected, "{policy} {mode}");
-            }
+        for (is_node_at_fault, expected) in [(true, 1), (true, 1), (false, 1), (false, 0)] {
+            let task = world.running(service)[0].id;
+            let status = TaskStatus {
+                state: TaskState::Failed,
+                is_node_at_fault,
+                ..TaskStatus::default()
+            };
+            world.ok(Operation::UpdateTaskStatuses {
+                node: world.nodes[0],
+                updates: vec![TaskStatusUpdate { task, status }],
+            });
+            world.run_for(SECOND * 10);
+            assert_eq!(world.running(service).len(), expected, "{mode}");
         }
     }
 }
 
 #[test]
 fn a_global_task_returns_after_a_drain_unless_it_had_ended_by_itself() {
-    for (program, expected) in [("sleep", 2), ("true", 1), ("false", 1)] {
+    let policy = json!({"Condition": "on-failure", "MaxAttempts": 1});
+    for (program, expected) in [("sleep", 2), ("true", 1), ("false", 2)] {
         for mode in [json!({"Global": {}}), json!({"GlobalJob": {}})] {
             let mut world = World::new(1);
-            let service = create(&mut world, program, &json!({"Condition": "none"}), &mode);
+            let service = create(&mut world, program, &policy, &mode);
             world.run_for(SECOND * 60);
 
             for availability in [Availability::Drain, Availability::Active] {
@@ -329,6 +402,10 @@ fn come_back(world: &mut World) {
 
 fn pinned() -> Value {
     json!({"TaskTemplate": {"Placement": {"Constraints": ["node.hostname==n1"]}}})
+}
+
+fn two_replicas(template: Value) -> Value {
+    json!({"Mode": {"Replicated": {"Replicas": 2}}, "TaskTemplate": template})
 }
 
 fn ids(world: &World, service: ServiceId) -> Vec<TaskId> {

@@ -53,10 +53,10 @@ fn a_successor_waits_for_the_whole_grace_period() {
 }
 
 #[test]
-fn tasks_of_a_removed_node_move_whatever_the_restart_policy_is() {
+fn tasks_of_a_removed_node_move_without_their_restart_delay() {
     let mut world = World::new(2);
     let (policy, mode) = (
-        json!({"Condition": "none"}),
+        json!({"Delay": 3_600_000_000_000_u64}),
         json!({"Replicated": {"Replicas": 2}}),
     );
     let service = crate::support::create(&mut world, "sleep", &policy, &mode);
@@ -355,8 +355,8 @@ fn the_new_task_of_a_drained_node_waits_until_the_old_one_has_stopped() {
     let replicated = json!({"Replicated": {"Replicas": 1}});
     for (mode, policy) in [
         (&replicated, json!({})),
-        (&replicated, json!({"Condition": "none"})),
-        (&json!({"ReplicatedJob": {}}), json!({"Condition": "none"})),
+        (&replicated, json!({"Condition": "on-failure"})),
+        (&json!({"ReplicatedJob": {}}), json!({})),
     ] {
         let mut world = World::new(2);
         let service = world.create_service(json!({

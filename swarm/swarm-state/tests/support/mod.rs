@@ -267,6 +267,24 @@ impl World {
         self.ok(Operation::UpdateNode { id, version, spec });
     }
 
+    /// Registers a node again, with a changed description.
+    pub fn describe(&mut self, id: NodeId, change: impl FnOnce(&mut NodeDescription)) {
+        let node = self.state.node(id).unwrap().clone();
+        let mut description = Box::new(node.description);
+        change(&mut description);
+        self.ok(Operation::RegisterNode {
+            id,
+            description,
+            addr: node.status.addr.unwrap(),
+            data_path_addr: None,
+        });
+    }
+
+    /// Takes the swarm back to the time before its last node was upgraded from 0.3.
+    pub fn set_version_0_3(&mut self) {
+        self.edit(|state| state["cluster"]["version"] = json!([0, 3]));
+    }
+
     pub fn set_availability(&mut self, id: NodeId, availability: Availability) {
         self.update_node(id, |spec| spec.availability = availability);
     }
@@ -435,6 +453,19 @@ impl World {
         };
         self.ok(Operation::UpdateTaskStatuses {
             node,
+            updates: vec![TaskStatusUpdate { task, status }],
+        });
+    }
+
+    /// Reports that a reboot or the container engine has ended a task.
+    pub fn report_lost(&mut self, task: TaskId) {
+        let status = TaskStatus {
+            state: TaskState::Failed,
+            is_node_at_fault: true,
+            ..TaskStatus::default()
+        };
+        self.ok(Operation::UpdateTaskStatuses {
+            node: self.state.task(task).unwrap().node_id.unwrap(),
             updates: vec![TaskStatusUpdate { task, status }],
         });
     }
