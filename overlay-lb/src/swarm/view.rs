@@ -84,7 +84,8 @@ impl View {
 
     /// Adds or replaces a service, so that it keeps its names and VIPs while it has no endpoints.
     ///
-    /// No hostname can then stand in for it, and within its stack, neither can another stack's service.
+    /// No hostname can then stand in for it, nor a container in another of the client's networks. Within its
+    /// stack, neither can another stack's service.
     pub fn insert_service(&mut self, id: &str, service: Service) {
         self.remove_service(id);
 
@@ -347,7 +348,7 @@ impl<K> Default for Index<K> {
 }
 
 /// The slot in a task's name, which is `SERVICE.SLOT.ID`.
-fn slot_of(endpoint: &Endpoint) -> Option<&str> {
+pub(super) fn slot_of(endpoint: &Endpoint) -> Option<&str> {
     let rest = endpoint
         .container_name
         .strip_prefix(&endpoint.service_name)?

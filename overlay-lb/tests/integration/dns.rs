@@ -10,6 +10,46 @@ use overlay_lb::swarm::dns::{
 use overlay_lb::swarm::{Endpoint, NamedPort, Phase, Service, View};
 
 #[test]
+fn a_container_in_another_network_never_gets_the_clients_of_a_service() {
+    let names = [
+        "redis",
+        "tasks.redis",
+        "all-tasks.redis",
+        "1.redis",
+        "redis.1.x",
+    ];
+    let mut container = Endpoint::new("c", "n1", Phase::Ready);
+    container.addresses = vec!["10.0.7.7".parse().unwrap()];
+    container.aliases = names.map(String::from).into();
+    let own = View::new([container]).named("app");
+    let of_container = addresses(&["10.0.7.7"], TASK_TTL_S);
+
+    let mut other = View::new([without_vip("redis", 1)]).named("other");
+    other.insert_service("id-redis", Service::new("Redis"));
+    let ask_both = |other: &View, name| answer(&[&own, other], Question::new(name, Kind::A));
+    for name in names {
+        assert_eq!(ask(&own, name), of_container, "{name}");
+        let of_service = addresses(&["10.0.1.101"], TASK_TTL_S);
+        assert_eq!(ask_both(&other, name), of_service, "{name}");
+    }
+    assert_eq!(ask_both(&other, "redis.app"), of_container);
+
+    // Nor does it stand in while the service has no task.
+    other.remove("redis-1");
+    assert_eq!(ask_both(&other, "redis"), Answer::NxDomain);
+}
+
+#[test]
+fn an_alias_in_the_own_stack_still_precedes_the_real_name_of_another_service() {
+    let mut other = View::new([task("db", 1)]).named("other");
+    other.insert_service("id-db", Service::new("db"));
+
+    let question = Question::new("db", Kind::A).with_stack("shop");
+    let found = answer(&[&other, &idle_database()], question);
+    assert_eq!(found, addresses(&["10.0.9.2"], TASK_TTL_S));
+}
+
+#[test]
 fn a_removed_service_keeps_its_vip_and_the_names_that_nobody_else_has() {
     let mut blue = with_phase(Phase::Draining, task("blue", 1));
     blue.is_service_removed = true;

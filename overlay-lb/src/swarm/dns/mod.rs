@@ -24,7 +24,8 @@
 //!
 //! Names are case-insensitive. If several stacks use the same alias, the client's own stack wins.
 //! If a name exists in several networks, the first view that has an address for it is used. A VIP
-//! without a ready task is only returned if nothing that runs has the name.
+//! without a ready task is only returned if nothing that runs has the name. The real name of a
+//! [declared](View::insert_service) service never leads to a container in another network.
 //!
 //! [`Query`] parses requests and builds responses; the caller provides the sockets.
 
@@ -40,7 +41,7 @@ use alloc::{
 };
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{Endpoint, Phase, View, endpoint::avoid_suspects};
+use super::{Endpoint, Phase, View, endpoint::avoid_suspects, view::slot_of};
 
 /// A DNS question from a task.
 ///
@@ -170,14 +171,14 @@ pub fn answer(views: &[&View], question: Question<'_>) -> Answer {
         return answer_reverse(views, addr, question.kind);
     }
     if let Some(srv_name) = parse_srv_name(&name) {
-        return answer_srv(views, srv_name, question);
+        return answer_srv(&entitled_views(views, srv_name.service), srv_name, question);
     }
 
     let is_for_addresses = matches!(question.kind, Kind::A | Kind::Aaaa);
     if !is_for_addresses && name.contains('.') {
         return Answer::Forward;
     }
-    answer_addresses(views, &name, question)
+    answer_addresses(&entitled_views(views, &name), &name, question)
 }
 
 /// The answer to a forwarded question, if there are no upstream servers or they do not know the name.
@@ -210,6 +211,38 @@ pub fn answer_without_upstream(
         }
         Answer::NxDomain => Some(Answer::NxDomain),
         Answer::Forward => is_single_label.then_some(Answer::NxDomain),
+    }
+}
+
+/// The networks that may answer for a name. If it is the real name of a service in one of them, that leaves out
+/// those where only containers have it, because anyone can start a container with any name.
+fn entitled_views<'v>(views: &[&'v View], name: &str) -> Vec<&'v View> {
+    let task = views
+        .iter()
+        .flat_map(|view| view.with_container_name(name))
+        .find(|task| task.container_name.eq_ignore_ascii_case(name) && slot_of(task).is_some());
+    let service = match task {
+        Some(task) => &task.service_name.to_ascii_lowercase(),
+        None => without_prefix(name),
+    };
+
+    let is_real_name = views
+        .iter()
+        .flat_map(|view| view.services_named(service, None))
+        .any(|declared| declared.name.eq_ignore_ascii_case(service));
+    views
+        .iter()
+        .copied()
+        .filter(|view| !is_real_name || view.services_named(service, None).next().is_some())
+        .collect()
+}
+
+/// The service in `tasks.SERVICE`, `all-tasks.SERVICE` or `SLOT.SERVICE`. Other names are returned whole.
+fn without_prefix(name: &str) -> &str {
+    match name.split_once('.') {
+        Some(("tasks" | "all-tasks", service)) => service,
+        Some((slot, service)) if slot.parse::<u64>().is_ok() => service,
+        Some(_) | None => name,
     }
 }
 
@@ -262,12 +295,7 @@ fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answ
 /// Whether a service would answer for this name if it had the tasks.
 fn belongs_to_service(views: &[&View], name: &str) -> bool {
     let owners = lookup_in_networks(views, name, |view, name| {
-        let without_prefix = match name.split_once('.') {
-            Some(("tasks" | "all-tasks", service)) => service,
-            Some((slot, service)) if slot.parse::<u64>().is_ok() => service,
-            Some(_) | None => name,
-        };
-        (view.has_service(name) || view.has_service(without_prefix)).then_some(())
+        (view.has_service(name) || view.has_service(without_prefix(name))).then_some(())
     });
     !owners.is_empty()
 }

@@ -24,6 +24,7 @@ fn the_export_of_dockers_swarm_names_each_obstacle() {
     );
 
     use_unusual_engine_settings(worker);
+    worker.sh("iptables -I DOCKER-USER -o docker_gwbridge -p tcp --dport 25 -j DROP");
     manager.write("/root/obstacles.sh", include_str!("obstacles.sh"));
     type_in(manager, "sh -e obstacles.sh", 0);
     expect_lines(&type_in(manager, EXPORT, 1), WITH_BOTH_HOSTS);
@@ -101,8 +102,8 @@ const STEPS_WITH_DATA_PATHS: &str = "\
     node02# … swarm join --advertise-addr 192.168.99.2 --data-path-addr 10.77.0.202";
 
 const WITH_BOTH_HOSTS: &str = "\
-    node/node01: … -d 0.0.0.0/8
-    swarm: … whether the firewall of node02 closes
+    firewall/node01: … -I DOCKER-USER -i swarm-gateway -p tcp -m tcp --dport 25 -j DROP
+    firewall/node02: … rule 1 of the chain DOCKER-USER
     node/node02: … default runtime
     node/node02: … authorization plugins
     network/private: … will get another subnet
@@ -110,7 +111,7 @@ const WITH_BOTH_HOSTS: &str = "\
     swarm: … one of the first free addresses
     container/node01/fixed: … ignores its label allow-from
     container/node01/fixed: … random host ports
-    container/node01/fixed: … alias web is reserved
+    container/node01/fixed: … alias web.front is reserved
     container/node01/options: … --link is not
     container/node01/options: … --link-local-ip is not
     container/node01/options: … --driver-opt is not
@@ -130,6 +131,7 @@ const WITH_BOTH_HOSTS: &str = "\
     registry credentials: … if remote needs any";
 
 const WITHOUT_WORKER: &str = "\
+    swarm: … whether the firewall of node02 has rules
     swarm: … add `--data-path-addr 10.77.0.202`
     swarm: … whether node02 has a --data-path-addr
     container/node02/ … its aliases and any fixed address

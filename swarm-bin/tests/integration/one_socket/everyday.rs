@@ -85,16 +85,17 @@ fn a_service_has_its_name_without_a_task_and_no_alias_takes_it() {
     worker.sh(&format!(
         "{RUN} --name web busybox {SERVER}; docker create --name stopped busybox"
     ));
-    for (alias, container) in [
-        ("blog", "web"),
-        ("elsewhere", "web"),
-        ("tasks.blog", "web"),
-        ("blog", "stopped"),
-    ] {
+    for (alias, container) in [("blog", "web"), ("tasks.blog", "web"), ("blog", "stopped")] {
         let connect = format!("docker network connect --alias {alias} app {container}");
         expect_error(&worker, &connect, "belongs to a service");
     }
     worker.sh("docker create --network app --network-alias blog busybox 2>&1 | grep 'belongs to a service'");
+
+    // A service of another network has no say here, not even on a manager, which knows all services.
+    manager.sh(&format!(
+        "{RUN} --name own busybox {SERVER}; docker network connect --alias elsewhere app own"
+    ));
+    worker.eventually("docker exec client wget -qO- elsewhere");
 
     worker.sh(&format!(
         "{RUN} --name project --label com.docker.compose.service=blog busybox sleep 999

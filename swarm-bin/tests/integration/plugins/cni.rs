@@ -269,8 +269,8 @@ fn containers_become_members_by_argument_or_key_but_not_by_alias() {
         assert_eq!(attachment["IsReady"], true);
     }
 
-    let own_name = add.variable("CNI_ARGS", "NAME=proxy");
-    assert_code(host.call(&own_name), 100, "belongs to service proxy");
+    let own_name = add.variable("CNI_ARGS", "NAME=web");
+    assert_code(host.call(&own_name), 100, "belongs to service web");
 }
 
 #[test(slow, programs("nsenter", "ip"))]

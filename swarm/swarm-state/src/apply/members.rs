@@ -1,6 +1,6 @@
 //! How attachments relate to services. An attachment may join a service that allows it, but never take
-//! a service's DNS name; nor may a service take a name that an attachment had first. This is checked
-//! when attaching, and again whenever a service changes.
+//! the DNS name of a service in its network; nor may a service take a name that an attachment had there
+//! first. This is checked when attaching, and again whenever a service changes.
 
 use std::sync::Arc;
 
@@ -10,7 +10,10 @@ use super::address::{network_attachment, request, task_owner};
 use crate::object::{AttachmentGrant, Network, Node, Service};
 use crate::spec::ServiceSpec;
 use crate::table::Key;
-use crate::{AttachRequest, NetworkId, RequestError, RequestErrorKind, ServiceId, State, TaskId};
+use crate::{
+    AttachRequest, ClusterVersion, NetworkId, RequestError, RequestErrorKind, ServiceId, State,
+    TaskId,
+};
 
 impl State {
     /// The service with this name or id, if attachments of the network may join it.
@@ -235,12 +238,16 @@ impl State {
 
     /// Whether an attachment of `network` with this name could get the traffic of the service.
     ///
-    /// A client that is in two networks takes the first answer, so the service's name is reserved in
-    /// all networks. Its aliases can be shared, because many stacks and Compose projects have a `db`.
-    /// Only the names that DNS derives from them are reserved, such as `tasks.db` and `db.NETWORK`.
+    /// The service's name is reserved in its own networks. Its aliases can be shared, because many stacks and
+    /// Compose projects have a `db`. Only the names that DNS derives from them are reserved, such as `tasks.db`
+    /// and `db.NETWORK`.
     pub(super) fn is_name_of(&self, service: &Service, network: NetworkId, name: &str) -> bool {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        if is_form_of(&service.spec.name, &name) {
+
+        // DNS prefers the service for a client that is in both networks. A node of 0.3 takes the first answer instead.
+        let is_reserved_here =
+            service.spec.is_in_network(network) || !self.has_reached(ClusterVersion::V0_4);
+        if is_reserved_here && is_form_of(&service.spec.name, &name) {
             return true;
         }
 
@@ -265,11 +272,7 @@ impl State {
 }
 
 fn accepts_members_in(spec: &ServiceSpec, network: NetworkId) -> bool {
-    spec.is_attachable()
-        && spec
-            .task_networks()
-            .iter()
-            .any(|target| target.target == network.as_str())
+    spec.is_attachable() && spec.is_in_network(network)
 }
 
 /// Whether a lower-case DNS name refers to this service or one of its tasks, as `web`, `tasks.web`,

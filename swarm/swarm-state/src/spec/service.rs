@@ -6,6 +6,7 @@ use serde_json::Number;
 use super::keyword::keywords;
 use super::lenient::{is_default, nullable};
 use super::{EndpointSpec, Extra, Labels, Nanos, NetworkTarget, RegistryAuth, TaskSpec};
+use crate::NetworkId;
 
 /// The body of `POST /services/create` and of updates.
 ///
@@ -54,6 +55,13 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
+    /// Whether a stored specification, which gives its networks by their ids, has this network.
+    pub fn is_in_network(&self, network: NetworkId) -> bool {
+        self.task_networks()
+            .iter()
+            .any(|target| target.target == network.as_str())
+    }
+
     /// The desired number of replicas, which defaults to 1, or `None` if the service is not replicated.
     pub fn replicas(&self) -> Option<u64> {
         match &self.mode {

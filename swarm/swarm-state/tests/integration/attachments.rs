@@ -91,8 +91,8 @@ fn a_refused_request_names_its_cause_and_changes_nothing() {
         ),
         (|request| request.name = "a b".into(), "not a valid name"),
         (
-            |request| request.name = "PRIVATE".into(),
-            "belongs to service private",
+            |request| request.name = "WEB".into(),
+            "belongs to service web",
         ),
         (
             |request| request.aliases = vec!["tasks.web".into()],
@@ -245,16 +245,15 @@ fn members_follow_the_changes_of_their_service() {
 #[test]
 fn an_attachment_keeps_the_names_that_it_had_first() {
     let (mut world, _) = swarm();
-    world.create_network(json!({"Name": "back"}));
     let ledger = attach(&mut world, 1, "ledger", |request| {
         request.aliases = vec!["DB".into()]
     });
 
-    let error = refused_service(&mut world, &web("db", 0, 0, &["back"]));
+    let error = refused_service(&mut world, &web("db", 0, 0, &["app"]));
     assert!(error.contains("ledger (network app, node n2)"), "{error}");
 
     world.detach(ledger.id);
-    world.create_service(web("db", 0, 0, &["back"]));
+    world.create_service(web("db", 0, 0, &["app"]));
 }
 
 #[test]
@@ -359,7 +358,7 @@ fn only_members_that_receive_connections_count_as_running() {
 }
 
 #[test]
-fn the_names_of_a_service_in_another_network_cannot_be_taken() {
+fn names_that_include_the_network_of_a_service_cannot_be_taken_anywhere() {
     let (mut world, _) = swarm();
     world.create_network(json!({"Name": "back"}));
     let service = world.create_service(web("shop_db", 0, 0, &["back"]));
@@ -367,17 +366,49 @@ fn the_names_of_a_service_in_another_network_cannot_be_taken() {
         spec.task_template.networks[0].aliases = vec!["db".to_owned()];
     });
 
-    for name in [
-        "shop_db",
-        "tasks.shop_db",
-        "shop_db.back",
-        "db.back",
-        "tasks.DB.back",
-    ] {
+    for name in ["shop_db.back", "db.back", "tasks.DB.back"] {
         let request = world.attach_request(name, "app");
         assert_refused(&mut world, 1, request, "belongs to service shop_db");
     }
     attach(&mut world, 1, "db", |_| {});
+}
+
+#[test]
+fn a_name_is_reserved_only_in_the_networks_of_its_service_once_all_nodes_are_upgraded() {
+    let (mut world, _) = swarm();
+    world.create_network(json!({"Name": "back"}));
+    world.create_service(web("redis", 0, 0, &["back"]));
+
+    let mut mixed = world.clone();
+    mixed.set_version_0_3();
+    let request = mixed.attach_request("redis", "app");
+    assert_refused(&mut mixed, 1, request, "belongs to service redis");
+
+    let own = attach(&mut world, 1, "redis", |request| {
+        request.aliases = vec!["tasks.redis".into()];
+    });
+    assert_eq!(own.interface.aliases, ["redis", "tasks.redis"]);
+}
+
+#[test]
+fn a_later_service_shares_the_name_of_a_container_until_it_joins_that_network() {
+    let (mut world, _) = swarm();
+    world.create_network(json!({"Name": "back"}));
+    let own = attach(&mut world, 1, "redis", |_| {});
+
+    let id = world.create_service(web("redis", 0, 0, &["back"]));
+    assert_eq!(world.state.attachments()[&own.id], own);
+
+    let service = world.state.service(id).unwrap().clone();
+    let mut spec = Box::new(service.spec);
+    spec.task_template.networks.push(NetworkTarget::new("app"));
+    let error = world.refused(Operation::UpdateService {
+        id,
+        version: service.meta.version,
+        spec,
+        rollback: false,
+    });
+    assert!(error.contains("in use by redis (network app"), "{error}");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use swarm_api::{ContainerDetails, ContainerSummary, EndpointSettings, Image, task_of_container};
 use swarm_state::object::TaskState;
-use swarm_state::spec::{PublishMode, Storage};
+use swarm_state::spec::{PublishMode, ServiceSpec, Storage};
 
 use super::rehearsal::{is_socket_directory, selects_own_feature};
 use crate::api::{ApiError, Client};
@@ -307,7 +307,6 @@ fn review_for_us(
     report: &mut Report,
 ) {
     let object = &container.object();
-    let mut names = vec![&container.name, &details.config.hostname];
     let mut overlays = snapshot
         .networks
         .iter()
@@ -320,7 +319,6 @@ fn review_for_us(
 
     let bindings = &details.host_config.port_bindings;
     for endpoint in overlays {
-        names.extend(&endpoint.aliases);
         for (is_used, option) in [
             (!endpoint.links.is_empty(), "--link"),
             (
@@ -345,23 +343,46 @@ fn review_for_us(
 
     for service in snapshot.unskipped_services() {
         let name = service.name();
-        let mut reserved = vec![name.to_owned()];
-        for network in service.spec.task_networks() {
-            for short in network.aliases.iter().chain([&service.spec.name]) {
-                reserved.push(format!("{short}.{}", network.target));
-            }
-        }
-
-        if let Some(own) = names
-            .iter()
-            .find(|own| reserved.iter().any(|taken| own.eq_ignore_ascii_case(taken)))
-        {
+        if let Some(own) = name_reserved_for(&service.spec, container, details) {
             let detail = format!(
                 "its name or alias {own} is reserved for service {name}; change one of them"
             );
             report.add(Status::Refused, object, detail);
         }
     }
+}
+
+/// A name of the container that the service will keep for itself: its own in the networks that they share, and
+/// those that include one of its networks everywhere.
+fn name_reserved_for<'c>(
+    service: &ServiceSpec,
+    container: &'c Container,
+    details: &'c ContainerDetails,
+) -> Option<&'c String> {
+    let targets = service.task_networks();
+    let mut qualified = Vec::new();
+    for network in targets {
+        for short in network.aliases.iter().chain([&service.name]) {
+            qualified.push(format!("{short}.{}", network.target));
+        }
+    }
+
+    details
+        .network_settings
+        .networks
+        .iter()
+        .find_map(|(network, endpoint)| {
+            let is_shared = targets.iter().any(|target| target.target == *network);
+            let reserved = qualified.iter().chain(is_shared.then_some(&service.name));
+            [&container.name, &details.config.hostname]
+                .into_iter()
+                .chain(&endpoint.aliases)
+                .find(|own| {
+                    reserved
+                        .clone()
+                        .any(|taken| own.eq_ignore_ascii_case(taken))
+                })
+        })
 }
 
 /// Docker's routing mesh takes a port from a container, whereas here the first one keeps it.

@@ -1,10 +1,11 @@
-//! Tells the user about an alias that a container cannot have, because it is the name of a service.
+//! Tells the user about an alias that a container cannot have, because it is the name of a service in that network.
 //!
 //! The managers leave such an alias out, so that a new service never keeps an existing container from starting.
 
 use axum::http::StatusCode;
 use swarm_api::ContainerConfig;
-use swarm_node::AttachmentStatus;
+use swarm_node::{AttachmentStatus, Network};
+use swarm_state::NetworkId;
 
 use crate::api::app::AppState;
 use crate::api::app::records::Endpoint;
@@ -18,14 +19,20 @@ pub(super) fn chosen(endpoint: &Endpoint, container: &ContainerConfig) -> Vec<St
     aliases
 }
 
-/// Checks the aliases against the services that this node knows. On a worker, those are the ones in its networks.
-pub(super) fn check_free(app: &AppState, aliases: &[String]) -> Result<(), ApiError> {
+/// Checks the aliases against the network's services. A worker only knows those once it is in that network.
+pub(super) fn check_free(
+    app: &AppState,
+    network: &Network,
+    aliases: &[String],
+) -> Result<(), ApiError> {
     let node = app.node.raw();
+    let network: NetworkId = network.id.into();
     let of_manager = node.read(|state| {
         Vec::from_iter(
             state
                 .services()
                 .values()
+                .filter(|service| service.spec.is_in_network(network))
                 .map(|service| service.spec.name.clone()),
         )
     });
@@ -33,7 +40,7 @@ pub(super) fn check_free(app: &AppState, aliases: &[String]) -> Result<(), ApiEr
         node.assignment()
             .iter()
             .flat_map(|assignment| &assignment.services)
-            .filter(|service| !service.is_removed)
+            .filter(|service| !service.is_removed && service.aliases.contains_key(&network))
             .map(|service| service.name.clone())
             .collect()
     });

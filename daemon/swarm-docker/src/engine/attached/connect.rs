@@ -144,7 +144,11 @@ async fn connect(
         return Err(ApiError::not_found(text));
     };
     let endpoint = Endpoint::parse(network, settings)?;
-    aliases::check_free(app, &aliases::chosen(&endpoint, &details.config))?;
+    aliases::check_free(
+        app,
+        &endpoint.network,
+        &aliases::chosen(&endpoint, &details.config),
+    )?;
     let network = endpoint.network.name.clone();
 
     let id = &details.id;

@@ -44,10 +44,9 @@ pub(crate) async fn create(
     let created = match requested_networks(&app, &engine, &body).await? {
         Some(record) => {
             // This is only a warning, because tools such as Watchtower create an existing container again.
-            let conflicts = record
-                .endpoints
-                .iter()
-                .filter_map(|endpoint| aliases::check_free(&app, &endpoint.aliases).err());
+            let conflicts = record.endpoints.iter().filter_map(|endpoint| {
+                aliases::check_free(&app, &endpoint.network, &endpoint.aliases).err()
+            });
             let warnings = Vec::from_iter(conflicts.map(|error| error.message));
 
             let mut created = create_attached(&app, &engine, parts, body, record).await?;
