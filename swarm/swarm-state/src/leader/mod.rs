@@ -50,6 +50,8 @@ pub struct Leader {
     node: NodeId,
     /// The Raft term in which this manager is the leader.
     term: u64,
+    /// When this term began.
+    elected_at: Instant,
     /// When this term began, or when this process last resumed from a pause. A node's silence is
     /// measured from here at the earliest.
     since: Instant,
@@ -144,6 +146,7 @@ impl Leader {
         Self {
             node,
             term: 0,
+            elected_at: now,
             since: now,
             last_arrival: now,
             sessions: BTreeMap::new(),
@@ -173,6 +176,7 @@ impl Leader {
     pub fn lead(&mut self, now: Instant, term: u64) {
         if term != self.term {
             self.term = term;
+            self.elected_at = now;
             // A session that closed in an earlier term says nothing about its node, which may have been
             // connected to another leader since.
             self.sessions.retain(|_, session| session.is_connected);
@@ -336,7 +340,8 @@ impl Leader {
         }
 
         // Steps that do not fit into one log entry are dropped, and come up again in the next plan.
-        let mut plan = reconcile::plan(state, date, ids);
+        let tenure = now.saturating_duration_since(self.elected_at);
+        let mut plan = reconcile::plan_with_tenure(state, date, tenure, ids);
         plan.truncate(plan_len(&plan));
         let steps = self.skipped_steps.hold_back(now, state, plan);
         if !steps.is_empty() {

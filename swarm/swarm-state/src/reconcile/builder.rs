@@ -1,6 +1,7 @@
 //! A plan under construction.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::loads::Loads;
 use super::pull_first::pulls_first;
@@ -12,9 +13,11 @@ pub(super) struct PlanBuilder<'a> {
     pub(super) state: &'a State,
     /// The current time on the state's clock.
     pub(super) now: Timestamp,
+    /// For how long the leader has been in office.
+    pub(super) tenure: Duration,
     /// The load on each node, including the tasks that this plan assigns.
     pub(super) loads: Loads,
-    /// The services for which the scheduler has added a step.
+    /// The services for which the scheduler has added a step, or may add one without any change.
     pub(super) with_scheduler_steps: BTreeSet<ServiceId>,
     new_id: &'a mut dyn FnMut() -> TaskId,
     steps: Vec<PlanStep>,
@@ -24,11 +27,13 @@ impl<'a> PlanBuilder<'a> {
     pub(super) fn new(
         state: &'a State,
         loads: Loads,
+        tenure: Duration,
         new_id: &'a mut dyn FnMut() -> TaskId,
     ) -> Self {
         Self {
             state,
             now: loads.now,
+            tenure,
             loads,
             with_scheduler_steps: BTreeSet::new(),
             new_id,

@@ -31,6 +31,8 @@ pub(crate) use dirty::is_dirty;
 pub use redeploy::keep_migrated;
 pub use start_again::start_again;
 
+use std::time::Duration;
+
 use crate::object::Service;
 use crate::state::loads;
 use crate::{PlanStep, ServiceId, State, TaskId, Timestamp};
@@ -44,10 +46,21 @@ use service_tasks::ServiceWithTasks;
 /// by the time the plan is applied are skipped. A service that needs no steps is not examined again
 /// until something relevant to it changes.
 pub fn plan(state: &State, now: Timestamp, ids: &mut impl FnMut() -> TaskId) -> Vec<PlanStep> {
+    plan_with_tenure(state, now, Duration::MAX, ids)
+}
+
+/// Like [`plan`], for a leader that has only been in office for `tenure`. No node could report back before then.
+pub(crate) fn plan_with_tenure(
+    state: &State,
+    now: Timestamp,
+    tenure: Duration,
+    ids: &mut impl FnMut() -> TaskId,
+) -> Vec<PlanStep> {
     let time = state.time_at(now);
     let mut cache = state.plan_cache.lock();
     cache.refresh(state, time);
-    let mut plan = PlanBuilder::new(state, cache.loads.at(time, state.history_limit()), ids);
+    let loads = cache.loads.at(time, state.history_limit());
+    let mut plan = PlanBuilder::new(state, loads, tenure, ids);
 
     let mut unassigned = Vec::new();
     let mut idle_services = Vec::new();

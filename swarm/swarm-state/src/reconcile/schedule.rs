@@ -60,7 +60,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
         }
 
         let demand = Demand::new(state, task);
-        let assigned = match Return::of(state, &plan.loads, &demand) {
+        let assigned = match Return::of(plan, &demand) {
             Some(Return::Now(node)) => {
                 plan.loads.add(node, task);
                 last_candidates = None;

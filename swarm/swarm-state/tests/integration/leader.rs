@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use swarm_state::spec::{NodeRole, NodeSpec, NodeState};
+use swarm_state::spec::{Availability, NodeRole, NodeSpec, NodeState};
 use swarm_state::{
     Assignment, NewNode, NodeId, Operation, PlanStep, ReplyValue, TaskId, Timestamp,
 };
@@ -59,6 +59,36 @@ fn a_silent_node_is_down_after_15_s_although_the_gossip_sees_it() {
         test.down(),
         expected.map(|(id, message)| (id, message.to_owned()))
     );
+}
+
+#[test]
+fn a_replica_waits_for_its_volume_after_the_whole_swarm_was_switched_off() {
+    let mut test = LeaderTest::new(2);
+    let [manager, worker] = [0, 1].map(|number| test.world.nodes[number]);
+    test.world.set_availability(manager, Availability::Pause);
+    let mounts = serde_json::json!([{"Type": "volume", "Source": "data"}]);
+    let service = test.world.create_service(serde_json::json!({
+        "Name": "db", "TaskTemplate": {"ContainerSpec": {"Image": "hello", "Mounts": mounts}},
+    }));
+    test.world.settle();
+    test.world.set_availability(manager, Availability::Active);
+
+    test.world
+        .describe(worker, |node| node.is_shutting_down = true);
+    test.world.settle();
+    test.world.set_node(worker, NodeState::Down);
+    test.world.now = test.world.now.plus(Duration::from_secs(1200));
+
+    // The manager is the first to boot.
+    for (millis, expected) in [(299_000, 0), (2000, 1)] {
+        test.run(millis);
+        let moved = test
+            .world
+            .state
+            .tasks_of(service)
+            .filter(|task| task.node_id == Some(manager));
+        assert_eq!(moved.count(), expected);
+    }
 }
 
 #[test]

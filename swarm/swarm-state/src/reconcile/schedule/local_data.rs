@@ -16,7 +16,7 @@ use crate::reconcile::outage::{REPORT_TIMEOUT, grace_end};
 use crate::reconcile::start::STOP_TIMEOUT;
 use crate::spec::{Availability, MountKind, NodeState, shutdown_delay};
 use crate::state::loads::{Load, Loads};
-use crate::{NodeId, PlanStep, State, Timestamp};
+use crate::{NodeId, State, Timestamp};
 
 /// When a task can return to its data.
 pub(super) enum Return<'a> {
@@ -33,7 +33,10 @@ pub(super) struct Wait<'a> {
 
 impl<'a> Return<'a> {
     /// `None` if the task has no data to return to, or has to go elsewhere.
-    pub(super) fn of(state: &'a State, loads: &Loads, demand: &Demand<'_>) -> Option<Self> {
+    pub(super) fn of(plan: &PlanBuilder<'a>, demand: &Demand<'_>) -> Option<Self> {
+        let PlanBuilder {
+            state, ref loads, ..
+        } = *plan;
         let task = demand.task;
         let node = state.data_node(task)?;
         let Some(reason) = unfit_reason(state, loads, demand, node) else {
@@ -51,9 +54,7 @@ impl<'a> Return<'a> {
             UnfitReason::Unschedulable
             | UnfitReason::NoEngine
             | UnfitReason::FailedEngine
-            | UnfitReason::Addresses => {
-                (loads.now < recovery_deadline(state, node, task)).then(Vec::new)
-            }
+            | UnfitReason::Addresses => awaits_recovery(plan, node, task).then(Vec::new),
             UnfitReason::Resources | UnfitReason::HostPort | UnfitReason::MaxReplicas => {
                 tasks_to_stop(state, loads, demand, node)
             }
@@ -65,12 +66,11 @@ impl<'a> Return<'a> {
 impl Wait<'_> {
     /// Stops the tasks that are in the way, and returns the text for the waiting task's status.
     pub(super) fn begin(self, plan: &mut PlanBuilder<'_>, task: &Task) -> String {
+        // The wait also depends on the leader's tenure, for which the state has no deadline.
+        plan.with_scheduler_steps.insert(task.service_id);
+
         for old in self.in_the_way {
-            let step = PlanStep::SetDesired {
-                task: old.id,
-                state: TaskState::Shutdown,
-            };
-            plan.schedule(task, step);
+            plan.set_desired(old, TaskState::Shutdown);
         }
         format!(
             "waiting for {}, which has its data",
@@ -87,25 +87,36 @@ pub(super) fn deadlines(state: &State, task: &Task, deadlines: &mut Vec<Timestam
     }
 }
 
-/// The time until which a task waits for a node that is away or out of order.
-fn recovery_deadline(state: &State, node: &Node, task: &Task) -> Timestamp {
-    let is_down = node.status.state == NodeState::Down;
-    let since = if is_down {
-        node.status.since
-    } else {
-        node.status.since.max(task.meta.created_at)
-    };
+/// Whether a task still waits for a node that is away or out of order.
+fn awaits_recovery(plan: &PlanBuilder<'_>, node: &Node, task: &Task) -> bool {
+    // When a whole swarm was switched off, the time has run out before any node could come back.
+    plan.now < recovery_deadline(plan.state, node, task)
+        || plan.tenure < recovery_timeout(node, task)
+}
 
+fn recovery_deadline(state: &State, node: &Node, task: &Task) -> Timestamp {
+    let timeout = recovery_timeout(node, task);
+    if node.status.state != NodeState::Down {
+        node.status.since.max(task.meta.created_at).plus(timeout)
+    } else if node.description.is_shutting_down {
+        node.status.since.plus(timeout)
+    } else {
+        grace_end(state, node, task)
+    }
+}
+
+/// How long a reboot or the start of an engine may take. Zero if the task is not waiting for either.
+fn recovery_timeout(node: &Node, task: &Task) -> Duration {
     // A bind mount is often on a file system that the hosts share, where waiting for a reboot would only add downtime.
     let has_volume = task
         .spec
         .local_mounts()
         .any(|mount| mount.kind() == Some(MountKind::Volume));
-    match (node.description.is_shutting_down, is_down) {
-        (true, _) if has_volume => since.plus(REBOOT_TIMEOUT),
-        (true, _) => task.meta.created_at,
-        (false, true) => grace_end(state, node, task),
-        (false, false) => since.plus(REPORT_TIMEOUT),
+
+    match (node.description.is_shutting_down, node.status.state) {
+        (true, _) if has_volume => REBOOT_TIMEOUT,
+        (true, _) | (false, NodeState::Down) => Duration::ZERO,
+        (false, _) => REPORT_TIMEOUT,
     }
 }
 
