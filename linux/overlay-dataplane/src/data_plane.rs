@@ -427,6 +427,9 @@ fn spawn_driver(
         // `stop` returns as soon as the sender is dropped, so drop it last.
         drop(runtime);
         shared.user_plane.stop();
+
+        // The host may be about to reboot, with rules that were saved after the last check.
+        crate::health::host::repair_saved_firewall();
         drop(lock);
         drop(report_sender);
     })?;

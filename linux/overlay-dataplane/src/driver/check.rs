@@ -65,7 +65,7 @@ fn program_host(
     user_plane: &UserPlaneHandle,
 ) -> Result<Vec<DataPlaneFailure>, DataPlaneFailure> {
     let mut state = example_state(Arc::clone(&workload)).map_err(example_failure)?;
-    let underlay = Underlay::read(host_addr(1), underlay::supports_vxlan())
+    let underlay = Underlay::read(host_addr(1), underlay::KernelFeatures::probe())
         .map_err(DataPlaneFailure::of_host)?;
     let mut reconciler = Reconciler::new(user_plane.clone(), Arc::default());
 

@@ -9,7 +9,7 @@ use crate::{
     health::path_mtu,
     kernel::{
         tap::{Pins, Routers},
-        underlay,
+        underlay::KernelFeatures,
     },
     model::{
         topology::{DesiredState, Topology},
@@ -22,7 +22,7 @@ use crate::{
 pub(super) struct Passes {
     pub(super) reconciler: Reconciler,
     routers: Routers,
-    kernel_vxlan: bool,
+    kernel: KernelFeatures,
     /// `None` if the host's interfaces have to be read.
     pub(super) built: Option<BuiltTopology>,
 }
@@ -39,7 +39,7 @@ impl Passes {
         Self {
             reconciler: Reconciler::new(shared.user_plane.clone(), Arc::clone(&shared.stale_flows)),
             routers: Routers::new(Pins::new(&shared.config.state_dir)),
-            kernel_vxlan: underlay::supports_vxlan(),
+            kernel: KernelFeatures::probe(),
             built: None,
         }
     }
@@ -140,7 +140,7 @@ impl Passes {
             Some(built) => built.underlay.clone(),
             None => Underlay {
                 gro_port: shared.config.gro_port,
-                ..Underlay::read(shared.config.addr, self.kernel_vxlan)
+                ..Underlay::read(shared.config.addr, self.kernel)
                     .map_err(DataPlaneFailure::of_host)?
             },
         };

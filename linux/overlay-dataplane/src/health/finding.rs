@@ -47,11 +47,11 @@ pub enum Cause {
     SmallPathMtu,
     /// Some packets of the tunnel to another host are lost.
     LossyTunnel,
-    /// The host's firewall drops traffic of the cluster.
+    /// The host's firewall drops traffic of the cluster, or has a rule for Docker's bridge that misses it.
     HostFirewall,
     /// The host's firewall closes published ports for local workloads, but not for those of other hosts.
     OpenMeshPorts,
-    /// The firewall that the host loads at boot contains the data plane's tables, and will not load.
+    /// The firewall that the host loads at boot will not load, and the data plane cannot remove its tables from it.
     SavedFirewall,
     /// The host does not route the packets of a device.
     ForwardingDisabled,

@@ -21,5 +21,5 @@ pub(crate) mod twin_probes;
 
 pub use crate::pace::Pace;
 pub use cluster_view::ClusterView;
-pub use host::{check_forwarding, check_mesh_ports};
+pub use host::{check_docker_bridge_rules, check_forwarding, check_mesh_ports};
 pub use names::list_names;

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use overlay_linux::nft::{Nft, NftError, Ruleset, TableKey};
+use overlay_linux::{
+    firewall::Firewall,
+    nft::{Nft, NftError, Ruleset, TableKey},
+};
 
 use crate::{
     DataPlaneFailure, FailedObject, PortKey, Report,
@@ -11,7 +14,7 @@ use crate::{
         firewalld,
         link_indexes::LinkIndexes,
         masquerade,
-        routing_mesh::{self, Destinations},
+        routing_mesh::{self, Destinations, input_rules},
         steering, switch, tunnel_traffic,
     },
     model::{
@@ -26,7 +29,9 @@ pub(crate) struct HostRules {
     nft: Option<Nft>,
     /// `None` if the rules in the kernel have to be read.
     applied: Option<Rules>,
-    /// Why the rules that accept workload traffic could not be added to the host's firewall.
+    /// The host's firewall, as it was last read.
+    firewall: Option<Firewall>,
+    /// Why the host's firewall could not be read, or opened for the traffic of workloads.
     firewall_failure: Option<DataPlaneFailure>,
     zone: firewalld::Zone,
     /// Whether a full comparison had to change the rules for published ports.
@@ -64,7 +69,7 @@ impl HostRules {
         self.nft.as_mut()
     }
 
-    /// Whether the host's firewall could not be opened, which only a full comparison tries again.
+    /// Whether the host's firewall could not be read or opened, which only a full comparison tries again.
     pub(crate) const fn has_firewall_failure(&self) -> bool {
         self.firewall_failure.is_some()
     }
@@ -204,7 +209,13 @@ impl HostRules {
             Some(nft) => nft,
             None => Nft::open()?.with_protection(),
         };
-        let applied = nft.reconcile(&ruleset)?;
+        let mut read_failure = None;
+        let applied = nft.reconcile_with(|| {
+            read_failure = self.read_firewall().err();
+            let mut ruleset = ruleset.clone();
+            input_rules::add_chains(&mut ruleset, self.firewall.as_ref());
+            ruleset
+        })?;
         let mut changes = applied.ops.len();
         self.has_repaired_ports |= applied
             .tables
@@ -222,10 +233,23 @@ impl HostRules {
             failure = Some(DataPlaneFailure::new(FailedObject::OtherProgram, error));
         }
         let part = "the host's firewall may drop traffic of workloads";
-        self.firewall_failure = failure.map(|failure| failure.in_part(part));
+        self.firewall_failure = failure
+            .map(|failure| failure.in_part(part))
+            .or(read_failure);
 
         self.nft = Some(nft);
         Ok(changes)
+    }
+
+    /// Keeps the previous rules if this fails, as it does while another program is changing them.
+    fn read_firewall(&mut self) -> Result<(), DataPlaneFailure> {
+        let part = "cannot read the host's firewall, whose input rules apply to published ports";
+        let firewall = Firewall::read().map_err(|error| {
+            DataPlaneFailure::new(FailedObject::OtherProgram, error).in_part(part)
+        })?;
+
+        self.firewall = Some(firewall);
+        Ok(())
     }
 }
 

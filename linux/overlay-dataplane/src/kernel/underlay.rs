@@ -19,7 +19,7 @@ use crate::{
     kernel::{
         host::{external_interfaces, is_external, is_own_link, networks_of_others},
         netlink,
-        routing_mesh::uplinks,
+        routing_mesh::{can_rewrite_packets, uplinks},
         steering,
     },
     model::{
@@ -30,9 +30,25 @@ use crate::{
     },
 };
 
+/// What the kernel supports, as far as it takes an experiment to find out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KernelFeatures {
+    vxlan: bool,
+    rewrites_packets: bool,
+}
+
+impl KernelFeatures {
+    pub(crate) fn probe() -> Self {
+        Self {
+            vxlan: create_vxlan_device().unwrap_or(false),
+            rewrites_packets: can_rewrite_packets(),
+        }
+    }
+}
+
 impl Underlay {
     /// Reads the interfaces of the calling thread's namespace.
-    pub(crate) fn read(addr: IpAddr, kernel_vxlan: bool) -> Result<Self, LinkError> {
+    pub(crate) fn read(addr: IpAddr, kernel: KernelFeatures) -> Result<Self, LinkError> {
         let netlink = netlink::open_netlink()?;
         let interfaces = netlink.interfaces()?;
 
@@ -99,7 +115,8 @@ impl Underlay {
             bridges,
             forwarding: IpForwarding::read(&interfaces),
             uplinks,
-            kernel_vxlan,
+            kernel_vxlan: kernel.vxlan,
+            can_rewrite_packets: kernel.rewrites_packets,
             gro_port: None,
             ipv6: HostIpv6::read(&interfaces),
             // Reading fails while the rules are being changed. Needless reverse paths only cost some speed.
@@ -168,11 +185,7 @@ pub(crate) fn supports_ipsec() -> bool {
     Path::new("/proc/sys/net/core/xfrm_acq_expires").exists()
 }
 
-/// Whether the kernel supports VXLAN devices. Creates one in a new namespace to find out.
-pub(crate) fn supports_vxlan() -> bool {
-    create_vxlan_device().unwrap_or(false)
-}
-
+/// Returns whether that succeeds in a new namespace.
 fn create_vxlan_device() -> Option<bool> {
     let netns = NetNs::create().ok()?;
     let netlink = Netlink::open_in(&netns).ok()?;

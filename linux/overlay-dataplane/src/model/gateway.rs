@@ -49,6 +49,11 @@ impl GatewayBridge {
         self.interface(self.address.addr(), version)
     }
 
+    /// The destination under which the host's forward chains see connections to the routing mesh.
+    pub(crate) fn mesh_stand_in(&self, version: IpVersion) -> IpAddr {
+        self.interface(mesh_stand_in(self.address), version).addr()
+    }
+
     /// The IP versions in which the bridge has an address.
     pub(crate) fn ip_versions(&self) -> &'static [IpFields] {
         if self.ipv6 {
@@ -138,15 +143,17 @@ impl GatewayAddresses {
             .address
             .hosts()
             .filter(|addr| *addr != own && !used.contains(addr));
-        let mut preferred = free.clone().filter(|addr| !self.inherited.contains(addr));
+        let stand_in = mesh_stand_in(self.address);
+        let is_preferred = |addr: &Ipv4Addr| *addr != stand_in && !self.inherited.contains(addr);
+        let mut preferred = free.clone().filter(is_preferred);
 
-        // Continue after the last allocation, then wrap around, and only then take an inherited
-        // address.
+        // Continue after the last allocation, then wrap around. Only then take an inherited address, or the
+        // one that firewall rules mistake for the routing mesh.
         let after_last = self
             .address
             .hosts()
             .skip_while(|addr| *addr <= self.last)
-            .find(|addr| *addr != own && !used.contains(addr) && !self.inherited.contains(addr));
+            .find(|addr| *addr != own && !used.contains(addr) && is_preferred(addr));
         let addr = after_last
             .or_else(|| preferred.next())
             .or_else(|| free.next())?;
@@ -154,6 +161,12 @@ impl GatewayAddresses {
         self.last = addr;
         Some(addr)
     }
+}
+
+/// The first address besides the bridge's own, which Docker gives to its ingress namespace.
+fn mesh_stand_in(bridge: Ipv4Net) -> Ipv4Addr {
+    let own = bridge.addr();
+    bridge.hosts().find(|addr| *addr != own).unwrap_or(own)
 }
 
 #[cfg(test)]
@@ -164,11 +177,13 @@ mod tests {
     #[test]
     fn addresses_continue_after_the_last_one_and_wrap_around() {
         let mut addresses = GatewayAddresses::new("192.0.2.1/29".parse().unwrap(), &[]);
-        for last in 2..=6 {
+        for last in 3..=6 {
             assert_eq!(addresses.allocate(&BTreeSet::new(), &[]), Some(addr(last)));
         }
 
-        assert_eq!(addresses.allocate(&[addr(2)].into(), &[]), Some(addr(3)));
+        assert_eq!(addresses.allocate(&[addr(3)].into(), &[]), Some(addr(4)));
+        let others = (3..=6).map(addr).collect();
+        assert_eq!(addresses.allocate(&others, &[]), Some(addr(2)));
         assert_eq!(addresses.allocate(&(2..=6).map(addr).collect(), &[]), None);
     }
 
@@ -188,8 +203,8 @@ mod tests {
     #[test]
     fn an_adopted_address_is_not_the_next_one_after_its_release() {
         let mut addresses = GatewayAddresses::new("192.0.2.1/29".parse().unwrap(), &[]);
-        addresses.allocate(&BTreeSet::new(), &[addr(2).into()]);
-        assert_eq!(addresses.allocate(&BTreeSet::new(), &[]), Some(addr(3)));
+        addresses.allocate(&BTreeSet::new(), &[addr(3).into()]);
+        assert_eq!(addresses.allocate(&BTreeSet::new(), &[]), Some(addr(4)));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use overlay_linux::{
     link::IpVersion,
-    nft::{Field, Rule, Set, TableKey, Type},
+    nft::{Field, Rule, Set, TableKey, Type, WritableField},
 };
 
 /// Header fields and names of one IP version.
@@ -14,6 +14,7 @@ pub(crate) struct IpFields {
     pub(crate) version: IpVersion,
     pub(crate) source: Field,
     pub(crate) destination: Field,
+    pub(crate) writable_destination: WritableField,
     /// The source of the connection's first packet.
     pub(crate) client: Field,
     /// The destination of the connection's first packet, before DNAT.
@@ -28,6 +29,7 @@ impl IpFields {
         version: IpVersion::V4,
         source: Field::IpSource,
         destination: Field::IpDestination,
+        writable_destination: WritableField::IpDestination,
         client: Field::CtIpSource,
         server: Field::CtIpDestination,
         backend: Field::CtReplyIpSource,
@@ -38,6 +40,7 @@ impl IpFields {
         version: IpVersion::V6,
         source: Field::Ip6Source,
         destination: Field::Ip6Destination,
+        writable_destination: WritableField::Ip6Destination,
         client: Field::CtIp6Source,
         server: Field::CtIp6Destination,
         backend: Field::CtReplyIp6Source,

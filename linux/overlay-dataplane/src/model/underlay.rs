@@ -44,6 +44,8 @@ pub(crate) struct Underlay {
     pub(crate) uplinks: BTreeMap<String, Uplink>,
     /// Whether the kernel supports VXLAN devices, which then occupy the VXLAN port.
     pub(crate) kernel_vxlan: bool,
+    /// Whether the kernel lets our rules write to packets.
+    pub(crate) can_rewrite_packets: bool,
     /// From the configuration.
     pub(crate) gro_port: Option<GroPort>,
     pub(crate) ipv6: HostIpv6,

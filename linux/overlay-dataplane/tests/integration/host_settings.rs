@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use overlay_dataplane::{Cause, NetNs, Protocol, PublishOn, Service, health::check_mesh_ports};
+use overlay_dataplane::{NetNs, Protocol, PublishOn, Service};
 use overlay_linux::{conntrack::Conntrack, firewall::Firewall, link::IpVersion};
 use test_harness::wait_until;
 
@@ -179,7 +179,7 @@ fn workloads_pass_a_strict_reverse_path_filter() {
     expect("outside 192.0.2.10", || {
         ask(&workload, ip("192.0.2.99"), 80)
     });
-    expect("host 172.18.0.2", || ask(&workload, cluster.addr(0), 80));
+    expect("host 172.18.0.3", || ask(&workload, cluster.addr(0), 80));
     expect("web 172.18.0.1", || ask(host, ip("127.0.0.1"), 8080));
     for (addr, client) in [
         ("192.0.2.10", "192.0.2.99"),
@@ -235,65 +235,6 @@ fn the_conntrack_settings_of_the_host_are_left_alone() {
     );
 }
 
-#[test(slow, namespaces, programs("ip", "iptables-nft"))]
-fn rules_like_those_of_ufw_docker_are_reported_with_a_rule_that_closes_the_port() {
-    let cluster = Cluster::new(2);
-    publish(&cluster, 1);
-    let host = cluster.hosts[0].netns();
-
-    // The rules only apply to the public interface, which does not lead to the other host.
-    let client = add_link(host, "public", "203.0.113");
-    shell(host, "ip route add default via 203.0.113.2");
-    shell(host, &UFW_DOCKER.replace("FORWARD", "FORWARD -i public"));
-    expect("web 203.0.113.2", || ask(&client, ip("203.0.113.1"), 8080));
-
-    let find = || {
-        let findings = cluster.planes[0].findings();
-        findings
-            .into_iter()
-            .find(|finding| finding.cause == Cause::OpenMeshPorts)
-    };
-    wait_until("the rules are reported", TIMEOUT, || find().is_some());
-
-    shell(host, command_in(&find().unwrap().remedy));
-    assert!(connect(&client, ip("203.0.113.1"), 8080).is_err());
-    wait_until("the finding ends", TIMEOUT, || find().is_none());
-}
-
-#[test(namespaces, programs("iptables-nft", "nft"))]
-fn only_firewalls_that_miss_the_mesh_are_reported_before_a_host_joins() {
-    let nft = |rules: &str| {
-        format!(
-            "nft 'table inet own {{ chain forward {{ type filter hook forward priority 0; {rules}; }}; }}'"
-        )
-    };
-
-    for (script, misses_mesh) in [
-        (UFW_DOCKER.to_owned(), true),
-        (format!("{UFW_DOCKER}; iptables-nft -P FORWARD DROP"), true),
-        ("iptables-nft -P FORWARD DROP".to_owned(), false),
-        (NAMED_SET.to_owned(), true),
-        (nft("ip daddr 172.16.0.0/12 tcp dport 5432 drop"), true),
-        (
-            nft("meta length 77 accept; ip daddr 172.16.0.0/12 drop"),
-            true,
-        ),
-        (nft("ip daddr 169.254.169.254 drop"), false),
-        (nft("tcp dport 5432 drop"), false),
-        (nft("ct state new drop"), false),
-    ] {
-        let host = NetNs::create().unwrap();
-        let check = || host.run(check_mesh_ports).unwrap().unwrap();
-        shell(&host, &script);
-        assert_eq!(check().is_some(), misses_mesh, "{script}");
-
-        if let Some(finding) = check() {
-            shell(&host, command_in(&finding.remedy));
-            assert_eq!(check(), None, "{script}");
-        }
-    }
-}
-
 fn service() -> Service {
     Service::new("web")
         .with_port(Protocol::Tcp, 8080, 80)
@@ -301,7 +242,7 @@ fn service() -> Service {
 }
 
 /// Starts the only workload of [`service`].
-fn publish(cluster: &Cluster, host: usize) -> Arc<NetNs> {
+pub(crate) fn publish(cluster: &Cluster, host: usize) -> Arc<NetNs> {
     cluster.add_network(1, |_| {});
     cluster.update_all(|state| state.set_service("web", service()));
     let workload = cluster.add_workload(host, 11, &[0, 1], Some("web"));
@@ -310,7 +251,7 @@ fn publish(cluster: &Cluster, host: usize) -> Arc<NetNs> {
 }
 
 /// Returns a machine with the address `PREFIX.2`, whose default router is the host at `PREFIX.1`.
-fn add_link(host: &NetNs, device: &str, prefix: &str) -> Arc<NetNs> {
+pub(crate) fn add_link(host: &NetNs, device: &str, prefix: &str) -> Arc<NetNs> {
     let machine = add_neighbour(host, device);
     shell(host, &format!("ip addr add {prefix}.1/24 dev {device}"));
     shell(
@@ -326,33 +267,10 @@ fn mangle(table: &str, rule: &str) -> String {
     )
 }
 
-fn command_in(remedy: &str) -> &str {
-    remedy.split('"').nth(1).unwrap()
-}
-
 const OWN_NAT: &str = "nft 'table ip own {
     chain in { type nat hook prerouting priority -100; ip daddr 192.0.2.200 tcp dport 8080 dnat to 192.168.122.2:80; }
     chain local { type nat hook output priority -100; ip daddr 192.0.2.200 tcp dport 8080 dnat to 192.168.122.2:80; }
     chain out { type nat hook postrouting priority 100; ip saddr 172.18.0.0/16 snat to 192.0.2.200; }
-}'";
-
-/// The shape of ufw-docker's rules: exceptions first, and then a chain that logs and drops.
-const UFW_DOCKER: &str = "
-    add='iptables-nft -A'
-    iptables-nft -N DOCKER-USER; iptables-nft -N deny
-    $add FORWARD -j DOCKER-USER
-    $add deny -m limit --limit 3/min
-    $add deny -j DROP
-    for range in 10.0.0.0/8 172.16.0.0/12 192.168.0.0/16; do $add DOCKER-USER -s $range -j RETURN; done
-    for range in 10.0.0.0/8 172.16.0.0/12 192.168.0.0/16; do
-        $add DOCKER-USER -d $range -p tcp --syn -j deny
-        $add DOCKER-USER -d $range -p udp --dport 0:32767 -j deny
-    done
-    $add DOCKER-USER -j RETURN";
-
-const NAMED_SET: &str = "nft 'table ip own {
-    set private { type ipv4_addr; flags interval; elements = { 10.0.0.0/8, 172.16.0.0/12 }; }
-    chain forward { type filter hook forward priority 0; ip daddr @private ct state new drop; }
 }'";
 
 const TIMEOUT: Duration = Duration::from_secs(60);

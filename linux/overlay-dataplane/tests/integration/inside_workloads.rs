@@ -256,9 +256,9 @@ fn the_host_is_a_local_client_of_a_workload_without_published_ports() {
     let netns = cluster.add_workload(0, 11, &[1], None);
     serve(&netns, "web");
 
-    let socket = udp_socket(cluster.hosts[0].netns(), ip("172.18.0.2"), 80);
+    let socket = udp_socket(cluster.hosts[0].netns(), ip("172.18.0.3"), 80);
     expect("web 172.18.0.1", || ask_udp(&socket));
-    assert!(shell(&netns, "ip -4 addr").contains("172.18.0.2/16"));
+    assert!(shell(&netns, "ip -4 addr").contains("172.18.0.3/16"));
     assert!(!shell(&netns, "ip route").contains("172.18.0.0/16"));
 }
 

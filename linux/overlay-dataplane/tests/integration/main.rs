@@ -21,6 +21,7 @@ mod early_flows;
 mod echo;
 mod fast_path;
 mod findings;
+mod firewalls;
 mod gro_port;
 mod guests;
 mod host;

@@ -58,7 +58,11 @@ pub(crate) fn connect(from: &NetNs, to: IpAddr, port: u16) -> io::Result<TcpStre
     connect_within(answer_timeout(), from, (to, port).into())
 }
 
-fn connect_within(timeout: Duration, from: &NetNs, to: SocketAddr) -> io::Result<TcpStream> {
+pub(crate) fn connect_within(
+    timeout: Duration,
+    from: &NetNs,
+    to: SocketAddr,
+) -> io::Result<TcpStream> {
     let stream = from.run(|| TcpStream::connect_timeout(&to, timeout))??;
     stream.set_read_timeout(Some(timeout))?;
     Ok(stream)

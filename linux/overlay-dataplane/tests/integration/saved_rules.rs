@@ -11,34 +11,46 @@ use crate::{
 };
 
 #[test(slow, namespaces, programs("nft", "mount"))]
-fn a_file_that_will_not_load_is_reported_and_both_remedies_work() {
+fn a_saved_ruleset_loads_at_the_next_boot() {
     let cluster = Cluster::new(1);
     let host = cluster.hosts[0].netns();
-    let findings = || {
-        let mut findings = cluster.planes[0].findings();
-        findings.retain(|finding| finding.cause == Cause::SavedFirewall && finding.object == FILE);
-        findings
-    };
-    shell(
-        host,
-        "mount -t tmpfs none /var/lib; mkdir /var/lib/nftables",
-    );
-    shell(
-        host,
-        "nft 'table inet swarm-mine { chain input { tcp dport 5432 drop; }; }'",
-    );
-    let own_rules = shell(host, "nft list table inet swarm-mine");
+    let own_rules = prepare(host);
 
-    // The remedy for a half-written file would name only some of the tables.
-    let save_all = format!("nft list ruleset > {FILE}.new; mv {FILE}.new {FILE}");
-    shell(host, &save_all);
+    // The node only reports a file that it cannot change.
+    shell(
+        host,
+        &format!("nft list ruleset > /var/lib/new; touch {FILE}; mount --bind /var/lib/new {FILE}"),
+    );
+    let saved = fs::read_to_string(FILE).unwrap();
     assert_eq!(rules_after_boot(), "");
-    wait_until("the file is reported", TIMEOUT, || !findings().is_empty());
+    let is_reported = || {
+        let findings = cluster.planes[0].findings();
+        findings
+            .iter()
+            .any(|finding| finding.cause == Cause::SavedFirewall && finding.object == FILE)
+    };
+    wait_until("the file is reported", TIMEOUT, is_reported);
 
-    shell(host, findings()[0].remedy.split('"').nth(1).unwrap());
+    shell(host, &format!("umount {FILE}; mv /var/lib/new {FILE}"));
+    wait_until("the file loads", TIMEOUT, || {
+        rules_after_boot() == own_rules
+    });
+    wait_until("the finding ends", TIMEOUT, || !is_reported());
+    let original = fs::read_to_string(format!("{FILE}.with-swarm-tables"));
+    assert_eq!(original.unwrap(), saved);
+}
+
+#[test(namespaces, programs("nft", "mount"))]
+fn a_ruleset_that_is_saved_just_before_a_shutdown_loads() {
+    let cluster = Cluster::new(1);
+    let host = cluster.hosts[0].netns();
+    let own_rules = prepare(host);
+
+    shell(host, &format!("nft list ruleset > {FILE}"));
+    block_on(cluster.planes[0].stop());
     assert_eq!(rules_after_boot(), own_rules);
-    wait_until("the finding ends", TIMEOUT, || findings().is_empty());
 
+    // After that, it takes the handbook's command.
     let page = fs::read_to_string(HANDBOOK_PAGE).unwrap();
     let save = page
         .lines()
@@ -72,6 +84,19 @@ fn restored_copies_of_our_tables_are_replaced() {
     let rules = shell(cluster.hosts[0].netns(), "nft list ruleset");
     assert!(!rules.contains("192.0.2.77") && !rules.contains("swarm-former"));
     assert!(rules.contains("swarm-mine"));
+}
+
+/// Adds a table of the administrator's, and returns its text.
+fn prepare(host: &NetNs) -> String {
+    shell(
+        host,
+        "mount -t tmpfs none /var/lib; mkdir /var/lib/nftables",
+    );
+    shell(
+        host,
+        "nft 'table inet swarm-mine { chain input { tcp dport 5432 drop; }; }'",
+    );
+    shell(host, "nft list table inet swarm-mine")
 }
 
 fn rules_after_boot() -> String {

@@ -19,7 +19,9 @@ pub(crate) fn conditions(name: &str, revision: u32, data: &[u8]) -> Vec<Conditio
         ("udp", 0) => data.get(8).and_then(|inverted| ports(data, *inverted)),
         ("multiport", 1) => multiport(data),
         ("state", 0) => data.get(..4).map(|bits| any_bit(Field::State, bits, false)),
-        ("conntrack", 2 | 3) => conntrack(data),
+        ("conntrack", 2 | 3) => conntrack(revision, data),
+        ("addrtype", 1) => address_type(data),
+        ("set", 1..) => Some(vec![set_membership(data)]),
         ("rpfilter", _) => Some(vec![Condition::ReversePath]),
         _ => None,
     };
@@ -90,19 +92,57 @@ fn multiport(data: &[u8]) -> Option<Vec<Condition>> {
     Some(vec![port_in(*field, ranges, *data.get(47)? != 0)])
 }
 
-/// `struct xt_conntrack_mtinfo2` and `3`, if only the state is compared.
-fn conntrack(data: &[u8]) -> Option<Vec<Condition>> {
+/// `struct xt_conntrack_mtinfo2` and `3`, if only the state and the original port are compared.
+fn conntrack(revision: u32, data: &[u8]) -> Option<Vec<Condition>> {
     const STATE: u16 = 1;
+    const ORIGINAL_PORT: u16 = 1 << 9;
     const WRITTEN_AS_STATE_MATCH: u16 = 1 << 13;
 
     // `match_flags` is at offset 146, followed by `invert_flags` and `state_mask`.
-    if u16_at(data, 146)? & !WRITTEN_AS_STATE_MATCH != STATE {
+    let compared = u16_at(data, 146)?;
+    let inverted = u16_at(data, 148)?;
+    if compared & !(STATE | ORIGINAL_PORT | WRITTEN_AS_STATE_MATCH) != 0 {
         return None;
     }
 
-    let is_negated = u16_at(data, 148)? & STATE != 0;
-    let bits = u32::from(u16_at(data, 150)?).to_ne_bytes();
-    Some(any_bit(Field::StateAndNat, &bits, is_negated))
+    let mut conditions = Vec::new();
+    if compared & STATE != 0 {
+        let bits = u32::from(u16_at(data, 150)?).to_ne_bytes();
+        conditions.extend(any_bit(Field::StateAndNat, &bits, inverted & STATE != 0));
+    }
+
+    // Only revision 3 has a range of ports, whose ends are at the offsets 140 and 156.
+    if compared & ORIGINAL_PORT != 0 {
+        if revision < 3 {
+            return None;
+        }
+        let range = port_range(u16_at(data, 140)?, u16_at(data, 156)?);
+        let is_negated = inverted & ORIGINAL_PORT != 0;
+        conditions.push(port_in(Field::OriginalPort, vec![range], is_negated));
+    }
+    Some(conditions)
+}
+
+/// `struct xt_addrtype_info_v1`, if only the destination is compared.
+fn address_type(data: &[u8]) -> Option<Vec<Condition>> {
+    const INVERT_DESTINATION: u32 = 2;
+
+    // The types of the source and of the destination are followed by the flags.
+    let flags = u32::from_ne_bytes(*data.get(4..)?.first_chunk()?);
+    if u16_at(data, 0)? != 0 || flags & !INVERT_DESTINATION != 0 {
+        return None;
+    }
+
+    let bits = u32::from(u16_at(data, 2)?).to_ne_bytes();
+    Some(any_bit(Field::DestinationTypeBit, &bits, flags != 0))
+}
+
+/// `struct xt_set_info`, whose fourth byte has the flag that negates the match.
+fn set_membership(data: &[u8]) -> Condition {
+    match data.get(3) {
+        Some(flags) if flags & 1 != 0 => Condition::NotInSet,
+        Some(_) | None => Condition::Unknown,
+    }
 }
 
 fn any_bit(field: Field, bits: &[u8], is_negated: bool) -> Vec<Condition> {

@@ -9,13 +9,16 @@
 //! It understands conditions on devices, addresses, protocols, ports and conntrack states. Any other
 //! condition could go either way, so a packet is only reported if it is dropped in both cases.
 
+mod docker;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod input_filter;
 mod legacy;
 mod matches;
 mod nf_tables;
 mod packet;
 mod rules;
+mod translation;
 
 use std::{fmt, io};
 
@@ -25,6 +28,8 @@ use crate::{
     shell,
     shell::CommandLine,
 };
+pub use docker::Side;
+pub use input_filter::InputFilter;
 pub use packet::{Device, FlowState, Packet, Transport};
 use rules::Table;
 
@@ -219,20 +224,77 @@ impl Blocker {
     /// `iptables-nft -I INPUT`.
     #[must_use]
     pub fn insert_command(&self) -> CommandLine {
-        let tool = self.tool;
-        let chain = &self.base_chain;
+        self.insert_at(&self.base_chain, 1)
+    }
 
-        // For nft, the table's family is a word of its own.
-        let table = CommandLine::words(self.table.splitn(2, ' '));
+    /// The start of a command that inserts a rule just before this one, so that the administrator's earlier
+    /// rules still apply. For a policy, it inserts at the top of the chain.
+    #[must_use]
+    pub fn insert_before_command(&self) -> CommandLine {
+        match &self.rule {
+            Some((chain, position)) => self.insert_at(chain, *position),
+            None => self.insert_command(),
+        }
+    }
+
+    /// The start of a command that adds a rule at the end of the base chain.
+    #[must_use]
+    pub fn append_command(&self) -> CommandLine {
+        self.command("add", "-A", &self.base_chain)
+    }
+
+    /// A command that prints the chain of the rule. For `nft`, each rule has a handle.
+    #[must_use]
+    pub fn list_command(&self) -> CommandLine {
+        let chain = self
+            .rule
+            .as_ref()
+            .map_or(&self.base_chain, |(chain, _)| chain);
+        match self.tool {
+            Tool::Nft => shell!(
+                "nft -a -s list chain {table} {chain}",
+                table = self.table_words(),
+                chain
+            ),
+            Tool::IptablesLegacy(_) | Tool::IptablesNft(_) => self.command("list", "-S", chain),
+        }
+    }
+
+    fn insert_at(&self, chain: &str, position: usize) -> CommandLine {
+        let mut command = self.command("insert", "-I", chain);
+        if position > 1 {
+            command += match self.tool {
+                Tool::Nft => shell!(" index {index}", index = position - 1),
+                Tool::IptablesLegacy(_) | Tool::IptablesNft(_) => shell!(" {position}", position),
+            };
+        }
+        command
+    }
+
+    /// `verb` is for `nft`, and `option` for iptables.
+    fn command(&self, verb: &str, option: &str, chain: &str) -> CommandLine {
+        let tool = self.tool;
+        let table = self.table_words();
         match tool {
-            Tool::Nft => shell!("nft insert rule {table} {chain}", table, chain),
+            Tool::Nft => shell!("nft {verb} rule {table} {chain}", verb, table, chain),
             Tool::IptablesLegacy(_) | Tool::IptablesNft(_) if self.table == "filter" => {
-                shell!("{tool} -I {chain}", tool, chain)
+                shell!("{tool} {option} {chain}", tool, option, chain)
             }
             Tool::IptablesLegacy(_) | Tool::IptablesNft(_) => {
-                shell!("{tool} -t {table} -I {chain}", tool, table, chain)
+                shell!(
+                    "{tool} -t {table} {option} {chain}",
+                    tool,
+                    table,
+                    option,
+                    chain
+                )
             }
         }
+    }
+
+    /// For `nft`, the table's family is a word of its own.
+    fn table_words(&self) -> CommandLine {
+        CommandLine::words(self.table.splitn(2, ' '))
     }
 }
 

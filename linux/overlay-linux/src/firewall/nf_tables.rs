@@ -196,7 +196,8 @@ impl Decoder<'_> {
     fn instruction(&mut self, name: &str, data: &[u8]) -> Option<()> {
         match name {
             "counter" | "log" => {}
-            "meta" | "ct" | "payload" => {
+            "objref" if find_u32(data, NFTA_OBJREF_IMM_TYPE) == Some(NFT_OBJECT_COUNTER) => {}
+            "meta" | "ct" | "payload" | "fib" => {
                 let (register, field, len) = load(name, data)?;
                 let mask = vec![0xff; len];
                 self.registers.insert(register, Loaded { field, mask });
@@ -404,7 +405,9 @@ fn mangles(instruction: &str, data: &[u8]) -> bool {
 
 fn unknown_condition(instruction: &str, data: &[u8]) -> Condition {
     let key = find_u32(data, NFTA_META_KEY);
+    let flags = find_u32(data, NFTA_LOOKUP_FLAGS).unwrap_or(0);
     match instruction {
+        "lookup" if flags & NFT_LOOKUP_F_INV != 0 => Condition::NotInSet,
         "hash" | "inner" | "limit" | "numgen" | "payload" | "quota" => Condition::PerPacket,
         "meta" if matches!(key, Some(NFT_META_LEN | NFT_META_PRANDOM)) => Condition::PerPacket,
         "fib" if is_reverse_path(data) => Condition::ReversePath,
@@ -472,7 +475,15 @@ fn load(instruction: &str, data: &[u8]) -> Option<(u32, Field, usize)> {
         return Some((find_u32(data, NFTA_PAYLOAD_DREG)?, field, len));
     }
 
+    if instruction == "fib" {
+        let is_destination_type = find_u32(data, NFTA_FIB_FLAGS)? == NFTA_FIB_F_DADDR
+            && find_u32(data, NFTA_FIB_RESULT)? == NFT_FIB_RESULT_ADDRTYPE;
+        let register = find_u32(data, NFTA_FIB_DREG)?;
+        return is_destination_type.then_some((register, Field::DestinationType, 4));
+    }
+
     // The attributes of `ct` have the same numbers.
+    let is_original = find(data, NFTA_CT_DIRECTION) == Some(&[IP_CT_DIR_ORIGINAL]);
     let (field, len) = match (instruction, find_u32(data, NFTA_META_KEY)?) {
         ("meta", NFT_META_IIFNAME) => (Field::InputName, 16),
         ("meta", NFT_META_OIFNAME) => (Field::OutputName, 16),
@@ -482,6 +493,7 @@ fn load(instruction: &str, data: &[u8]) -> Option<(u32, Field, usize)> {
         ("meta", NFT_META_L4PROTO) => (Field::Protocol, 1),
         ("ct", NFT_CT_STATE) => (Field::State, 4),
         ("ct", NFT_CT_STATUS) => (Field::Status, 4),
+        ("ct", NFT_CT_PROTO_DST) if is_original => (Field::OriginalPort, 2),
         _ => return None,
     };
     Some((find_u32(data, NFTA_META_DREG)?, field, len))

@@ -27,8 +27,8 @@ pub struct Packet {
     pub destination_port: u16,
     /// Its conntrack state.
     pub state: FlowState,
-    /// Whether its connection has DNAT.
-    pub has_dnat: bool,
+    /// If its connection has DNAT, the port that the client has asked for.
+    pub port_before_dnat: Option<u16>,
 }
 
 /// A network device. Rules refer to it by its name or its index.
@@ -59,7 +59,7 @@ pub enum FlowState {
 }
 
 /// A part of a packet, or of its metadata, that a rule can compare.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Field {
     InputName,
     OutputName,
@@ -73,6 +73,12 @@ pub(crate) enum Field {
     Status,
     /// `-m conntrack --ctstate`.
     StateAndNat,
+    /// `ct original proto-dst`, and `-m conntrack --ctorigdstport`.
+    OriginalPort,
+    /// `fib daddr type`.
+    DestinationType,
+    /// `-m addrtype --dst-type`, which has a bit for each type.
+    DestinationTypeBit,
     Network {
         offset: usize,
         len: usize,
@@ -109,7 +115,7 @@ impl Packet {
             source_port: 49_152,
             destination_port,
             state: FlowState::New,
-            has_dnat: false,
+            port_before_dnat: None,
         }
     }
 
@@ -144,6 +150,9 @@ impl Packet {
             Field::StateAndNat => Some(number(
                 self.state_bit(XT_UNTRACKED) | self.dnat_bit(XT_DNAT),
             )),
+            Field::OriginalPort => Some(self.port_before_dnat?.to_be_bytes().to_vec()),
+            Field::DestinationType => self.destination_type().map(number),
+            Field::DestinationTypeBit => Some(number(1 << self.destination_type()?)),
             Field::Network { offset, len } => extract(&self.network_header(), offset, len),
             Field::Transport { offset, len } => extract(&self.transport_header(), offset, len),
         }
@@ -172,7 +181,16 @@ impl Packet {
     }
 
     const fn dnat_bit(&self, bit: u32) -> u32 {
-        if self.has_dnat { bit } else { 0 }
+        if self.port_before_dnat.is_some() {
+            bit
+        } else {
+            0
+        }
+    }
+
+    /// Only known for a packet that is for the host.
+    fn destination_type(&self) -> Option<u32> {
+        self.output.is_none().then_some(libc::RTN_LOCAL.into())
     }
 
     /// The known fields, by their offsets.

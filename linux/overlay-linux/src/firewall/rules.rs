@@ -19,7 +19,7 @@ pub(crate) struct Table {
     pub(crate) chains: BTreeMap<String, Vec<Rule>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct BaseChain {
     pub(crate) name: String,
     /// The kernel's number of the hook.
@@ -36,7 +36,7 @@ pub(crate) struct Rule {
     pub(crate) verdict: Verdict,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Condition {
     /// The masked field is in one of the ranges. Bytes after the end of the mask are ignored.
     InRanges {
@@ -46,6 +46,8 @@ pub(crate) enum Condition {
         is_negated: bool,
     },
     Unknown,
+    /// Unknown, and true for whatever is missing from a set that we have not read.
+    NotInSet,
     /// Unknown, except that it reads this field.
     DependsOn(Field),
     /// Unknown, and different for the packets between two hosts, such as a length or a rate limit.
@@ -55,7 +57,7 @@ pub(crate) enum Condition {
 }
 
 /// Values are compared byte by byte, as in the kernel.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ByteRange(pub(crate) Bound<Vec<u8>>, pub(crate) Bound<Vec<u8>>);
 
 /// What a chain does with a packet. If that depends on unknown conditions, it is the most
@@ -117,7 +119,7 @@ impl<'t> DropSearch<'t> {
 
 impl Table {
     pub(super) fn find_drop(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {
-        if ![Family::Inet, table_family(packet.version)].contains(&self.key.family) {
+        if !self.sees(packet.version) {
             return None;
         }
 
@@ -144,7 +146,7 @@ impl Table {
         packet: &Packet,
         other: &Packet,
     ) -> Option<Blocker> {
-        if ![Family::Inet, table_family(packet.version)].contains(&self.key.family) {
+        if !self.sees(packet.version) {
             return None;
         }
 
@@ -169,7 +171,7 @@ impl Table {
     }
 
     pub(super) fn find_selective_rule(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {
-        if ![Family::Inet, table_family(packet.version)].contains(&self.key.family) {
+        if !self.sees(packet.version) {
             return None;
         }
 
@@ -246,12 +248,16 @@ impl Table {
             ) && condition.holds_for(&packet) == Some(false)
         };
 
-        [Family::Inet, table_family(version)].contains(&self.key.family)
+        self.sees(version)
             && self.chains.values().flatten().any(|rule| {
                 let mut conditions = rule.conditions.iter();
                 !conditions.clone().any(is_for_other_version)
                     && conditions.any(|condition| matches!(condition, Condition::ReversePath))
             })
+    }
+
+    pub(super) fn sees(&self, version: IpVersion) -> bool {
+        [Family::Inet, table_family(version)].contains(&self.key.family)
     }
 
     pub(super) fn base_chains_at(&self, hook: &Hook) -> impl Iterator<Item = &BaseChain> {
@@ -262,7 +268,7 @@ impl Table {
     }
 
     /// iptables has one program for each family, and `nft` takes the family before the name.
-    fn name_for_tool(&self) -> String {
+    pub(super) fn name_for_tool(&self) -> String {
         match self.tool {
             Tool::Nft => self.key.to_string(),
             Tool::IptablesLegacy(_) | Tool::IptablesNft(_) => self.key.name.clone(),
@@ -309,6 +315,14 @@ impl Table {
 }
 
 impl Rule {
+    /// The chain to which it jumps or goes.
+    pub(super) fn target(&self) -> Option<&str> {
+        match &self.verdict {
+            Verdict::Jump(chain) | Verdict::Goto(chain) => Some(chain),
+            Verdict::Accept | Verdict::Drop | Verdict::Return | Verdict::Mangle => None,
+        }
+    }
+
     /// Returns `None` if the result depends on an unknown condition.
     fn applies_to(&self, packet: &Packet) -> Option<bool> {
         self.combine(|condition| condition.holds_for(packet))
@@ -361,7 +375,7 @@ impl Condition {
             Self::DependsOn(Field::Network { offset: 0, len: 2 }) => false,
             Self::DependsOn(Field::Transport { offset: 0, .. }) | Self::PerPacket => true,
             Self::InRanges { field, .. } | Self::DependsOn(field) => packet.load(*field).is_none(),
-            Self::Unknown | Self::ReversePath => false,
+            Self::Unknown | Self::NotInSet | Self::ReversePath => false,
         }
     }
 
@@ -375,7 +389,7 @@ impl Condition {
         )
     }
 
-    fn holds_for(&self, packet: &Packet) -> Option<bool> {
+    pub(super) fn holds_for(&self, packet: &Packet) -> Option<bool> {
         let Self::InRanges {
             field,
             mask,
@@ -409,7 +423,7 @@ impl ByteRange {
         ports.any(|port| self.contains(&port.to_be_bytes().to_vec()) != has_first)
     }
 
-    fn contains(&self, value: &Vec<u8>) -> bool {
+    pub(super) fn contains(&self, value: &Vec<u8>) -> bool {
         RangeBounds::<Vec<u8>>::contains(&(self.0.as_ref(), self.1.as_ref()), value)
     }
 }
@@ -427,4 +441,4 @@ pub(crate) fn masked(value: &[u8], mask: &[u8]) -> Vec<u8> {
 }
 
 /// nf_tables allows 16 levels of chains.
-const MAX_DEPTH: usize = 16;
+pub(super) const MAX_DEPTH: usize = 16;

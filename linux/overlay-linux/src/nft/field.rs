@@ -102,6 +102,7 @@ pub enum Field {
     /// The source of the connection's replies: its destination after DNAT.
     CtReplyIpSource,
     CtReplyIp6Source,
+    CtReplySourcePort,
 }
 
 impl Field {
@@ -180,7 +181,8 @@ impl Field {
             | Self::TcpDestination
             | Self::UdpSource
             | Self::UdpDestination
-            | Self::CtDestinationPort => Type::Port,
+            | Self::CtDestinationPort
+            | Self::CtReplySourcePort => Type::Port,
             Self::TcpFlags => Type::TcpFlags,
             Self::IpVersionAndLength | Self::VxlanFlags => Type::Byte,
             Self::VxlanReserved | Self::VxlanVni => Type::Vni,
@@ -207,6 +209,13 @@ pub enum WritableField {
     PacketType,
     /// The MSS option of a SYN. The rule stops here for packets without that option.
     TcpSegmentSize,
+    /// The destination address of an IPv4 packet. Unlike DNAT, this changes neither its route nor its
+    /// connection. Linux 6.18.44 and later reject it in a user namespace, like the following two.
+    IpDestination,
+    /// The destination address of an IPv6 packet.
+    Ip6Destination,
+    /// The destination port. The checksum of SCTP is not updated.
+    TransportDestination,
 }
 
 impl WritableField {
@@ -217,6 +226,9 @@ impl WritableField {
             Self::Priority => Type::Integer,
             Self::PacketType => Type::PacketType,
             Self::TcpSegmentSize => Type::SegmentSize,
+            Self::IpDestination => Type::Ipv4,
+            Self::Ip6Destination => Type::Ipv6,
+            Self::TransportDestination => Type::Port,
         }
     }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::fingerprint::Fingerprint;
 use super::foreign_verdict::{Verdict, verdict};
-use super::ruleset::TableKey;
+use super::ruleset::{Family, TableKey};
 use super::uapi::*;
 use crate::netlink::{attributes, find, find_str, find_u32};
 
@@ -50,20 +50,43 @@ pub(super) enum Effect {
     Decides,
 }
 
-/// The chains that end in a default, each with the handle of the default's first rule, or `None`
-/// for the end of the chain.
-pub(super) type Defaults<'t> = BTreeMap<&'t str, Option<u64>>;
+/// The default with which a chain ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DefaultDrop {
+    /// The handle of its first rule, or `None` for the end of the chain.
+    pub(super) start: Option<u64>,
+    pub(super) exemption: Exemption,
+}
+
+/// The packets of our devices that a default must not drop.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Exemption {
+    /// All of them, in the firewalls that Docker opens for its published ports.
+    All,
+    /// Those that come from the devices, and the replies to them. Docker leaves such a firewall alone,
+    /// so its administrator expects it to close published ports.
+    Outgoing,
+}
 
 impl ForeignTable {
-    pub(super) fn defaults(&self, key: &TableKey) -> Defaults<'_> {
+    /// The defaults, by their chains.
+    pub(super) fn defaults(&self, key: &TableKey) -> BTreeMap<&str, DefaultDrop> {
         let mut search = Search {
             table: self,
             has_zones: key.name == "firewalld",
             visited: BTreeSet::new(),
-            defaults: Defaults::new(),
+            defaults: BTreeMap::new(),
         };
         for (chain, &has_drop_policy) in &self.drop_policies {
-            search.visit(chain, has_drop_policy);
+            let is_of_iptables = key.family != Family::Inet && chain == "FORWARD";
+            let exemption = match key.name.as_str() {
+                "filter" if is_of_iptables => Exemption::All,
+                "firewalld" => Exemption::All,
+                // iptables could not list its table with our rule for replies in it.
+                "mangle" | "security" if is_of_iptables => continue,
+                _ => Exemption::Outgoing,
+            };
+            search.visit(chain, has_drop_policy, exemption);
         }
         search.defaults
     }
@@ -106,11 +129,11 @@ struct Search<'t> {
     /// firewalld 2 ends the rules of each pair of zones with a rejection, which is their default.
     has_zones: bool,
     visited: BTreeSet<&'t str>,
-    defaults: Defaults<'t>,
+    defaults: BTreeMap<&'t str, DefaultDrop>,
 }
 
 impl<'t> Search<'t> {
-    fn visit(&mut self, chain: &'t str, has_drop_policy: bool) {
+    fn visit(&mut self, chain: &'t str, has_drop_policy: bool, exemption: Exemption) {
         // Respect everything in DOCKER-USER: even an unconditional rule there was written with
         // containers in mind.
         if chain == DOCKER_USER || !self.visited.insert(chain) {
@@ -145,18 +168,21 @@ impl<'t> Search<'t> {
             rules.pop();
         }
         if drops || has_drop_policy {
-            self.defaults.insert(chain, start);
+            self.defaults
+                .insert(chain, DefaultDrop { start, exemption });
         }
 
         // The chains that the remaining rules call unconditionally may have defaults of their own.
         for rule in rules.into_iter().rev() {
             if self.has_zones && rule.effect == Effect::DropsByOutputDevice {
-                self.defaults.insert(chain, Some(rule.handle));
+                let start = Some(rule.handle);
+                self.defaults
+                    .insert(chain, DefaultDrop { start, exemption });
             }
             if let Effect::Calls(next) = &rule.effect
                 && self.table.resolve(&rule.effect, 0) == Some(Effect::Decides)
             {
-                self.visit(next, false);
+                self.visit(next, false, exemption);
             }
         }
     }

@@ -3,7 +3,7 @@
 use super::uapi::*;
 use crate::netlink::{find, find_str, find_u32};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Verdict {
     Accept,
     /// Includes rejections.

@@ -11,7 +11,7 @@ use super::batch::{Action, Batch, Op};
 use super::compile::compile;
 use super::error::NftError;
 use super::field::Field;
-use super::firewall_defaults::{Effect, ForeignRule, ForeignTable};
+use super::firewall_defaults::{Effect, Exemption, ForeignRule, ForeignTable};
 use super::handle::{MAX_ATTEMPTS, Nft, Report};
 use super::observed::{Observed, fingerprint};
 use super::plan::PlanError;
@@ -26,6 +26,9 @@ impl Nft {
     /// Exempts packets from and to these devices from the default of every firewall that drops
     /// forwarded packets: the policy of a base chain, or a final rule without conditions. Rules
     /// that drop selected packets still apply, and so does everything in `DOCKER-USER`.
+    ///
+    /// New connections *to* the devices are only exempt where Docker exempts its own: in the chain
+    /// `FORWARD` of iptables, and in firewalld.
     ///
     /// A name may end with `*`. The rules of previous calls are moved or deleted as necessary,
     /// including their copies in a firewall that was saved and restored.
@@ -120,10 +123,11 @@ impl Nft {
                 // A chain without a dropping default gets no rules, and loses any that we added
                 // earlier.
                 let programs = match default {
-                    Some(_) => accepting_rules(&key, chain, devices)?,
+                    Some(default) => accepting_rules(&key, chain, devices, default.exemption)?,
                     None => Vec::new(),
                 };
-                let actions = plan_chain(chain, rules, programs, default.copied().flatten());
+                let before = default.and_then(|default| default.start);
+                let actions = plan_chain(chain, rules, programs, before);
                 ops.extend(actions.into_iter().map(|action| Op::new(&key, action)));
             }
 
@@ -275,15 +279,18 @@ fn accepting_rules(
     table: &TableKey,
     chain: &str,
     devices: &[&str],
+    exemption: Exemption,
 ) -> Result<Vec<Program>, PlanError> {
     let mut programs = Vec::new();
     for device in devices {
-        for direction in [Field::IifName, Field::OifName] {
-            let rule = Rule::new()
-                .when(direction, *device)
-                .verdict(Verdict::Accept)
-                .comment(COMMENT);
+        let from_device = Rule::new().when(Field::IifName, *device);
+        let mut to_device = Rule::new().when(Field::OifName, *device);
+        if exemption == Exemption::Outgoing {
+            to_device = to_device.when_any_bit(Field::CtState, Field::ESTABLISHED | Field::RELATED);
+        }
 
+        for rule in [from_device, to_device] {
+            let rule = rule.verdict(Verdict::Accept).comment(COMMENT);
             let program = compile(&rule, table.family, &BTreeMap::new()).map_err(|source| {
                 PlanError::Rule {
                     table: table.clone(),

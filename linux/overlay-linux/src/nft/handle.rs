@@ -1,5 +1,6 @@
 //! The handle: reads and changes the tables of one network namespace.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
@@ -135,10 +136,24 @@ impl Nft {
     /// [`NftError::Plan`] if `desired` is invalid. See also [`observe`](Self::observe) and
     /// [`apply`](Self::apply).
     pub fn reconcile(&mut self, desired: &Ruleset) -> Result<Report, NftError> {
+        self.reconcile_with(|| desired)
+    }
+
+    /// Like [`reconcile`](Self::reconcile), for rules that are derived from those of other programs.
+    /// If these change after `desired` has begun to read them, either it is called again or
+    /// [`is_unchanged`](Self::is_unchanged) returns `false` afterwards.
+    ///
+    /// # Errors
+    /// See [`reconcile`](Self::reconcile).
+    pub fn reconcile_with<R: Borrow<Ruleset>>(
+        &mut self,
+        mut desired: impl FnMut() -> R,
+    ) -> Result<Report, NftError> {
         self.socket.limit_lists(self.read_limit);
 
         for _ in 0..MAX_ATTEMPTS {
-            let batch = plan(&self.observe()?, desired)?;
+            let observed = self.observe()?;
+            let batch = plan(&observed, desired().borrow())?;
             match self.apply(&batch) {
                 Ok(()) => return Ok(Report::of(&batch)),
                 Err(NftError::Busy { .. }) => {}
@@ -228,6 +243,18 @@ impl Nft {
         Ok(self.known_generation == Some(present))
     }
 
+    /// Has the kernel check these new tables, like `nft --check`. Nothing is changed.
+    ///
+    /// # Errors
+    /// See [`reconcile`](Self::reconcile).
+    pub fn check(&mut self, tables: &Ruleset) -> Result<(), NftError> {
+        let batch = plan(&Observed::empty(self.owner.clone()), tables)?;
+
+        // The kernel rolls back a transaction that lacks its end.
+        let transaction = self.unfinished_transaction(&batch.ops, None)?;
+        self.send(&transaction)
+    }
+
     /// Deletes all tables of this owner.
     ///
     /// # Errors
@@ -291,8 +318,24 @@ impl Nft {
 
     /// Applies operations as one transaction, if the rules still have this generation.
     fn commit(&mut self, ops: &[Op], generation: Option<u32>) -> Result<(), NftError> {
-        let transaction = self.transaction(ops, generation)?;
+        let mut transaction = self.unfinished_transaction(ops, generation)?;
+        put_request(
+            &mut transaction.bytes,
+            NFNL_MSG_BATCH_END,
+            0,
+            self.socket.next_sequence(),
+            &[&netfilter_header(0, SUBSYSTEM)],
+        );
+        self.send(&transaction)?;
 
+        #[cfg(feature = "tracing")]
+        for op in ops {
+            tracing::debug!(%op, "nf_tables changed");
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, transaction: &Transaction<'_>) -> Result<(), NftError> {
         // A transaction has to be sent as a single datagram.
         self.socket
             .set_send_buffer(transaction.bytes.len() + SEND_BUFFER_OVERHEAD)
@@ -300,13 +343,7 @@ impl Nft {
         self.socket
             .send(&transaction.bytes)
             .map_err(|error| NftError::new(APPLY, error))?;
-        self.read_result(&transaction.ops)?;
-
-        #[cfg(feature = "tracing")]
-        for op in ops {
-            tracing::debug!(%op, "nf_tables changed");
-        }
-        Ok(())
+        self.read_result(&transaction.ops)
     }
 
     /// Reads all replies to a transaction and returns the first error. `ops` maps sequence numbers
@@ -354,7 +391,7 @@ impl Nft {
         }
     }
 
-    fn transaction<'b>(
+    fn unfinished_transaction<'b>(
         &mut self,
         batch: &'b [Op],
         generation: Option<u32>,
@@ -390,15 +427,6 @@ impl Nft {
                 })?;
             }
         }
-
-        let sequence = self.socket.next_sequence();
-        put_request(
-            &mut bytes,
-            NFNL_MSG_BATCH_END,
-            0,
-            sequence,
-            &[&batch_header],
-        );
 
         Ok(Transaction { bytes, ops })
     }

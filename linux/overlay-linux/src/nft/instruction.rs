@@ -92,6 +92,28 @@ pub(super) fn payload(base: u32, offset: u32, len: u32, dest: u32) -> Instructio
     })
 }
 
+/// Writes header bytes, and updates the checksum of TCP or UDP. `checksum` is the offset of the
+/// header's own checksum, if it has one that covers these bytes.
+pub(super) fn payload_write(
+    base: u32,
+    offset: u32,
+    len: u32,
+    checksum: Option<u32>,
+    source: u32,
+) -> Instruction {
+    plain("payload", |a| {
+        a.put_u32(NFTA_PAYLOAD_SREG, source)
+            .put_u32(NFTA_PAYLOAD_BASE, base);
+        a.put_u32(NFTA_PAYLOAD_OFFSET, offset)
+            .put_u32(NFTA_PAYLOAD_LEN, len);
+        a.put_u32(NFTA_PAYLOAD_CSUM_FLAGS, NFT_PAYLOAD_L4CSUM_PSEUDOHDR);
+        if let Some(checksum) = checksum {
+            a.put_u32(NFTA_PAYLOAD_CSUM_TYPE, NFT_PAYLOAD_CSUM_INET)
+                .put_u32(NFTA_PAYLOAD_CSUM_OFFSET, checksum);
+        }
+    })
+}
+
 pub(super) fn tcp_option_write(option: u8, offset: u32, len: u32, source: u32) -> Instruction {
     plain("exthdr", |a| {
         a.put_u32(NFTA_EXTHDR_SREG, source)

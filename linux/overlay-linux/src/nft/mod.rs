@@ -22,9 +22,6 @@
 //! | `Statement::Duplicate(device)` | `dup to device` |
 //! | `.when(Field::VxlanVni, 4097_u32)` | `@th,96,24 4097` |
 //! | `Statement::TransparentProxy(socket)` | `tproxy to socket` |
-//!
-//! There is no statement for rewriting raw packet bytes, because Linux 6.18.44 and later reject
-//! that in user namespaces.
 
 mod batch;
 mod compile;

@@ -188,6 +188,9 @@ pub(crate) const NFTA_LOOKUP_DREG: u16 = 3;
 pub(crate) const NFTA_LOOKUP_SET_ID: u16 = 4;
 pub(crate) const NFTA_LOOKUP_FLAGS: u16 = 5;
 
+pub(crate) const NFTA_OBJREF_IMM_TYPE: u16 = 1;
+pub(crate) const NFT_OBJECT_COUNTER: u32 = 1;
+
 pub(crate) const NFT_PAYLOAD_LL_HEADER: u32 = 0;
 pub(crate) const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
 pub(crate) const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
@@ -196,6 +199,13 @@ pub(crate) const NFTA_PAYLOAD_DREG: u16 = 1;
 pub(crate) const NFTA_PAYLOAD_BASE: u16 = 2;
 pub(crate) const NFTA_PAYLOAD_OFFSET: u16 = 3;
 pub(crate) const NFTA_PAYLOAD_LEN: u16 = 4;
+pub(crate) const NFTA_PAYLOAD_SREG: u16 = 5;
+pub(crate) const NFTA_PAYLOAD_CSUM_TYPE: u16 = 6;
+pub(crate) const NFTA_PAYLOAD_CSUM_OFFSET: u16 = 7;
+pub(crate) const NFTA_PAYLOAD_CSUM_FLAGS: u16 = 8;
+
+pub(crate) const NFT_PAYLOAD_CSUM_INET: u32 = 1;
+pub(crate) const NFT_PAYLOAD_L4CSUM_PSEUDOHDR: u32 = 1;
 
 pub(crate) const NFT_EXTHDR_OP_TCPOPT: u32 = 1;
 
@@ -245,6 +255,7 @@ pub(crate) const NFT_CT_STATUS: u32 = 2;
 
 pub(crate) const NFT_CT_MARK: u32 = 3;
 pub(crate) const NFT_CT_PROTOCOL: u32 = 10;
+pub(crate) const NFT_CT_PROTO_SRC: u32 = 11;
 pub(crate) const NFT_CT_PROTO_DST: u32 = 12;
 pub(crate) const NFT_CT_SRC_IP: u32 = 19;
 pub(crate) const NFT_CT_DST_IP: u32 = 20;

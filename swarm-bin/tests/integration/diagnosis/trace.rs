@@ -431,6 +431,12 @@ fn expect_host_rules_named(cluster: &Cluster) {
             "rule 1 of the chain early (nft, table inet own)",
         ),
         (
+            "iptables -A INPUT -s 192.168.99.10 -p tcp --dport 8080 -j DROP",
+            "192.168.99.10 node02:8080",
+            "client",
+            "rule 1 of the chain INPUT",
+        ),
+        (
             // That a service has the same target port must not hide the rule.
             "docker service create -d --name similar --replicas 0 -p 7001:7000 hello
             busybox httpd -p 7000; iptables -A INPUT -p tcp --dport 7000 -j REJECT",

@@ -52,9 +52,11 @@ fn firewalld_works_as_installed() {
     host.write("/run/dbus/bus.conf", BUS);
     host.sh("dbus-daemon --config-file /run/dbus/bus.conf --fork > /dev/null 2>&1");
     start_firewalld(&host);
-    expect_traffic();
 
-    host.sh("firewall-cmd --reload");
+    // dockerd does not run, so the input rules decide in both IP versions.
+    host.eventually("swarm-bin doctor | grep -- 'firewall-cmd --permanent --add-port=8080/tcp'");
+    outside.sh("! curl -m 2 192.168.99.1:8080 && ! curl -m 2 '[fd99::1]:8080'");
+    host.sh("firewall-cmd --permanent --add-port=8080/tcp; firewall-cmd --reload");
     expect_traffic();
 
     host.stop("firewalld", "TERM");

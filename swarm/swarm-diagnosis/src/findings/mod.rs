@@ -99,11 +99,11 @@ pub enum Cause {
     FullGossip,
     /// The file system of the data directory will soon be full.
     NearlyFullDisk,
-    /// The host's firewall drops traffic of the swarm.
+    /// The host's firewall drops traffic of the swarm, or has a rule for Docker's bridge that misses it.
     HostFirewall,
     /// The host's firewall closes published ports for local tasks, but not for those of other nodes.
     OpenMeshPorts,
-    /// The firewall that the host loads at boot contains the swarm's tables, and will not load.
+    /// The firewall that the host loads at boot will not load, and the node cannot remove its tables from it.
     SavedFirewall,
     /// The host does not route the packets of a device.
     ForwardingDisabled,

@@ -13,6 +13,7 @@ use overlay_linux::link::{Change, NeighbourKey, Netlink, Op, Route};
 use test_harness::wait_until;
 
 use super::*;
+use crate::kernel::underlay::KernelFeatures;
 use crate::{
     Endpoint, Host, Interface, Phase, State, Workload,
     driver::check::{create_netns, create_uplink, example_interfaces, example_state, host_addr},
@@ -349,7 +350,7 @@ impl TestHost {
         self.state.finish_update();
 
         // The link-local address appears at some time, and would change the topology.
-        let mut underlay = Underlay::read(host_addr(1), true).unwrap();
+        let mut underlay = Underlay::read(host_addr(1), KernelFeatures::probe()).unwrap();
         underlay.addresses = [(host_addr(1), "eth1".to_owned())].into();
 
         let session = Session::at(Duration::from_secs(1), 1);

@@ -1,7 +1,7 @@
 //! Rules of the host's firewall that drop the cluster's traffic.
 //!
-//! The rules are evaluated for typical packets. A rule that closes one published port, or that
-//! blocks some clients, does not apply to those and is not reported.
+//! The rules are evaluated for typical packets. A rule that blocks some clients does not apply to those,
+//! and the [closed ports](super::closed_ports) are reported separately.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,6 +12,8 @@ use overlay_linux::{
     firewall::{Blocker, Device, Firewall, FlowState, Packet, Tool, Transport},
     link::IpVersion,
     nft::Hook,
+    shell,
+    shell::CommandLine,
 };
 
 use crate::{
@@ -64,12 +66,14 @@ struct Blocked<'f> {
 }
 
 /// Returns a finding if the firewall drops packets that the host forwards between `uplink` and its workloads.
+/// Of the packets of published ports, only `published` are considered.
 pub(super) fn examine_forwarded(
     firewall: &Firewall,
     uplink: &Device,
     version: IpVersion,
+    published: &[Packet],
 ) -> Option<Finding> {
-    let of_ports = find_forward_drop(firewall, &published_packets(uplink, version));
+    let of_ports = find_forward_drop(firewall, published);
     let of_tasks = find_forward_drop(firewall, &outbound_packets(uplink, version));
     let (blocker, affected) = match (of_ports, of_tasks) {
         (Some(blocker), Some(_)) => (
@@ -159,7 +163,8 @@ pub(super) fn explain_flows(
             list_names(peers.iter().map(|peer| host_name(view, peer)))
         );
 
-        let finding = Finding::new(Cause::HostFirewall, problem, port_remedy(blocker, &ports));
+        let remedy = format!("Run {}", open_ports(blocker, &ports));
+        let finding = Finding::new(Cause::HostFirewall, problem, remedy);
         findings.push(finding.about(format!("{list} {preposition} peers")));
     }
     findings
@@ -177,27 +182,31 @@ pub(super) fn request_to_mesh(uplink: &Device, version: IpVersion) -> Packet {
         input: Some(uplink.clone()),
         output: Some(Device::named(INGRESS_DEVICE)),
         source: Some(remote_host(version)),
-        has_dnat: true,
+        port_before_dnat: Some(REMOTE_PORT),
         ..Packet::new(version, Transport::Tcp, REMOTE_PORT)
     }
 }
 
-/// Requests to a published port and their replies, for a task on another node and for a local one.
-fn published_packets(uplink: &Device, version: IpVersion) -> [Packet; 4] {
+/// Requests to a published port, for a task on another node and for a local one.
+pub(super) fn published_requests(uplink: &Device, version: IpVersion) -> [Packet; 2] {
     let to_mesh = request_to_mesh(uplink, version);
-    let from_mesh = to_mesh.reply();
-
-    // Packets for a workload leave through its own link, and its packets arrive on the bridge.
     let to_workload = Packet {
         output: Some(Device::named(WORKLOAD_LINK)),
         ..to_mesh.clone()
     };
+    [to_mesh, to_workload]
+}
+
+/// The replies to the [`published_requests`].
+pub(super) fn published_replies(uplink: &Device, version: IpVersion) -> [Packet; 2] {
+    let [to_mesh, to_workload] = published_requests(uplink, version);
+
+    // Packets for a workload leave through its own link, but its packets arrive on the bridge.
     let from_workload = Packet {
         input: Some(Device::named(GATEWAY_BRIDGE)),
         ..to_workload.reply()
     };
-
-    [to_mesh, from_mesh, to_workload, from_workload]
+    [to_mesh.reply(), from_workload]
 }
 
 /// A request of a task to another network, and its reply.
@@ -269,7 +278,7 @@ fn forwarding_remedy(blocker: &Blocker) -> String {
     let Tool::IptablesLegacy(_) = blocker.tool else {
         let devices = FORWARDED_DEVICES.replace('+', "*");
         let accept = format!("accept the packets from and to the devices {devices} before it");
-        if blocker.table.ends_with("firewalld") {
+        if is_of_firewalld(blocker) {
             return format!(
                 "If that rule is not meant for the swarm, let the zone of the devices {FORWARDED_DEVICES} \
                  forward their packets; see \"firewall-cmd --get-active-zones\" and \"firewall-cmd \
@@ -279,52 +288,70 @@ fn forwarding_remedy(blocker: &Blocker) -> String {
         return format!("If that rule is not meant for the swarm, {accept}");
     };
 
-    // Insert the new rules just before the one that drops, so that the administrator's earlier rules still
-    // apply.
-    let Blocker { tool, table, .. } = blocker;
-    let place = match &blocker.rule {
-        Some((chain, position)) => format!("-I {chain} {position}"),
-        None => format!("-A {}", blocker.base_chain),
+    // The new rules come last before the drop, so that the administrator's earlier rules still apply.
+    let add = match blocker.rule {
+        Some(_) => blocker.insert_before_command(),
+        None => blocker.append_command(),
     };
-    let add = match table.as_str() {
-        "filter" => format!("{tool} {place}"),
-        _ => format!("{tool} -t {table} {place}"),
-    };
-    format!(
-        "Run \"for d in {FORWARDED_DEVICES}; do {add} -i $d -j ACCEPT; {add} -o $d -j ACCEPT; done\", {SAVE}"
-    )
+    let command = shell!(
+        "for d in {devices}; do {add} -i $d -j ACCEPT; {add} -o $d -j ACCEPT; done",
+        devices = CommandLine::words(FORWARDED_DEVICES.split(' ')),
+        add
+    );
+    format!("Run \"{command}\", {SAVE}")
 }
 
-fn port_remedy(blocker: &Blocker, ports: &BTreeSet<(u16, Transport)>) -> String {
-    if blocker.table.ends_with("firewalld") {
-        let options: String = ports
+/// What to do so that the input or output chain of `blocker` accepts these ports, to follow the word "run".
+pub(super) fn open_ports(blocker: &Blocker, ports: &BTreeSet<(u16, Transport)>) -> String {
+    if is_of_firewalld(blocker) {
+        let options = ports
             .iter()
-            .map(|port| format!(" --add-port={}", port_name(port)))
-            .collect();
-        return format!("Run \"firewall-cmd --permanent{options}; firewall-cmd --reload\"");
+            .map(|port| format!("--add-port={}", port_name(port)));
+        let command = shell!(
+            "firewall-cmd --permanent {options}; firewall-cmd --reload",
+            options = CommandLine::words(options)
+        );
+        return format!("\"{command}\"");
     }
 
     let insert = blocker.insert_command();
-    let commands = ports.iter().map(|(number, transport)| {
+    let commands = ports.iter().map(|(port, transport)| {
         let protocol = protocol_name(*transport);
         match blocker.tool {
-            Tool::Nft => format!("{insert} {protocol} dport {number} accept"),
+            Tool::Nft => shell!(
+                "{insert} {protocol} dport {port} accept",
+                insert,
+                protocol,
+                port
+            ),
             Tool::IptablesLegacy(_) | Tool::IptablesNft(_) => {
-                format!("{insert} -p {protocol} --dport {number} -j ACCEPT")
+                shell!(
+                    "{insert} -p {protocol} --dport {port} -j ACCEPT",
+                    insert,
+                    protocol,
+                    port
+                )
             }
         }
     });
-    format!(
-        "Run \"{}\", {SAVE}",
-        commands.collect::<Vec<_>>().join("; ")
-    )
+    run_and_save(commands)
 }
 
-fn port_name((number, transport): &(u16, Transport)) -> String {
+/// The commands in quotes, and a reminder that they do not outlast a boot.
+pub(super) fn run_and_save(commands: impl IntoIterator<Item = CommandLine>) -> String {
+    let commands = Vec::from_iter(commands.into_iter().map(String::from));
+    format!("\"{}\", {SAVE}", commands.join("; "))
+}
+
+pub(super) fn is_of_firewalld(blocker: &Blocker) -> bool {
+    blocker.table.ends_with("firewalld")
+}
+
+pub(super) fn port_name((number, transport): &(u16, Transport)) -> String {
     format!("{number}/{}", protocol_name(*transport))
 }
 
-const fn transport(protocol: Protocol) -> Option<Transport> {
+pub(super) const fn transport(protocol: Protocol) -> Option<Transport> {
     match protocol {
         Protocol::Tcp => Some(Transport::Tcp),
         Protocol::Udp => Some(Transport::Udp),
@@ -332,7 +359,7 @@ const fn transport(protocol: Protocol) -> Option<Transport> {
     }
 }
 
-const fn protocol_name(transport: Transport) -> &'static str {
+pub(super) const fn protocol_name(transport: Transport) -> &'static str {
     match transport {
         Transport::Tcp => "tcp",
         Transport::Udp => "udp",
@@ -343,8 +370,8 @@ const fn protocol_name(transport: Transport) -> &'static str {
 const FORWARDED_DEVICES: &str = "swarm-gateway swarm-ingress vg.+";
 
 /// Stands in for the gateway link of any workload.
-const WORKLOAD_LINK: &str = "vg.00000000";
-pub(super) const SAVE: &str = "and add the same to the firewall's saved configuration";
+pub(super) const WORKLOAD_LINK: &str = "vg.00000000";
+const SAVE: &str = "and add the same to the firewall's saved configuration";
 
 /// An arbitrary port that no rule is likely to single out.
 const REMOTE_PORT: u16 = 49_153;

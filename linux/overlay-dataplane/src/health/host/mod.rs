@@ -1,9 +1,14 @@
-//! Read-only checks of the host's firewall, addresses, sysctls, conntrack and neighbour tables, and open-file limit.
+//! Checks of the host's firewall, addresses, sysctls, conntrack and neighbour tables, and open-file limit.
+//!
+//! Only that of the [saved firewall](saved_firewall) changes anything.
 
+mod closed_ports;
+mod docker_bridge;
 mod firewall;
 mod kernel_tables;
 mod open_files;
 mod private_ranges;
+mod rule_file;
 mod saved_firewall;
 
 use std::{collections::BTreeMap, fs, io};
@@ -21,7 +26,8 @@ use self::{
 };
 use super::cluster_view::ClusterView;
 use crate::{
-    Cause, Finding, HostId, WorkloadId,
+    Cause, Finding, HostId, Severity, WorkloadId,
+    kernel::routing_mesh::can_rewrite_packets,
     model::{gateway::GatewayBridge, topology::Topology},
 };
 
@@ -68,7 +74,7 @@ impl HostChecks {
             ..HostProblems::default()
         };
         problems.findings.extend(open_files::examine());
-        problems.findings.extend(self.saved_firewall.examine());
+        problems.findings.extend(self.saved_firewall.repair());
 
         if let Some(topology) = topology {
             problems.full_workloads = self.workload_tables.examine(topology);
@@ -91,9 +97,8 @@ impl HostChecks {
             Ok(firewall) if firewall.is_empty() => {}
             Ok(firewall) => {
                 problems.dropped_flows = firewall::dropped_flows(&firewall, topology, &uplinks);
-
-                let uplink = Device::named(device);
-                findings.extend(examine_forward_chains(&firewall, &uplink, topology));
+                findings.extend(examine_published_ports(&firewall, device, topology));
+                findings.extend(docker_bridge::examine(&firewall));
             }
             // Reading fails while another program is changing the rules. Carry the previous results over, so that an
             // existing finding does not appear to be resolved.
@@ -115,7 +120,11 @@ impl HostChecks {
 
         // Cache the uplinks only while all is well, because the round that confirms a problem must not rely on outdated
         // routes. Without a peer they are only a guess, so they are not cached either.
-        if findings.is_empty() && problems.dropped_flows.is_empty() && !topology.peers.is_empty() {
+        let is_well = problems.dropped_flows.is_empty()
+            && findings
+                .iter()
+                .all(|finding| finding.severity == Severity::Note);
+        if is_well && !topology.peers.is_empty() {
             self.uplinks = Some(uplinks);
         }
         problems.findings.append(&mut findings);
@@ -171,12 +180,19 @@ impl HostProblems {
 /// The firewall cannot be read, for example because it is being changed.
 pub fn check_forwarding(uplink: &str, version: IpVersion) -> io::Result<Option<Finding>> {
     let rules = Firewall::read()?;
-    let of_rules = firewall::examine_forwarded(&rules, &Device::named(uplink), version);
+    let device = Device::named(uplink);
+    let published = [
+        firewall::published_requests(&device, version),
+        firewall::published_replies(&device, version),
+    ];
+
+    let of_rules = firewall::examine_forwarded(&rules, &device, version, published.as_flattened());
     Ok(of_rules.or_else(|| examine_sysctl(uplink)))
 }
 
 /// Checks whether the firewall of the calling thread's namespace would leave ports of the routing mesh open
-/// that it closes for local containers, if the gateway bridge had Docker's usual subnet.
+/// that it closes for local containers, if the gateway bridge had Docker's usual subnet. That can only happen
+/// where the kernel does not let rules rewrite packets, as in a user namespace.
 ///
 /// This is for a host that is about to join a cluster. Afterwards,
 /// [`DataPlane::findings`](crate::DataPlane::findings) reports the same.
@@ -186,7 +202,11 @@ pub fn check_forwarding(uplink: &str, version: IpVersion) -> io::Result<Option<F
 /// The process lacks `CAP_NET_ADMIN`, or the firewall is being changed.
 pub fn check_mesh_ports() -> io::Result<Option<Finding>> {
     let rules = Firewall::read()?;
-    let uplink = public_device(IpVersion::V4).unwrap_or_else(|| Device::named("none"));
+    if can_rewrite_packets() {
+        return Ok(None);
+    }
+
+    let uplink = Device::named(&public_device(IpVersion::V4).unwrap_or_else(|| "none".to_owned()));
     let gateway = GatewayBridge {
         address: GatewayBridge::DEFAULT_ADDRESS,
         ipv6: false,
@@ -199,7 +219,27 @@ pub fn check_mesh_ports() -> io::Result<Option<Finding>> {
     ))
 }
 
-fn examine_forward_chains(rules: &Firewall, uplink: &Device, topology: &Topology) -> Vec<Finding> {
+/// Checks whether the firewall of the calling thread's namespace has a rule that drops the packets of Docker's
+/// `docker_gwbridge`, but not those of the data plane's devices. The remedy has the rules to add.
+///
+/// This is for a host that is about to join a cluster. Afterwards,
+/// [`DataPlane::findings`](crate::DataPlane::findings) reports the same.
+///
+/// # Errors
+///
+/// The process lacks `CAP_NET_ADMIN`, or the firewall is being changed.
+pub fn check_docker_bridge_rules() -> io::Result<Option<Finding>> {
+    Ok(docker_bridge::examine(&Firewall::read()?))
+}
+
+/// Takes the data plane's tables out of the firewall that the host loads at boot. This blocks.
+pub(crate) fn repair_saved_firewall() {
+    for finding in SavedFirewall::default().repair() {
+        tracing::warn!("{finding}");
+    }
+}
+
+fn examine_published_ports(rules: &Firewall, uplink: &str, topology: &Topology) -> Vec<Finding> {
     let mut versions = vec![IpVersion::V4];
     if topology.underlay.profile().has_ipv6_address {
         versions.push(IpVersion::V6);
@@ -207,32 +247,37 @@ fn examine_forward_chains(rules: &Firewall, uplink: &Device, topology: &Topology
 
     let mut findings = Vec::new();
     for version in versions {
-        findings.extend(firewall::examine_forwarded(rules, uplink, version));
-        if topology.ingress.is_none() || topology.mesh_peers(version).next().is_none() {
-            continue;
+        // The other hosts are often on a private interface, whereas rules for clients name the public one.
+        let public = public_device(version).unwrap_or_else(|| uplink.to_owned());
+
+        // Dropping requests may be intended, but nobody drops the replies on purpose.
+        let device = Device::named(uplink);
+        let replies = firewall::published_replies(&device, version);
+        match firewall::examine_forwarded(rules, &device, version, &replies) {
+            Some(finding) => findings.push(finding),
+            None => findings.extend(closed_ports::examine(rules, topology, &public, version)),
         }
 
-        // The other hosts are often on a private interface, whereas such rules name the public one.
-        let other_uplinks = topology.underlay.uplinks.keys();
-        let mut devices = public_device(version)
-            .into_iter()
-            .chain([uplink.clone()])
-            .chain(other_uplinks.map(|name| Device::named(name)));
-        findings.extend(
-            devices.find_map(|device| {
-                private_ranges::examine(rules, &device, topology.gateway, version)
-            }),
-        );
+        let shows_mesh_addresses = !topology.underlay.can_rewrite_packets
+            && topology.ingress.is_some()
+            && topology.mesh_peers(version).next().is_some();
+        if shows_mesh_addresses {
+            let others = topology.underlay.uplinks.keys().map(String::as_str);
+            let mut devices = [&public, uplink].into_iter().chain(others);
+            findings.extend(devices.find_map(|name| {
+                private_ranges::examine(rules, &Device::named(name), topology.gateway, version)
+            }));
+        }
     }
     findings
 }
 
 /// The device of the default route.
-fn public_device(version: IpVersion) -> Option<Device> {
+fn public_device(version: IpVersion) -> Option<String> {
     let route = Netlink::open()
         .ok()?
         .route_to(firewall::remote_host(version));
-    Some(Device::named(route.ok()??.dev.as_str()))
+    Some(route.ok()??.dev.to_string())
 }
 
 /// Finds the uplinks by looking up the routes to an arbitrary peer. If there is no peer, both default to the interface

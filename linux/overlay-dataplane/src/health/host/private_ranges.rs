@@ -1,7 +1,8 @@
 //! Firewalls that close published ports by the private addresses of containers, as ufw-docker does.
 //!
-//! Their rules match a connection to a local workload. For a workload on another host, the forward chains
-//! see a mesh address instead, so the port is open although the administrator has tested it.
+//! Their rules match a connection to a local workload. Where the kernel does not let us rewrite packets, as
+//! in a user namespace, the forward chains see a mesh address for a workload on another host. The port is
+//! then open although the administrator has tested it.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -10,9 +11,11 @@ use overlay_linux::{
     firewall::{Blocker, Device, Firewall, Packet, Tool, Transport},
     link::IpVersion,
     nft::Hook,
+    shell,
+    shell::CommandLine,
 };
 
-use super::firewall::{SAVE, request_to_mesh};
+use super::firewall::{request_to_mesh, run_and_save};
 use crate::{
     Cause, Finding,
     kernel::routing_mesh::{mesh_addr, mesh_network},
@@ -47,33 +50,29 @@ pub(super) fn examine(
          but they stay open for tasks on other nodes, which have addresses in {range} there"
     );
     let remedy = format!(
-        "Repeat that rule for {range}. To close all ports, run \"{}\", {SAVE}",
-        missing_rule(&blocker, range)
+        "Repeat that rule for {range}. To close all ports, run {}",
+        run_and_save([missing_rule(&blocker, range)])
     );
     Some(Finding::new(Cause::OpenMeshPorts, problem, remedy).about(range.to_string()))
 }
 
 /// The command that inserts the rule just before `blocker`, so that the exceptions ahead of it still apply.
-fn missing_rule(blocker: &Blocker, range: IpNet) -> String {
-    let Blocker { tool, table, .. } = blocker;
-    let (chain, position) = match &blocker.rule {
-        Some((chain, position)) => (chain, *position),
-        None => (&blocker.base_chain, 1),
-    };
-
-    if *tool == Tool::Nft {
+fn missing_rule(blocker: &Blocker, range: IpNet) -> CommandLine {
+    let insert = blocker.insert_before_command();
+    if blocker.tool == Tool::Nft {
         let family = if range.addr().is_ipv4() { "ip" } else { "ip6" };
-        let index = position - 1;
-        return format!(
-            "nft insert rule {table} {chain} index {index} {family} daddr {range} ct state new drop"
+        return shell!(
+            "{insert} {family} daddr {range} ct state new drop",
+            insert,
+            family,
+            range
         );
     }
-
-    let rule = format!("-I {chain} {position} -d {range} -m conntrack --ctstate NEW -j DROP");
-    match table.as_str() {
-        "filter" => format!("{tool} {rule}"),
-        _ => format!("{tool} -t {table} {rule}"),
-    }
+    shell!(
+        "{insert} -d {range} -m conntrack --ctstate NEW -j DROP",
+        insert,
+        range
+    )
 }
 
 /// Any two addresses of an ingress network would do.

@@ -1,92 +1,161 @@
-//! Whether the administrator has saved our tables along with the host's firewall.
+//! Takes our tables out of the firewall that the host loads at boot.
 //!
 //! `nft` loads a file in one transaction, and our tables name devices that do not exist at boot. So after
 //! `nft list ruleset > /etc/nftables.conf`, the host would come up without any firewall.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
-    io::{BufRead, BufReader, Read},
+    fs::{self, Metadata},
+    io::{self, Write},
+    os::unix::fs::{MetadataExt, fchown},
     path::{Path, PathBuf},
-    time::SystemTime,
+    thread,
+    time::{Duration, SystemTime},
 };
 
-use crate::{Cause, Finding};
+use tempfile::NamedTempFile;
 
-/// The files of the previous round. They may hold long block lists, so only changed ones are read again.
+use super::rule_file::RuleFile;
+use crate::{Cause, Finding, health::names::list_names};
+
+/// The files that needed no repair in the previous round. They may hold long block lists, so only changed ones
+/// are read again.
 #[derive(Debug, Default)]
-pub(super) struct SavedFirewall(BTreeMap<PathBuf, RuleFile>);
+pub(super) struct SavedFirewall(BTreeMap<PathBuf, KnownFile>);
 
 #[derive(Debug)]
-struct RuleFile {
-    /// The time of the last change, and the length.
-    version: (SystemTime, u64),
-    own_tables: BTreeSet<String>,
+struct KnownFile {
+    version: Version,
     includes: Vec<String>,
 }
 
+/// Tells whether a file has changed.
+#[derive(Debug, Eq, PartialEq)]
+struct Version {
+    modified: Option<SystemTime>,
+    len: u64,
+}
+
 impl SavedFirewall {
-    pub(super) fn examine(&mut self) -> Vec<Finding> {
-        self.examine_files(BOOT_FILES.map(PathBuf::from).to_vec())
+    /// Returns a finding for each file that has our tables and cannot be changed. This blocks.
+    pub(super) fn repair(&mut self) -> Vec<Finding> {
+        self.repair_files(&BOOT_FILES.map(Path::new))
     }
 
-    fn examine_files(&mut self, mut pending: Vec<PathBuf>) -> Vec<Finding> {
-        let mut files = BTreeMap::new();
-        while files.len() < MAX_FILES
-            && let Some(path) = pending.pop()
+    fn repair_files(&mut self, boot_files: &[&Path]) -> Vec<Finding> {
+        let mut previous = std::mem::take(&mut self.0);
+        let mut findings = Vec::new();
+
+        let mut visited = BTreeSet::new();
+        let mut pending: Vec<_> = boot_files.iter().map(PathBuf::from).collect();
+        while visited.len() < MAX_FILES
+            && let Some(name) = pending.pop()
         {
-            let Ok(path) = path.canonicalize() else {
+            let Ok(path) = name.canonicalize() else {
                 continue;
             };
-            if !files.contains_key(&path)
-                && let Some(file) = RuleFile::read(&path, self.0.remove(&path))
+            let Ok(metadata) = fs::metadata(&path) else {
+                continue;
+            };
+
+            // Opening a FIFO would block.
+            if !metadata.is_file() || metadata.len() > MAX_FILE_LEN || !visited.insert(path.clone())
             {
-                let included = file.includes.iter().flat_map(|name| resolve(name, &path));
-                pending.extend(included.take(MAX_FILES));
-                files.insert(path, file);
+                continue;
+            }
+
+            let version = Version::of(&metadata);
+            let mut is_clean = true;
+            let includes = match previous
+                .remove(&path)
+                .filter(|file| file.version == version)
+            {
+                Some(known) => known.includes,
+                None => {
+                    let Ok(text) = fs::read(&path) else {
+                        continue;
+                    };
+                    let file = RuleFile::parse(&text);
+                    is_clean = file.own_tables.is_empty();
+                    if !is_clean && file.is_complete {
+                        let backup = backup_path(&path, boot_files.contains(&name.as_path()));
+                        let replaced = replace(&path, &metadata, &text, &file, &backup);
+                        findings.extend(replaced.err().map(|error| explain(&path, &file, &error)));
+                    }
+                    file.includes
+                }
+            };
+
+            let included = includes.iter().flat_map(|name| resolve(name, &path));
+            pending.extend(included.take(MAX_FILES));
+            if is_clean {
+                self.0.insert(path, KnownFile { version, includes });
             }
         }
-        self.0 = files;
-
-        self.0
-            .iter()
-            .filter(|(_, file)| !file.own_tables.is_empty())
-            .map(|(path, file)| explain(path, &file.own_tables))
-            .collect()
+        findings
     }
 }
 
-impl RuleFile {
-    fn read(path: &Path, cached: Option<Self>) -> Option<Self> {
-        // Opening a FIFO would block.
-        let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
-        let version = (metadata.modified().ok()?, metadata.len());
-        if cached.as_ref().is_some_and(|file| file.version == version) {
-            return cached;
+impl Version {
+    fn of(metadata: &Metadata) -> Self {
+        Self {
+            modified: metadata.modified().ok(),
+            len: metadata.len(),
         }
-
-        let mut own_tables = BTreeSet::new();
-        let mut includes = Vec::new();
-        let mut table = None;
-        let reader = BufReader::new(File::open(path).ok()?.take(MAX_FILE_LEN));
-        for line in reader.split(b'\n') {
-            let line = line.ok()?;
-            let line = String::from_utf8_lossy(&line);
-            let mut words = line.split_whitespace();
-            match words.next() {
-                Some("table") => table = words.nth(1).map(str::to_owned),
-                Some("comment") if line.trim() == OWN_COMMENT => own_tables.extend(table.take()),
-                Some("include") => includes.extend(line.split('"').nth(1).map(str::to_owned)),
-                _ => {}
-            }
-        }
-
-        Some(Self {
-            version,
-            own_tables,
-            includes,
-        })
     }
+}
+
+/// Replaces the file with one that lacks our tables, unless it has changed since `text` was read.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "waits for another program to finish writing"
+)]
+fn replace(
+    path: &Path,
+    metadata: &Metadata,
+    text: &[u8],
+    file: &RuleFile,
+    backup: &Path,
+) -> io::Result<()> {
+    let original = write_beside(path, metadata, text)?;
+    let repaired = write_beside(path, metadata, &file.without_own_tables)?;
+
+    // A program that is still writing the file would write the rest to one that we have unlinked.
+    thread::sleep(QUIET_TIME);
+    if Version::of(&fs::metadata(path)?) != Version::of(metadata) {
+        return Ok(());
+    }
+
+    original.persist(backup)?;
+    repaired.persist(path)?;
+    if let Some(directory) = path.parent() {
+        fs::File::open(directory)?.sync_all()?;
+    }
+
+    tracing::warn!(
+        file = %path.display(),
+        original = %backup.display(),
+        "removed this node's own tables from the saved firewall, which would not have loaded at boot"
+    );
+    Ok(())
+}
+
+/// Writes a hidden file with the owner and mode of `metadata`.
+fn write_beside(path: &Path, metadata: &Metadata, text: &[u8]) -> io::Result<NamedTempFile> {
+    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    file.write_all(text)?;
+
+    fchown(&file, Some(metadata.uid()), Some(metadata.gid()))?;
+    file.as_file().set_permissions(metadata.permissions())?;
+    file.as_file().sync_all()?;
+    Ok(file)
+}
+
+/// The original of an included file is hidden, because a wildcard would otherwise include that too.
+fn backup_path(path: &Path, is_boot_file: bool) -> PathBuf {
+    let prefix = if is_boot_file { "" } else { "." };
+    let name = path.file_name().unwrap_or_default().display();
+    path.with_file_name(format!("{prefix}{name}.with-swarm-tables"))
 }
 
 /// The files that an `include` may mean. Depending on its version, `nft` looks for a relative name in
@@ -113,20 +182,18 @@ fn expand_wildcard(pattern: &Path) -> Option<Vec<PathBuf>> {
     Some(paths)
 }
 
-fn explain(path: &Path, tables: &BTreeSet<String>) -> Finding {
+fn explain(path: &Path, file: &RuleFile, error: &io::Error) -> Finding {
     let path = path.display().to_string();
-    let quoted = format!("'{}'", path.replace('\'', r"'\''"));
-    let names = Vec::from_iter(tables.iter().map(String::as_str)).join("|");
-
     let finding = Finding::new(
         Cause::SavedFirewall,
         format!(
-            "{path} contains a copy of this node's own nf_tables tables, which nft cannot load at \
-             boot. It then rejects the whole file, and the host starts without its firewall"
+            "{path} contains a copy of this node's own nf_tables tables, which the node cannot remove: \
+             {error}. nft rejects such a file at boot, and the host starts without its firewall"
         ),
         format!(
-            "Run \"sed -i -E '/^table [a-z6]+ ({names}) /,/^}}/d' {quoted}\" now and whenever you \
-             save the rules. The node creates its tables when it starts"
+            "Delete every table with the comment \"managed by overlay\" from it ({}). The node creates its \
+             tables when it starts",
+            list_names(&file.own_tables)
         ),
     );
     finding.about(path)
@@ -140,39 +207,75 @@ const BOOT_FILES: [&str; 5] = [
     "/etc/nftables.nft",
     "/var/lib/nftables/rules-save",
 ];
-const OWN_COMMENT: &str = "comment \"managed by overlay\"";
 const MAX_FILES: usize = 256;
 const MAX_FILE_LEN: u64 = 64 << 20;
+/// How long a file must stay the same before it is replaced.
+const QUIET_TIME: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
     use super::*;
 
+    const OURS: &str = "table ip swarm-mesh {\n\tcomment \"managed by overlay\"\n}\n";
+    const MINE: &str = "table ip swarm-mine {\n\tcomment \"mine\"\n}\n";
+
     #[test]
-    fn only_our_tables_in_included_files_are_reported() {
+    fn only_the_files_that_are_loaded_lose_our_tables() {
         let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path().canonicalize().unwrap();
-        let ours = format!("table ip swarm-mesh {{\n\t{OWN_COMMENT}\n}}\n");
+        let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
+        let saved = format!("{OURS}{MINE}");
         for (name, text) in [
-            ("main.rules", "include \"*.rules\"\n# include \"backup\"\n"),
-            (
-                "mine.rules",
-                "table ip swarm-mine {\n\tcomment \"mine\"\n}\n",
-            ),
-            ("saved.rules", ours.as_str()),
-            (".hidden.rules", ours.as_str()),
-            ("backup", ours.as_str()),
+            ("main", "include \"saved*\"\n# include \"unused\"\n"),
+            ("saved", &saved),
+            ("unused", &saved),
         ] {
-            fs::write(dir.join(name), text).unwrap();
+            fs::write(dir.path().join(name), text).unwrap();
         }
 
-        let findings = SavedFirewall::default().examine_files(vec![dir.join("main.rules")]);
+        // The second round would find the original if the wildcard matched it.
+        let mut firewall = SavedFirewall::default();
+        for _ in 0..2 {
+            assert_eq!(firewall.repair_files(&[&dir.path().join("main")]), []);
+        }
 
-        let files = Vec::from_iter(
-            findings
-                .iter()
-                .map(|finding| PathBuf::from(&finding.object)),
-        );
-        assert_eq!(files, [dir.join("saved.rules")]);
+        assert_eq!(read("saved"), MINE);
+        assert_eq!(read(".saved.with-swarm-tables"), saved);
+        assert_eq!(read("unused"), saved);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4);
+    }
+
+    #[test]
+    fn a_file_keeps_its_mode_and_the_link_to_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let [link, file] = ["link", "file"].map(|name| dir.path().join(name));
+        fs::write(&file, format!("{MINE}{OURS}")).unwrap();
+        fs::set_permissions(&file, PermissionsExt::from_mode(0o750)).unwrap();
+        symlink(&file, &link).unwrap();
+
+        SavedFirewall::default().repair_files(&[&link]);
+
+        assert!(link.is_symlink());
+        assert_eq!(fs::read_to_string(&link).unwrap(), MINE);
+        for path in [&file, &dir.path().join("file.with-swarm-tables")] {
+            assert_eq!(fs::metadata(path).unwrap().mode() & 0o777, 0o750);
+        }
+    }
+
+    #[test]
+    fn a_half_written_file_is_left_alone_until_it_is_complete() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rules");
+        let (start, end) = MINE.split_at(25);
+        let mut writer = fs::File::create(&path).unwrap();
+        let mut firewall = SavedFirewall::default();
+
+        write!(writer, "{OURS}{start}").unwrap();
+        firewall.repair_files(&[&path]);
+        write!(writer, "{end}").unwrap();
+        firewall.repair_files(&[&path]);
+
+        assert_eq!(fs::read_to_string(&path).unwrap(), MINE);
     }
 }

@@ -127,6 +127,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         host_netns: Arc::new(NetNs::current().unwrap()),
         underlay: Underlay {
             reverse_path_filters: Vec::new(),
+            can_rewrite_packets: true,
             is_ipv6_only: false,
             bridge_netfilter: None,
             networks: Vec::new(),

@@ -12,17 +12,8 @@ use crate::model::{ip_fields::IpFields, topology::Topology};
 pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
     table.set(KEPT, kept_ports(topology, ip));
 
-    let is_for_others = Rule::new()
-        .unless(Field::RouteOfDestination, Field::LOCAL)
-        .verdict(Verdict::Accept);
-    let address_and_port = [
-        ip.destination,
-        Field::L4Protocol,
-        Field::TransportDestination,
-    ];
-    let is_kept = Rule::new()
-        .when_in_set(Expression::concat(address_and_port), KEPT)
-        .verdict(Verdict::Accept);
+    let is_for_others = for_other_machine().verdict(Verdict::Accept);
+    let is_kept = for_other_program(ip).verdict(Verdict::Accept);
     let dnat = Rule::new().then(port_maps::dnat(ip));
 
     // DNAT runs before the kernel's martian check, so it would let another machine reach a port by
@@ -65,6 +56,21 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
     table
         .chain("incoming", incoming)
         .chain("local-output", local_output);
+}
+
+/// Matches the packets that the host merely routes.
+pub(super) fn for_other_machine() -> Rule {
+    Rule::new().unless(Field::RouteOfDestination, Field::LOCAL)
+}
+
+/// Matches the packets for one of the [`kept_ports`].
+pub(super) fn for_other_program(ip: IpFields) -> Rule {
+    let address_and_port = [
+        ip.destination,
+        Field::L4Protocol,
+        Field::TransportDestination,
+    ];
+    Rule::new().when_in_set(Expression::concat(address_and_port), KEPT)
 }
 
 /// The addresses and ports that other processes have bound, which are exempt from DNAT.

@@ -34,14 +34,16 @@
 //! target is the workload's address on the gateway bridge, and everything else is the same.
 //!
 //! Of the two hosts, only X tracks the connection and runs its firewall on it, so a firewall rule
-//! affects exactly the connections that enter at that host. Local processes and workloads go
-//! through the same rules as other clients, except that a source address that is meaningless on
-//! other hosts is SNATed.
+//! affects exactly the connections that enter at that host. [`forward_chains`] and [`input_rules`] make
+//! it close the ports that it would close under Docker. Local processes and workloads go through the same
+//! DNAT as other clients, except that a source address that is meaningless on other hosts is SNATed.
 
 mod addresses;
 pub(crate) mod delivery;
 mod entry;
+mod forward_chains;
 pub(crate) mod forwarding;
+pub(crate) mod input_rules;
 mod port_maps;
 mod served_ports;
 pub(crate) mod uplinks;
@@ -54,6 +56,7 @@ pub(crate) use self::{
         mesh_addr, mesh_network, neighbour_addr, request_mac, workload_of_mesh_addr,
     },
     entry::{DNAT_PRIORITY, kept_ports},
+    forward_chains::can_rewrite_packets,
     port_maps::{Destinations, key as port_key},
     served_ports::ServedPorts,
 };
@@ -66,6 +69,7 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
         let table = ruleset.table(ip.table(TABLE));
         port_maps::add_maps(table, topology, ip);
         entry::add_chains(table, topology, ip);
+        forward_chains::add_chains(table, topology, ip);
         uplinks::add_chains(table, topology);
     }
 

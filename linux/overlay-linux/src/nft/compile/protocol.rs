@@ -82,7 +82,8 @@ impl Protocol {
             | Field::CtStatus
             | Field::CtMark
             | Field::CtProtocol
-            | Field::CtDestinationPort => None,
+            | Field::CtDestinationPort
+            | Field::CtReplySourcePort => None,
         }
     }
 
@@ -92,7 +93,10 @@ impl Protocol {
             WritableField::Mark
             | WritableField::Priority
             | WritableField::CtMark
-            | WritableField::PacketType => None,
+            | WritableField::PacketType
+            | WritableField::TransportDestination => None,
+            WritableField::IpDestination => Some(Self::Ipv4),
+            WritableField::Ip6Destination => Some(Self::Ipv6),
             WritableField::TcpSegmentSize => Some(Self::Tcp),
         }
     }
@@ -197,6 +201,7 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::CtDestinationPort => instruction::ct_original(NFT_CT_PROTO_DST, dest),
         Field::CtReplyIpSource => instruction::ct_reply(NFT_CT_SRC_IP, dest),
         Field::CtReplyIp6Source => instruction::ct_reply(NFT_CT_SRC_IP6, dest),
+        Field::CtReplySourcePort => instruction::ct_reply(NFT_CT_PROTO_SRC, dest),
     }
 }
 
@@ -209,6 +214,15 @@ pub(super) fn write(field: WritableField, source: u32) -> Instruction {
         WritableField::PacketType => instruction::meta_set(NFT_META_PKTTYPE, source),
         // The MSS is TCP option 2 (RFC 9293), with a two-byte value at offset 2.
         WritableField::TcpSegmentSize => instruction::tcp_option_write(2, 2, 2, source),
+        WritableField::IpDestination => {
+            instruction::payload_write(NFT_PAYLOAD_NETWORK_HEADER, 16, 4, Some(10), source)
+        }
+        WritableField::Ip6Destination => {
+            instruction::payload_write(NFT_PAYLOAD_NETWORK_HEADER, 24, 16, None, source)
+        }
+        WritableField::TransportDestination => {
+            instruction::payload_write(NFT_PAYLOAD_TRANSPORT_HEADER, 2, 2, None, source)
+        }
     }
 }
 

@@ -201,8 +201,14 @@ fn forwarded_packets_are_accepted_just_before_the_default_of_a_firewall() {
                 |here: &str| format!("table inet {table} {{ {} }}", chains.replace("HERE;", here));
 
             let comment = "accept comment \"overlay networks\";";
+            // Docker does not open such a table for its published ports, unless it is firewalld's.
+            let replies = if table == "firewalld" {
+                ""
+            } else {
+                "ct state established,related"
+            };
             run_nft(&define(&format!(
-                "iifname br0 {comment} oifname br0 {comment}"
+                "iifname br0 {comment} oifname br0 {replies} {comment}"
             )));
             let expected = list();
             run_nft("flush ruleset");

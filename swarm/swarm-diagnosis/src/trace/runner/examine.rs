@@ -196,12 +196,21 @@ fn dropping_rule(asked: &HostPacket, device: &str, hooks: &[Hook]) -> Option<Los
         packet.input = Some(Device::named(device));
     }
 
+    let is_of_workload = device == GATEWAY_BRIDGE;
     let firewall = Firewall::read().ok()?;
     let blocker = hooks
         .iter()
-        .find_map(|hook| firewall.find_drop(hook, &packet))?;
+        .find_map(|hook| firewall.find_drop(hook, &packet))
+        .or_else(|| {
+            // Outside clients of a published port may have to pass the input rules too.
+            if asked.passage != Passage::Published || is_of_workload {
+                return None;
+            }
+            firewall
+                .filter_of_published_ports(packet.version)?
+                .find_drop(&packet)
+        })?;
 
-    let is_of_workload = device == GATEWAY_BRIDGE;
     let sender = if is_of_workload {
         "its tasks".to_owned()
     } else {

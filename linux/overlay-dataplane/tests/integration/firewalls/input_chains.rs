@@ -1,0 +1,131 @@
+//! Docker's clients meet the input chains, except over IPv4 where dockerd manages the firewall.
+
+use super::*;
+
+#[test(namespaces, programs("nft", "iptables-nft"))]
+fn a_default_deny_closes_ports_wherever_docker_has_no_dnat() {
+    let site = Site::new();
+
+    site.set_rules(DOCKER);
+    site.expect_open(&PORTS, &PORTS);
+
+    site.set_rules(&format!("{DOCKER}; {UFW}"));
+    site.expect_open(&PORTS, &[LOCAL]);
+
+    // `"iptables": false`
+    site.set_rules(UFW);
+    site.expect_open(&[LOCAL], &[LOCAL]);
+
+    site.set_rules("");
+    site.expect_open(&PORTS, &PORTS);
+}
+
+#[test(slow, namespaces, programs("nft"))]
+fn ports_follow_the_devices_addresses_and_ports_of_input_rules() {
+    let site = Site::new();
+    let none: &[u16] = &[];
+
+    for (rules, over_ipv4, over_ipv6) in [
+        (
+            "th dport { 8081, 8083-8090 } accept",
+            &[HOST_PORT, REMOTE][..],
+            &[HOST_PORT, REMOTE][..],
+        ),
+        (
+            "th dport != 8082 counter name seen accept",
+            &[HOST_PORT, REMOTE],
+            &[HOST_PORT, REMOTE],
+        ),
+        ("ip saddr 192.0.2.0/24 accept", &PORTS, none),
+        (
+            "ip saddr != { 10.0.0.1, 192.0.2.96/28 } accept; ip6 saddr fd99::/64 accept",
+            none,
+            &PORTS,
+        ),
+        (
+            "ip saddr 192.0.2.99 ip daddr 192.0.2.10 accept",
+            &PORTS,
+            none,
+        ),
+        (
+            "iifname eth* th dport 8082 accept; iifname != eth1 accept",
+            &[LOCAL],
+            &[LOCAL],
+        ),
+        (
+            "iif eth1 th dport 8083 limit rate 1000/second accept",
+            &[REMOTE],
+            &[REMOTE],
+        ),
+        (
+            "fib daddr type local th dport 8081 accept; meta mark 7 accept",
+            &[HOST_PORT],
+            &[HOST_PORT],
+        ),
+        (
+            "ip saddr @banned drop; ip saddr != @banned th dport 8082 drop; accept",
+            &[HOST_PORT, REMOTE],
+            &PORTS,
+        ),
+    ] {
+        // A set of this size is not read.
+        site.set_rules(&format!(
+            "nft -f - <<END
+            table inet own {{
+                counter seen {{}}
+                set banned {{ type ipv4_addr; elements = {{ $(seq -s , -f 10.1.%g.1 0 255) }}; }}
+                chain input {{ type filter hook input priority 0; policy drop; {ESSENTIALS}; {rules}; }}
+            }}\nEND"
+        ));
+        site.expect_open(over_ipv4, over_ipv6);
+    }
+}
+
+#[test(namespaces, programs("nft", "iptables-nft"))]
+fn a_refused_client_gets_the_firewalls_answer_and_never_another_program() {
+    let site = Site::new();
+
+    site.set_rules("iptables-nft -A INPUT -p tcp --dport 8083 -j REJECT");
+    site.expect_error(IPV4, ErrorKind::ConnectionRefused);
+    expect("web 192.0.2.10", || ask(site.host(), ip(IPV4), REMOTE));
+
+    // Our translation assumes that the client has no mark, whereas the real chain accepts it.
+    site.set_rules(
+        "nft 'table inet own {
+            chain marking { type filter hook prerouting priority mangle; meta mark set 7; }
+            chain input { type filter hook input priority 0; meta mark 7 accept; th dport 8083 drop; }
+        }'"
+,
+    );
+    site.expect_open(&[HOST_PORT, LOCAL], &[HOST_PORT, LOCAL]);
+    site.expect_error(IPV4, ErrorKind::TimedOut);
+}
+
+#[test(slow, namespaces, programs("nft", "iptables-nft"))]
+fn the_notes_have_the_rules_that_open_the_ports() {
+    let site = Site::new();
+    site.set_rules(UFW);
+    site.follow_notes(2);
+}
+
+/// What the hosts need to reach each other.
+const ESSENTIALS: &str =
+    "ct state established,related accept; meta l4proto ipv6-icmp accept; udp dport 4789 accept";
+
+/// The shape of ufw's rules, after `ufw allow 8082`.
+const UFW: &str = "
+    for tool in iptables-nft ip6tables-nft; do
+        for chain in before not-local user; do $tool -N $chain; done
+        $tool -A INPUT -j before
+        $tool -A before -i lo -j ACCEPT
+        $tool -A before -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+        $tool -A before -m conntrack --ctstate INVALID -j DROP
+        $tool -A before -p ipv6-icmp -j ACCEPT
+        $tool -A before -j not-local
+        $tool -A before -j user
+        $tool -A not-local -m addrtype --dst-type LOCAL -j RETURN
+        $tool -A not-local -j DROP
+        $tool -A user -p tcp --dport 8082 -j ACCEPT
+        $tool -A user -p udp -m multiport --dports 4789,8082 -j ACCEPT
+        $tool -P INPUT DROP; $tool -P FORWARD DROP
+    done";
