@@ -16,6 +16,7 @@ use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::out;
 use swarm_client::table::Table;
 use swarm_diagnosis::wording::explain_kernel_failures;
+use swarm_node::unstable::check_docker_bridge_rules;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -106,6 +107,7 @@ impl DoctorArgs {
     fn check_computer(self, daemon: DaemonAddress) -> bool {
         let mut results = vec![check_root()];
         results.extend(run_probe());
+        results.extend(check_firewall());
         results.extend(check_daemon(daemon).unwrap_or_default());
 
         if self.json {
@@ -179,6 +181,18 @@ fn check_root() -> CheckResult {
         "needed only for `swarm-bin daemon` outside the demo: run it with sudo"
     };
     CheckResult::optional("root".to_owned(), passed, note.to_owned())
+}
+
+/// `None` if the firewall cannot be read, as without root.
+fn check_firewall() -> Option<CheckResult> {
+    let finding = check_docker_bridge_rules().ok()?;
+    let note = finding
+        .as_ref()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+
+    let name = "firewall rules for Docker's bridge".to_owned();
+    Some(CheckResult::optional(name, finding.is_none(), note))
 }
 
 /// `None` if no daemon runs there, or if it is not in a swarm.

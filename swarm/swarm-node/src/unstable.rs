@@ -2,7 +2,10 @@
 //!
 //! **This module is exempt from semver** and may change in any release.
 
-pub use overlay_dataplane::{DataPlaneStats, Traffic, health::check_mesh_ports};
+pub use overlay_dataplane::{
+    DataPlaneStats, Traffic,
+    health::{check_docker_bridge_rules, check_mesh_ports},
+};
 pub use overlay_linux::shell;
 pub use swarm_state::{
     NetworkId, NodeId, RequestError, RequestErrorKind, ServiceId, TaskId,

@@ -29,5 +29,4 @@ until docker service ps failed | grep Failed; do sleep 0.5; done
 
 echo '{{secret "missing"}}' | docker secret create --template-driver golang template -
 
-# As ufw-docker does, but only for one port, so that the test's own connections pass.
-iptables -I DOCKER-USER -d 172.16.0.0/12 -p tcp --dport 5432 -j DROP
+iptables -I DOCKER-USER -i docker_gwbridge -p tcp --dport 25 -j DROP

@@ -53,7 +53,8 @@ impl Node {
     ///   compare the options.
     /// - `InOtherCluster` if the node is joining a cluster.
     /// - `Removed` if the node was [removed](crate::State::Removed) from a cluster.
-    /// - `Host` if this host fails [`check_kernel`](crate::check_kernel). Nothing has been changed then.
+    /// - `Host` if this host fails [`check_kernel`](crate::check_kernel), or if its firewall drops packets of
+    ///   `docker_gwbridge` by a rule that would miss our devices. Nothing has been changed then.
     #[cfg(feature = "manager")]
     pub async fn init(&self, options: super::ClusterOptions) -> Result<(), Error> {
         membership::init(&self.raw, self.addresses, options).await
@@ -75,7 +76,8 @@ impl Node {
     /// - `Unavailable` if no manager is reachable. After a timeout, the node keeps trying in the background.
     /// - `InvalidArgument` if the ticket is no longer valid.
     /// - `Removed` if the node was [removed](crate::State::Removed) from a cluster.
-    /// - `Host` if this host fails [`check_kernel`](crate::check_kernel). Nothing has been changed then.
+    /// - `Host` if this host fails [`check_kernel`](crate::check_kernel), or if its firewall drops packets of
+    ///   `docker_gwbridge` by a rule that would miss our devices. Nothing has been changed then.
     /// - `InOtherCluster` if the node belongs to a different cluster.
     /// - `FailedPrecondition` if the node was admitted but could not start. [Remove](crate::Cluster::remove_peer) it
     ///   before you try again. Also if a recovered cluster cannot adopt one of the node's workloads.

@@ -6,6 +6,7 @@ use overlay_linux::{
     link::{Change, LinkName},
     nft::{BaseChain, Chain, Field, Hook, Nft, Policy, Rule, Ruleset, TableKey, Verdict},
 };
+use swarm_node::unstable::InitRequest;
 use swarm_state::object::TaskState;
 use test_harness::wait_until;
 
@@ -110,6 +111,26 @@ fn a_firewall_of_iptables_is_saved_restored_and_left_as_it_was() {
     wait_for_answer(&cluster.client, to);
     cluster.leave(0);
     assert_eq!(shell("iptables-nft -S FORWARD"), "-P FORWARD DROP\n");
+}
+
+#[test(namespaces, programs("iptables-nft"))]
+fn a_host_whose_rule_names_only_dockers_bridge_stays_out_until_the_rule_is_repeated() {
+    let cluster = Cluster::new(2);
+    cluster.init();
+    cluster.output(1, "iptables-nft -A FORWARD -i docker_gwbridge -j DROP");
+
+    let request = InitRequest {
+        advertise_addr: "eth1".into(),
+        ..InitRequest::default()
+    };
+    let of_init = cluster.run(1, cluster.nodes[1].handle.init_with(request));
+    let of_join = cluster.try_join(1, false).unwrap_err();
+    assert_eq!(of_init.unwrap_err().message, of_join);
+
+    let rule = "iptables-nft -I FORWARD -i swarm-gateway -j DROP";
+    assert!(of_join.contains(rule), "{of_join}");
+    cluster.output(1, rule);
+    cluster.join(1, false);
 }
 
 /// Another program owns a table with the name of one of the node's.

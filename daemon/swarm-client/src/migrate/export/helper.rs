@@ -1,11 +1,14 @@
-//! The short-lived task through which secrets are read.
+//! The short-lived task or container through which secrets and firewalls are read.
 //!
 //! The task itself only sleeps. Its files are read with `exec`, whose output no log driver sees.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use swarm_api::{ContainerSummary, CreateResponse, Created, ExecConfig, ExecStart, Image};
+use swarm_node::unstable::{check_docker_bridge_rules, check_mesh_ports};
 use swarm_state::object::TaskState;
 use swarm_state::spec::{
     ConfigReference, ContainerSpec, Labels, NodeRole, Placement, RestartCondition, RestartPolicy,
@@ -24,6 +27,16 @@ use crate::out;
 pub struct HelperArgs {
     /// The file to print; without one, the command sleeps
     file: Option<PathBuf>,
+    /// Prints the findings about the firewall instead
+    #[arg(long, conflicts_with = "file")]
+    firewall: bool,
+}
+
+/// The texts of the findings about one host's firewall.
+#[derive(Deserialize, Serialize)]
+pub(super) struct FirewallFindings {
+    pub(super) bridge_rules: Option<String>,
+    pub(super) mesh_ports: Option<String>,
 }
 
 /// A node that has the helper's image.
@@ -37,12 +50,18 @@ pub(super) struct Helper<'a> {
 }
 
 impl HelperArgs {
-    /// Prints the file, or sleeps.
+    /// Prints the file or the findings, or sleeps.
     ///
     /// # Errors
     ///
-    /// The file cannot be read.
+    /// The file or the firewall cannot be read.
     pub fn run(&self) -> Result<(), MigrateError> {
+        if self.firewall {
+            let findings = FirewallFindings::read().map_err(|error| failure(&error.to_string()))?;
+            out::line(serde_json::json!(findings));
+            return Ok(());
+        }
+
         match &self.file {
             Some(path) => out::bytes(
                 false,
@@ -51,6 +70,18 @@ impl HelperArgs {
             None => std::thread::sleep(LIFETIME),
         }
         Ok(())
+    }
+}
+
+impl FirewallFindings {
+    /// Examines the firewall of this process's network namespace.
+    pub(super) fn read() -> io::Result<Self> {
+        Ok(Self {
+            bridge_rules: check_docker_bridge_rules()?
+                .as_ref()
+                .map(ToString::to_string),
+            mesh_ports: check_mesh_ports()?.as_ref().map(ToString::to_string),
+        })
     }
 }
 
@@ -68,14 +99,12 @@ impl<'a> Helper<'a> {
             ));
         };
 
-        let (archive, mut command) =
-            helper_image::build().map_err(MigrateError::file(Path::new("/proc/self/exe")))?;
-        command.extend(["migrate", "helper"].map(str::to_owned));
+        let (image, command) = install_image(engine).await?;
         Ok(Self {
             swarm,
             engine,
             node,
-            image: import_image(engine, archive).await?,
+            image,
             command,
         })
     }
@@ -133,34 +162,48 @@ impl<'a> Helper<'a> {
         container: &str,
         target: &str,
     ) -> Result<Vec<u8>, ApiError> {
-        let mut command = self.command.clone();
-        command.push(format!("/run/secrets/{target}"));
-        let request = ExecConfig {
-            cmd: command,
-            attach_stdout: true,
-            ..ExecConfig::default()
-        };
-        let exec: Created = self
-            .engine
-            .post_as(&format!("/containers/{container}/exec"), &request)
-            .await?;
-        let path = format!("/exec/{}/start", exec.id);
-        let stream = self
-            .engine
-            .post_for_bytes(&path, &ExecStart::default())
-            .await?;
-
-        // Each frame begins with its stream number and length.
-        let mut content = Vec::new();
-        let mut rest = &*stream;
-        while let Some((&[_, _, _, _, len @ ..], after)) = rest.split_first_chunk::<8>()
-            && let Some((frame, after)) = after.split_at_checked(u32::from_be_bytes(len) as usize)
-        {
-            content.extend_from_slice(frame);
-            rest = after;
-        }
-        Ok(content)
+        let path = format!("/run/secrets/{target}");
+        exec(self.engine, container, &self.command, &path).await
     }
+}
+
+/// Makes this program the helper's image. Returns its ID, and the helper's command.
+pub(super) async fn install_image(engine: &Client) -> Result<(String, Vec<String>), MigrateError> {
+    let (archive, mut command) =
+        helper_image::build().map_err(MigrateError::file(Path::new("/proc/self/exe")))?;
+    command.extend(["migrate", "helper"].map(str::to_owned));
+
+    Ok((import_image(engine, archive).await?, command))
+}
+
+/// Runs the helper's command with one argument in its container, and returns the output.
+pub(super) async fn exec(
+    engine: &Client,
+    container: &str,
+    command: &[String],
+    argument: &str,
+) -> Result<Vec<u8>, ApiError> {
+    let request = ExecConfig {
+        cmd: [command, &[argument.to_owned()]].concat(),
+        attach_stdout: true,
+        ..ExecConfig::default()
+    };
+    let exec: Created = engine
+        .post_as(&format!("/containers/{container}/exec"), &request)
+        .await?;
+    let path = format!("/exec/{}/start", exec.id);
+    let stream = engine.post_for_bytes(&path, &ExecStart::default()).await?;
+
+    // Each frame begins with its stream number and length.
+    let mut content = Vec::new();
+    let mut rest = &*stream;
+    while let Some((&[_, _, _, _, len @ ..], after)) = rest.split_first_chunk::<8>()
+        && let Some((frame, after)) = after.split_at_checked(u32::from_be_bytes(len) as usize)
+    {
+        content.extend_from_slice(frame);
+        rest = after;
+    }
+    Ok(content)
 }
 
 /// Makes a root file system the helper's image, and returns its ID.
@@ -190,7 +233,7 @@ pub(super) async fn clean_up(swarm: &Swarm) -> Result<(), MigrateError> {
         if engine.get(&format!("/images/{NAME}/json")).await.is_err() {
             continue;
         }
-        found(engine.delete(&format!("/containers/{NAME}")).await)?;
+        found(engine.delete(&format!("/containers/{NAME}?force=1")).await)?;
         for _ in 0..MAX_POLLS {
             let left: Vec<ContainerSummary> = engine.get_as(&containers).await?;
             if left.is_empty() {

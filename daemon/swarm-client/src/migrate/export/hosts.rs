@@ -2,12 +2,10 @@
 
 use ipnet::IpNet;
 use swarm_api::{ContainerDetails, Image, NetworkView, NodeView, SystemInfo};
-use swarm_node::unstable::check_mesh_ports;
 use swarm_state::spec::RestartCondition;
 
 use super::data_paths::DataPaths;
 use crate::api::{ApiError, Client};
-use crate::daemon_address::DaemonAddress;
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Service, Snapshot, Spec};
 use crate::migrate::swarm::{Swarm, found};
@@ -147,47 +145,12 @@ pub(super) async fn check_for_us(
     for detail in [
         "the other interfaces and the DNS servers of the hosts; an overlay network that overlaps with one gets another subnet",
         "whether a node has a --listen-addr; if so, add it to its `swarm init` or `swarm join`",
-        "the firewalls; a rule in DOCKER-USER has to select a published port with --ctorigdstport instead of --dport",
         "whether the sources of bind mounts still exist; a running task does not notice when one is renamed",
         "which programs on the hosts use Docker's socket; they need /run/swarm-bin.sock to see the services",
     ] {
         report.add(Status::Unread, "swarm", detail);
     }
     Ok(())
-}
-
-/// A firewall that closes Docker's ports by the private addresses of containers would leave ours open. Docker's
-/// API does not show a firewall, so we can only read that of the host on which we run.
-pub(super) fn check_firewalls(
-    swarm: &Swarm,
-    address: &DaemonAddress,
-    snapshot: &Snapshot,
-    report: &mut Report,
-) {
-    let mut unread: Vec<_> = snapshot
-        .current_nodes()
-        .into_iter()
-        .map(|node| node.host.as_str())
-        .collect();
-
-    if let DaemonAddress::Unix(_) = address
-        && let Ok(finding) = check_mesh_ports()
-    {
-        unread.retain(|host| *host != swarm.host);
-        if let Some(finding) = finding {
-            let detail = format!("after the move, {finding}");
-            report.add(Status::Differs, &format!("node/{}", swarm.host), detail);
-        }
-    }
-
-    if !unread.is_empty() {
-        let detail = format!(
-            "whether the firewall of {} closes published ports by private address ranges, as ufw-docker does; \
-             if so, repeat its rule with `-d 0.0.0.0/8`, or the ports will be open for tasks on other nodes",
-            unread.join(" or ")
-        );
-        report.add(Status::Unread, "swarm", detail);
-    }
 }
 
 async fn check_engines(swarm: &Swarm, report: &mut Report) -> Result<(), ApiError> {

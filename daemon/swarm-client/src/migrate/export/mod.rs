@@ -3,6 +3,7 @@
 mod containers;
 mod data_location;
 mod data_paths;
+mod firewalls;
 mod helper;
 mod helper_image;
 mod hosts;
@@ -90,7 +91,7 @@ impl ExportArgs {
         hosts::check_images(&swarm, &snapshot, &mut report).await?;
         if swarm.is_docker {
             hosts::check_for_us(&swarm, &snapshot, &data_paths, &mut report).await?;
-            hosts::check_firewalls(&swarm, host, &snapshot, &mut report);
+            firewalls::check(&swarm, host, &snapshot, &mut report).await?;
             rehearsal::for_us(scratch, &snapshot, &mut report).await?;
         } else {
             hosts::check_for_docker(&swarm, &mut report).await?;
