@@ -3,6 +3,7 @@
 use swarm_api::ServiceView;
 use swarm_node::unstable::shell;
 use swarm_state::object::UpdateState;
+use swarm_state::spec::BuiltInImage;
 
 use crate::migrate::report::{Report, Status};
 use crate::migrate::snapshot::{Service, Snapshot};
@@ -38,11 +39,10 @@ pub(super) fn review(snapshot: &Snapshot, report: &mut Report) {
         review_replicas(service, snapshot, report);
     }
 
-    // Images with a plain name are public, or were built on the host.
     let private: Vec<&str> = snapshot
         .services
         .iter()
-        .filter(|service| service.spec.task_template.image().contains('/'))
+        .filter(|service| may_need_credentials(service.spec.task_template.image()))
         .map(Service::name)
         .collect();
     let candidates = if private.is_empty() {
@@ -54,6 +54,12 @@ pub(super) fn review(snapshot: &Snapshot, report: &mut Report) {
         "the API never returns them; if {candidates} needs any, deploy it again with --with-registry-auth"
     );
     report.add(Status::Unread, "registry credentials", detail);
+}
+
+/// Images with a plain name are public, or were built on the host.
+fn may_need_credentials(image: &str) -> bool {
+    let name = image.strip_prefix("docker.io/library/").unwrap_or(image);
+    name.contains('/') && BuiltInImage::parse(image).is_none()
 }
 
 /// The new swarm gets only the newest specification, which may be the one that does not work.
