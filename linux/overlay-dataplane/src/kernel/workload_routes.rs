@@ -272,7 +272,7 @@ fn reconcile(netlink: &Netlink, desired: &Desired) -> Result<usize, LinkError> {
     let mut outcome = netlink.reconcile(&ownership, desired)?;
 
     // The gateway interface is managed from the host's namespace, so `reconcile` ignored its
-    // neighbours. Delete those that served as next hops for the deleted routes.
+    // neighbours. Delete the next hops of the deleted routes, unless a desired route has them too.
     let mut unused = Vec::new();
     for op in &outcome.done {
         if let Change::DeleteRoute { route } = &op.change
@@ -280,7 +280,9 @@ fn reconcile(netlink: &Netlink, desired: &Desired) -> Result<usize, LinkError> {
             && mesh_network(IpVersion::of(ip)).contains(&ip)
         {
             let key = NeighbourKey { dev, ip };
-            unused.push(Op::new(Change::DeleteNeighbour { key }));
+            if !desired.neighbours.contains_key(&key) {
+                unused.push(Op::new(Change::DeleteNeighbour { key }));
+            }
         }
     }
     outcome.failed.extend(netlink.apply(&unused).failed);

@@ -13,7 +13,7 @@ use test_harness::wait_until;
 
 use crate::{
     cluster::{Cluster, Kind},
-    programs::ip,
+    programs::{ip, shell},
 };
 
 #[test(slow, namespaces)]
@@ -44,6 +44,38 @@ fn connections_of_published_ports_survive_a_path_that_shrinks() {
         transfer(stream);
         transfer(&connect(&cluster.client, addr, 8080));
     }
+}
+
+#[test(namespaces, programs("ip"))]
+fn a_client_with_a_small_path_mtu_closes_no_published_port() {
+    let mut cluster = Cluster::new(2);
+    let service = Service::new("web").with_port(Protocol::Tcp, 8080, 80);
+    cluster.update_all(|state| state.set_service("web", service.clone()));
+    let server = cluster.add_workload(1, 12, &[0], Some("web"));
+    serve_echo(&server);
+
+    // The entry host plays the router in front of a VPN.
+    shell(
+        cluster.hosts[0].netns(),
+        "dev=$(ip -o route get 192.0.2.99 | awk '{ print $3 }')
+         ip route add 192.0.2.99 dev $dev mtu lock 1300; ip route add fd99::99 dev $dev mtu lock 1300",
+    );
+    let addresses = [cluster.addr(0), ip("fd99::10")];
+    for addr in addresses {
+        transfer(&connect(&cluster.client, addr, 8080));
+    }
+    let cached = shell(
+        &server,
+        "ip -4 route show cache table all; ip -6 route show cache table all",
+    );
+    assert_eq!(cached.matches("mtu 1300").count(), 2, "{cached}");
+
+    cluster.restart_plane(1);
+    for addr in addresses {
+        transfer(&connect(&cluster.client, addr, 8080));
+    }
+    let routes = Netlink::open_in(&server).unwrap().routes_of_all_tables();
+    assert!(routes.unwrap().iter().all(|route| route.mtu != Some(1300)));
 }
 
 #[test(slow, namespaces)]

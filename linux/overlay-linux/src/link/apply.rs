@@ -79,7 +79,16 @@ impl Netlink {
             observed = self.observe(ownership, desired)?;
         }
 
-        let report = self.apply(&plan(ownership, &observed, desired));
+        let mut report = self.apply(&plan(ownership, &observed, desired));
+        if report.done.iter().any(may_delete_more) {
+            let observed = self.observe(ownership, desired)?;
+            let mut repairs = self.apply(&plan(ownership, &observed, desired));
+            report.done.append(&mut repairs.done);
+            report = Report {
+                done: report.done,
+                ..repairs
+            };
+        }
         report.log_changes();
         Ok(report)
     }
@@ -179,6 +188,15 @@ impl Netlink {
             }
         }
     }
+}
+
+/// Whether the kernel may delete objects that the step does not name. An address takes routes and neighbours with
+/// it, a new MAC address flushes the neighbours, and the deletion of a rule also fits one with more selectors.
+const fn may_delete_more(op: &Op) -> bool {
+    matches!(
+        op.change,
+        Change::DeleteAddress { .. } | Change::SetMac { .. } | Change::DeleteRule { .. }
+    )
 }
 
 const fn deletes_link(op: &Op) -> bool {

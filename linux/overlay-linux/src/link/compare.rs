@@ -118,6 +118,14 @@ pub(super) fn is_same_route(observed: &Route, desired: &Route) -> bool {
         && observed.tos == desired.tos
 }
 
+/// Whether a request to delete `deleted` could hit `other`, which has the same table and destination. The kernel
+/// takes the first route that fits, and an attribute that the request lacks fits any value.
+pub(super) fn deletion_may_hit(deleted: &Route, other: &Route) -> bool {
+    deleted.tos == other.tos
+        && (deleted.via.is_none() || deleted.via == other.via)
+        && (deleted.dev.is_none() || deleted.dev == other.dev)
+}
+
 /// Whether this is the rule for the local table and no desired rule replaces it. Deleting it would
 /// stop the host from receiving any packets.
 pub(super) fn is_only_local_rule(rule: &Rule, desired: &Desired) -> bool {

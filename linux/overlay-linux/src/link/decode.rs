@@ -19,6 +19,7 @@ use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteProtocol, RouteType,
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use nix::libc::{NUD_NOARP, NUD_PERMANENT};
 use overlay_core::{MacAddr, Vni};
 
 use super::group::LinkGroup;
@@ -213,7 +214,12 @@ pub(super) struct RawFdb {
     pub(super) vni: Option<Vni>,
 }
 
+/// A permanent or static entry. A learned one would expire, so it cannot stand in for one of ours.
 pub(super) fn fdb(message: &NeighbourMessage) -> Option<RawFdb> {
+    if u16::from(message.header.state) & (NUD_PERMANENT | NUD_NOARP) == 0 {
+        return None;
+    }
+
     let attributes = &message.attributes;
     Some(RawFdb {
         index: message.header.ifindex,

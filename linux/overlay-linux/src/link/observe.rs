@@ -136,6 +136,8 @@ impl Netlink {
             }
 
             let mut link = table.observed(raw);
+            link.addresses
+                .retain(|address| !table.autoconfigured.contains(&(raw.index, *address)));
             if let ObservedKind::Veth { other_end } = &mut link.kind
                 && let Some(LinkKind::Veth(desired_end)) = desired_kind
             {

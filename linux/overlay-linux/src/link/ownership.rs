@@ -16,6 +16,9 @@ use super::interface::Interface;
 /// - the addresses, neighbours and FDB entries on its links,
 /// - the routes over its links that have the protocol number [`Ownership::PROTOCOL`].
 ///
+/// What the kernel has made itself is never owned: cached path MTUs and redirects, learned neighbours and
+/// FDB entries, and the addresses and routes from router advertisements.
+///
 /// A route with this protocol number over a foreign link is replaced by a desired route to the same
 /// destination, but is never deleted, so put such routes in an owned table. Several owners can
 /// share a namespace as long as their names, tables and rules differ.

@@ -5,8 +5,8 @@ use ipnet::IpNet;
 use overlay_core::MacAddr;
 
 use super::compare::{
-    as_listed, can_become, has_one_endpoint, is_link_local, is_only_local_rule, is_same_route,
-    without_links,
+    as_listed, can_become, deletion_may_hit, has_one_endpoint, is_link_local, is_only_local_rule,
+    is_same_route, without_links,
 };
 use super::desired::{Desired, FdbEntry};
 use super::device::{Link, LinkKind, Macvlan, NetnsLink};
@@ -29,8 +29,8 @@ use crate::netns::NetNs;
 /// - owned VXLAN devices whose VNI a new device needs
 /// - orphan macvlans, which keep their lower device from joining a bridge and tie up a MAC address
 ///
-/// A plan that deletes an address may need to be followed by a second one, because the kernel can
-/// delete other addresses along with it.
+/// A plan that deletes an address or a rule, or changes a MAC address, may need to be followed by a second one,
+/// because the kernel can delete other objects too. [`reconcile`](super::Netlink::reconcile) takes care of that.
 #[must_use]
 pub fn plan(ownership: &Ownership, observed: &Observed, desired: &Desired) -> Vec<Op> {
     let mut plan = Plan::new(ownership);
@@ -554,8 +554,15 @@ impl Plan {
             let (equal, different): (Vec<&Route>, Vec<&Route>) = same_dest
                 .into_iter()
                 .partition(|observed| is_same_route(observed, route));
-            if !equal.is_empty() {
-                surplus.extend(different);
+            if let Some(&present) = equal.first() {
+                if different
+                    .iter()
+                    .any(|other| deletion_may_hit(other, present))
+                {
+                    self.replace_routes(netns, equal.into_iter().chain(different), route);
+                } else {
+                    surplus.extend(different);
+                }
                 continue;
             }
 
@@ -574,6 +581,21 @@ impl Plan {
             let route = route.clone();
             self.push(Stage::DeleteRoute, netns, Change::DeleteRoute { route });
         }
+    }
+
+    /// Deletes all routes to a destination and adds the desired one again, for routes that the kernel cannot
+    /// tell apart in a deletion.
+    fn replace_routes<'a>(
+        &mut self,
+        netns: Option<&Arc<NetNs>>,
+        present: impl Iterator<Item = &'a Route>,
+        desired: &Route,
+    ) {
+        for route in present.cloned() {
+            self.push(Stage::DeleteRoute, netns, Change::DeleteRoute { route });
+        }
+        let route = desired.clone();
+        self.push(Stage::DeleteRoute, netns, Change::SetRoute { route });
     }
 
     fn rules(&mut self, observed: &Observed, desired: &Desired) {

@@ -31,6 +31,7 @@ mod ordinary_user;
 mod ownership;
 mod process;
 mod reconcile;
+mod stale_objects;
 mod user_encrypted;
 mod user_plane;
 mod user_ports;

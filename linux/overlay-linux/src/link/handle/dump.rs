@@ -43,7 +43,7 @@ impl Dump {
         self
     }
 
-    /// Makes the kernel apply the routing table or the link that the request names.
+    /// Makes the kernel apply the routing table or the link that the request names, and leave out cached routes.
     pub(in crate::link) const fn filtered(mut self) -> Self {
         self.is_filtered = true;
         self

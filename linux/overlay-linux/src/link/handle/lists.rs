@@ -28,6 +28,8 @@ pub(in crate::link) struct LinkTable {
     pub(in crate::link) addresses: BTreeMap<u32, BTreeSet<IpNet>>,
     /// The addresses that have our protocol number, with the indexes of their links.
     pub(in crate::link) own_addresses: BTreeSet<(u32, IpNet)>,
+    /// The IPv6 addresses that the kernel has derived from router advertisements.
+    pub(in crate::link) autoconfigured: BTreeSet<(u32, IpNet)>,
     /// The IPv6 addresses that the kernel has not finished setting up.
     tentative: BTreeSet<(u32, IpNet)>,
     /// Whether the addresses were too many to read them all.
@@ -61,6 +63,9 @@ impl LinkTable {
             }
             if raw.is_ours {
                 self.own_addresses.insert((index, address));
+            }
+            if raw.is_autoconfigured {
+                self.autoconfigured.insert((index, address));
             }
         }
     }
@@ -127,7 +132,7 @@ impl LinkTable {
     ) -> BTreeSet<Route> {
         routes
             .into_iter()
-            .filter(|raw| raw.protocol != RouteProtocol::Kernel)
+            .filter(|raw| !matches!(raw.protocol, RouteProtocol::Kernel | RouteProtocol::Ra))
             .filter(|raw| is_owned(raw, raw.index.and_then(|index| self.links.get(&index))))
             .map(|raw| self.route(raw))
             .collect()
@@ -212,10 +217,11 @@ impl Netlink {
         request.header.address_family = address_family(ip_version);
         request.attributes.extend(table.map(RouteAttribute::Table));
 
-        let mut dump = Dump::new("routes", Message::GetRoute(request)).with_max_len(MAX_ROUTES_LEN);
-        if table.is_some() {
-            dump = dump.filtered();
-        }
+        // An unfiltered dump also has the kernel's cache: an entry for each client with a smaller path MTU, and
+        // for each redirect. They look like routes of the same table, and any number of them can be provoked.
+        let dump = Dump::new("routes", Message::GetRoute(request))
+            .with_max_len(MAX_ROUTES_LEN)
+            .filtered();
         self.list(&dump, |message| {
             let Message::NewRoute(message) = message else {
                 return None;
@@ -252,7 +258,7 @@ impl Netlink {
         self.list_neighbours(NeighbourMessage::default(), decode::neighbour)
     }
 
-    /// The FDB entries of VXLAN devices.
+    /// The FDB entries of VXLAN devices and bridges, without those that they have learned.
     pub(in crate::link) fn forwarding_entries(&self) -> Result<Vec<RawFdb>, LinkError> {
         let mut request = NeighbourMessage::default();
         request.header.family = AddressFamily::Bridge;
@@ -287,6 +293,7 @@ struct RawAddress {
     index: u32,
     address: IpNet,
     is_tentative: bool,
+    is_autoconfigured: bool,
     is_ours: bool,
 }
 
@@ -298,10 +305,13 @@ impl RawAddress {
         let (index, address) = decode::address(&message)?;
 
         let ours = AddressAttribute::Protocol(Ownership::PROTOCOL.into());
+        let flags = message.header.flags;
         Some(Self {
             index,
             address,
-            is_tentative: message.header.flags.contains(AddressHeaderFlags::Tentative),
+            is_tentative: flags.contains(AddressHeaderFlags::Tentative),
+            is_autoconfigured: address.addr().is_ipv6()
+                && !flags.contains(AddressHeaderFlags::Permanent),
             is_ours: message.attributes.contains(&ours),
         })
     }
