@@ -26,8 +26,8 @@ pub struct Config {
     /// public one.
     pub addr: IpAddr,
     /// Where to keep state across restarts: the `session` file that prevents nonce reuse in
-    /// encrypted networks, the last known path MTU, and the mounts that keep virtual machines
-    /// connected. The directory is created if necessary. Always use the same one.
+    /// encrypted networks, the last known path MTU, the ports of services, and the mounts that keep
+    /// virtual machines connected. The directory is created if necessary. Always use the same one.
     pub state_dir: PathBuf,
     /// The address and subnet of the gateway bridge, through which workloads reach other networks.
     /// `None`, the default, selects a free subnet: see [`gateway_network`].

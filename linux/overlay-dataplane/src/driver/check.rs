@@ -15,7 +15,7 @@ use crate::{
     DataPlaneFailure, Endpoint, Forwarding, Host, HostProfile, Interface, NetNs, Network, Protocol,
     PublishOn, PublishedPort, Service, State, UpdateError, Vni, Workload,
     driver::reconciler::Reconciler,
-    kernel::underlay,
+    kernel::{port_history::PortHistory, underlay},
     model::{
         gateway::{GatewayAddresses, GatewayBridge},
         link_names::name,
@@ -67,7 +67,8 @@ fn program_host(
     let mut state = example_state(Arc::clone(&workload)).map_err(example_failure)?;
     let underlay = Underlay::read(host_addr(1), underlay::KernelFeatures::probe())
         .map_err(DataPlaneFailure::of_host)?;
-    let mut reconciler = Reconciler::new(user_plane.clone(), Arc::default());
+    let mut reconciler =
+        Reconciler::new(user_plane.clone(), Arc::default(), PortHistory::default());
 
     // Two workloads that publish ports from one namespace need extra rules, so cover those too.
     let mut second = Workload::new(workload, []);

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use super::{Cause, Shared, reconciler::Reconciler};
 use crate::{
     DataPlaneFailure, FailedObject, Report,
     connections::Departures,
     health::path_mtu,
     kernel::{
+        port_history::PortHistory,
         tap::{Pins, Routers},
         underlay::KernelFeatures,
     },
@@ -37,7 +40,11 @@ pub(super) struct BuiltTopology {
 impl Passes {
     pub(super) fn new(shared: &Shared) -> Self {
         Self {
-            reconciler: Reconciler::new(shared.user_plane.clone(), Arc::clone(&shared.stale_flows)),
+            reconciler: Reconciler::new(
+                shared.user_plane.clone(),
+                Arc::clone(&shared.stale_flows),
+                PortHistory::new(&shared.config.state_dir),
+            ),
             routers: Routers::new(Pins::new(&shared.config.state_dir)),
             kernel: KernelFeatures::probe(),
             built: None,
@@ -50,7 +57,12 @@ impl Passes {
             Cause::Update => {}
             Cause::ForeignRules => self.reconciler.distrust_rules(),
             Cause::Notification => self.reconciler.forget_links(),
-            Cause::Timer => self.reconciler.start_check(),
+            Cause::Timer => {
+                self.reconciler.start_check();
+                shared
+                    .write_state()
+                    .expire_probes(Instant::now().into_std());
+            }
         }
 
         // Another program may also have changed the host's addresses or MTU, from which the

@@ -11,6 +11,7 @@ use overlay_linux::{
     link::{Desired, LinkError},
     nft::Nft,
 };
+use tokio::time::Instant;
 
 use crate::{
     DataPlaneFailure, FailedObject, Report,
@@ -23,6 +24,7 @@ use crate::{
         links::{HostLinks, LinkSync},
         namespace_sync::Namespaces,
         netlink,
+        port_history::PortHistory,
         reserved_ports::ReservedPorts,
         stale_flows::{self, StaleFlows},
         stale_neighbours::StaleNeighbours,
@@ -57,14 +59,18 @@ struct LastPass {
 }
 
 impl Reconciler {
-    pub(crate) fn new(user_plane: UserPlaneHandle, stale_flows: Arc<StaleFlows>) -> Self {
+    pub(crate) fn new(
+        user_plane: UserPlaneHandle,
+        stale_flows: Arc<StaleFlows>,
+        ports: PortHistory,
+    ) -> Self {
         Self {
             links: HostLinks::default(),
             rules: HostRules::default(),
             namespaces: Namespaces::default(),
             user_networks: UserNetworks::new(user_plane),
             stale_neighbours: StaleNeighbours::default(),
-            reserved_ports: ReservedPorts::default(),
+            reserved_ports: ReservedPorts::new(ports),
             last: None,
             stale_flows,
         }
@@ -112,6 +118,7 @@ impl Reconciler {
         }
 
         !self.rules.has_firewall_failure()
+            && !self.reserved_ports.awaits_program()
             && self.rules.are_unchanged()
             && self.namespaces.are_unchanged(netlink)
     }
@@ -203,12 +210,14 @@ impl Reconciler {
         let mut report = last.report.clone();
         report.changes = 0;
 
-        // A new port has to be reserved, which only a full pass does.
+        // Only a full pass reserves and releases ports, and knows what to do with those that nobody serves.
         let changed_ports = before.ports.changed_keys(&desired.tables.ports);
-        if !changed_ports
-            .iter()
-            .all(|port| self.reserved_ports.is_settled(**port))
-        {
+        let changes_only_backends = changed_ports.iter().all(|&&port| {
+            self.reserved_ports.is_settled(port)
+                && desired.topology.service_ports.contains(&port)
+                && before.is_served(port) == desired.tables.is_served(port)
+        });
+        if !changes_only_backends {
             return None;
         }
 
@@ -221,12 +230,6 @@ impl Reconciler {
         }
 
         report.changes += self.rules.update_elements(&changed_ports, desired)?;
-
-        for port in changed_ports {
-            if desired.tables.ports.get(port).is_none() {
-                self.reserved_ports.release(*port);
-            }
-        }
 
         if before.vips != desired.tables.vips || before.members != desired.tables.members {
             self.namespaces.sync(desired, &mut report);
@@ -274,7 +277,10 @@ impl Reconciler {
 
     /// Reserves the published ports, and applies the rules of the host's namespace.
     fn sync_rules(&mut self, desired: &DesiredState, report: &mut Report) {
-        let conflicts = match self.reserved_ports.reserve(desired) {
+        let conflicts = match self
+            .reserved_ports
+            .reserve(Instant::now().into_std(), desired)
+        {
             Ok(conflicts) => conflicts,
             Err(error) => return report.add_failure(FailedObject::Host, error),
         };
@@ -317,7 +323,7 @@ impl Reconciler {
 /// Removes everything that a data plane has set up in the calling thread's network namespace, and
 /// returns any failures.
 ///
-/// This deletes its links, routes, rules and eBPF programs, and releases the TAP devices and kept sockets recorded
+/// This deletes its links, routes, rules and eBPF programs, and releases the ports, TAP devices and kept sockets recorded
 /// in [`state_dir`](crate::Config::state_dir). IP forwarding is turned off again if only the data
 /// plane needed it; other sysctls are left as they are.
 ///
@@ -333,6 +339,11 @@ pub fn remove_all(state_dir: &Path) -> Vec<DataPlaneFailure> {
     let errors = Pins::new(state_dir).release_except(&BTreeSet::new());
     let mut failures: Vec<_> = errors.into_iter().map(DataPlaneFailure::of_host).collect();
     failures.extend(kept_sockets::close(state_dir).err());
+    failures.extend(
+        PortHistory::remove(state_dir)
+            .err()
+            .map(DataPlaneFailure::of_host),
+    );
 
     if let Err(error) = fast_path::detach_all() {
         failures.push(DataPlaneFailure::of_host(error).in_part("fast path"));

@@ -17,10 +17,7 @@ use crate::{
         routing_mesh::{self, Destinations, input_rules},
         steering, switch, tunnel_traffic,
     },
-    model::{
-        tables::Ports,
-        topology::{DesiredState, Topology},
-    },
+    model::{tables::Ports, topology::DesiredState},
 };
 
 /// Applies the host's rules and caches what was applied.
@@ -260,7 +257,7 @@ impl Rules {
 
         let part = "cannot finish the checksums of workloads, so their frames are dropped";
         Self {
-            tables: tables(&state.topology, &indexes, &guards),
+            tables: tables(state, &indexes, &guards),
             guards,
             indexes,
             remote_addresses: RemoteAddresses::new(&state.topology, &state.tables),
@@ -273,13 +270,15 @@ impl Rules {
     }
 }
 
-fn tables(topology: &Topology, indexes: &LinkIndexes, guards: &SourceGuards) -> Ruleset {
+fn tables(state: &DesiredState, indexes: &LinkIndexes, guards: &SourceGuards) -> Ruleset {
+    let topology = &*state.topology;
     let mut ruleset = Ruleset::default();
     boundary::add_tables(&mut ruleset, topology, indexes);
     guards.add_dispatch(&mut ruleset, indexes);
     switch::add_chains(&mut ruleset, topology, indexes);
     masquerade::add_tables(&mut ruleset, topology);
     routing_mesh::add_tables(&mut ruleset, topology, indexes);
+    routing_mesh::unserved::add_chains(&mut ruleset, state);
     tunnel_traffic::add_tables(&mut ruleset, topology);
     steering::add_table(&mut ruleset, topology);
     ruleset

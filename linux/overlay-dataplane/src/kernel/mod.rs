@@ -21,6 +21,7 @@ pub(crate) mod namespace_sync;
 pub(crate) mod netlink;
 pub(crate) mod other_networks;
 pub(crate) mod peer_tags;
+pub(crate) mod port_history;
 pub(crate) mod probe_rules;
 mod reply_sources;
 pub(crate) mod reserved_ports;

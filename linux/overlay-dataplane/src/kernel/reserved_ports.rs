@@ -2,19 +2,21 @@
 //!
 //! A process that is already listening keeps its address and port. For every other published port
 //! we bind a placeholder socket, so that a later `bind` fails instead of silently receiving
-//! nothing.
+//! nothing. The port of a service is reserved whether or not it has an endpoint.
 //!
-//! The placeholders close with this process, whereas the rules stay. Any user can bind a port in that
-//! gap, so we never give up a port that the rules already serve.
+//! The placeholders close with this process, and any user can bind a port until the next one starts. So we never
+//! give up a port that was ours, which the rules show after a restart, and the [history](PortHistory) after a boot.
 //!
 //! The placeholders see no traffic while the DNAT rules are in place. If the rules are missing they
 //! drop it, so that clients retransmit rather than being refused.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
+    time::Instant,
 };
 
 use nix::sys::resource::{Resource, getrlimit};
@@ -22,12 +24,13 @@ use overlay_linux::{nft::NftError, sockets};
 use socket2::{Domain, SockFilter, Socket, Type};
 
 use crate::{
-    FailedObject, PortKey, Protocol, Report, kernel::routing_mesh::ServedPorts,
+    FailedObject, PortKey, Protocol, PublishedPort, Report,
+    kernel::{port_history::PortHistory, routing_mesh::ServedPorts},
     model::topology::DesiredState,
 };
 
 /// The published ports of this host.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ReservedPorts {
     /// The ports that no other process uses. Beyond [`max_sockets`] they have no placeholder: they
     /// still work, but a process that binds one later sees neither an error nor any traffic.
@@ -37,6 +40,7 @@ pub(crate) struct ReservedPorts {
     conflicts: PortConflicts,
     /// What the last pass decided to serve, or `None` before the first one.
     served: Option<ServedPorts>,
+    history: PortHistory,
 }
 
 /// The published ports that other programs use.
@@ -50,38 +54,107 @@ pub(crate) struct PortConflicts {
     contested: BTreeSet<PortKey>,
 }
 
+/// The sockets that are bound on this host.
+#[derive(Default)]
+struct Listeners {
+    /// Their addresses, as far as we serve that IP version.
+    addresses: BTreeMap<PortKey, Vec<IpAddr>>,
+    /// The ports whose sockets receive on `::1`.
+    on_ipv6_loopback: BTreeSet<PortKey>,
+}
+
 impl ReservedPorts {
-    /// Reserves the ports that `state` publishes and releases the rest.
-    pub(crate) fn reserve(&mut self, state: &DesiredState) -> Result<&PortConflicts, NftError> {
-        let mut published: BTreeSet<PortKey> = state.tables.ports.keys().copied().collect();
-        for workload in state
-            .topology
-            .workloads
-            .values()
-            .filter(|workload| !workload.runtime_holds_ports)
-        {
-            published.extend(
-                workload
-                    .host_ports
-                    .iter()
-                    .map(|port| PortKey::new(port.protocol, port.published)),
-            );
+    pub(crate) fn new(history: PortHistory) -> Self {
+        Self {
+            free: BTreeMap::new(),
+            is_dual_stack: false,
+            conflicts: PortConflicts::default(),
+            served: None,
+            history,
         }
+    }
+
+    /// Reserves the ports that `state` publishes and releases the rest.
+    pub(crate) fn reserve(
+        &mut self,
+        now: Instant,
+        state: &DesiredState,
+    ) -> Result<&PortConflicts, NftError> {
+        let topology = &state.topology;
+        let mut served = match self.served.take() {
+            Some(served) => served,
+            None => self.history.load(now, ServedPorts::read()?),
+        };
+        let awaited = self.history.make_room_for_awaited(now, &mut served);
 
         // Bind IPv6 only while we serve it. Otherwise a client of `localhost` has to be refused on
         // `::1`, so that it falls back to IPv4.
-        if self.is_dual_stack != state.topology.gateway.ipv6 {
-            self.is_dual_stack = state.topology.gateway.ipv6;
+        let is_dual_stack = topology.gateway.ipv6;
+        if self.is_dual_stack != is_dual_stack {
+            self.is_dual_stack = is_dual_stack;
             self.free.clear();
         }
 
-        // Release the ports that are no longer published. A port that is not in `free` is
-        // either new or was in conflict last time, and has to be bound.
-        self.free.retain(|port, _| published.contains(port));
+        // A port whose program may be about to bind it gets no placeholder, not even for a moment.
+        let published = published_ports(state);
+        let mut in_use = self.bind_all(&(&published - &awaited));
+        let listeners = LazyCell::new(|| Listeners::read(is_dual_stack));
+        in_use.extend(
+            awaited
+                .intersection(&published)
+                .filter(|port| listeners.addresses.contains_key(port)),
+        );
+
+        // Our own control plane must stay reachable, whatever a service has published.
+        served
+            .ports
+            .retain(|port| !topology.control_ports.contains(port));
+
+        self.conflicts = PortConflicts::default();
+        for port in in_use {
+            let addresses = listeners
+                .addresses
+                .get(&port)
+                .map_or(&[][..], Vec::as_slice);
+            self.conflicts.add(port, addresses, &served);
+        }
+
+        // Without a placeholder on `::1`, a failed `bind` does not tell us about a program there.
+        if !is_dual_stack {
+            for &port in topology
+                .service_ports
+                .difference(&self.conflicts.everywhere)
+            {
+                let loopback = (port, Ipv6Addr::LOCALHOST.into());
+                let may_keep = !self.history.has(port) || served.kept.contains(&loopback);
+                if may_keep && listeners.on_ipv6_loopback.contains(&port) {
+                    self.conflicts.at_addresses.insert(loopback);
+                }
+            }
+        }
+
+        let PortConflicts {
+            everywhere,
+            at_addresses,
+            ..
+        } = &self.conflicts;
+        self.history
+            .record(now, &topology.service_ports, everywhere, at_addresses);
+        self.served = Some(ServedPorts {
+            ports: &published - everywhere,
+            kept: at_addresses.clone(),
+        });
+        Ok(&self.conflicts)
+    }
+
+    /// Holds placeholders for exactly these ports. Returns those that other programs have bound.
+    fn bind_all(&mut self, ports: &BTreeSet<PortKey>) -> BTreeSet<PortKey> {
+        self.free.retain(|port, _| ports.contains(port));
 
         let mut room = max_sockets().saturating_sub(self.free.values().flatten().count());
         let mut in_use = BTreeSet::new();
-        for &port in &published {
+        for &port in ports {
+            // A port that is not in `free` is either new or was in conflict last time.
             if self.free.contains_key(&port) {
                 continue;
             }
@@ -100,31 +173,7 @@ impl ReservedPorts {
                 }
             }
         }
-
-        let (served, maybe_contested) = match self.served.take() {
-            Some(served) => (served, self.conflicts.contested.clone()),
-            None => {
-                let served = ServedPorts::read()?;
-                let ports = served.ports.clone();
-                (served, ports)
-            }
-        };
-
-        // A service has no endpoint while its only task is being replaced, which must not hand its port
-        // to a program that has been waiting since a restart.
-        for &port in maybe_contested.intersection(&state.topology.service_ports) {
-            if !published.contains(&port) && is_in_use(port, self.is_dual_stack) {
-                published.insert(port);
-                in_use.insert(port);
-            }
-        }
-
-        self.conflicts = PortConflicts::find(&in_use, &served, self.is_dual_stack);
-        self.served = Some(ServedPorts {
-            ports: &published - &self.conflicts.everywhere,
-            kept: self.conflicts.at_addresses.clone(),
-        });
-        Ok(&self.conflicts)
+        in_use
     }
 
     pub(crate) const fn conflicts(&self) -> &PortConflicts {
@@ -136,52 +185,36 @@ impl ReservedPorts {
         self.free.contains_key(&port)
     }
 
-    pub(crate) fn release(&mut self, port: PortKey) {
-        self.free.remove(&port);
-        if let Some(served) = &mut self.served {
-            served.ports.remove(&port);
-        }
+    /// Whether a program may come back to its port, which only a pass would notice.
+    pub(crate) fn awaits_program(&self) -> bool {
+        self.history.awaits_program()
     }
 }
 
 impl PortConflicts {
-    /// Finds the addresses on which other processes have bound these ports.
-    fn find(ports: &BTreeSet<PortKey>, served: &ServedPorts, serves_ipv6: bool) -> Self {
-        let mut conflicts = Self::default();
-        if ports.is_empty() {
-            return conflicts;
+    /// Decides who gets a port that other processes have bound at these addresses.
+    fn add(&mut self, port: PortKey, addresses: &[IpAddr], served: &ServedPorts) {
+        if served.ports.contains(&port) {
+            if addresses.is_empty() {
+                self.contested.insert(port);
+            }
+            for &addr in addresses {
+                if served.kept.contains(&(port, addr)) {
+                    self.at_addresses.insert((port, addr));
+                } else {
+                    self.contested.insert(port);
+                }
+            }
+            return;
         }
 
-        let listeners = listeners();
-        for &port in ports {
-            let addresses = listeners.get(&port).map_or(&[][..], Vec::as_slice);
-
-            if served.ports.contains(&port) {
-                if addresses.is_empty() {
-                    conflicts.contested.insert(port);
-                }
-                for &addr in addresses {
-                    let is_unserved = addr.is_ipv6() && !addr.is_unspecified() && !serves_ipv6;
-                    if is_unserved || served.kept.contains(&(port, addr)) {
-                        conflicts.at_addresses.insert((port, addr));
-                    } else {
-                        conflicts.contested.insert(port);
-                    }
-                }
-                continue;
-            }
-
-            // A TCP socket that is bound but not listening does not appear in /proc, so assume the
-            // worst.
-            if addresses.is_empty() || addresses.iter().any(IpAddr::is_unspecified) {
-                conflicts.everywhere.insert(port);
-            } else {
-                conflicts
-                    .at_addresses
-                    .extend(addresses.iter().map(|addr| (port, *addr)));
-            }
+        // A TCP socket that is bound but not listening is not listed, so assume the worst.
+        if addresses.is_empty() || addresses.iter().any(IpAddr::is_unspecified) {
+            self.everywhere.insert(port);
+        } else {
+            self.at_addresses
+                .extend(addresses.iter().map(|addr| (port, *addr)));
         }
-        conflicts
     }
 
     /// Returns `state` without the ports that other processes hold.
@@ -198,6 +231,7 @@ impl PortConflicts {
         let topology = Arc::make_mut(&mut state.topology);
         topology.kept_ports.clone_from(&self.at_addresses);
         topology.contested_ports.clone_from(&self.contested);
+        topology.service_ports = &topology.service_ports - &self.everywhere;
         for workload in topology.workloads.values_mut() {
             Arc::make_mut(workload).host_ports.retain(|port| {
                 !self
@@ -237,8 +271,43 @@ impl PortConflicts {
     }
 }
 
-fn is_in_use(port: PortKey, is_dual_stack: bool) -> bool {
-    bind(port, is_dual_stack).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+impl Listeners {
+    /// Lists the listening TCP sockets and the UDP sockets in this thread's namespace.
+    fn read(serves_ipv6: bool) -> Self {
+        let lists = [
+            (Protocol::Tcp, sockets::tcp_listeners()),
+            (Protocol::Udp, sockets::udp_sockets()),
+        ];
+
+        let mut listeners = Self::default();
+        for (protocol, list) in lists {
+            for socket in list.unwrap_or_default() {
+                let port = PortKey::new(protocol, socket.port());
+                let addr = socket.ip().to_canonical();
+
+                // A socket on `::` may receive IPv4 too.
+                if serves_ipv6 || addr.is_ipv4() || addr.is_unspecified() {
+                    listeners.addresses.entry(port).or_default().push(addr);
+                }
+                if addr.is_ipv6() && (addr.is_loopback() || addr.is_unspecified()) {
+                    listeners.on_ipv6_loopback.insert(port);
+                }
+            }
+        }
+        listeners
+    }
+}
+
+/// The ports of the services, and the host ports that no runtime holds for us.
+fn published_ports(state: &DesiredState) -> BTreeSet<PortKey> {
+    let mut published = state.topology.service_ports.clone();
+    published.extend(state.tables.ports.keys());
+    for workload in state.topology.workloads.values() {
+        if !workload.runtime_holds_ports {
+            published.extend(workload.host_ports.iter().map(PublishedPort::key));
+        }
+    }
+    published
 }
 
 /// Binds a placeholder socket on the wildcard address that discards all traffic.
@@ -283,23 +352,6 @@ fn bind(port: PortKey, is_dual_stack: bool) -> io::Result<Socket> {
 fn max_sockets() -> usize {
     let (limit, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
     usize::try_from(limit / 4).unwrap_or(usize::MAX)
-}
-
-/// The addresses of the listening TCP sockets and of the UDP sockets in this thread's namespace.
-fn listeners() -> BTreeMap<PortKey, Vec<IpAddr>> {
-    let lists = [
-        (Protocol::Tcp, sockets::tcp_listeners()),
-        (Protocol::Udp, sockets::udp_sockets()),
-    ];
-
-    let mut listeners: BTreeMap<PortKey, Vec<IpAddr>> = BTreeMap::new();
-    for (protocol, list) in lists {
-        for socket in list.unwrap_or_default() {
-            let port = PortKey::new(protocol, socket.port());
-            listeners.entry(port).or_default().push(socket.ip());
-        }
-    }
-    listeners
 }
 
 /// The classic BPF instruction `BPF_RET | BPF_K`, whose argument is the number of bytes to accept.

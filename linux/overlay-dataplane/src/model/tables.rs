@@ -47,6 +47,13 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
+    /// Whether a workload takes the connections to this port of the routing mesh.
+    pub(crate) fn is_served(&self, port: PortKey) -> bool {
+        self.ports
+            .get(&port)
+            .is_some_and(|table| !table.serving.is_empty())
+    }
+
     pub(crate) fn flood_list_of(&self, network: &NetworkId) -> FloodList {
         self.flood_lists.get(network).cloned().unwrap_or_default()
     }

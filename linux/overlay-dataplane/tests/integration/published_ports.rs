@@ -1,13 +1,17 @@
 use std::{
+    io::ErrorKind,
     net::{TcpListener, TcpStream, UdpSocket},
     time::Duration,
 };
 
-use overlay_dataplane::{PortKey, Protocol, Service};
+use overlay_dataplane::{NetNs, PortKey, Protocol, Service};
 
 use crate::{
     cluster::{Cluster, Kind, block_on},
-    programs::{add_neighbour, ask, ask_udp, expect, ip, serve, serve_at, shell, udp_socket},
+    programs::{
+        add_neighbour, ask, ask_udp, connect, expect, ip, serve, serve_at, serve_port, shell,
+        udp_socket,
+    },
 };
 
 #[test(namespaces)]
@@ -116,6 +120,147 @@ fn a_program_that_binds_a_published_port_during_a_restart_gets_no_clients() {
     cluster.planes[0].update(|state| state.remove_service("web"));
     cluster.sync(0);
     assert!(cluster.hosts[0].run(connect).unwrap().is_ok());
+}
+
+#[test(namespaces)]
+fn the_port_of_a_service_without_endpoints_is_reserved_and_refuses_clients() {
+    let cluster = Cluster::new(1);
+    let host = cluster.hosts[0].netns();
+    publish(&cluster);
+    assert!(
+        host.run(|| TcpListener::bind("127.0.0.1:8080"))
+            .unwrap()
+            .is_err()
+    );
+    assert!(host.run(|| UdpSocket::bind("[::1]:8080")).unwrap().is_err());
+    expect_refusals(&cluster);
+
+    serve(&cluster.add_workload(0, 11, &[0], Some("web")), "web");
+    expect("web 192.0.2.99", || {
+        ask(&cluster.client, cluster.addr(0), 8080)
+    });
+    cluster.update_all(|state| state.remove_endpoint("w11", "ingress"));
+    expect_refusals(&cluster);
+
+    // The rules also hold while no data plane has a placeholder.
+    block_on(cluster.planes[0].stop());
+    serve_port(host, (ip("::"), 8080).into(), "program");
+    expect_refusals(&cluster);
+}
+
+#[test(namespaces, programs("nft"))]
+fn a_program_that_starts_first_after_a_boot_gets_no_clients() {
+    let mut cluster = Cluster::new(2);
+    publish(&cluster);
+
+    shut_down(&cluster);
+    serve_port(cluster.hosts[0].netns(), (ip("::"), 8080).into(), "program");
+    cluster.replace_stopped_plane(0, |_| {});
+    assert!(cluster.sync(0).ports_in_use.is_empty());
+    expect_refusals(&cluster);
+
+    serve(&cluster.add_workload(1, 11, &[0], Some("web")), "web");
+    expect_all_paths(&cluster);
+}
+
+#[test(namespaces, programs("nft"))]
+fn programs_that_had_a_port_first_keep_it_however_they_stop_and_start_around_a_boot() {
+    let mut cluster = Cluster::new(1);
+    let host = cluster.hosts[0].netns().clone();
+    let sshd = host
+        .run(|| TcpListener::bind("[::]:8080"))
+        .unwrap()
+        .unwrap();
+    let resolver = host
+        .run(|| UdpSocket::bind("127.0.0.53:8080"))
+        .unwrap()
+        .unwrap();
+    publish(&cluster);
+    serve(&cluster.add_workload(0, 11, &[0], Some("web")), "web");
+
+    // They stop long enough before the data plane for the service to take over, and start after it.
+    drop((sshd, resolver));
+    expect("web 192.0.2.99", || {
+        ask(&cluster.client, cluster.addr(0), 8080)
+    });
+    shut_down(&cluster);
+    cluster.replace_stopped_plane(0, |_| {});
+    expect("web 192.0.2.99", || {
+        ask(&cluster.client, cluster.addr(0), 8080)
+    });
+
+    let (sshd, resolver) = host
+        .run(|| {
+            (
+                TcpListener::bind("[::]:8080").unwrap(),
+                UdpSocket::bind("127.0.0.53:8080").unwrap(),
+            )
+        })
+        .unwrap();
+    test_harness::wait_until("sshd has its port", Duration::from_secs(15), || {
+        !cluster.sync(0).ports_in_use.is_empty()
+    });
+    connect(&cluster.client, cluster.addr(0), 8080).unwrap();
+    sshd.set_nonblocking(true).unwrap();
+    test_harness::wait_until("sshd has a client", Duration::from_secs(5), || {
+        sshd.accept().is_ok()
+    });
+
+    udp_socket(&host, ip("127.0.0.53"), 8080)
+        .send(b"?")
+        .unwrap();
+    resolver
+        .set_read_timeout(Some(Duration::from_secs(5)))
+        .unwrap();
+    assert_eq!(resolver.recv(&mut [0; 8]).unwrap(), 1);
+    let outside = udp_socket(&cluster.client, cluster.addr(0), 8080);
+    expect("web 192.0.2.99", || ask_udp(&outside));
+}
+
+#[test(namespaces, programs("ip"))]
+fn without_ipv6_addresses_only_an_earlier_program_gets_the_clients_of_the_ipv6_loopback() {
+    let cluster = Cluster::with_prepared_hosts(1, |_, host| {
+        shell(host.netns(), "ip -6 addr flush scope global");
+    });
+    let host = cluster.hosts[0].netns();
+    serve_port(host, (ip("::1"), 8081).into(), "earlier");
+
+    let service = Service::new("web")
+        .with_port(Protocol::Tcp, 8080, 80)
+        .with_port(Protocol::Tcp, 8081, 80);
+    cluster.update_all(|state| state.set_service("web", service.clone()));
+    serve_port(host, (ip("::1"), 8080).into(), "later");
+    serve(&cluster.add_workload(0, 11, &[0], Some("web")), "web");
+
+    expect("earlier ::1", || ask(host, ip("::1"), 8081));
+    let error = connect(host, ip("::1"), 8080).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+}
+
+/// Stops the first host's data plane and deletes its rules, as a boot would.
+fn shut_down(cluster: &Cluster) {
+    block_on(cluster.planes[0].stop());
+    shell(cluster.hosts[0].netns(), "nft flush ruleset");
+}
+
+/// Port 8080 of the first host behaves like a closed one.
+#[track_caller]
+fn expect_refusals(cluster: &Cluster) {
+    let host: &NetNs = cluster.hosts[0].netns();
+    for (from, addr) in [
+        (&*cluster.client, "192.0.2.10"),
+        (&*cluster.client, "fd99::10"),
+        (host, "127.0.0.1"),
+        (host, "::1"),
+    ] {
+        let error = connect(from, ip(addr), 8080).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "TCP to {addr}");
+
+        let socket = udp_socket(from, ip(addr), 8080);
+        socket.send(b"?").unwrap();
+        let error = socket.recv(&mut [0; 64]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "UDP to {addr}");
+    }
 }
 
 #[test(namespaces)]

@@ -339,7 +339,11 @@ impl TestHost {
 
         let mut host = Self {
             state: example_state(create_netns().unwrap()).unwrap(),
-            reconciler: Reconciler::new(UserPlaneHandle::default(), Arc::default()),
+            reconciler: Reconciler::new(
+                UserPlaneHandle::default(),
+                Arc::default(),
+                PortHistory::default(),
+            ),
             _neighbour: neighbour,
         };
         assert!((0..5).any(|_| host.compare().changes == 0));

@@ -102,10 +102,7 @@ impl Destinations {
 /// Adds the maps with the host ports of the local workloads, and the chains that use them.
 pub(super) fn add_maps(table: &mut Table, topology: &Topology, ip: IpFields) {
     // The rules refer to this set, so it must exist even if no port is published.
-    let published = ports(table);
-    for port in &topology.contested_ports {
-        published.elements.insert(key(*port), ElementData::Nothing);
-    }
+    ports(table);
     balancer(ip).add_chains(table, ServicePolicy::CLIENT_ADDRESS_LENS);
 
     for workload in topology.workloads.values() {

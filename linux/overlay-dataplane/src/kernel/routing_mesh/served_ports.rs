@@ -4,10 +4,10 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use overlay_linux::nft::{Nft, NftError, Type, Value};
 
-use super::{TABLE, entry::KEPT, port_maps::PORTS};
+use super::{TABLE, entry::KEPT, port_maps::PORTS, unserved::UNSERVED};
 use crate::{PortKey, Protocol, model::ip_fields::IpFields};
 
-/// The ports whose traffic goes to workloads.
+/// The ports whose traffic goes to workloads, or would if one were ready.
 #[derive(Debug, Default)]
 pub(crate) struct ServedPorts {
     pub(crate) ports: BTreeSet<PortKey>,
@@ -22,8 +22,10 @@ impl ServedPorts {
         let mut served = Self::default();
         for ip in IpFields::BOTH {
             let table = ip.table(TABLE);
-            for key in observed.keys(&table, PORTS, &[Type::Protocol, Type::Port]) {
-                served.ports.extend(parse_port(&key));
+            for set in [PORTS, UNSERVED] {
+                for key in observed.keys(&table, set, &[Type::Protocol, Type::Port]) {
+                    served.ports.extend(parse_port(&key));
+                }
             }
             for key in observed.keys(&table, KEPT, &[ip.address_type, Type::Protocol, Type::Port]) {
                 if let [Value::Ip(addr), port @ ..] = key.as_slice() {
