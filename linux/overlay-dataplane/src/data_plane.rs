@@ -16,7 +16,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
     Config, Connections, DataPlaneFailure, DataPlaneStats, Description, Finding, HostId,
-    ReplaceError, Report, State, Tunnel, WorkloadId, WorkloadSettings, check_privileges,
+    ProbeAnnouncement, ProbeFlows, ReplaceError, Report, State, Tunnel, WorkloadId,
+    WorkloadSettings, check_privileges,
     driver::{
         self, Request, Shared,
         lock::{LockError, NamespaceLock},
@@ -135,8 +136,13 @@ impl DataPlane {
         state.pins = Some(Pins::new(&config.state_dir));
 
         let seal_session = SealSession::load(&config.state_dir, config.trusts_clock);
-        let shared = Arc::new(Shared::new(config, state, seal_session));
         let (requests, pending_requests) = mpsc::unbounded_channel();
+        let shared = Arc::new(Shared::new(
+            config,
+            state,
+            seal_session,
+            requests.downgrade(),
+        ));
         let reports = match lock {
             Some(lock) => spawn_driver(Arc::clone(&shared), pending_requests, lock)?,
             None => spawn_dry_run(pending_requests)?,
@@ -332,6 +338,15 @@ impl DataPlane {
     #[must_use]
     pub fn connections(&self) -> Vec<Connections> {
         self.shared.read_connections()
+    }
+
+    /// Leaves these flows out of [`connections`](Self::connections) until the result is dropped. Policies still
+    /// apply to them. Call this on every host that they pass, and wait for [`sync`](Self::sync) before you send,
+    /// and again before you release their ports.
+    ///
+    /// The data plane's own probes need no announcement, because they never reach a workload.
+    pub fn announce_probes(&self, flows: ProbeFlows) -> ProbeAnnouncement {
+        ProbeAnnouncement::start(&self.shared, flows)
     }
 
     /// Whether the [fast path](crate::FastPath) is active or why not, and how many packets it has carried.

@@ -80,6 +80,7 @@ mod user_plane;
 pub use connections::{Connections, Transport};
 pub use data_plane::{DataPlane, StartError};
 pub use description::*;
+pub use driver::announcements::ProbeAnnouncement;
 pub use driver::check::check_kernel;
 pub use driver::reconciler::remove_all;
 pub use health::finding::{Cause, Finding, Severity};

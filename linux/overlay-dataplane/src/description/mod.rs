@@ -8,6 +8,7 @@ mod host;
 mod id;
 mod keyring;
 mod network;
+mod probe_flows;
 mod service;
 mod workload;
 
@@ -38,5 +39,6 @@ pub use overlay_linux::{
     link::{LinkName, LinkNameError},
     netns::NetNs,
 };
+pub use probe_flows::ProbeFlows;
 pub use service::{PublishOn, Service};
 pub use workload::{HostAccess, Workload, WorkloadKind, WorkloadSettings};

@@ -15,6 +15,7 @@ mod incoming;
 mod limits;
 mod origin;
 mod port_rules;
+mod probes;
 mod resolv_conf;
 mod server;
 mod sockets;
@@ -36,6 +37,7 @@ use tokio::{
 
 pub(crate) use self::origin::{Origin, Upstream};
 pub(crate) use self::port_rules::{add_port_rules, redirect_queries};
+pub(crate) use self::probes::{ForwardedProbe, Probes};
 pub use self::resolv_conf::{host_servers, resolv_conf};
 pub(crate) use self::stats::QueryCounters;
 use self::{
@@ -86,6 +88,7 @@ pub(crate) struct DnsServers {
     keeper: SocketKeeper,
     host_servers: watch::Sender<Vec<IpAddr>>,
     dedicated_ports: DedicatedPorts,
+    probes: Arc<dyn Probes>,
 }
 
 #[derive(Debug)]
@@ -105,12 +108,13 @@ impl ServerId {
 }
 
 impl DnsServers {
-    pub(crate) fn new(keeper: &SocketKeeper) -> Self {
+    pub(crate) fn new(keeper: &SocketKeeper, probes: Arc<dyn Probes>) -> Self {
         Self {
             running: BTreeMap::new(),
             keeper: keeper.clone(),
             host_servers: watch::Sender::default(),
             dedicated_ports: DedicatedPorts::default(),
+            probes,
         }
     }
 
@@ -142,7 +146,16 @@ impl DnsServers {
             let (upstreams, receiver) =
                 watch::channel(client.upstreams(config, &self.host_servers, &limits).into());
             let netns = Arc::clone(&client.netns);
-            let task = server::start(id, netns, &self.keeper, counters, resolver(id), receiver);
+            let probes = Some(Arc::clone(&self.probes));
+            let task = server::start(
+                id,
+                netns,
+                &self.keeper,
+                counters,
+                resolver(id),
+                receiver,
+                probes,
+            );
             let server = RunningServer {
                 client,
                 limits,
@@ -191,6 +204,7 @@ impl DnsClient {
             limits: Arc::clone(limits),
             in_namespace: in_namespace.map(Upstream::of_other_network).collect(),
             external: self.external_servers(config, host),
+            prober: None,
         }
     }
 

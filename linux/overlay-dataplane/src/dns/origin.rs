@@ -46,6 +46,11 @@ impl Upstream {
         server
     }
 
+    /// Whether queries to this server pass the rules that count the workload's connections.
+    pub(super) const fn is_counted(&self) -> bool {
+        matches!(self.origin, Origin::Namespace(_)) && !self.addr.ip().is_loopback()
+    }
+
     /// Opens a socket that is not connected yet.
     pub(super) async fn open(&self, netns: &Arc<NetNs>, udp: bool) -> io::Result<Socket> {
         let Origin::Namespace(source) = self.origin else {

@@ -30,6 +30,7 @@ use super::{
     ServerId,
     incoming::Incoming,
     limits::{Limits, MAX_QUERY_LEN},
+    probes::{Prober, Probes},
     sockets::{Listeners, ServerSockets},
     stats::{Outcome, QueryCounters},
     upstream::Upstreams,
@@ -54,6 +55,7 @@ struct Server {
     upstreams: watch::Receiver<Arc<Upstreams>>,
     limits: Arc<Limits>,
     counters: Arc<QueryCounters>,
+    probes: Option<Arc<dyn Probes>>,
 }
 
 /// What to do with a received packet.
@@ -81,6 +83,7 @@ pub(super) fn start(
     counters: &Arc<QueryCounters>,
     resolver: Arc<Resolver>,
     upstreams: watch::Receiver<Arc<Upstreams>>,
+    probes: Option<Arc<dyn Probes>>,
 ) -> impl Future<Output = ()> + use<> {
     // This happens outside the future. Before that is polled, unclaimed sockets may be closed, and a pass
     // may finish and let the workload send its first query.
@@ -93,6 +96,7 @@ pub(super) fn start(
         upstreams,
         limits,
         counters: Arc::clone(counters),
+        probes,
     });
 
     async move {
@@ -165,7 +169,7 @@ async fn forward_udp(
     packet: Vec<u8>,
     client: SocketAddr,
 ) {
-    let bytes = server.forward(query, &packet, true).await;
+    let bytes = server.forward(query, &packet, Some(client)).await;
 
     // Waiting for room in the socket would let answers pile up. If this one is lost, the client asks again.
     let _ = send_all(&socket, &[(bytes, client)]);
@@ -252,7 +256,7 @@ async fn answer_queries(server: &Server, stream: &mut TcpStream) -> io::Result<(
         let (_, packet) = whole.split_at(PREFIX_LEN);
         let bytes = match server.handle_packet(packet, false) {
             Verdict::Reply(bytes) => bytes,
-            Verdict::Forward(query) => server.forward(query, packet, false).await,
+            Verdict::Forward(query) => server.forward(query, packet, None).await,
             Verdict::Ignore => break,
         };
 
@@ -347,9 +351,23 @@ impl Server {
         query.reply(answer, max_len)
     }
 
-    async fn forward(&self, forwarded: Forwarded, packet: &[u8], udp: bool) -> Vec<u8> {
+    /// `udp_client` is `None` for a query over TCP.
+    async fn forward(
+        &self,
+        forwarded: Forwarded,
+        packet: &[u8],
+        udp_client: Option<SocketAddr>,
+    ) -> Vec<u8> {
         let query = &forwarded.query;
-        let upstreams = Arc::clone(&self.upstreams.borrow());
+        let udp = udp_client.is_some();
+
+        let mut upstreams = Arc::clone(&self.upstreams.borrow());
+        if let (Some(probes), Some(client)) = (&self.probes, udp_client)
+            && probes.is_probe(upstreams.netns.inode(), client)
+        {
+            let probes = Arc::clone(probes);
+            Arc::make_mut(&mut upstreams).prober = Some(Prober { probes, client });
+        }
 
         // A name such as `db` may belong to another network of the namespace, but it must not reach
         // the external servers.
@@ -424,6 +442,7 @@ mod tests {
             &Arc::default(),
             Arc::new(|_| unreachable!("no query is read")),
             watch::channel(upstreams.into()).1,
+            None,
         );
 
         let bound = netns.run(|| std::net::UdpSocket::bind((SERVER_ADDR, SERVER_PORT)));

@@ -246,6 +246,6 @@ const QUERIES_PER_SOCKET: usize = 48;
 const RECEIVE_BUFFER_LEN: usize = 208 << 10;
 /// Reserved so that one silent server cannot keep queries from reaching the others.
 const SOCKETS_FOR_OTHER_SERVERS: usize = 8;
-const MAX_RESPONSE_LEN: usize = 4096;
+pub(super) const MAX_RESPONSE_LEN: usize = 4096;
 /// The TC bit, in the third byte of a DNS header.
 const TRUNCATED: u8 = 0x02;

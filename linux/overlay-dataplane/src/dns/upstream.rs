@@ -29,6 +29,7 @@ use tokio::{
 use super::{
     limits::Limits,
     origin::{Origin, Upstream},
+    probes::Prober,
 };
 
 /// The head start that each server has over the next. The third still gets a turn before the timeout.
@@ -39,7 +40,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 const PODMAN_DOMAIN: &str = ".dns.podman";
 
 /// The servers to which a workload's queries are forwarded.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Upstreams {
     pub(super) netns: Arc<NetNs>,
     pub(super) limits: Arc<Limits>,
@@ -47,10 +48,12 @@ pub(super) struct Upstreams {
     pub(super) in_namespace: Vec<Upstream>,
     /// The servers for all other names.
     pub(super) external: External,
+    /// Set in a copy that forwards the query of a probe.
+    pub(super) prober: Option<Prober>,
 }
 
 /// Where a workload's external servers come from.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum External {
     Own(Vec<Upstream>),
     /// The host's current servers, except for the workload itself.
@@ -115,6 +118,11 @@ impl Upstreams {
     }
 
     async fn exchange(&self, upstream: &Upstream, packet: &[u8], udp: bool) -> io::Result<Vec<u8>> {
+        if let Some(prober) = &self.prober
+            && upstream.is_counted()
+        {
+            return prober.exchange(upstream, &self.netns, packet).await;
+        }
         if udp {
             let sockets = &self.limits.udp_upstreams;
             return sockets.exchange(upstream, &self.netns, packet).await;

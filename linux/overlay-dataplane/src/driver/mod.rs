@@ -7,6 +7,7 @@
 //! | the kernel announces a change by another program | the links, and the rules if they have changed |
 //! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; without changes [mostly nothing](crate::driver::check_schedule) |
 
+pub(crate) mod announcements;
 mod budget;
 pub(crate) mod check;
 mod check_schedule;
@@ -67,6 +68,8 @@ pub(crate) struct Shared {
     /// Whether the caller has described anything yet. Until then, a pass would delete everything.
     is_described: AtomicBool,
     pub(crate) changed: Notify,
+    /// Weak, because the driver stops when the handle's sender is dropped.
+    requests: mpsc::WeakUnboundedSender<Request>,
     pub(crate) pace: Pace,
     /// The topology of the last pass.
     pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
@@ -97,7 +100,12 @@ pub(crate) enum Request {
 }
 
 impl Shared {
-    pub(crate) fn new(config: Config, state: State, seal_session: SealSession) -> Self {
+    pub(crate) fn new(
+        config: Config,
+        state: State,
+        seal_session: SealSession,
+        requests: mpsc::WeakUnboundedSender<Request>,
+    ) -> Self {
         let keeper_failure = KeeperFailure::default();
         let keeper = kept_sockets::take_over(&config, &keeper_failure);
         let fast_path = Arc::new(Accelerator::new(config.fast_path));
@@ -106,6 +114,7 @@ impl Shared {
             state: RwLock::new(state),
             is_described: AtomicBool::new(false),
             changed: Notify::new(),
+            requests,
             pace: Pace::new(),
             topology: watch::Sender::new(None),
             echo_requests: watch::Sender::new(None),
@@ -252,7 +261,7 @@ pub(crate) async fn run(
         next_check: Instant::now() + shared.config.check_interval,
         schedule: CheckSchedule::new(),
         clock_checks: shared.pace.rounds(Pace::ROUND / 2),
-        dns_servers: DnsServers::new(&shared.keeper),
+        dns_servers: DnsServers::new(&shared.keeper, Arc::<Shared>::clone(&shared)),
         dns_version: 0,
         passes: None,
         shared,

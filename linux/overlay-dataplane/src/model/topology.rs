@@ -12,7 +12,8 @@ use overlay_linux::link::IpVersion;
 
 use crate::{
     AccessPolicy, AllowList, Host, HostAccess, HostId, Keyring, LinkName, MacAddr, NetNs,
-    NetworkId, Peer, PortKey, PublishOn, PublishedPort, Vni, WorkloadId, WorkloadSettings,
+    NetworkId, Peer, PortKey, ProbeFlows, PublishOn, PublishedPort, Vni, WorkloadId,
+    WorkloadSettings,
     model::{
         gateway::{GatewayBridge, GatewayIpv6},
         ip_fields::IpFields,
@@ -60,6 +61,8 @@ pub(crate) struct Topology {
     pub(crate) service_ports: BTreeSet<PortKey>,
     /// Published ports that another process has bound after us, and whose clients it must not get.
     pub(crate) contested_ports: BTreeSet<PortKey>,
+    /// The probes that may pass the host's namespace.
+    pub(crate) probes: Vec<LocalProbes>,
     pub(crate) gateway: GatewayBridge,
     /// The nonce session, without which nothing can be encrypted.
     pub(crate) seal_session: Option<Session>,
@@ -154,6 +157,17 @@ pub(crate) struct LocalNamespace {
     pub(crate) ipv6: GatewayIpv6,
     /// Never empty. Ordered by precedence for DNS lookups and source addresses.
     pub(crate) workloads: Vec<Arc<LocalWorkload>>,
+    pub(crate) probes: Vec<LocalProbes>,
+}
+
+/// Announced probes, with the addresses that they have in one namespace.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct LocalProbes {
+    pub(crate) flows: Arc<ProbeFlows>,
+    pub(crate) clients: BTreeSet<IpAddr>,
+    pub(crate) servers: BTreeSet<IpAddr>,
+    /// Whether they open no more connections, although those that they have opened may still have packets.
+    pub(crate) have_ended: bool,
 }
 
 /// A workload of this host.

@@ -200,7 +200,7 @@ impl State {
         addresses
     }
 
-    fn is_in_overlay(&self, addr: IpAddr) -> bool {
+    pub(super) fn is_in_overlay(&self, addr: IpAddr) -> bool {
         self.networks
             .values()
             .flat_map(|state| &state.network.subnets)

@@ -15,6 +15,7 @@ mod namespaces;
 mod network_state;
 mod own_names;
 mod peers;
+mod probes;
 mod replace;
 mod taps;
 mod topology;
@@ -32,6 +33,7 @@ use claims::Claims;
 pub use error::{Refusal, ReplaceError, Resource, UpdateError};
 use namespaces::SharedNamespace;
 use network_state::NetworkState;
+use probes::Announcements;
 use workloads::AttachedWorkload;
 
 use crate::{
@@ -83,6 +85,7 @@ pub struct State {
     ports: Ports,
     /// Ports whose entry in `ports` is out of date until the end of the update.
     changed_ports: BTreeSet<PortKey>,
+    probes: Announcements,
     /// Increases with each change that can affect the topology.
     topology_version: u64,
 }
@@ -126,6 +129,7 @@ impl State {
             pins: None,
             ports: Ports::default(),
             changed_ports: BTreeSet::new(),
+            probes: Announcements::default(),
             topology_version: 0,
         }
     }

@@ -72,6 +72,7 @@ impl State {
             pins: self.pins.clone(),
             ports: self.ports.clone(),
             changed_ports: self.changed_ports.clone(),
+            probes: self.probes.clone(),
             ..*self
         }
     }

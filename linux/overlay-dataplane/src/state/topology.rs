@@ -78,6 +78,7 @@ impl State {
                 .map(|port| port.key())
                 .collect(),
             contested_ports: BTreeSet::new(),
+            probes: self.probes_at_host(),
             seal_session: session,
         }
     }
@@ -151,6 +152,7 @@ impl State {
                 bridge_addr: shared.bridge_addr,
                 ipv6: ipv6.unwrap_or(GatewayIpv6::Off),
                 workloads,
+                probes: self.probes_in(inode),
             };
             namespaces.insert(inode, namespace);
         }

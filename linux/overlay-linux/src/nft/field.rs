@@ -98,6 +98,7 @@ pub enum Field {
     CtIpDestination,
     CtIp6Source,
     CtIp6Destination,
+    CtSourcePort,
     CtDestinationPort,
     /// The source of the connection's replies: its destination after DNAT.
     CtReplyIpSource,
@@ -181,6 +182,7 @@ impl Field {
             | Self::TcpDestination
             | Self::UdpSource
             | Self::UdpDestination
+            | Self::CtSourcePort
             | Self::CtDestinationPort
             | Self::CtReplySourcePort => Type::Port,
             Self::TcpFlags => Type::TcpFlags,

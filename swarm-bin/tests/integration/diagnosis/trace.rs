@@ -88,6 +88,42 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
     assert!(refusal.contains("on a manager"), "{refusal}");
 }
 
+#[test(slow, programs("docker", "nsenter", "curl"))]
+fn no_trace_appears_in_the_map() {
+    let cluster = healthy_swarm(User::current(), 1, 1);
+    let audit = "--label allow-from=none --label allow-to=none --label publish-from=none --label policy-mode=audit";
+    for line in [
+        format!(
+            "service create -d --name api --mode global --network front --dns 192.168.99.10 {audit} -p 9000:8080 hello"
+        ),
+        "service create -d --name closed --network front --label allow-from=none hello".to_owned(),
+    ] {
+        cluster.docker(0, &line).expect_success();
+    }
+    wait_for_tasks(&cluster, "api closed");
+    let map = || cluster.swarm_bin(0, "map").expect_success();
+    let empty = map();
+
+    for (arguments, text) in [
+        ("web api:8080", "audit"),
+        ("web api:22", "FAILED"),
+        ("web tasks.api:8080/udp", "audit"),
+        ("api closed:8080", "allow-from=none"),
+        ("api node01:8080", "audit"),
+        ("api 192.168.99.10:7000", "FAILED"),
+        ("api example.org:80", "FAILED"),
+        ("master node01:9000", "audit"),
+        ("192.168.99.10 node01:8080", "Connected."),
+    ] {
+        let steps = cluster.swarm_bin(0, &format!("trace {arguments}")).stdout;
+        assert!(steps.contains(text), "{arguments}: {steps}");
+    }
+    assert_eq!(map(), empty);
+
+    wait_for_client(&cluster, "web", "api:8080");
+    assert!(map().contains("8080/tcp"));
+}
+
 /// The remedy for each of these mistakes is a different trace.
 fn expect_corrected_traces(cluster: &Cluster) {
     let corrected = [

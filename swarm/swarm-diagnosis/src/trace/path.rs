@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use overlay_linux::shell::CommandLine;
 use swarm_state::{
-    NetworkId, NodeId, State,
+    NetworkId, NodeId, State, TaskId,
     object::{Network, Node, Service},
     spec::{PortConfig, Protocol, PublishMode, PublishOn},
 };
@@ -34,6 +34,8 @@ pub(crate) struct Path {
     pub(crate) backends: Vec<Backend>,
     /// The number of backends beyond the limit, which are not observed.
     pub(crate) omitted: usize,
+    /// All workloads that may receive the flows through an overlay network, whether or not they are observed.
+    pub(crate) receivers: Vec<(NodeId, TaskId)>,
     /// The port in the backends.
     pub(crate) target_port: u16,
     pub(crate) service: Option<BackendService>,
@@ -98,6 +100,7 @@ impl Path {
             entry: source.host.clone(),
             backends: Vec::new(),
             omitted: 0,
+            receivers: Vec::new(),
             target_port: destination.port,
             service: None,
             vxlan_port: state.cluster().map_or(0, |cluster| cluster.data_path_port),
@@ -206,6 +209,12 @@ impl Path {
             let step = Step::new(StepKind::Network, &configured).seen(observed);
             return Err(Box::new(step.failed(remedy)));
         }
+
+        // Even a source outside the network may reach it, as a host does if the network is exposed.
+        self.receivers = workloads
+            .iter()
+            .map(|workload| (workload.host.id, workload.id))
+            .collect();
 
         if !self.source.is_in(state, network.id) {
             let configured = format!(

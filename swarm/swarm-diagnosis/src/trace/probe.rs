@@ -27,6 +27,22 @@ pub enum Probe {
     Resolve(ResolveRequest),
     /// Asks whether one of the host's interfaces has this address.
     HasAddress(IpAddr),
+    /// Binds the client ports of `count` flows, so that the source's programs cannot use them. This and
+    /// [`Announce`](Self::Announce) last until [`Withdraw`](Self::Withdraw), and need cluster version 0.4.
+    Reserve {
+        flows: Flows,
+        namespace: Option<TaskId>,
+        /// The workload whose user owns the sockets.
+        workload: Option<TaskId>,
+        count: usize,
+    },
+    /// Keeps the flows of these clients out of the map of connections.
+    Announce {
+        flows: Flows,
+        clients: Clients,
+        sender: Option<TaskId>,
+        receivers: BTreeSet<TaskId>,
+    },
     /// Starts capturing the flows.
     Watch {
         flows: Flows,
@@ -41,6 +57,8 @@ pub enum Probe {
         targets: Vec<SocketAddr>,
     },
     Inspect(InspectRequest),
+    /// Ends the reservation and the announcement of the flows with this id.
+    Withdraw(u64),
     /// Asks the host's kernel what it does with a packet.
     Examine(HostPacket),
 }
@@ -56,6 +74,9 @@ pub enum ProbeResult {
         ephemeral_ports: Option<RangeInclusive<u16>>,
     },
     HasAddress(bool),
+    Reserved(Clients),
+    /// The flows are announced, or withdrawn.
+    Done,
     Watching,
     Attempts(Vec<Attempt>),
     Inspection(Inspection),
@@ -113,6 +134,14 @@ pub struct Flows {
     pub(crate) is_stand_in: bool,
     /// Whether the hosts have to decrypt the tunnel packets to recognise them.
     pub(crate) is_encrypted: bool,
+}
+
+/// Where the flows of a trace come from.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Clients {
+    /// The source addresses that they may have on their way.
+    pub(crate) addresses: BTreeSet<IpAddr>,
+    pub(crate) ports: BTreeSet<u16>,
 }
 
 /// The packets that a flow sends, each of which expects a reply.

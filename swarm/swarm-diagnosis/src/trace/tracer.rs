@@ -1,5 +1,5 @@
-//! Runs a trace in rounds: resolve the name, start the captures, send the flows, collect the
-//! captures, and examine the hop at which packets were lost.
+//! Runs a trace in rounds: resolve the name, announce the flows and start the captures, send the flows,
+//! collect the captures, and examine the hop at which packets were lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,8 +7,8 @@ use std::{
     ops::RangeInclusive,
 };
 
-use futures_util::future::{join_all, try_join_all};
-use swarm_state::{NodeId, RequestError, State, TaskId, spec::Protocol};
+use futures_util::future::{join, join_all, try_join_all};
+use swarm_state::{ClusterVersion, NodeId, RequestError, State, TaskId, spec::Protocol};
 
 use super::{
     Outcome, Remedy, Step, StepKind, Trace, TraceRequest,
@@ -148,8 +148,9 @@ impl<S: Swarm> Tracer<'_, S> {
         };
         let id = flows.id;
 
-        // The captures must be running before the first packet is sent.
-        let watching = self.watch(&path, &flows).await;
+        // The announcements and the captures must be in place before the first packet is sent.
+        let (announced, watching) =
+            join(self.announce(&path, &flows), self.watch(&path, &flows)).await;
 
         let probe = Probe::Connect {
             flows,
@@ -157,7 +158,10 @@ impl<S: Swarm> Tracer<'_, S> {
             workload: source.workload.as_ref().map(|workload| workload.id),
             targets: path.targets(),
         };
-        let mut attempts = match self.0.probe(source.host.id, probe).await? {
+        let result = self.0.probe(source.host.id, probe).await;
+        self.withdraw(id, announced, source.host.id).await;
+
+        let mut attempts = match result? {
             Some(ProbeResult::Attempts(attempts)) if !attempts.is_empty() => attempts,
             result => return Ok(vec![cannot_probe(source, result)]),
         };
@@ -283,6 +287,73 @@ impl<S: Swarm> Tracer<'_, S> {
         join_all(answers).await.into_iter().flatten().next()
     }
 
+    /// Reserves the client ports, and tells the nodes that would count the flows. Returns those that responded.
+    async fn announce(&self, path: &Path, flows: &Flows) -> Vec<NodeId> {
+        let source = &path.source;
+        let version = self
+            .0
+            .read(|state| state.cluster().map(|cluster| cluster.version));
+        if version < Some(ClusterVersion::V0_4) {
+            return Vec::new();
+        }
+
+        let probe = Probe::Reserve {
+            flows: flows.clone(),
+            namespace: source.namespace(),
+            workload: source.workload.as_ref().map(|workload| workload.id),
+            count: path.targets().len(),
+        };
+        let Ok(Some(ProbeResult::Reserved(mut clients))) =
+            self.0.probe(source.host.id, probe).await
+        else {
+            return Vec::new();
+        };
+
+        // The lists come from a worker, so their lengths cannot be trusted. Nor does it know about NAT.
+        clients.ports = clients.ports.into_iter().take(MAX_FLOWS).collect();
+        clients.addresses = clients
+            .addresses
+            .into_iter()
+            .take(MAX_CLIENT_ADDRESSES)
+            .collect();
+        clients
+            .addresses
+            .extend(source.host.addr.into_iter().chain(source.host.vtep));
+
+        let mut nodes = BTreeMap::from([
+            (path.entry.id, BTreeSet::new()),
+            (source.host.id, BTreeSet::new()),
+        ]);
+        for &(node, workload) in &path.receivers {
+            nodes.entry(node).or_default().insert(workload);
+        }
+
+        let answers = nodes.into_iter().map(|(node, receivers)| {
+            let probe = Probe::Announce {
+                flows: flows.clone(),
+                clients: clients.clone(),
+                sender: source.namespace(),
+                receivers,
+            };
+            async move { self.0.probe(node, probe).await.ok()?.map(|_| node) }
+        });
+        join_all(answers).await.into_iter().flatten().collect()
+    }
+
+    /// The source comes last, because its programs can use the client ports afterwards.
+    async fn withdraw(&self, id: u64, nodes: Vec<NodeId>, source: NodeId) {
+        let (last, first): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| *node == source);
+        for round in [first, last] {
+            // A node that does not respond ends its announcement by itself.
+            join_all(
+                round
+                    .into_iter()
+                    .map(|node| self.0.probe(node, Probe::Withdraw(id))),
+            )
+            .await;
+        }
+    }
+
     /// Starts the captures. Returns the nodes that responded, each with its workloads on the path.
     async fn watch(&self, path: &Path, flows: &Flows) -> Vec<(NodeId, Vec<TaskId>)> {
         let mut nodes = BTreeMap::from([
@@ -375,3 +446,4 @@ fn cannot_probe(source: &Source, result: Option<ProbeResult>) -> Step {
 /// More than fit into a DNS response.
 const MAX_ADDRESSES: usize = 1024;
 const MAX_CANDIDATES: usize = 256;
+const MAX_CLIENT_ADDRESSES: usize = 32;

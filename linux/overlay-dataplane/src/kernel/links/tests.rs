@@ -162,6 +162,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         kept_ports: Default::default(),
         service_ports: Default::default(),
         contested_ports: Default::default(),
+        probes: Vec::new(),
         seal_session: None,
         audited_port_access: std::collections::BTreeMap::new(),
         port_access: std::collections::BTreeMap::new(),

@@ -2,6 +2,7 @@
 
 mod audit;
 mod model;
+mod probes;
 mod smuggling;
 mod stale_hosts;
 mod swarm;

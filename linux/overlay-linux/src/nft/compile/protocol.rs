@@ -82,6 +82,7 @@ impl Protocol {
             | Field::CtStatus
             | Field::CtMark
             | Field::CtProtocol
+            | Field::CtSourcePort
             | Field::CtDestinationPort
             | Field::CtReplySourcePort => None,
         }
@@ -198,6 +199,7 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::CtIpDestination => instruction::ct_original(NFT_CT_DST_IP, dest),
         Field::CtIp6Source => instruction::ct_original(NFT_CT_SRC_IP6, dest),
         Field::CtIp6Destination => instruction::ct_original(NFT_CT_DST_IP6, dest),
+        Field::CtSourcePort => instruction::ct_original(NFT_CT_PROTO_SRC, dest),
         Field::CtDestinationPort => instruction::ct_original(NFT_CT_PROTO_DST, dest),
         Field::CtReplyIpSource => instruction::ct_reply(NFT_CT_SRC_IP, dest),
         Field::CtReplyIp6Source => instruction::ct_reply(NFT_CT_SRC_IP6, dest),

@@ -243,6 +243,7 @@ fn healthy() -> Evidence {
         entry: host('a'),
         backends: backends.to_vec(),
         omitted: 0,
+        receivers: Vec::new(),
         target_port: 5432,
         service: Some(BackendService {
             name: "db".to_owned(),

@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     io::{self, Read as _},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr},
     os::fd::AsFd as _,
     slice,
     time::{Duration, Instant},
@@ -37,9 +37,12 @@ use crate::{
     },
 };
 
+/// The client ports of a trace with their sockets, in the order of the flows.
+pub(super) type ClientSockets = Vec<(u16, Socket)>;
+
 struct Flow<'a> {
     flows: &'a Flows,
-    socket: Socket,
+    socket: &'a Socket,
     /// Packets that await their reply are recorded as timed out.
     attempt: Attempt,
     start: Instant,
@@ -48,24 +51,32 @@ struct Flow<'a> {
     syn_ack: Option<Vec<u8>>,
 }
 
-pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attempt>> {
+/// Binds a socket for each of `count` flows, as far as there are free ports.
+pub(super) fn reserve(flows: &Flows, count: usize) -> io::Result<ClientSockets> {
     forget_closed_flows(flows);
 
+    // Like the kernel, pass over the ports that other sockets have.
+    flows
+        .client_ports
+        .scattered()
+        .filter(|port| flows.is_client_port(*port))
+        .map(|port| Ok((port, bind(flows, port)?)))
+        .filter(|bound: &io::Result<_>| !matches!(bound, Err(error) if error.kind() == io::ErrorKind::AddrInUse))
+        .take(count)
+        .collect()
+}
+
+pub(super) fn run(
+    flows: &Flows,
+    sockets: &[(u16, Socket)],
+    targets: &[SocketAddr],
+) -> io::Result<Vec<Attempt>> {
     let version = IpVersion::of(flows.to.ip());
     let ports = &flows.client_ports;
     let mut capture =
         Capture::at_sockets(&ports.range, ports.step, version, transport(flows.protocol))?;
 
-    // Like the kernel, pass over the ports that other sockets have.
-    let mut waiting = ports
-        .scattered()
-        .filter(|port| flows.is_client_port(*port))
-        .map(|port| (port, bind(flows, port)))
-        .filter(
-            |(_, socket)| !matches!(socket, Err(error) if error.kind() == io::ErrorKind::AddrInUse),
-        )
-        .zip(targets);
-
+    let mut waiting = sockets.iter().zip(targets);
     let mut contacted = Vec::new();
     let mut running: Vec<Flow<'_>> = Vec::new();
     let mut attempts = BTreeMap::new();
@@ -95,7 +106,7 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
             && let Some(((port, socket), &to)) = waiting.next()
         {
             let is_real = !contacted.contains(&to);
-            running.push(Flow::open(flows, socket?, port, to, is_real)?);
+            running.push(Flow::open(flows, socket, *port, to, is_real)?);
             contacted.push(to);
             last_start = now;
         } else if running.is_empty() {
@@ -161,7 +172,7 @@ fn bind(flows: &Flows, port: u16) -> io::Result<Socket> {
 impl<'a> Flow<'a> {
     fn open(
         flows: &'a Flows,
-        socket: Socket,
+        socket: &'a Socket,
         client_port: u16,
         to: SocketAddr,
         is_real: bool,
@@ -333,6 +344,9 @@ impl<'a> Flow<'a> {
         {
             let _ = syn_ack.respond(RST, &[]);
         }
+
+        // The socket stays open to hold its port, so end its connection or its retransmissions here.
+        let _ = self.socket.shutdown(Shutdown::Both);
         self.attempt
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Every probe finishes before the manager stops waiting for its result.
 
+mod announce;
 mod connect;
 mod decrypt;
 mod examine;
@@ -43,6 +44,7 @@ pub async fn run(
     probe: Probe,
 ) -> ProbeResult {
     let node = &diagnostics.node;
+    let announcements = &watches.announcements;
     let result = match probe {
         Probe::Resolve(request) => resolve::run(node, name_files, request).await,
         Probe::HasAddress(addr) => {
@@ -50,6 +52,28 @@ pub async fn run(
                 ProbeResult::HasAddress(examine::addresses(Netlink::open()).contains(&addr))
             })
             .await
+        }
+        Probe::Reserve {
+            flows,
+            namespace,
+            workload,
+            count,
+        } => {
+            let clients = announcements.reserve(node, flows, namespace, workload, count);
+            clients.await.map(ProbeResult::Reserved)
+        }
+        Probe::Announce {
+            flows,
+            clients,
+            sender,
+            receivers,
+        } => {
+            let announced = announcements.announce(node, &flows, clients, sender, &receivers);
+            announced.await.map(|()| ProbeResult::Done)
+        }
+        Probe::Withdraw(trace) => {
+            announcements.withdraw(node, trace).await;
+            Ok(ProbeResult::Done)
         }
         Probe::Watch { flows, namespaces } => {
             for namespace in namespaces {
@@ -71,8 +95,13 @@ pub async fn run(
             workload,
             targets,
         } => {
+            let reserved = announcements.sockets(flows.id);
             let attempts = run_as(node, namespace, workload, move || {
-                connect::run(&flows, &targets)
+                let sockets = match reserved {
+                    Some(sockets) => sockets,
+                    None => Arc::new(connect::reserve(&flows, targets.len())?),
+                };
+                connect::run(&flows, &sockets, &targets)
             });
             attempts.await.flatten().map(ProbeResult::Attempts)
         }

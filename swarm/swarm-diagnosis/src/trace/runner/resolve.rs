@@ -7,13 +7,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use overlay_dataplane::{ProbeAnnouncement, ProbeFlows, Protocol};
 use overlay_linux::resolv_conf::ResolvConf;
 use socket2::{Domain, Socket, Type};
 use swarm_io::blocking;
 use swarm_state::TaskId;
-use tokio::time::timeout;
+use tokio::{runtime::Handle, time::timeout};
 
-use super::{NameFiles, examine, process::Process, proxy, run_as, run_in};
+use super::{NameFiles, announce, examine, process::Process, proxy, run_as, run_in};
 use crate::{
     LocalNode, clock,
     trace::{
@@ -79,8 +80,13 @@ pub(super) async fn run(
         _ if !needs_dns => None,
         Some(files) => {
             let resolver = Resolver::new(&files.resolv_conf, &environment);
+            let (local, runtime) = (node.clone(), Handle::current());
             let lookup = run_as(node, namespace, workload, move || {
-                resolver.resolve(&host, &files.hosts, swarm_server)
+                let announce = |mut flows: ProbeFlows| {
+                    flows.sender = namespace.map(|id| id.as_str().into());
+                    runtime.block_on(announce::to_data_plane(&local, flows))
+                };
+                resolver.resolve(&host, &files.hosts, swarm_server, &announce)
             });
             Some(lookup.await?)
         }
@@ -165,7 +171,13 @@ impl Resolver {
         servers
     }
 
-    fn resolve(&self, name: &str, hosts: &str, swarm_server: Option<IpAddr>) -> Resolution {
+    fn resolve(
+        &self,
+        name: &str,
+        hosts: &str,
+        swarm_server: Option<IpAddr>,
+        announce: &dyn Fn(ProbeFlows) -> ProbeAnnouncement,
+    ) -> Resolution {
         let listed = listed_addresses(hosts, name);
         if !listed.is_empty() {
             return answer_of("/etc/hosts", listed);
@@ -184,7 +196,12 @@ impl Resolver {
                 if now >= deadline {
                     break 'names;
                 }
-                let result = ask(server, &candidate, now + (deadline - now) / shares);
+                let result = ask(
+                    server,
+                    &candidate,
+                    now + (deadline - now) / shares,
+                    announce,
+                );
 
                 let mut event = format!("{server} {}", describe(&result));
                 if candidate != name {
@@ -232,10 +249,24 @@ impl Resolver {
     clippy::indexing_slicing,
     reason = "a read returns at most the length of its buffer"
 )]
-fn ask(server: IpAddr, name: &str, deadline: Instant) -> io::Result<Response> {
+fn ask(
+    server: IpAddr,
+    name: &str,
+    deadline: Instant,
+    announce: &dyn Fn(ProbeFlows) -> ProbeAnnouncement,
+) -> io::Result<Response> {
     let server = SocketAddr::new(server, DNS_PORT);
     let mut socket = Socket::new(Domain::for_address(server), Type::DGRAM, None)?;
     socket.connect(&server.into())?;
+
+    let client = socket
+        .local_addr()?
+        .as_socket()
+        .ok_or(io::ErrorKind::InvalidData)?;
+    let mut flows = ProbeFlows::new(Protocol::Udp, server);
+    flows.client_addresses.insert(client.ip());
+    flows.client_ports.insert(client.port());
+    let _announcement = announce(flows);
 
     let mut pending = vec![TYPE_A, TYPE_AAAA];
     for &kind in &pending {

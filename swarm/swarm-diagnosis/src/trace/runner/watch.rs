@@ -17,6 +17,7 @@ use overlay_linux::{
 use swarm_state::TaskId;
 
 use super::{
+    announce::Announcements,
     decrypt::{TunnelKeys, datagrams},
     packet::Packet,
     transport,
@@ -29,9 +30,12 @@ use crate::{
     },
 };
 
-/// The running captures of a node.
+/// The running captures of a node, and what else it holds for traces.
 #[derive(Debug, Default)]
-pub struct Watches(Mutex<Vec<Watch>>);
+pub struct Watches {
+    captures: Mutex<Vec<Watch>>,
+    pub(super) announcements: Announcements,
+}
 
 #[derive(Debug)]
 struct Watch {
@@ -136,7 +140,7 @@ impl Watches {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Watch>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.captures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -313,7 +317,7 @@ impl Recorder {
 /// Enough for one trace with the maximum number of sources and all its backends on this node.
 const MAX_WATCHES: usize = 320;
 /// Stops a capture whose manager never collects it.
-const MAX_DURATION: Duration = Duration::from_secs(15);
+pub(super) const MAX_DURATION: Duration = Duration::from_secs(15);
 /// Stops a capture that other traffic floods.
 const MAX_PACKETS: u32 = 100_000;
 /// Bounds the work in a busy encrypted network, counted in captured packets plus their datagrams.

@@ -17,6 +17,7 @@ mod clients;
 mod destinations;
 mod matches;
 mod mesh;
+mod probes;
 mod published;
 mod refusal;
 mod routed;
@@ -61,6 +62,7 @@ pub(super) fn add_host_table(ruleset: &mut Ruleset, topology: &Topology) {
             published::add_chains(table, topology, mode);
         });
     }
+    probes::add_exceptions(table, &topology.probes);
 }
 
 /// Adds the table for a workload's namespace. Its maps are filled by [`add_client_elements`].
@@ -95,6 +97,7 @@ pub(super) fn add_namespace_table(
     }
     routed::add_chains(table, namespace);
     mesh::add_chains(table, topology, namespace);
+    probes::add_exceptions(table, &namespace.probes);
 }
 
 /// A NAT chain sees only the first packet of each connection, and only if the filters have let it

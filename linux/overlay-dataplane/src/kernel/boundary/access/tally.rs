@@ -57,6 +57,42 @@ pub(crate) struct Observation {
     selector: u16,
 }
 
+/// What a rule counts.
+pub(super) struct Counter {
+    pub(super) ip: IpFields,
+    /// Whether its packets have a conntrack entry.
+    pub(super) is_tracked: bool,
+    /// Whether it sees only packets of connections that are open already.
+    pub(super) is_for_later_packets: bool,
+}
+
+impl Counter {
+    /// Also returns the position of the statement that counts. `None` unless this module has made the rule.
+    pub(super) fn of(rule: &Rule) -> Option<(usize, Self)> {
+        let position = rule.statements.len().checked_sub(1)?;
+        let Statement::Tally {
+            key: Expression::Concat(key),
+            set,
+        } = rule.statements.last()?
+        else {
+            return None;
+        };
+
+        let is_tracked = key.contains(&Field::CtProtocol.into());
+        let counter = Self {
+            ip: IpFields::BOTH
+                .into_iter()
+                .find(|ip| Path::ALL.iter().any(|path| ip.name(path.set()) == *set))?,
+            is_tracked,
+            is_for_later_packets: is_tracked
+                && Path::ALL
+                    .iter()
+                    .any(|path| key.first() == Some(&event(*path, Outcome::StillAudited).into())),
+        };
+        Some((position, counter))
+    }
+}
+
 impl Path {
     const ALL: [Self; 7] = [
         Self::Overlay,
