@@ -11,10 +11,11 @@ fn the_export_of_dockers_swarm_names_each_obstacle() {
     let site = Site::new();
     let hosts = Hosts::new(&site);
     let Hosts { manager, worker } = &hosts;
+    worker.sh("docker network create --subnet 10.11.0.0/16 -o com.docker.network.bridge.name=docker_gwbridge docker_gwbridge");
     form_with_data_paths(&hosts);
 
     // No container shows the tunnels yet.
-    let report = type_in(manager, EXPORT, 0);
+    let report = type_in(manager, &format!("{EXPORT} --skip gateway/node02"), 0);
     expect_lines(&report, STEPS_WITH_DATA_PATHS);
     let first_command = report.split("# ").nth(1).unwrap();
     assert!(first_command.starts_with("swarm-bin doctor --computer"));
@@ -23,8 +24,12 @@ fn the_export_of_dockers_swarm_names_each_obstacle() {
         ""
     );
 
-    use_unusual_engine_settings(worker);
     worker.sh("iptables -I DOCKER-USER -o docker_gwbridge -p tcp --dport 25 -j DROP");
+    let refusal = "firewall/node02: … rule 1 of the chain DOCKER-USER";
+    expect_lines(&type_in(manager, EXPORT, 1), refusal);
+
+    // The authorization plugin makes dockerd refuse an image as large as the helper's.
+    use_unusual_engine_settings(worker);
     manager.write("/root/obstacles.sh", include_str!("obstacles.sh"));
     type_in(manager, "sh -e obstacles.sh", 0);
     expect_lines(&type_in(manager, EXPORT, 1), WITH_BOTH_HOSTS);
@@ -103,7 +108,8 @@ const STEPS_WITH_DATA_PATHS: &str = "\
 
 const WITH_BOTH_HOSTS: &str = "\
     firewall/node01: … -I DOCKER-USER -i swarm-gateway -p tcp -m tcp --dport 25 -j DROP
-    firewall/node02: … rule 1 of the chain DOCKER-USER
+    swarm: … whether the firewall of node02 has rules
+    gateway/node02: … network create --subnet 10.11.0.0/16 docker_gwbridge
     node/node02: … default runtime
     node/node02: … authorization plugins
     network/private: … will get another subnet
