@@ -15,9 +15,10 @@ use overlay_linux::nft::{
 };
 
 use super::port_key;
-use crate::{
-    kernel::netlink,
-    model::{ip_fields::IpFields, topology::Topology},
+use crate::model::{
+    ip_fields::IpFields,
+    link_names::{GATEWAY_LINKS, INGRESS_DEVICE},
+    topology::Topology,
 };
 
 pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
@@ -32,11 +33,17 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
     table.set(MESH_PORTS, ports);
 
     let address = topology.gateway.mesh_stand_in(ip.version);
-    let show = rewrite(ip, address.into(), Field::CtDestinationPort);
-    let restore = rewrite(ip, ip.backend.into(), Field::CtReplySourcePort);
-    table
-        .chain("before-firewall", forward_chain(i32::MIN, show))
-        .chain("after-firewall", forward_chain(i32::MAX, restore));
+    let show = Rule::new().set(ip.writable_destination, address).set(
+        WritableField::TransportDestination,
+        Field::CtDestinationPort,
+    );
+    let restore = Rule::new().set(ip.writable_destination, ip.backend).set(
+        WritableField::TransportDestination,
+        Field::CtReplySourcePort,
+    );
+
+    add_rewrite(table, "before-firewall", i32::MIN, &show);
+    add_rewrite(table, "after-firewall", i32::MAX, &restore);
 }
 
 /// Whether rules may write to packets in the calling thread's namespace. Recent kernels forbid that if it
@@ -44,28 +51,34 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
 pub(crate) fn can_rewrite_packets() -> bool {
     let rule = Rule::new().set(WritableField::TransportDestination, 1_u16);
     let mut ruleset = Ruleset::default();
-    ruleset
-        .table(TableKey::ip("swarm-check"))
-        .chain("rewrite", forward_chain(0, rule));
+    ruleset.table(TableKey::ip("swarm-check")).chain(
+        "rewrite",
+        Chain::base(BaseChain::filter(Hook::Forward, 0)).rule(rule),
+    );
 
     Nft::open().and_then(|mut nft| nft.check(&ruleset)).is_ok()
 }
 
-fn rewrite(ip: IpFields, address: Expression, port: Field) -> Rule {
-    let published = Expression::concat([Field::CtProtocol, Field::CtDestinationPort]);
+/// Applies `rewrite` to the packets that open a connection to the mesh. All others fail the first comparison.
+fn add_rewrite(table: &mut Table, name: &str, priority: i32, rewrite: &Rule) {
+    // The administrator's own DNAT may send the same port to another machine.
+    let mut by_device = Chain::regular();
+    for device in [GATEWAY_LINKS, INGRESS_DEVICE] {
+        let mut rule = Rule::new().when(Field::OifName, device);
+        rule.statements.extend_from_slice(&rewrite.statements);
+        by_device.rules.push(rule);
+    }
 
-    // The device matters because the administrator's own DNAT may send the same port to another machine.
-    Rule::new()
+    let published = Expression::concat([Field::CtProtocol, Field::CtDestinationPort]);
+    let target = format!("{name}-rewrite");
+    let opens_connection = Rule::new()
         .when_any_bit(Field::CtState, Field::NEW)
         .when_any_bit(Field::CtStatus, Field::DNAT)
         .when_in_set(published, MESH_PORTS)
-        .when(Field::OifGroup, u32::from(netlink::ownership().group()))
-        .set(ip.writable_destination, address)
-        .set(WritableField::TransportDestination, port)
-}
+        .goto(&target);
 
-fn forward_chain(priority: i32, rule: Rule) -> Chain {
-    Chain::base(BaseChain::filter(Hook::Forward, priority)).rule(rule)
+    let base = Chain::base(BaseChain::filter(Hook::Forward, priority)).rule(opens_connection);
+    table.chain(name, base).chain(target, by_device);
 }
 
 const MESH_PORTS: &str = "mesh-ports";

@@ -139,6 +139,7 @@ const COMMANDS: [&str; 6] = [
 const HOST_OPTIONS: &[&str] = &[
     "add-port",
     "add-rich-rule",
+    "ctorigdstport",
     "ctstate",
     "dport",
     "get-active-zones",
