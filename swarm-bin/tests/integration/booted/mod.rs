@@ -116,7 +116,6 @@ impl Week {
              docker service ls | grep 'week_unfinished.* 1/1 (0/1 completed'",
         );
         assert_eq!(server.sh("cat /srv/finished"), "ran");
-        assert_eq!(server.eventually("cat /srv/once"), "ran");
 
         // A container may not load eBPF programs, so there the peer is the fast one.
         let status = match self.hardware {

@@ -38,11 +38,6 @@ services:
     <<: *task
     command: sh -c 'echo ran >> /srv/finished'
     deploy: {mode: replicated-job}
-  once:
-    <<: *task
-    command: sh -c 'echo ran >> /srv/once; trap "exit 0" TERM; sleep 99999 & wait'
-    deploy:
-      restart_policy: {condition: none, delay: 1s}
   # Its exit code is 0 whether or not it has done its work.
   unfinished:
     <<: *task

@@ -205,7 +205,9 @@ fn what_ended_before_a_restart_of_the_engine_does_not_run_again() {
         "busybox sh -c 'until test -e /tmp/end; do sleep 0.2; done'",
     );
     host.create("removed", IDLE);
-    host.create("server", IDLE);
+    host.create("once", &format!("--restart-delay 0s {IDLE}"));
+    host.create("server", &format!("--restart-condition on-failure {IDLE}"));
+    host.container("once");
     host.container("server");
     host.sh(&format!("engine rm -f {}", host.container("removed")));
     host.expect_task("removed", "^Failed");
@@ -223,7 +225,11 @@ fn what_ended_before_a_restart_of_the_engine_does_not_run_again() {
     host.expect_task("job", "^Complete");
     host.expect_task("server", "^Failed");
     host.expect_task("server", "^Running");
-    assert_eq!(host.sh("docker service ps -q job removed | wc -l"), "2");
+    host.expect_task("once", "^Failed");
+    assert_eq!(
+        host.sh("docker service ps -q job removed once | wc -l"),
+        "3"
+    );
 }
 
 #[test(slow, root)]
