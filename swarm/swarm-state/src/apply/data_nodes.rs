@@ -46,6 +46,18 @@ impl State {
         }
     }
 
+    /// Keeps the nodes of a service's data for a later service. Call this just before it is removed.
+    pub(super) fn leave_data(&mut self, service: &Service) {
+        let tasks: Vec<TaskId> = self.tasks_of(service.id).map(|task| task.id).collect();
+        for task in tasks {
+            self.record_data_node(task);
+        }
+
+        if let Some(nodes) = self.data_nodes.remove(&service.id) {
+            self.left_data.insert(&service.spec, nodes);
+        }
+    }
+
     /// The task that uses the data of a task's slot. Any later one is only a candidate until that is stopped.
     fn data_owner(&self, task: &Task) -> Option<&Task> {
         self.tasks

@@ -45,6 +45,9 @@ impl State {
             }),
         };
         self.allocate_and_store(service, spec)?;
+        if let Some(nodes) = self.left_data.claim(spec) {
+            self.data_nodes.insert(id, nodes);
+        }
 
         changes.push(Change::created(ObjectKind::Service, id, &spec.name));
         Ok(self.with_bypass_warnings(self.audit_warning(id), &[id]))
@@ -101,8 +104,8 @@ impl State {
             .share(&id)
             .ok_or_else(|| not_found(ObjectKind::Service, id))?;
         self.retire_service(&service);
+        self.leave_data(&service);
         self.services.remove(&id);
-        self.data_nodes.remove(&id);
 
         self.release_ports(&service.endpoint);
         self.release_members(&service);

@@ -3,6 +3,7 @@
 mod clock;
 mod detachment;
 mod former_attachments;
+mod left_data;
 pub(crate) mod loads;
 mod plan_cache;
 mod removed_service;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::detachment::Detachment;
 pub(crate) use self::former_attachments::FormerAttachment;
 use self::former_attachments::FormerAttachments;
+use self::left_data::LeftData;
 use self::plan_cache::PlanCache;
 pub(crate) use self::removed_service::RemovedService;
 use crate::history::{History, HistoryPosition};
@@ -76,6 +78,8 @@ pub struct State {
     /// The node on whose disk each slot of a service has last left data. The task history is too short-lived to tell.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) data_nodes: BTreeMap<ServiceId, BTreeMap<u64, NodeId>>,
+    #[serde(default, skip_serializing_if = "LeftData::is_empty")]
+    pub(crate) left_data: LeftData,
     pub(crate) attachments: Table<TaskId, AttachmentGrant>,
     /// Attachments with a [`reservation`](AttachmentGrant::reservation). These are kept apart because they
     /// are not workloads: they own no names and belong to no service.
@@ -131,6 +135,7 @@ impl State {
             removed_services: BTreeMap::new(),
             tasks: Table::new(),
             data_nodes: BTreeMap::new(),
+            left_data: LeftData::default(),
             attachments: Table::new(),
             reservations: Table::new(),
             former_attachments: FormerAttachments::default(),
@@ -165,6 +170,7 @@ impl State {
             removed_services: self.removed_services.clone(),
             tasks: self.tasks.without_index(),
             data_nodes: self.data_nodes.clone(),
+            left_data: self.left_data.clone(),
             attachments: self.attachments.without_index(),
             reservations: self.reservations.without_index(),
             former_attachments: self.former_attachments.clone(),

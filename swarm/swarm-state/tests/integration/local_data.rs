@@ -271,24 +271,60 @@ fn an_update_during_a_short_outage_waits_for_the_node() {
 }
 
 #[test]
-fn the_record_waits_for_the_cluster_version_and_goes_with_its_service() {
+fn a_new_service_finds_the_data_of_a_removed_one_by_its_name_or_its_volume() {
+    for (old, name, new, returns) in [
+        ("data", "db", "data", true),
+        ("/srv", "db", "/srv", true),
+        ("data", "postgres", "data", true),
+        ("data", "postgres", "other", false),
+    ] {
+        let (mut world, service) = database(mounting("db", old));
+        world.ok(Operation::RemoveService { id: service });
+        world.run_for(SECOND * 3600);
+        world.state = State::from_json(&world.state.to_snapshot().to_json()).unwrap();
+
+        let service = world.create_service(mounting(name, new));
+        world.run_for(SECOND * 30);
+        let has_returned = place(&world, service) == world.nodes[0];
+        assert_eq!(has_returned, returns, "{name}, {new}");
+    }
+}
+
+#[test]
+fn a_new_service_waits_until_the_removed_one_has_stopped_writing() {
+    let (mut world, old) = database(json!({}));
+    world.ok(Operation::RemoveService { id: old });
+    let service = world.create_service(mounting("db", "data"));
+
+    // The nodes do not act, so the old task keeps running.
+    while world.plan() > 0 {}
+    let waiting = world.state.tasks_of(service).next().unwrap();
+    assert_eq!(waiting.status.err, "waiting for n1, which has its data");
+
+    world.settle();
+    assert_eq!(place(&world, service), world.nodes[0]);
+}
+
+#[test]
+fn the_records_wait_for_the_cluster_version() {
     for is_upgraded in [false, true] {
         let (mut world, service) = database(json!({}));
         if !is_upgraded {
             world.set_version_0_3();
         }
-        let has_record = |world: &World| {
+        let has_record = |world: &World, field: &str| {
             let snapshot: Value = serde_json::from_slice(&world.state.to_json()).unwrap();
-            snapshot.get("data_nodes").is_some()
+            snapshot.get(field).is_some()
         };
 
         crash(&mut world, service);
         world.run_for(SECOND * 10);
-        assert_eq!(has_record(&world), is_upgraded);
+        assert_eq!(has_record(&world, "data_nodes"), is_upgraded);
 
         world.ok(Operation::RemoveService { id: service });
         world.settle();
-        assert!(!has_record(&world));
+        assert!(!has_record(&world, "data_nodes"));
+        assert_eq!(has_record(&world, "left_data"), is_upgraded);
     }
 }
 
@@ -307,6 +343,16 @@ fn database(mut spec: Value) -> (World, ServiceId) {
     world.run_for(SECOND * 100);
     world.add_node(1);
     (world, service)
+}
+
+fn mounting(name: &str, source: &str) -> Value {
+    let kind = if source.starts_with('/') {
+        "bind"
+    } else {
+        "volume"
+    };
+    let container = json!({"Image": "v1", "Mounts": [{"Type": kind, "Source": source}]});
+    json!({"Name": name, "TaskTemplate": {"ContainerSpec": container}})
 }
 
 fn crash(world: &mut World, service: ServiceId) {

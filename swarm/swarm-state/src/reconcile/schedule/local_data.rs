@@ -40,6 +40,10 @@ impl<'a> Return<'a> {
         let task = demand.task;
         let node = state.data_node(task)?;
         let Some(reason) = unfit_reason(state, loads, demand, node) else {
+            if is_data_in_use(plan, node, task) {
+                let in_the_way = Vec::new();
+                return Some(Self::Later(Wait { node, in_the_way }));
+            }
             return Some(Self::Now(node.id));
         };
 
@@ -85,6 +89,20 @@ pub(super) fn deadlines(state: &State, task: &Task, deadlines: &mut Vec<Timestam
         deadlines.push(recovery_deadline(state, node, task));
         deadlines.extend(stopping_tasks(state, node).map(|old| stop_deadline(state, old)));
     }
+}
+
+/// Whether a task of a removed service is still stopping, and may be writing to the data that this one needs.
+fn is_data_in_use(plan: &PlanBuilder<'_>, node: &Node, task: &Task) -> bool {
+    let state = plan.state;
+    stopping_tasks(state, node)
+        .filter(|old| state.service(old.service_id).is_none())
+        .filter(|old| plan.now < stop_deadline(state, old))
+        .flat_map(|old| old.spec.local_mounts())
+        .any(|used| {
+            task.spec
+                .local_mounts()
+                .any(|mount| mount.source == used.source)
+        })
 }
 
 /// Whether a task still waits for a node that is away or out of order.
@@ -167,8 +185,14 @@ fn stopping_tasks<'s>(state: &'s State, node: &Node) -> impl Iterator<Item = &'s
 
 /// The time after which a task that was told to stop is taken to be stuck.
 fn stop_deadline(state: &State, task: &Task) -> Timestamp {
-    let service = state.service(task.service_id);
-    let delay = service.map(|service| shutdown_delay(&service.spec.labels));
+    let labels = match state.service(task.service_id) {
+        Some(service) => Some(&service.spec.labels),
+        None => state
+            .removed_services
+            .get(&task.service_id)
+            .map(|removed| &removed.labels),
+    };
+    let delay = labels.map(shutdown_delay);
     let container = task.spec.container_spec.as_ref();
     let grace_period = container.map(|container| container.stop_grace_period().duration());
 
