@@ -76,7 +76,8 @@ fn a_socket_that_authorization_plugins_guard_is_not_replaced() {
     node.sh(&format!(
         "docker swarm init --advertise-addr eth1
          docker {RUN} --name alone -v {SOCKET}:/engine -v /run:/parent -v /run/swarm-bin.sock:/own {PROGRAMS} {SLEEP}
-         docker service create -d --name task --no-resolve-image --mount type=bind,src={SOCKET},dst=/engine {SLEEP}"
+         docker service create -d --name task --no-resolve-image --mount type=bind,src={SOCKET},dst=/engine \
+             --mount type=bind,src=/run/swarm-bin.sock,dst=/own {SLEEP}"
     ));
     expect_swarm(&node, "alone", "/own");
 
@@ -90,6 +91,15 @@ fn a_socket_that_authorization_plugins_guard_is_not_replaced() {
             "docker exec {place} -c %d:%i | grep -x {of_engine}"
         ));
     }
+
+    // A restart recreates our socket, which a plain bind mount would not follow.
+    let task = node.sh("docker ps -qf name=task.1");
+    node.stop("daemon", "TERM");
+    node.start_daemon();
+    node.eventually(&format!(
+        "pid=$(docker inspect -f '{{{{.State.Pid}}}}' {task})
+         docker -H unix:///proc/$pid/root/own service inspect task"
+    ));
 }
 
 /// Coolify mounts root's `config.json` into the container that runs `docker`.

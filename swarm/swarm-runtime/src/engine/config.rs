@@ -14,6 +14,7 @@ pub struct EngineConfig {
     pub engine: EngineChoice,
     /// The socket to substitute when a task bind mounts `/var/run/docker.sock` or another path to the
     /// engine's socket. By default, and if the engine has authorization plugins, tasks get whatever is at that path.
+    /// A task that mounts this socket itself keeps its access when the socket is recreated.
     pub api_socket: Option<PathBuf>,
     /// Whether to run the built-in stand-in for `huyinghuan/helloworld` even if the engine could
     /// pull the real image. Defaults to `false`.

@@ -18,6 +18,7 @@ use swarm_api::{ContainerConfig, HostConfig, Image, LogConfig};
 use swarm_io::{
     blocking,
     engine::{ApiVersion, Client, EngineError},
+    socket_paths::{cleaned, socket_id},
 };
 use swarm_state::spec::{BindOptions, Mount};
 use tokio::{
@@ -249,6 +250,11 @@ pub(super) async fn probe_request(
     Ok(body)
 }
 
+/// Whether a mount's `source` leads to the daemon's own socket, however it is spelled. Blocks.
+pub(super) fn is_api_socket(source: &str, socket: &Path) -> bool {
+    socket_id(&cleaned(source)).is_some_and(|id| socket_id(socket) == Some(id))
+}
+
 /// Builds the pause container's create request. Blocks, because it inspects the host's files.
 fn request_body(
     shared: &Shared,
@@ -287,9 +293,20 @@ fn request_body(
         mount.bind_options = Some(bind_options);
         mounts.push(mount);
 
+        // The relay admits the same group as the socket that the task has asked for.
+        let mut requested = launch
+            .spec
+            .container_spec
+            .iter()
+            .flat_map(|container| &container.mounts);
+        let original = if requested.any(|mount| is_api_socket(&mount.source, &socket)) {
+            &socket
+        } else {
+            &engine.status.socket
+        };
         instructions.api = Some(ApiRelay {
             target: Path::new(API_DIR).join(socket.file_name().unwrap_or_default()),
-            gid: fs::metadata(&engine.status.socket)?.gid(),
+            gid: fs::metadata(original)?.gid(),
         });
     }
 

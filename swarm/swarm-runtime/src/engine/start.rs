@@ -275,7 +275,7 @@ impl Starter {
         Ok(id)
     }
 
-    /// The bind mount sources that mean Docker's socket, where tasks expect to find the swarm's API.
+    /// The bind mount sources where tasks expect to find the swarm's API: our own socket, and Docker's.
     async fn api_sources(&self) -> Vec<String> {
         let mounts = &self.container.mounts;
         let mut sources: Vec<String> = mounts
@@ -283,19 +283,20 @@ impl Starter {
             .filter(|mount| mount.kind() == Some(MountKind::Bind))
             .map(|mount| mount.source.clone())
             .collect();
-        if sources.is_empty()
-            || self.shared.config.api_socket.is_none()
-            || self.engine.status.has_authorization_plugins
-        {
+        let own = self.shared.config.api_socket.clone();
+        let Some(own) = own.filter(|_| !sources.is_empty()) else {
             return Vec::new();
-        }
+        };
 
-        // The usual path has to work on every node, even one where something else listens there.
         let engine = self.engine.client.socket.clone();
         let is_podman = self.engine.is_podman();
+        let is_guarded = self.engine.status.has_authorization_plugins;
         blocking(move || {
             sources.retain(|source| {
-                is_default_socket(source) || is_engine_socket(source, &engine, is_podman)
+                // The usual path has to work on every node, even one where something else listens there.
+                let is_dockers =
+                    is_default_socket(source) || is_engine_socket(source, &engine, is_podman);
+                pause::is_api_socket(source, &own) || (is_dockers && !is_guarded)
             });
             sources
         })
