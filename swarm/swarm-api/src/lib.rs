@@ -62,8 +62,8 @@ pub use service::{
 };
 pub use swarm::{InitBody, JoinBody, JoinTokensView, SwarmView, UnlockKeyBody};
 pub use system::{
-    Actor, ComponentView, EngineView, Event, Plugins, RemoteManagerView, SwarmInfoView, SystemInfo,
-    SystemVersion,
+    Actor, AddressPool, ComponentView, EngineView, Event, Plugins, RemoteManagerView,
+    SwarmInfoView, SystemInfo, SystemVersion,
 };
 pub use task::{
     AttachedNetworkSpec, AttachedNetworkView, AttachmentView, ContainerStatusView, IpamOptionsView,

@@ -1,5 +1,6 @@
 //! What a daemon says about itself, and its events.
 
+use ipnet::Ipv4Net;
 use swarm_state::api_objects;
 use swarm_state::spec::{Extra, GenericResource, Labels};
 
@@ -27,12 +28,21 @@ api_objects! {
         labels: Vec<String> = "Labels" or Zero,
         security_options: Vec<String> = "SecurityOptions" or Zero,
         generic_resources: Vec<GenericResource> = "GenericResources" or Null,
+        /// Where the engine takes the subnets of its networks from. Empty unless the administrator has set them.
+        default_address_pools: Vec<AddressPool> = "DefaultAddressPools",
         swarm: SwarmInfoView = "Swarm" or Zero,
         warnings: Vec<String> = "Warnings" or Zero,
         /// Our extension.
         swarm_data_dir: String = "SwarmDataDir",
         /// Our extension.
         container_engine: Option<EngineView> = "ContainerEngine",
+    }
+
+    /// An entry of dockerd's setting `default-address-pools`.
+    pub struct AddressPool {
+        base: String = "Base" or Zero,
+        /// The prefix length of the subnets.
+        size: i64 = "Size" or Zero,
     }
 
     /// The drivers and plugins of an engine.
@@ -143,6 +153,18 @@ impl SystemInfo {
         } else {
             return None;
         })
+    }
+}
+
+impl AddressPool {
+    /// The pool's subnets in ascending order. A pool for IPv6 has none.
+    pub fn ipv4_subnets(&self) -> impl Iterator<Item = Ipv4Net> + use<> {
+        let base = self.base.parse::<Ipv4Net>().ok();
+        let size = u8::try_from(self.size).ok();
+        base.zip(size)
+            .and_then(|(base, size)| base.subnets(size).ok())
+            .into_iter()
+            .flatten()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::future::pending;
 
+use ipnet::Ipv4Net;
 use swarm_state::spec::{
     ContainerEngine, EngineDescription, EnginePlugin, GenericResource, Labels, NodeDescription,
     Platform, ResourceLimits,
@@ -58,6 +59,15 @@ impl NodeConfig {
         })
     }
 
+    /// The subnets that the engine's administrator has set aside for containers, in order.
+    pub(crate) fn engine_subnets(&self) -> impl Iterator<Item = Ipv4Net> {
+        let engine = self.runtime.as_ref().and_then(|runtime| runtime.engine());
+        let pools = engine
+            .map(|engine| engine.address_pools)
+            .unwrap_or_default();
+        pools.into_iter().flat_map(|pool| pool.ipv4_subnets())
+    }
+
     fn generic_resources(&self) -> Vec<GenericResource> {
         let engine = self.runtime.as_ref().and_then(|runtime| runtime.engine());
         engine
@@ -106,6 +116,10 @@ impl NodeConfig {
 
     pub(crate) const fn container_engine(&self) -> Option<ContainerEngine> {
         None
+    }
+
+    pub(crate) fn engine_subnets(&self) -> impl Iterator<Item = Ipv4Net> {
+        std::iter::empty()
     }
 
     const fn generic_resources(&self) -> Vec<GenericResource> {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use swarm_api::AddressPool;
 use swarm_state::spec::GenericResource;
 
 /// The container engine of a runtime: see [`TaskRuntime::engine`](crate::TaskRuntime::engine).
@@ -32,4 +33,6 @@ pub struct EngineStatus {
     pub labels: BTreeMap<String, String>,
     /// What services can reserve on this node besides CPUs and memory, such as GPUs.
     pub generic_resources: Vec<GenericResource>,
+    /// The address ranges that the administrator has set aside for containers, if any.
+    pub address_pools: Vec<AddressPool>,
 }

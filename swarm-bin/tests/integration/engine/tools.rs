@@ -9,7 +9,8 @@ fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
     host.write(
         "/etc/docker/daemon.json",
         r#"{"labels": ["disk=ssd"], "dns": ["192.168.99.1"], "dns-search": ["corp.test"],
-            "dns-opts": ["attempts:3"], "host-gateway-ip": "192.168.99.77"}"#,
+            "dns-opts": ["attempts:3"], "host-gateway-ip": "192.168.99.77",
+            "default-address-pools": [{"base": "10.210.0.0/16", "size": 24}]}"#,
     );
     let task = check_task(&host, "--constraint engine.labels.disk==ssd");
     host.sh(&format!(
@@ -20,6 +21,7 @@ fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
          | grep '\"eth1\":.\"rx_bytes'"
     ));
     host.expect_output("docker info -f {{.DockerRootDir}}", "/var/lib/docker");
+    host.sh("ip -4 address show swarm-gateway | grep ' 10.210.[0-9]*.1/24 '");
 
     // A current Docker shares one answer among concurrent requests, even across a reload.
     host.write("/run/poll.sh", POLL_INFO);

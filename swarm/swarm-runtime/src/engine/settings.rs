@@ -58,6 +58,7 @@ fn apply(info: SystemInfo, status: &mut EngineStatus) {
     status.incompatibility = info.incompatibility().map(str::to_owned);
     status.has_authorization_plugins = !info.plugins.authorization.is_empty();
     status.generic_resources = info.generic_resources;
+    status.address_pools = info.default_address_pools;
     status.labels = info
         .labels
         .iter()

@@ -299,10 +299,9 @@ const LIMITS: [&str; 10] = [
 ];
 
 /// Fields that are present only if the engine has them.
-const OPTIONAL: [&str; 6] = [
+const OPTIONAL: [&str; 5] = [
     "CgroupVersion",
     "Containerd",
-    "DefaultAddressPools",
     "DiscoveredDevices",
     "FirewallBackend",
     "NRI",

@@ -96,13 +96,42 @@ pub(crate) fn select_gateway(config: &WorkerConfig) -> io::Result<Ipv4Net> {
             .map(IpNet::from),
     );
 
+    // Administrators give the engine other pools because their network needs the default subnets. The last
+    // choice comes first, since the engine may not have started yet after a reboot.
+    let last = last_gateway(&config.node.data_dir);
+    let mut chosen = config.node.configured_gateway();
+    let pools = gateways_in(config.node.engine_subnets());
+    let mut candidates = last.into_iter().chain(pools).peekable();
+    if chosen.is_none() && candidates.peek().is_some() {
+        let in_use = host::networks_in_use(&dns::host_servers()?)?;
+        let used = [in_use.attached, in_use.routed, avoided.clone()].concat();
+        chosen = first_unused(candidates, &used);
+    }
+
     // The subnets that we have skipped before may belong to a container engine that has not started yet.
-    if let Some(last) = last_gateway(&config.node.data_dir) {
+    if let Some(last) = last {
         let skipped = host::gateway_candidates().filter(|candidate| *candidate < last);
         avoided.extend(skipped.map(|candidate| IpNet::V4(candidate.trunc())));
     }
 
-    host::gateway_network(config.node.configured_gateway(), &avoided)
+    host::gateway_network(chosen, &avoided)
+}
+
+/// The first address of each subnet that the gateway bridge could have. A public one would let the
+/// `internet` of an access policy include the host.
+fn gateways_in(subnets: impl Iterator<Item = Ipv4Net>) -> impl Iterator<Item = Ipv4Net> {
+    subnets
+        .filter(|subnet| subnet.prefix_len() <= 30 && host::is_private((*subnet).into()))
+        .filter_map(|subnet| Ipv4Net::new(subnet.hosts().next()?, subnet.prefix_len()).ok())
+}
+
+fn first_unused(mut candidates: impl Iterator<Item = Ipv4Net>, used: &[IpNet]) -> Option<Ipv4Net> {
+    candidates.find(|candidate| {
+        let subnet = IpNet::V4(candidate.trunc());
+        !used
+            .iter()
+            .any(|used| used.contains(&subnet) || subnet.contains(used))
+    })
 }
 
 /// Saves the gateway bridge's address for [`select_gateway`] after a reboot. Blocks.
@@ -156,6 +185,25 @@ fn summarise(networks: Vec<IpNet>) -> Vec<IpNet> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_gateway_takes_the_first_private_subnet_that_nothing_uses() {
+        let subnets = [
+            "172.80.0.0/24",
+            "10.8.0.0/31",
+            "10.9.0.0/24",
+            "10.10.0.0/24",
+            "10.11.0.0/24",
+        ];
+        let gateways = || gateways_in(subnets.iter().map(|subnet| subnet.parse().unwrap()));
+
+        let used = ["10.9.0.7/32", "10.10.0.0/16"].map(|net| net.parse().unwrap());
+        assert_eq!(first_unused(gateways(), &used), "10.11.0.1/24".parse().ok());
+        assert_eq!(
+            first_unused(gateways(), &["10.0.0.0/8".parse().unwrap()]),
+            None
+        );
+    }
 
     #[test]
     fn a_host_with_very_many_routes_reports_the_largest_networks() {
