@@ -4,6 +4,7 @@ mod containers;
 mod data_location;
 mod data_paths;
 mod firewalls;
+mod gateway_bridge;
 mod helper;
 mod helper_image;
 mod hosts;
@@ -92,6 +93,7 @@ impl ExportArgs {
         if swarm.is_docker {
             hosts::check_for_us(&swarm, &snapshot, &data_paths, &mut report).await?;
             firewalls::check(&swarm, host, &snapshot, &mut report).await?;
+            gateway_bridge::check(&swarm, &mut report).await?;
             rehearsal::for_us(scratch, &snapshot, &mut report).await?;
         } else {
             hosts::check_for_docker(&swarm, &mut report).await?;
