@@ -13,16 +13,14 @@ use std::{
     time::Duration,
 };
 
-use overlay_dataplane::{HostAccess, ProbeAnnouncement, ProbeFlows};
+use overlay_dataplane::{HostAccess, ProbeFlows};
 use overlay_linux::link::Netlink;
 use swarm_io::blocking;
 use swarm_state::{TaskId, spec::Protocol};
-use tokio::time::timeout;
 
 use super::{
     connect::{self, ClientSockets},
     run_as, run_in,
-    watch::MAX_DURATION,
 };
 use crate::{
     LocalNode,
@@ -97,7 +95,7 @@ impl Announcements {
         probes.sender = sender.map(|id| id.as_str().into());
         probes.receivers = receivers.iter().map(|id| id.as_str().into()).collect();
 
-        let announcement = to_data_plane(node, probes).await;
+        let announcement = node.announce_probes(probes).await;
         self.hold(flows.id, Weak::new(), announcement, Duration::ZERO)
     }
 
@@ -115,7 +113,7 @@ impl Announcements {
             }
         })
         .await;
-        wait_for_rules(node).await;
+        node.wait_for_rules().await;
         drop(reserved);
     }
 
@@ -150,21 +148,6 @@ impl Announcements {
     }
 }
 
-/// Announces flows to this node's data plane, and waits until its rules know them.
-pub(super) async fn to_data_plane(node: &LocalNode, flows: ProbeFlows) -> ProbeAnnouncement {
-    let stays_in_workload = flows.sender.is_some() && flows.server.ip().is_loopback();
-    let announcement = node.data_plane.announce_probes(flows);
-    if !stays_in_workload {
-        wait_for_rules(node).await;
-    }
-    announcement
-}
-
-/// A data plane that is paused or stuck is all the more reason to go on with the trace.
-async fn wait_for_rules(node: &LocalNode) {
-    let _ = timeout(PASS_TIMEOUT, node.data_plane.sync()).await;
-}
-
 /// The overlay addresses of a namespace. Those of the host belong to the routers of exposed networks.
 fn overlay_addresses(node: &LocalNode, namespace: Option<TaskId>) -> BTreeSet<IpAddr> {
     let netns = namespace.and_then(|id| node.netns(id));
@@ -181,7 +164,7 @@ fn overlay_addresses(node: &LocalNode, namespace: Option<TaskId>) -> BTreeSet<Ip
     })
 }
 
-/// Leaves a second to answer the manager.
-const PASS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Covers the rounds from the reservation to the last flow, even if each of them times out.
+const MAX_DURATION: Duration = Duration::from_secs(20);
 /// Conntrack remembers a UDP flow for 30 s, and a program that continued it would open no connection.
 const UDP_RELEASE_DELAY: Duration = Duration::from_secs(35);

@@ -14,7 +14,7 @@ use swarm_io::blocking;
 use swarm_state::TaskId;
 use tokio::{runtime::Handle, time::timeout};
 
-use super::{NameFiles, announce, examine, process::Process, proxy, run_as, run_in};
+use super::{NameFiles, examine, process::Process, proxy, run_as, run_in};
 use crate::{
     LocalNode, clock,
     trace::{
@@ -84,7 +84,7 @@ pub(super) async fn run(
             let lookup = run_as(node, namespace, workload, move || {
                 let announce = |mut flows: ProbeFlows| {
                     flows.sender = namespace.map(|id| id.as_str().into());
-                    runtime.block_on(announce::to_data_plane(&local, flows))
+                    runtime.block_on(local.announce_probes(flows))
                 };
                 resolver.resolve(&host, &files.hosts, swarm_server, &announce)
             });

@@ -317,7 +317,7 @@ impl Recorder {
 /// Enough for one trace with the maximum number of sources and all its backends on this node.
 const MAX_WATCHES: usize = 320;
 /// Stops a capture whose manager never collects it.
-pub(super) const MAX_DURATION: Duration = Duration::from_secs(15);
+const MAX_DURATION: Duration = Duration::from_secs(15);
 /// Stops a capture that other traffic floods.
 const MAX_PACKETS: u32 = 100_000;
 /// Bounds the work in a busy encrypted network, counted in captured packets plus their datagrams.
