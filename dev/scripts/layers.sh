@@ -97,7 +97,7 @@ detached=$(git grep -nE 'tokio::spawn\(|spawn_blocking\(|block_in_place\(' -- sw
 # A rename is durable only after an fsync of its directory. The listed files either do that, or hold state that a power cut voids.
 renames=$(git grep -l 'fs::rename(' -- '*/src/*.rs' ':!dev' ':!swarm/swarm-runtime' ':!swarm/swarm-io/src/files/sync.rs' \
   ':!'swarm/swarm-node/src/worker/{incremental_file,attachments/records}.rs \
-  ':!daemon/swarm-client/src/private_file.rs' ':!daemon/swarm-plugins/src/install/files.rs' || true)
+  ':!linux/overlay-dataplane/src/kernel/port_history.rs' ':!daemon/swarm-client/src/private_file.rs' ':!daemon/swarm-plugins/src/install/files.rs' || true)
 [ -z "$renames" ] || complain "use swarm_io::files::sync::rename instead of fs::rename in"$'\n'"$renames"
 
 [ "$bad" = 0 ] && echo "layers: ok"

@@ -26,7 +26,7 @@ use crate::{
 fn changes_are_applied_completely_without_reading_the_kernel() {
     let mut host = TestHost::new();
     let link = gateway_link_name(&host.desired().topology.workloads["web-1"].netns);
-    let route = Route::on_link("172.18.0.2/32".parse().unwrap(), link);
+    let route = Route::on_link("172.18.0.3/32".parse().unwrap(), link);
     let damage = [Op::new(Change::DeleteRoute { route })];
 
     for step in 0..40 {
@@ -90,7 +90,7 @@ fn neither_a_failed_workload_nor_a_shared_namespace_makes_a_pass_read_the_kernel
     assert!(!host.reconciler.sync(desired).is_complete());
 
     let link = gateway_link_name(host.state.workload("web-1").unwrap().netns().unwrap());
-    let route = Route::on_link("172.18.0.2/32".parse().unwrap(), link);
+    let route = Route::on_link("172.18.0.3/32".parse().unwrap(), link);
     let damage = [Op::new(Change::DeleteRoute { route })];
     assert!(Netlink::open().unwrap().apply(&damage).is_ok());
 
