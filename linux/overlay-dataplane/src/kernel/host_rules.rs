@@ -14,10 +14,10 @@ use crate::{
         firewalld,
         link_indexes::LinkIndexes,
         masquerade,
-        routing_mesh::{self, Destinations, input_rules},
+        routing_mesh::{self, Destinations, forward_chains, input_rules},
         steering, switch, tunnel_traffic,
     },
-    model::{tables::Ports, topology::DesiredState},
+    model::{gateway::GatewayBridge, tables::Ports, topology::DesiredState},
 };
 
 /// Applies the host's rules and caches what was applied.
@@ -41,6 +41,7 @@ pub(crate) struct HostRules {
 struct Rules {
     /// The rules that are not generated from the fields below.
     tables: Ruleset,
+    gateway: GatewayBridge,
     indexes: LinkIndexes,
     guards: SourceGuards,
     remote_addresses: RemoteAddresses,
@@ -210,7 +211,8 @@ impl HostRules {
         let applied = nft.reconcile_with(|| {
             read_failure = self.read_firewall().err();
             let mut ruleset = ruleset.clone();
-            input_rules::add_chains(&mut ruleset, self.firewall.as_ref());
+            input_rules::add_chains(&mut ruleset, self.firewall.as_ref(), desired.gateway);
+            forward_chains::add_base_chains(&mut ruleset, self.firewall.as_ref(), desired.gateway);
             ruleset
         })?;
         let mut changes = applied.ops.len();
@@ -258,6 +260,7 @@ impl Rules {
         let part = "cannot finish the checksums of workloads, so their frames are dropped";
         Self {
             tables: tables(state, &indexes, &guards),
+            gateway: state.topology.gateway,
             guards,
             indexes,
             remote_addresses: RemoteAddresses::new(&state.topology, &state.tables),

@@ -1,6 +1,6 @@
 //! Tells the rules that dockerd has added to a firewall from those of the administrator.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use super::{
     Blocker, Device, Firewall, InputFilter, Packet, Transport,
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     link::IpVersion,
-    nft::{Family, foreign_verdict::Verdict},
+    nft::{Family, Hook, foreign_verdict::Verdict},
 };
 
 /// The end of its way through the host at which a packet passes a device.
@@ -43,6 +43,23 @@ impl Firewall {
             let rules = table.chains.get("FORWARD").into_iter().flatten();
             table.key.name == DOCKER_TABLE || rules.filter_map(Rule::target).any(is_docker_chain)
         })
+    }
+
+    /// Whether one of the administrator's rules in the forward chains compares the destination port, or names
+    /// `address` as the destination.
+    #[must_use]
+    pub fn forwards_by_destination(&self, address: IpAddr) -> bool {
+        let packet = Packet {
+            destination: Some(address),
+            ..Packet::new(IpVersion::of(address), Transport::Tcp, 0)
+        };
+
+        self.tables
+            .iter()
+            .filter(|table| table.sees(packet.version) && table.key.name != DOCKER_TABLE)
+            .flat_map(forward_rules)
+            .flat_map(|rule| &rule.conditions)
+            .any(|condition| selects_destination(condition, &packet))
     }
 
     /// The administrator's rules that drop packets on one `side` of `bridge`, and have no counterpart that
@@ -140,6 +157,45 @@ impl Side {
             Self::Output => Self::Input,
         }
     }
+}
+
+/// The rules that a table's forward hooks lead to, except those in Docker's chains.
+fn forward_rules(table: &Table) -> Vec<&Rule> {
+    let base_chains = table.base_chains_at(&Hook::Forward);
+    let mut pending: Vec<&str> = base_chains.map(|base| base.name.as_str()).collect();
+
+    let mut visited = BTreeSet::new();
+    let mut found = Vec::new();
+    while let Some(chain) = pending.pop() {
+        if !is_docker_chain(chain)
+            && visited.insert(chain)
+            && let Some(rules) = table.chains.get(chain)
+        {
+            pending.extend(rules.iter().filter_map(Rule::target));
+            found.extend(rules);
+        }
+    }
+    found
+}
+
+fn selects_destination(condition: &Condition, packet: &Packet) -> bool {
+    let is_port = |field: &Field| {
+        matches!(
+            field,
+            Field::Transport { offset: 2, len: 2 } | Field::Transport { offset: 0, len: 4 }
+        )
+    };
+
+    if let Condition::InRanges {
+        field, is_negated, ..
+    } = condition
+    {
+        // Of the addresses, the packet has only its destination.
+        let is_address = matches!(field, Field::Network { offset: 12.., .. });
+        let is_named = is_address && condition.holds_for(packet) == Some(!is_negated);
+        return is_named || is_port(field);
+    }
+    matches!(condition, Condition::DependsOn(field) if is_port(field))
 }
 
 fn may_drop<'t>(table: &'t Table, rule: &'t Rule, visited: &mut BTreeSet<&'t str>) -> bool {

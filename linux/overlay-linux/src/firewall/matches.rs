@@ -63,13 +63,17 @@ fn tcp(data: &[u8]) -> Option<Vec<Condition>> {
 
 /// The ranges of source and destination ports, with which `xt_tcp` and `xt_udp` begin.
 fn ports(data: &[u8], inverted: u8) -> Option<Vec<Condition>> {
-    let source = port_range(u16_at(data, 0)?, u16_at(data, 2)?);
-    let destination = port_range(u16_at(data, 4)?, u16_at(data, 6)?);
+    let mut conditions = Vec::new();
+    for (field, offset, inversion) in [(SOURCE_PORT, 0, 1), (DESTINATION_PORT, 4, 2)] {
+        let [first, last] = [u16_at(data, offset)?, u16_at(data, offset + 2)?];
+        let is_negated = inverted & inversion != 0;
 
-    Some(vec![
-        port_in(SOURCE_PORT, vec![source], inverted & 1 != 0),
-        port_in(DESTINATION_PORT, vec![destination], inverted & 2 != 0),
-    ])
+        // A rule without such a port has the whole range.
+        if is_negated || [first, last] != [0, u16::MAX] {
+            conditions.push(port_in(field, vec![port_range(first, last)], is_negated));
+        }
+    }
+    Some(conditions)
 }
 
 /// `struct xt_multiport_v1`

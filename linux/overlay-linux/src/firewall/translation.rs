@@ -129,11 +129,6 @@ fn compare_header(
     mask: u128,
     ranges: &[RangeInclusive<u128>],
 ) -> Vec<nft::Rule> {
-    // iptables writes "any port" as a range.
-    if ranges.contains(&(0..=max_value(field))) {
-        return vec![rule.clone()];
-    }
-
     let left = if mask == max_value(field) {
         Expression::from(field)
     } else if let Value::Ip(netmask) = value(field, mask) {

@@ -7,21 +7,28 @@
 //!
 //! The first chain of the forward hook therefore writes Docker's destination into the packet, and the last
 //! one restores the real destination from conntrack. The route has been chosen by then, and is not affected.
-//! Only the packets that open a connection are rewritten, so established ones do not get slower.
+//!
+//! Rewriting costs about a tenth of the mesh's speed. We always rewrite the first packet of a connection,
+//! so that a new rule closes a port at once, but the later ones only if a rule could tell the difference.
 
-use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, Nft, Rule, Ruleset, Set, Table, TableKey, Type,
-    WritableField,
+use overlay_linux::{
+    firewall::Firewall,
+    nft::{
+        BaseChain, Chain, Expression, Field, Hook, Nft, Rule, Ruleset, Set, Table, TableKey, Type,
+        Verdict, WritableField,
+    },
 };
 
-use super::port_key;
+use super::{TABLE, port_key};
 use crate::model::{
+    gateway::GatewayBridge,
     ip_fields::IpFields,
     link_names::{GATEWAY_LINKS, INGRESS_DEVICE},
     topology::Topology,
 };
 
-pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
+/// Adds the chains that [`add_base_chains`] calls.
+pub(super) fn add_rewrites(table: &mut Table, topology: &Topology, ip: IpFields) {
     if !topology.underlay.can_rewrite_packets {
         return;
     }
@@ -32,18 +39,55 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
     }
     table.set(MESH_PORTS, ports);
 
-    let address = topology.gateway.mesh_stand_in(ip.version);
-    let show = Rule::new().set(ip.writable_destination, address).set(
-        WritableField::TransportDestination,
-        Field::CtDestinationPort,
-    );
-    let restore = Rule::new().set(ip.writable_destination, ip.backend).set(
-        WritableField::TransportDestination,
-        Field::CtReplySourcePort,
-    );
+    let stand_in = topology.gateway.mesh_stand_in(ip.version);
+    table
+        .chain(
+            SHOW,
+            rewrite(ip, &stand_in.into(), Field::CtDestinationPort),
+        )
+        .chain(
+            RESTORE,
+            rewrite(ip, &ip.backend.into(), Field::CtReplySourcePort),
+        );
+}
 
-    add_rewrite(table, "before-firewall", i32::MIN, &show);
-    add_rewrite(table, "after-firewall", i32::MAX, &restore);
+/// Adds the chains that select the packets to rewrite. `firewall` is `None` if it is unknown.
+pub(crate) fn add_base_chains(
+    ruleset: &mut Ruleset,
+    firewall: Option<&Firewall>,
+    gateway: GatewayBridge,
+) {
+    for ip in gateway.ip_versions() {
+        let table = ruleset.table(ip.table(TABLE));
+        if !table.chains.contains_key(SHOW) {
+            continue;
+        }
+
+        let stand_in = gateway.mesh_stand_in(ip.version);
+        let packets = if firewall.is_none_or(|firewall| firewall.forwards_by_destination(stand_in))
+        {
+            // This leaves out ICMP errors, which have no port.
+            Rule::new()
+                .when(Field::CtDirection, Field::ORIGINAL)
+                .when_any_bit(Field::CtStatus, Field::DNAT)
+                .when_any_bit(Field::CtState, Field::NEW | Field::ESTABLISHED)
+        } else {
+            let status = Expression::from(Field::CtStatus).masked(Field::CONFIRMED | Field::DNAT);
+            Rule::new().when(status, Field::DNAT)
+        };
+
+        let published = Expression::concat([Field::CtProtocol, Field::CtDestinationPort]);
+        let to_mesh = packets.when_in_set(published, MESH_PORTS);
+        table
+            .chain(
+                "before-firewall",
+                forward_chain(i32::MIN, to_mesh.clone().goto(SHOW)),
+            )
+            .chain(
+                "after-firewall",
+                forward_chain(i32::MAX, to_mesh.goto(RESTORE)),
+            );
+    }
 }
 
 /// Whether rules may write to packets in the calling thread's namespace. Recent kernels forbid that if it
@@ -51,34 +95,33 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
 pub(crate) fn can_rewrite_packets() -> bool {
     let rule = Rule::new().set(WritableField::TransportDestination, 1_u16);
     let mut ruleset = Ruleset::default();
-    ruleset.table(TableKey::ip("swarm-check")).chain(
-        "rewrite",
-        Chain::base(BaseChain::filter(Hook::Forward, 0)).rule(rule),
-    );
+    ruleset
+        .table(TableKey::ip("swarm-check"))
+        .chain("rewrite", forward_chain(0, rule));
 
     Nft::open().and_then(|mut nft| nft.check(&ruleset)).is_ok()
 }
 
-/// Applies `rewrite` to the packets that open a connection to the mesh. All others fail the first comparison.
-fn add_rewrite(table: &mut Table, name: &str, priority: i32, rewrite: &Rule) {
+fn rewrite(ip: IpFields, address: &Expression, port: Field) -> Chain {
     // The administrator's own DNAT may send the same port to another machine.
-    let mut by_device = Chain::regular();
-    for device in [GATEWAY_LINKS, INGRESS_DEVICE] {
-        let mut rule = Rule::new().when(Field::OifName, device);
-        rule.statements.extend_from_slice(&rewrite.statements);
-        by_device.rules.push(rule);
+    let rules = [INGRESS_DEVICE, GATEWAY_LINKS].map(|device| {
+        Rule::new()
+            .when(Field::OifName, device)
+            .set(ip.writable_destination, address.clone())
+            .set(WritableField::TransportDestination, port)
+            .verdict(Verdict::Accept)
+    });
+
+    Chain {
+        base: None,
+        rules: rules.to_vec(),
     }
+}
 
-    let published = Expression::concat([Field::CtProtocol, Field::CtDestinationPort]);
-    let target = format!("{name}-rewrite");
-    let opens_connection = Rule::new()
-        .when_any_bit(Field::CtState, Field::NEW)
-        .when_any_bit(Field::CtStatus, Field::DNAT)
-        .when_in_set(published, MESH_PORTS)
-        .goto(&target);
-
-    let base = Chain::base(BaseChain::filter(Hook::Forward, priority)).rule(opens_connection);
-    table.chain(name, base).chain(target, by_device);
+fn forward_chain(priority: i32, rule: Rule) -> Chain {
+    Chain::base(BaseChain::filter(Hook::Forward, priority)).rule(rule)
 }
 
 const MESH_PORTS: &str = "mesh-ports";
+const SHOW: &str = "show-destination-of-docker";
+const RESTORE: &str = "restore-destination";

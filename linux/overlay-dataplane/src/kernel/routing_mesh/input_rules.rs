@@ -12,14 +12,16 @@ use overlay_linux::{
 };
 
 use super::{DNAT_PRIORITY, TABLE, entry, port_maps};
-use crate::model::{ip_fields::IpFields, link_names::GATEWAY_BRIDGE};
+use crate::model::{gateway::GatewayBridge, ip_fields::IpFields, link_names::GATEWAY_BRIDGE};
 
 /// Adds the chains to the mesh's tables. While the firewall is unknown, they refuse all outside clients.
-pub(crate) fn add_chains(ruleset: &mut Ruleset, firewall: Option<&Firewall>) {
-    for ip in IpFields::BOTH {
-        let Some(table) = ruleset.tables.get_mut(&ip.table(TABLE)) else {
-            continue;
-        };
+pub(crate) fn add_chains(
+    ruleset: &mut Ruleset,
+    firewall: Option<&Firewall>,
+    gateway: GatewayBridge,
+) {
+    for &ip in gateway.ip_versions() {
+        let table = ruleset.table(ip.table(TABLE));
 
         // The first NAT chain that translates a connection decides, even if the address stays the same.
         let skip_dnat = Statement::DestinationNat(NatTarget {

@@ -41,7 +41,7 @@
 mod addresses;
 pub(crate) mod delivery;
 mod entry;
-mod forward_chains;
+pub(crate) mod forward_chains;
 pub(crate) mod forwarding;
 pub(crate) mod input_rules;
 mod port_maps;
@@ -70,7 +70,7 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
         let table = ruleset.table(ip.table(TABLE));
         port_maps::add_maps(table, topology, ip);
         entry::add_chains(table, topology, ip);
-        forward_chains::add_chains(table, topology, ip);
+        forward_chains::add_rewrites(table, topology, ip);
         uplinks::add_chains(table, topology);
     }
 

@@ -4,7 +4,11 @@ use overlay_dataplane::health::check_mesh_ports;
 use test_harness::cannot_run;
 
 use super::*;
-use crate::host_settings::{add_link, publish};
+use crate::{
+    cluster::block_on,
+    host_settings::{add_link, publish},
+    programs::ask_again,
+};
 
 #[test(root, programs("nft", "iptables-nft"))]
 fn rules_for_private_ranges_and_published_ports_close_the_mesh() {
@@ -34,6 +38,36 @@ fn rules_for_private_ranges_and_published_ports_close_the_mesh() {
     site.expect_open(&[HOST_PORT], &PORTS);
     let answer = ask(&site.cluster.client, ip(IPV6), REMOTE);
     assert_eq!(answer.unwrap(), "web fd99::99");
+}
+
+#[test(root, programs("nft", "iptables-nft"))]
+fn later_packets_are_only_rewritten_for_rules_that_could_tell() {
+    let site = Site::new();
+    let stream = connect(&site.cluster.client, ip(IPV4), REMOTE).unwrap();
+    let expect_rewriting = |expected: bool| {
+        wait_until("the chain follows the firewall", TIMEOUT, || {
+            let chain = shell(site.host(), "nft list chain ip swarm-mesh before-firewall");
+            chain.contains("established") == expected
+        });
+    };
+
+    // The rule is meant for another service, which publishes the port that is this one's target.
+    site.set_rules(&forward_chain("tcp dport 80 drop"));
+    expect_rewriting(true);
+    assert_eq!(ask_again(&stream).unwrap(), "web 192.0.2.99");
+
+    let harmless = "iptables-nft -A DOCKER-USER -d 169.254.169.254 -p tcp --syn -j DROP
+        iptables-nft -A DOCKER-FORWARD -d 172.17.0.2 -p tcp --dport 80 -j ACCEPT";
+    site.set_rules(&format!("{DOCKER}; {harmless}"));
+    expect_rewriting(false);
+
+    // The first packet needs no help from the data plane.
+    block_on(site.cluster.planes[0].stop());
+    shell(
+        site.host(),
+        "iptables-nft -A DOCKER-USER -p tcp --dport 8083 -j REJECT",
+    );
+    site.expect_error(IPV4, ErrorKind::ConnectionRefused);
 }
 
 #[test(slow, root, programs("nft", "iptables-nft"))]

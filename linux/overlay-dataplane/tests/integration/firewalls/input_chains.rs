@@ -101,6 +101,21 @@ fn a_refused_client_gets_the_firewalls_answer_and_never_another_program() {
     site.expect_error(IPV4, ErrorKind::TimedOut);
 }
 
+#[test(namespaces, programs("ip", "nft"))]
+fn a_host_without_ipv6_addresses_accepts_rules_for_both_versions() {
+    let cluster = Cluster::with_prepared_hosts(1, |_, host| {
+        let rules = "table inet own { chain input { type filter hook input priority 0; tcp dport 22 drop; }; }";
+        shell(
+            host.netns(),
+            &format!("ip -6 address flush dev eth1; nft '{rules}'"),
+        );
+    });
+
+    crate::host_settings::publish(&cluster, 0);
+    assert_eq!(cluster.sync(0).failures, []);
+    expect("web 192.0.2.99", || ask(&cluster.client, ip(IPV4), 8080));
+}
+
 #[test(slow, namespaces, programs("nft", "iptables-nft"))]
 fn the_notes_have_the_rules_that_open_the_ports() {
     let site = Site::new();

@@ -111,8 +111,10 @@ impl Site {
     /// Waits until connections to the port of the remote workload fail in this way.
     fn expect_error(&self, addr: &str, expected: ErrorKind) {
         let to = (ip(addr), REMOTE).into();
+
+        // TCP ignores an ICMP error that arrives during the call to `connect`, so wait for its second SYN.
         wait_until("the connection fails", TIMEOUT, || {
-            connect_within(Duration::from_secs(1), &self.cluster.client, to)
+            connect_within(Duration::from_secs(2), &self.cluster.client, to)
                 .is_err_and(|error| error.kind() == expected)
         });
     }
