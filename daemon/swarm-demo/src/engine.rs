@@ -22,7 +22,7 @@ use crate::sandbox;
 /// The result of the search for an engine.
 #[derive(Debug)]
 pub(crate) enum DemoEngine {
-    Works(EngineStatus),
+    Works(Box<EngineStatus>),
     /// The demo runs without an engine, for this reason.
     Absent(String),
 }
@@ -63,7 +63,7 @@ impl DemoEngine {
             Some(reason) => Err(DemoError::Engine { reason }),
             None => {
                 status.socket = std::path::absolute(&status.socket).context("find the engine")?;
-                Ok(Self::Works(status))
+                Ok(Self::Works(Box::new(status)))
             }
         }
     }
