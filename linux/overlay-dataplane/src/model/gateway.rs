@@ -28,7 +28,9 @@ pub(crate) enum GatewayIpv6 {
     Off,
     /// An address, at which published TCP ports serve IPv6 clients.
     Inbound,
-    /// A default route as well.
+    /// A default route as well, which UDP and SCTP need for their replies.
+    Replies,
+    /// The right to open connections over that route.
     Outbound,
 }
 

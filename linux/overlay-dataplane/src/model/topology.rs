@@ -545,13 +545,15 @@ impl LocalNamespace {
     pub(crate) const fn ip_versions(&self) -> &'static [IpFields] {
         match self.ipv6 {
             GatewayIpv6::Off => &[IpFields::V4],
-            GatewayIpv6::Inbound | GatewayIpv6::Outbound => &[IpFields::V4, IpFields::V6],
+            GatewayIpv6::Inbound | GatewayIpv6::Replies | GatewayIpv6::Outbound => {
+                &[IpFields::V4, IpFields::V6]
+            }
         }
     }
 
     /// Whether it gets a default route through the gateway.
     pub(crate) fn has_default_route(&self, version: IpVersion) -> bool {
-        version == IpVersion::V4 || self.ipv6 == GatewayIpv6::Outbound
+        version == IpVersion::V4 || self.ipv6 >= GatewayIpv6::Replies
     }
 
     /// The interfaces of the workloads that have an `allow_from` policy, once for each mode.

@@ -171,8 +171,10 @@ impl State {
             .filter(|interface| !interface.is_internal || is_router)
             .any(|interface| interface.ips().any(|addr| addr.is_ipv6()));
 
-        if is_in_ipv6_network || underlay.is_ipv6_only || self.publishes_more_than_tcp(workload) {
+        if is_in_ipv6_network || underlay.is_ipv6_only {
             GatewayIpv6::Outbound
+        } else if self.publishes_more_than_tcp(workload) {
+            GatewayIpv6::Replies
         } else if workload.has_published_ports() {
             GatewayIpv6::Inbound
         } else {

@@ -32,6 +32,12 @@ fn a_workload_has_only_the_ipv6_that_it_needs() {
     expect("web fd99::99", || {
         ask_udp(&udp_socket(&cluster.client, ip("fd99::10"), 8000))
     });
+
+    // The route for those replies is no way around a firewall that only has rules for IPv4.
+    let refusal = crate::programs::connect(&netns, ip("fd99::99"), 80).unwrap_err();
+    assert_eq!(refusal.kind(), std::io::ErrorKind::ConnectionRefused);
+    assert_eq!(ask_udp(&udp_socket(&netns, ip("fd99::99"), 80)), None);
+
     set_host_ports(&cluster, "w11", &[Protocol::Tcp]);
     assert!(!goes_out(&netns));
     set_host_ports(&cluster, "w11", &[]);

@@ -280,7 +280,7 @@ fn programs_and_workloads_of_a_host_reach_a_port_at_all_its_addresses() {
         "fd99::11",
         "172.18.0.1",
     ] {
-        // Only the server has a way out over IPv6, because it publishes a UDP port.
+        // Only the server has a default route for IPv6, because it publishes a UDP port.
         cases.push((&server, addr));
         if ip(addr).is_ipv4() {
             cases.extend(workloads.iter().map(|from| (from, addr)));

@@ -106,10 +106,6 @@ impl Version {
 }
 
 /// Replaces the file with one that lacks our tables, unless it has changed since `text` was read.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "waits for another program to finish writing"
-)]
 fn replace(
     path: &Path,
     metadata: &Metadata,

@@ -20,6 +20,7 @@
 //! | `checkpoints` | the chains at the host's hooks |
 //! | `access` | the policies of single services, which can only narrow the rest |
 //! | `limited_ports` | published ports that are open on some interfaces only |
+//! | `ipv6_servers` | keeps workloads from leaving over IPv6 if they only have it for published ports |
 //! | `finisher` | keeps workloads from changing a frame after it was checked |
 //! | `disguised_tunnels` | keeps others from turning a datagram into a tunnel packet in that way |
 //! | `source_guard` | the chains for the workloads' devices |
@@ -30,6 +31,7 @@ mod checkpoints;
 mod classify;
 mod disguised_tunnels;
 mod finisher;
+mod ipv6_servers;
 mod limited_ports;
 mod multi_homed;
 mod policy;
@@ -54,6 +56,7 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
     checkpoints::add_chains(table, topology);
     disguised_tunnels::add_chain(table, topology);
     limited_ports::add_chains(table, topology);
+    ipv6_servers::add_chain(table, topology);
 
     access::add_host_table(ruleset, topology);
     source_guard::add_shared_chains(ruleset, topology, indexes);
