@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_linux::{
     firewall::Firewall,
-    nft::{Nft, NftError, Ruleset, TableKey},
+    nft::{self, Nft, NftError, Ruleset, TableKey},
 };
 
 use crate::{
@@ -14,7 +14,10 @@ use crate::{
         firewalld,
         link_indexes::LinkIndexes,
         masquerade,
-        routing_mesh::{self, Destinations, forward_chains, input_rules},
+        routing_mesh::{
+            self, Destinations, forward_chains,
+            input_rules::{self, Admission},
+        },
         steering, switch, tunnel_traffic,
     },
     model::{gateway::GatewayBridge, tables::Ports, topology::DesiredState},
@@ -207,14 +210,18 @@ impl HostRules {
             Some(nft) => nft,
             None => Nft::open()?.with_protection(),
         };
-        let mut read_failure = None;
-        let applied = nft.reconcile_with(|| {
-            read_failure = self.read_firewall().err();
-            let mut ruleset = ruleset.clone();
-            input_rules::add_chains(&mut ruleset, self.firewall.as_ref(), desired.gateway);
-            forward_chains::add_base_chains(&mut ruleset, self.firewall.as_ref(), desired.gateway);
-            ruleset
-        })?;
+        let mut apply = |admission| self.apply(&mut nft, &ruleset, desired.gateway, admission);
+        let applied = match apply(Admission::ByTranslation) {
+            // Rules that we have not written must not keep all the others from being applied.
+            Err(error) if !matches!(error, NftError::Busy { .. }) => {
+                let applied = apply(Admission::Nobody)?;
+                let part = "cannot apply the firewall's input rules to published ports, which therefore stay closed";
+                self.firewall_failure =
+                    Some(DataPlaneFailure::new(FailedObject::OtherProgram, error).in_part(part));
+                applied
+            }
+            outcome => outcome?,
+        };
         let mut changes = applied.ops.len();
         self.has_repaired_ports |= applied
             .tables
@@ -232,15 +239,34 @@ impl HostRules {
             failure = Some(DataPlaneFailure::new(FailedObject::OtherProgram, error));
         }
         let part = "the host's firewall may drop traffic of workloads";
-        self.firewall_failure = failure
-            .map(|failure| failure.in_part(part))
-            .or(read_failure);
+        if let Some(failure) = failure {
+            self.firewall_failure = Some(failure.in_part(part));
+        }
 
         self.nft = Some(nft);
         Ok(changes)
     }
 
-    /// Keeps the previous rules if this fails, as it does while another program is changing them.
+    /// Applies `ruleset` together with the chains that depend on the host's firewall.
+    fn apply(
+        &mut self,
+        nft: &mut Nft,
+        ruleset: &Ruleset,
+        gateway: GatewayBridge,
+        admission: Admission,
+    ) -> Result<nft::Report, NftError> {
+        nft.reconcile_with(|| {
+            self.firewall_failure = self.read_firewall().err();
+            let firewall = self.firewall.as_ref();
+
+            let mut ruleset = ruleset.clone();
+            input_rules::add_chains(&mut ruleset, firewall, gateway, admission);
+            forward_chains::add_base_chains(&mut ruleset, firewall, gateway);
+            ruleset
+        })
+    }
+
+    /// Keeps the previous rules if this fails.
     fn read_firewall(&mut self) -> Result<(), DataPlaneFailure> {
         let part = "cannot read the host's firewall, whose input rules apply to published ports";
         let firewall = Firewall::read().map_err(|error| {

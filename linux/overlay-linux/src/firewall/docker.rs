@@ -22,14 +22,14 @@ pub enum Side {
 }
 
 impl Firewall {
-    /// The input rules that the clients of a published port would meet under Docker, if any.
+    /// The input rules that the clients of a published port would meet under Docker, if they can refuse any.
     ///
     /// dockerd only uses DNAT over IPv4, and only if it manages the firewall. Everywhere else its ports are
     /// sockets of a proxy on the host.
     #[must_use]
     pub fn filter_of_published_ports(&self, version: IpVersion) -> Option<InputFilter> {
         let has_dnat = version == IpVersion::V4 && self.is_managed_by_docker();
-        (!has_dnat).then(|| self.input_filter(version))
+        (!has_dnat).then(|| self.input_filter(version)).flatten()
     }
 
     /// Whether dockerd manages the IPv4 firewall, with iptables or with nftables. It does unless it is
@@ -62,8 +62,8 @@ impl Firewall {
             .any(|condition| selects_destination(condition, &packet))
     }
 
-    /// The administrator's rules that drop packets on one `side` of `bridge`, and have no counterpart that
-    /// does the same for `successor`. A rule that jumps to a chain with a drop counts too.
+    /// The administrator's rules that drop packets on one `side` of `bridge`, and have no counterpart in their
+    /// chain that does the same for `successor`. A rule that jumps to a chain with a drop counts too.
     #[must_use]
     pub fn drops_without_counterpart(
         &self,
@@ -79,18 +79,15 @@ impl Firewall {
 
         let mut found = Vec::new();
         for table in tables {
-            let counterparts: Vec<_> = table
-                .chains
-                .values()
-                .flatten()
-                .filter(|rule| side.selects(rule, successor))
-                .collect();
-
             for (chain, rules) in table
                 .chains
                 .iter()
                 .filter(|(name, _)| !is_docker_chain(name))
             {
+                let counterparts: Vec<_> = rules
+                    .iter()
+                    .filter(|rule| side.selects(rule, successor))
+                    .collect();
                 for rule in rules {
                     // Traffic from the bridge back to it is between containers, which have no such path here.
                     let is_missed = side.selects(rule, bridge)

@@ -4,11 +4,12 @@
 //! jump to the base chain of another table. To apply the input rules to such a connection, we therefore
 //! translate them into chains of our own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::{
     Blocker, Firewall, Packet, Transport,
-    rules::{Condition, MAX_DEPTH, Rule, Table},
+    packet::Field,
+    rules::{Condition, Rule, Table},
     translation::{self, Match},
 };
 use crate::{
@@ -29,9 +30,9 @@ pub struct InputFilter {
 }
 
 impl Firewall {
-    /// The rules that a new connection to the host has to pass.
-    pub(super) fn input_filter(&self, version: IpVersion) -> InputFilter {
-        let tables = self
+    /// The rules that a new connection to the host has to pass. `None` if they accept everything.
+    pub(super) fn input_filter(&self, version: IpVersion) -> Option<InputFilter> {
+        let tables: Vec<_> = self
             .tables
             .iter()
             .filter(|table| table.sees(version))
@@ -39,10 +40,10 @@ impl Firewall {
             .filter(may_drop)
             .collect();
 
-        InputFilter {
+        (!tables.is_empty()).then_some(InputFilter {
             version,
             firewall: Self { tables },
-        }
+        })
     }
 }
 
@@ -60,12 +61,6 @@ impl InputFilter {
 
         let mut entries = Vec::new();
         for (number, original) in self.firewall.tables.iter().enumerate() {
-            // One more level than the kernel allows would fail the whole transaction.
-            if is_too_deep(original) {
-                entries.push(vec![refuse_all.clone()]);
-                continue;
-            }
-
             // The original's name is only a hint for the reader, and may be too long to have a prefix.
             let mut names = BTreeMap::new();
             for (index, name) in original.chains.keys().enumerate() {
@@ -153,6 +148,12 @@ fn input_part(table: &Table, version: IpVersion) -> Table {
 /// Decides the conditions that are not a [`Match`]. Returns `None` if one of them is false.
 fn resolve(rule: &Rule, version: IpVersion) -> Option<Rule> {
     let first_packet = Packet::new(version, Transport::Tcp, 0);
+    let load = |field| {
+        if field == Field::Mark {
+            return Some(vec![0; 4]);
+        }
+        first_packet.load(field)
+    };
 
     let mut conditions = Vec::new();
     for condition in &rule.conditions {
@@ -166,12 +167,12 @@ fn resolve(rule: &Rule, version: IpVersion) -> Option<Rule> {
         }
 
         let holds = match condition {
-            Condition::InRanges { .. } => condition.holds_for(&first_packet) == Some(true),
+            Condition::InRanges { .. } => condition.holds_with(load) == Some(true),
             // A rate limit either admits the packets below it, or drops those above it.
-            Condition::PerPacket => matches!(rule.verdict, Verdict::Accept | Verdict::Return),
+            Condition::RateLimit => matches!(rule.verdict, Verdict::Accept | Verdict::Return),
             // Another condition stands for the instruction that has read the field.
-            Condition::DependsOn(_) | Condition::NotInSet => true,
-            Condition::Unknown | Condition::ReversePath => false,
+            Condition::DependsOn(_) | Condition::Likely => true,
+            Condition::Unknown | Condition::PerPacket | Condition::ReversePath => false,
         };
         if !holds {
             return None;
@@ -189,14 +190,4 @@ fn may_drop(table: &Table) -> bool {
     let mut rules = table.chains.values().flatten();
     table.base_chains.iter().any(|base| base.drops_by_default)
         || rules.any(|rule| rule.verdict == Verdict::Drop)
-}
-
-/// Whether the chains would be nested too deeply if a base chain of ours called them.
-fn is_too_deep(table: &Table) -> bool {
-    let mut level: BTreeSet<&str> = table.chains.keys().map(String::as_str).collect();
-    for _ in 1..MAX_DEPTH {
-        let rules = level.iter().filter_map(|name| table.chains.get(*name));
-        level = rules.flatten().filter_map(Rule::target).collect();
-    }
-    !level.is_empty()
 }

@@ -32,6 +32,7 @@ use crate::{
 
 /// What differs between the IP versions.
 struct Layout {
+    version: IpVersion,
     family: AddressFamily,
     level: i32,
     table_list: &'static str,
@@ -75,8 +76,24 @@ pub(super) fn read_tables(version: IpVersion, max_len: u32) -> io::Result<Vec<Ta
             None,
         )?;
 
+        let (info, reply) = read_table(&socket, layout.level, name, max_len)?;
+        let entries = reply.get(ALIGNMENT..).ok_or(io::ErrorKind::InvalidData)?;
+        let table = parse_table(version, name, &info, entries);
+        tables.push(table.ok_or(io::ErrorKind::InvalidData)?);
+    }
+    Ok(tables)
+}
+
+/// Returns the replies with the table's description and with its entries.
+fn read_table(
+    socket: &OwnedFd,
+    level: i32,
+    name: &str,
+    max_len: u32,
+) -> io::Result<(Vec<u8>, Vec<u8>)> {
+    for _ in 0..MAX_ATTEMPTS {
         // `struct ipt_getinfo` ends with the size of the entries.
-        let info = get_option(&socket, layout.level, GET_INFO, name, &[0; 52])?;
+        let info = get_option(socket, level, GET_INFO, name, &[0; 52])?;
         let size = u32_at(&info, 48).ok_or(io::ErrorKind::InvalidData)?;
         if size > max_len {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -85,13 +102,14 @@ pub(super) fn read_tables(version: IpVersion, max_len: u32) -> io::Result<Vec<Ta
         // `struct ipt_get_entries` has that size, padding and the entries.
         let mut request = size.to_ne_bytes().to_vec();
         request.resize(ALIGNMENT + size as usize, 0);
-        let reply = get_option(&socket, layout.level, GET_ENTRIES, name, &request)?;
 
-        let entries = reply.get(ALIGNMENT..).ok_or(io::ErrorKind::InvalidData)?;
-        let table = parse_table(version, name, &info, entries);
-        tables.push(table.ok_or(io::ErrorKind::InvalidData)?);
+        // With `EAGAIN`, the kernel asks for the size of the table that has replaced this one.
+        match get_option(socket, level, GET_ENTRIES, name, &request) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            reply => return Ok((info, reply?)),
+        }
     }
-    Ok(tables)
+    Err(io::ErrorKind::WouldBlock.into())
 }
 
 /// Requests and replies begin with the table's name. Returns the rest of the reply.
@@ -195,6 +213,7 @@ impl Layout {
     const fn of(version: IpVersion) -> Self {
         match version {
             IpVersion::V4 => Self {
+                version,
                 family: AddressFamily::Inet,
                 level: libc::IPPROTO_IP,
                 table_list: "/proc/thread-self/net/ip_tables_names",
@@ -206,6 +225,7 @@ impl Layout {
                 unknown_flag: 1,
             },
             IpVersion::V6 => Self {
+                version,
                 family: AddressFamily::Inet6,
                 level: libc::IPPROTO_IPV6,
                 table_list: "/proc/thread-self/net/ip6_tables_names",
@@ -320,6 +340,7 @@ impl Layout {
                 &found.name,
                 found.revision.into(),
                 found.data,
+                self.version,
             ));
             rest = after;
         }
@@ -355,6 +376,7 @@ fn u32_at(data: &[u8], offset: usize) -> Option<u32> {
 
 /// In the order of the hooks' numbers.
 const BASE_CHAINS: [&str; 5] = ["PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"];
+const MAX_ATTEMPTS: usize = 8;
 const GET_INFO: i32 = 64;
 const GET_ENTRIES: i32 = 65;
 const NAME_LEN: usize = 32;

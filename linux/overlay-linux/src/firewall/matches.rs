@@ -5,22 +5,29 @@ use super::{
     packet::Field,
     rules::{ByteRange, Condition},
 };
-use crate::nft::foreign_verdict::Verdict;
+use crate::{link::IpVersion, nft::foreign_verdict::Verdict};
 
 /// The conditions of a match, such as `-m conntrack --ctstate NEW`.
-pub(crate) fn conditions(name: &str, revision: u32, data: &[u8]) -> Vec<Condition> {
+pub(crate) fn conditions(
+    name: &str,
+    revision: u32,
+    data: &[u8],
+    version: IpVersion,
+) -> Vec<Condition> {
     let known = match (name, revision) {
         ("comment", _) => Some(Vec::new()),
-        (
-            "bpf" | "hashlimit" | "length" | "limit" | "quota" | "statistic" | "string" | "u32",
-            _,
-        ) => Some(vec![Condition::PerPacket]),
+        ("bpf" | "length" | "statistic" | "string" | "u32", _) => Some(vec![Condition::PerPacket]),
+        ("hashlimit" | "limit" | "quota", _) => Some(vec![Condition::RateLimit]),
         ("tcp", 0) => tcp(data),
         ("udp", 0) => data.get(8).and_then(|inverted| ports(data, *inverted)),
         ("multiport", 1) => multiport(data),
         ("state", 0) => data.get(..4).map(|bits| any_bit(Field::State, bits, false)),
         ("conntrack", 2 | 3) => conntrack(revision, data),
         ("addrtype", 1) => address_type(data),
+        ("iprange", 1) => address_ranges(data, version),
+        ("mark" | "connmark", 1) => mark(data),
+        ("pkttype", 0) => packet_type(data),
+        ("recent", _) => recent(data),
         ("set", 1..) => Some(vec![set_membership(data)]),
         ("rpfilter", _) => Some(vec![Condition::ReversePath]),
         _ => None,
@@ -141,10 +148,67 @@ fn address_type(data: &[u8]) -> Option<Vec<Condition>> {
     Some(any_bit(Field::DestinationTypeBit, &bits, flags != 0))
 }
 
+/// `struct xt_iprange_mtinfo`, which has four addresses of 16 bytes each, and then the flags.
+fn address_ranges(data: &[u8], version: IpVersion) -> Option<Vec<Condition>> {
+    let (source, len) = if version == IpVersion::V4 {
+        (12, 4)
+    } else {
+        (8, 16)
+    };
+    let flags = *data.get(64)?;
+
+    // The same bits in the upper half of the flags negate a range.
+    let mut conditions = Vec::new();
+    for (flag, start, offset) in [(1, 0, source), (2, 32, source + len)] {
+        if flags & flag != 0 {
+            let first = data.get(start..start + len)?;
+            let last = data.get(start + 16..start + 16 + len)?;
+            conditions.push(Condition::InRanges {
+                field: Field::Network { offset, len },
+                mask: vec![0xff; len],
+                ranges: vec![ByteRange::inclusive(first, last)],
+                is_negated: flags & (flag << 4) != 0,
+            });
+        }
+    }
+    Some(conditions)
+}
+
+/// `struct xt_mark_mtinfo1`, which has a value, a mask and the negation.
+fn mark(data: &[u8]) -> Option<Vec<Condition>> {
+    let is_negated = *data.get(8)? != 0;
+    Some(vec![Condition::equals(
+        Field::Mark,
+        data.get(..4)?,
+        data.get(4..8)?,
+        is_negated,
+    )])
+}
+
+/// `struct xt_pkttype_info`, which has two integers: the type and the negation.
+fn packet_type(data: &[u8]) -> Option<Vec<Condition>> {
+    let value = u8::try_from(u32::from_ne_bytes(*data.first_chunk()?)).ok()?;
+    let is_negated = data.get(4..8)? != [0; 4];
+    Some(vec![Condition::equals(
+        Field::PacketType,
+        &[value],
+        &[0xff],
+        is_negated,
+    )])
+}
+
+/// `struct xt_recent_mtinfo`. `--set` always matches, and the other commands only match a listed client.
+fn recent(data: &[u8]) -> Option<Vec<Condition>> {
+    const SET: u8 = 2;
+
+    let [command, inverted] = *data.get(8..)?.first_chunk()?;
+    ((command == SET) == (inverted == 0)).then(|| vec![Condition::Likely])
+}
+
 /// `struct xt_set_info`, whose fourth byte has the flag that negates the match.
 fn set_membership(data: &[u8]) -> Condition {
     match data.get(3) {
-        Some(flags) if flags & 1 != 0 => Condition::NotInSet,
+        Some(flags) if flags & 1 != 0 => Condition::Likely,
         Some(_) | None => Condition::Unknown,
     }
 }

@@ -210,8 +210,13 @@ impl Decoder<'_> {
                 let name = find_str(data, NFTA_MATCH_NAME)?;
                 let revision = find_u32(data, NFTA_MATCH_REV)?;
                 let info = find(data, NFTA_MATCH_INFO)?;
+                let version = if self.table.family == Family::Ip6 {
+                    IpVersion::V6
+                } else {
+                    IpVersion::V4
+                };
                 self.conditions
-                    .extend(matches::conditions(&name, revision, info));
+                    .extend(matches::conditions(&name, revision, info, version));
             }
             "target" => self.add_rule(None, matches::verdict(&find_str(data, NFTA_TARGET_NAME)?)?),
             "immediate" => self.add_rule(None, verdict(find(data, NFTA_IMMEDIATE_DATA)?)?),
@@ -407,12 +412,24 @@ fn unknown_condition(instruction: &str, data: &[u8]) -> Condition {
     let key = find_u32(data, NFTA_META_KEY);
     let flags = find_u32(data, NFTA_LOOKUP_FLAGS).unwrap_or(0);
     match instruction {
-        "lookup" if flags & NFT_LOOKUP_F_INV != 0 => Condition::NotInSet,
-        "hash" | "inner" | "limit" | "numgen" | "payload" | "quota" => Condition::PerPacket,
+        "lookup" if flags & NFT_LOOKUP_F_INV != 0 => Condition::Likely,
+        "limit" | "quota" => Condition::RateLimit,
+        "dynset" if find(data, NFTA_DYNSET_EXPR).is_some_and(is_limit) => Condition::RateLimit,
+        "objref" if find_u32(data, NFTA_OBJREF_IMM_TYPE) == Some(NFT_OBJECT_LIMIT) => {
+            Condition::RateLimit
+        }
+        // These only store something.
+        "dynset" | "immediate" | "last" => Condition::Likely,
+        "meta" | "ct" if find(data, NFTA_META_DREG).is_none() => Condition::Likely,
+        "hash" | "inner" | "numgen" | "payload" => Condition::PerPacket,
         "meta" if matches!(key, Some(NFT_META_LEN | NFT_META_PRANDOM)) => Condition::PerPacket,
         "fib" if is_reverse_path(data) => Condition::ReversePath,
         _ => Condition::Unknown,
     }
+}
+
+fn is_limit(instruction: &[u8]) -> bool {
+    find_str(instruction, NFTA_EXPR_NAME).is_some_and(|name| name.ends_with("limit"))
 }
 
 fn empty_table(key: TableKey, base_chains: Vec<BaseChain>) -> Table {
@@ -491,6 +508,9 @@ fn load(instruction: &str, data: &[u8]) -> Option<(u32, Field, usize)> {
         ("meta", NFT_META_OIF) => (Field::OutputIndex, 4),
         ("meta", NFT_META_NFPROTO) => (Field::Family, 1),
         ("meta", NFT_META_L4PROTO) => (Field::Protocol, 1),
+        ("meta", NFT_META_PROTOCOL) => (Field::EtherType, 2),
+        ("meta", NFT_META_PKTTYPE) => (Field::PacketType, 1),
+        ("meta", NFT_META_MARK) | ("ct", NFT_CT_MARK) => (Field::Mark, 4),
         ("ct", NFT_CT_STATE) => (Field::State, 4),
         ("ct", NFT_CT_STATUS) => (Field::Status, 4),
         ("ct", NFT_CT_PROTO_DST) if is_original => (Field::OriginalPort, 2),

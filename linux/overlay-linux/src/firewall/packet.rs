@@ -66,7 +66,12 @@ pub(crate) enum Field {
     InputIndex,
     OutputIndex,
     Family,
+    EtherType,
     Protocol,
+    /// Who the frame is addressed to.
+    PacketType,
+    /// The mark of the packet or of its connection.
+    Mark,
     /// `ct state`, and `-m state`.
     State,
     /// `ct status`.
@@ -144,7 +149,10 @@ impl Packet {
                 self.output.as_ref().map_or(0, |device| device.index),
             )),
             Field::Family => Some(vec![self.family()]),
+            Field::EtherType => Some(self.ether_type().to_be_bytes().to_vec()),
             Field::Protocol => Some(vec![self.protocol()]),
+            Field::PacketType => Some(vec![libc::PACKET_HOST]),
+            Field::Mark => None,
             Field::State => Some(number(self.state_bit(NFT_UNTRACKED))),
             Field::Status => Some(number(self.dnat_bit(IPS_DST_NAT))),
             Field::StateAndNat => Some(number(
@@ -162,6 +170,13 @@ impl Packet {
         match self.version {
             IpVersion::V4 => 2,
             IpVersion::V6 => 10,
+        }
+    }
+
+    const fn ether_type(&self) -> u16 {
+        match self.version {
+            IpVersion::V4 => 0x0800,
+            IpVersion::V6 => 0x86dd,
         }
     }
 

@@ -46,12 +46,14 @@ pub(crate) enum Condition {
         is_negated: bool,
     },
     Unknown,
-    /// Unknown, and true for whatever is missing from a set that we have not read.
-    NotInSet,
+    /// Unknown, but true for most packets, such as not being in a set that we have not read.
+    Likely,
     /// Unknown, except that it reads this field.
     DependsOn(Field),
-    /// Unknown, and different for the packets between two hosts, such as a length or a rate limit.
+    /// Unknown, and different for the packets between two hosts, such as their length.
     PerPacket,
+    /// The same, and decided by how many packets have come before.
+    RateLimit,
     /// Unknown, and decided by the route back to the packet's source.
     ReversePath,
 }
@@ -373,9 +375,15 @@ impl Condition {
             } => ranges.iter().any(|range| range.splits(Vxlan::SOURCE_PORTS)),
             // Setting the DSCP reads the bits around it.
             Self::DependsOn(Field::Network { offset: 0, len: 2 }) => false,
-            Self::DependsOn(Field::Transport { offset: 0, .. }) | Self::PerPacket => true,
+            Self::DependsOn(Field::Transport { offset: 0, .. })
+            | Self::PerPacket
+            | Self::RateLimit => true,
+            Self::InRanges {
+                field: Field::Mark, ..
+            }
+            | Self::DependsOn(Field::Mark) => false,
             Self::InRanges { field, .. } | Self::DependsOn(field) => packet.load(*field).is_none(),
-            Self::Unknown | Self::NotInSet | Self::ReversePath => false,
+            Self::Unknown | Self::Likely | Self::ReversePath => false,
         }
     }
 
@@ -390,6 +398,11 @@ impl Condition {
     }
 
     pub(super) fn holds_for(&self, packet: &Packet) -> Option<bool> {
+        self.holds_with(|field| packet.load(field))
+    }
+
+    /// `load` returns the bytes of a field, or `None` if they are not known.
+    pub(super) fn holds_with(&self, load: impl Fn(Field) -> Option<Vec<u8>>) -> Option<bool> {
         let Self::InRanges {
             field,
             mask,
@@ -400,7 +413,7 @@ impl Condition {
             return None;
         };
 
-        let value = masked(&packet.load(*field)?, mask);
+        let value = masked(&load(*field)?, mask);
         Some(ranges.iter().any(|range| range.contains(&value)) != *is_negated)
     }
 }
@@ -441,4 +454,4 @@ pub(crate) fn masked(value: &[u8], mask: &[u8]) -> Vec<u8> {
 }
 
 /// nf_tables allows 16 levels of chains.
-pub(super) const MAX_DEPTH: usize = 16;
+const MAX_DEPTH: usize = 16;

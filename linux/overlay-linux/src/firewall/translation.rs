@@ -9,7 +9,7 @@ use nix::libc;
 
 use super::{
     packet::Field,
-    rules::{ByteRange, Condition},
+    rules::{ByteRange, Condition, masked},
 };
 use crate::{
     link::IpVersion,
@@ -43,7 +43,7 @@ impl Match {
             return None;
         };
         if matches!(field, Field::InputName | Field::InputIndex) {
-            return Self::of_devices(*field, ranges, *is_negated);
+            return Self::of_devices(*field, mask, ranges, *is_negated);
         }
 
         // A rule may read only some bytes of a field, such as the first three of an address for a /24.
@@ -79,7 +79,12 @@ impl Match {
         })
     }
 
-    fn of_devices(field: Field, ranges: &[ByteRange], is_negated: bool) -> Option<Self> {
+    fn of_devices(
+        field: Field,
+        mask: &[u8],
+        ranges: &[ByteRange],
+        is_negated: bool,
+    ) -> Option<Self> {
         if is_negated && ranges.len() > MAX_EXCLUDED_DEVICES {
             return None;
         }
@@ -87,7 +92,10 @@ impl Match {
         let (field, devices): (_, Option<_>) = if field == Field::InputName {
             (
                 nft::Field::IifName,
-                ranges.iter().map(device_name).collect(),
+                ranges
+                    .iter()
+                    .map(|range| device_name(range, mask))
+                    .collect(),
             )
         } else {
             (nft::Field::Iif, ranges.iter().map(device_index).collect())
@@ -239,21 +247,16 @@ fn complement(mut ranges: Vec<RangeInclusive<u128>>, max: u128) -> Vec<RangeIncl
 }
 
 /// A name, which ends with `*` if the range also has the longer names that begin with it.
-fn device_name(range: &ByteRange) -> Option<Value> {
+fn device_name(range: &ByteRange, mask: &[u8]) -> Option<Value> {
     let Bound::Included(start) = &range.0 else {
         return None;
     };
     let name = start.split(|byte| *byte == 0).next()?;
 
-    // A comparison of a prefix has no terminating zero, and a set stores a prefix as an interval.
-    let mut longer = start.clone();
-    let is_prefix = match longer.get_mut(name.len()) {
-        Some(terminator) => {
-            *terminator = b'a';
-            range.contains(&longer)
-        }
-        None => true,
-    };
+    // A comparison of a prefix leaves out the terminating zero, and a set stores a prefix as an interval.
+    let mut longer = [name, b"a"].concat();
+    longer.resize(libc::IFNAMSIZ, 0);
+    let is_prefix = range.contains(&masked(&longer, mask));
 
     let name = str::from_utf8(name).ok()?;
     let pattern = format!("{name}{}", if is_prefix { "*" } else { "" });

@@ -135,6 +135,7 @@ pub(crate) const NFTA_COUNTER_PACKETS: u16 = 2;
 pub(crate) const NFTA_DYNSET_SET_NAME: u16 = 1;
 pub(crate) const NFTA_DYNSET_OP: u16 = 3;
 pub(crate) const NFTA_DYNSET_SREG_KEY: u16 = 4;
+pub(crate) const NFTA_DYNSET_EXPR: u16 = 7;
 pub(crate) const NFT_DYNSET_OP_UPDATE: u32 = 1;
 
 pub(crate) const NFTA_MATCH_NAME: u16 = 1;
@@ -190,6 +191,7 @@ pub(crate) const NFTA_LOOKUP_FLAGS: u16 = 5;
 
 pub(crate) const NFTA_OBJREF_IMM_TYPE: u16 = 1;
 pub(crate) const NFT_OBJECT_COUNTER: u32 = 1;
+pub(crate) const NFT_OBJECT_LIMIT: u32 = 4;
 
 pub(crate) const NFT_PAYLOAD_LL_HEADER: u32 = 0;
 pub(crate) const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;

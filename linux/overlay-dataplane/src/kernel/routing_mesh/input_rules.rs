@@ -14,11 +14,20 @@ use overlay_linux::{
 use super::{DNAT_PRIORITY, TABLE, entry, port_maps};
 use crate::model::{gateway::GatewayBridge, ip_fields::IpFields, link_names::GATEWAY_BRIDGE};
 
+/// What to do with the clients that have to pass input rules.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Admission {
+    ByTranslation,
+    /// Refuses them all, because the kernel has rejected the translation.
+    Nobody,
+}
+
 /// Adds the chains to the mesh's tables. While the firewall is unknown, they refuse all outside clients.
 pub(crate) fn add_chains(
     ruleset: &mut Ruleset,
     firewall: Option<&Firewall>,
     gateway: GatewayBridge,
+    admission: Admission,
 ) {
     for &ip in gateway.ip_versions() {
         let table = ruleset.table(ip.table(TABLE));
@@ -30,19 +39,17 @@ pub(crate) fn add_chains(
         });
         let entries = match firewall.map(|firewall| firewall.filter_of_published_ports(ip.version))
         {
-            Some(Some(filter)) => filter.add_chains(table, &skip_dnat),
-            Some(None) => Vec::new(),
-            None => vec![vec![Rule::new().then(skip_dnat)]],
+            Some(None) => continue,
+            Some(Some(filter)) if admission == Admission::ByTranslation => {
+                filter.add_chains(table, &skip_dnat)
+            }
+            Some(Some(_)) | None => vec![vec![Rule::new().then(skip_dnat)]],
         };
         add_base_chains(table, ip, entries);
     }
 }
 
 fn add_base_chains(table: &mut Table, ip: IpFields, entries: Vec<Vec<Rule>>) {
-    if entries.is_empty() {
-        return;
-    }
-
     for (number, rules) in entries.into_iter().enumerate() {
         let mut chain = outside_clients(ip, Hook::Prerouting, DNAT_PRIORITY - 1);
         chain.rules.extend(rules);

@@ -6,14 +6,13 @@
 use overlay_linux::{
     link::IpVersion,
     nft::{
-        BaseChain, Chain, Expression, Field, Hook, Reject, Rule, Ruleset, Set, Statement, Table,
-        Type, Verdict,
+        BaseChain, Chain, Field, Hook, Reject, Rule, Ruleset, Set, Statement, Table, Type, Verdict,
     },
 };
 
 use super::{
     TABLE,
-    entry::{KEPT, kept_ports},
+    entry::{KEPT, for_other_program, kept_ports},
     port_maps::{self, PORTS, protocol_and_port},
 };
 use crate::{
@@ -80,17 +79,11 @@ fn add_chain<'a>(
     let is_open = Rule::new()
         .when(Field::L4Protocol, Protocol::Tcp.number())
         .when_any_bit(Field::CtState, Field::ESTABLISHED);
-    let socket = [
-        ip.destination,
-        Field::L4Protocol,
-        Field::TransportDestination,
-    ];
-    let is_kept = Rule::new().when_in_set(Expression::concat(socket), KEPT);
 
     // The reset only matches TCP, so other protocols fall through to the ICMP error.
     let refusal = Chain::regular()
         .rule(is_open.verdict(Verdict::Accept))
-        .rule(is_kept.verdict(Verdict::Accept))
+        .rule(for_other_program(ip).verdict(Verdict::Accept))
         .rule(exception)
         .rule(Rule::new().then(Statement::Reject(Reject::TcpReset)))
         .rule(Rule::new().then(Statement::Reject(Reject::PortUnreachable)));

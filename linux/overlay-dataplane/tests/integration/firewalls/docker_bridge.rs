@@ -16,6 +16,10 @@ fn a_drop_for_dockers_bridge_is_found_until_the_printed_rules_are_added() {
             "-I DOCKER-USER 2 -o swarm-ingress -j REJECT",
         ),
         (
+            "for rule in 'INPUT -i swarm-gateway' 'DOCKER-USER -i docker_gwbridge'; do iptables-nft -A $rule -j DROP; done",
+            "-I DOCKER-USER -i swarm-gateway -j DROP",
+        ),
+        (
             "iptables-legacy -N deny; iptables-legacy -A deny -j DROP; iptables-legacy -A INPUT -i docker_gwbridge -j deny",
             "iptables-legacy -I INPUT -i swarm-gateway -j deny",
         ),

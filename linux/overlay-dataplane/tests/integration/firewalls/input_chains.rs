@@ -67,6 +67,21 @@ fn ports_follow_the_devices_addresses_and_ports_of_input_rules() {
             &[HOST_PORT, REMOTE],
             &PORTS,
         ),
+        (
+            "meta protocol ip6 meta mark != 1 th dport 8081 drop; meta pkttype host accept",
+            &PORTS,
+            &[LOCAL, REMOTE],
+        ),
+        (
+            "meta length 1400 accept; th dport 8082 meta mark set 1 ct mark set 2 accept",
+            &[LOCAL],
+            &[LOCAL],
+        ),
+        (
+            "th dport 8083 meter rate { th sport limit rate 9/second } accept",
+            &[REMOTE],
+            &[REMOTE],
+        ),
     ] {
         // A set of this size is not read.
         site.set_rules(&format!(
@@ -99,6 +114,80 @@ fn a_refused_client_gets_the_firewalls_answer_and_never_another_program() {
     );
     site.expect_open(&[HOST_PORT, LOCAL], &[HOST_PORT, LOCAL]);
     site.expect_error(IPV4, ErrorKind::TimedOut);
+}
+
+#[test(slow, namespaces, programs("nft", "iptables-nft", "iptables-legacy"))]
+fn an_ordinary_client_meets_the_extensions_of_iptables() {
+    let site = Site::new();
+
+    for (rules, open) in [
+        (
+            ["-i eth+ -j DROP", "-i wg+ -j DROP", "! -i eth+ -j DROP"],
+            &[LOCAL, REMOTE][..],
+        ),
+        (
+            [
+                "",
+                "-m iprange ! --src-range 192.0.2.1-192.0.2.99 -j DROP",
+                "-m mark ! --mark 1 -j DROP",
+            ],
+            &[HOST_PORT, LOCAL],
+        ),
+        (
+            [
+                "-m iprange --src-range 192.0.2.99-192.0.2.99 -j DROP",
+                "-m pkttype --pkt-type unicast -j DROP",
+                "",
+            ],
+            &[REMOTE],
+        ),
+        (
+            [
+                "-m recent --rcheck --name other -j DROP",
+                "-m recent --set -j DROP",
+                "",
+            ],
+            &[HOST_PORT, REMOTE],
+        ),
+    ] {
+        let mut script = "iptables-legacy -F".to_owned();
+        for protocol in ["tcp", "udp"] {
+            for (port, rule) in PORTS.iter().zip(rules).filter(|(_, rule)| !rule.is_empty()) {
+                script +=
+                    &format!("; iptables-legacy -A INPUT -p {protocol} --dport {port} {rule}");
+            }
+        }
+
+        // Only the change of nf_tables that follows is announced.
+        shell(site.host(), &script);
+        site.set_rules("");
+        site.expect_open(open, &PORTS);
+    }
+}
+
+#[test(namespaces, programs("nft"))]
+fn rules_that_the_kernel_rejects_in_translation_close_the_ports_and_are_reported() {
+    let site = Site::new();
+
+    // The chains are nested as deeply as the kernel allows, and the translation needs one more level.
+    let mut script = "nft 'table ip filter { chain c15 { tcp dport 22 drop; };".to_owned();
+    for level in (1..15).rev() {
+        script += &format!("chain c{level} {{ jump c{}; }};", level + 1);
+    }
+    shell(
+        site.host(),
+        &(script + "chain input { type filter hook input priority 0; jump c1; }; }'"),
+    );
+
+    site.expect_open(&[], &PORTS);
+    let report = site.cluster.sync(0);
+    assert!(
+        report.failures[0].to_string().contains("input rules"),
+        "{report:?}"
+    );
+
+    site.set_rules("");
+    site.expect_open(&PORTS, &PORTS);
 }
 
 #[test(namespaces, programs("ip", "nft"))]
