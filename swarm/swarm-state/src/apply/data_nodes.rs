@@ -54,7 +54,7 @@ impl State {
         }
 
         if let Some(nodes) = self.data_nodes.remove(&service.id) {
-            self.left_data.insert(&service.spec, nodes);
+            self.left_data.insert(service.id, &service.spec, nodes);
         }
     }
 

@@ -45,7 +45,7 @@ impl State {
             }),
         };
         self.allocate_and_store(service, spec)?;
-        if let Some(nodes) = self.left_data.claim(spec) {
+        if let Some(nodes) = self.left_data.claim(id, spec) {
             self.data_nodes.insert(id, nodes);
         }
 

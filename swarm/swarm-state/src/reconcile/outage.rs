@@ -181,7 +181,8 @@ fn silent_node<'s>(state: &'s State, task: &Task) -> Option<&'s Node> {
     (node.status.state == NodeState::Down && is_on_node(task)).then_some(node)
 }
 
-fn is_on_node(task: &Task) -> bool {
+/// Whether the task has been assigned to its node and has not ended there.
+pub(super) fn is_on_node(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.has_ended()
 }
 

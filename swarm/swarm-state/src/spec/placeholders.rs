@@ -150,7 +150,7 @@ impl<'a> Placeholders<'a> {
             return Ok(template.to_owned());
         }
 
-        let hostname = fill(&Evaluator::new(self.context(), HOSTNAME_BUDGET), template)?;
+        let hostname = fill(&Evaluator::new(self.context(), NAME_BUDGET), template)?;
         if hostname.len() > MAX_HOSTNAME_LEN {
             return Err(PlaceholderError::Field {
                 text: shorten(template),
@@ -158,6 +158,14 @@ impl<'a> Placeholders<'a> {
             });
         }
         Ok(hostname)
+    }
+
+    /// The name of a mount's volume or directory. `None` if its template is invalid or too expensive for a manager.
+    pub(crate) fn mount_source(&self, mount: &Mount) -> Option<String> {
+        if !has_actions(&mount.source) {
+            return Some(mount.source.clone());
+        }
+        fill(&Evaluator::new(self.context(), NAME_BUDGET), &mount.source).ok()
     }
 
     /// The value of `.` at the start of a template.
@@ -263,7 +271,8 @@ fn shorten(text: &str) -> String {
 pub(crate) const MAX_HOSTNAME_LEN: usize = 253;
 /// For one secret or config, or for the environment and the mounts of a task together.
 const BUDGET: usize = 32 << 20;
-const HOSTNAME_BUDGET: usize = 256 << 10;
+/// For a host name or the source of a mount, when a manager fills it.
+const NAME_BUDGET: usize = 256 << 10;
 const MAX_QUOTED_LEN: usize = 200;
 
 #[cfg(test)]

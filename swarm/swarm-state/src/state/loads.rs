@@ -37,6 +37,9 @@ pub(crate) struct Load {
 struct Failure {
     service: ServiceId,
     spec_version: u64,
+    slot: u64,
+    /// False if the node could not start the task's program.
+    has_run: bool,
     ended_at: Timestamp,
 }
 
@@ -127,6 +130,8 @@ impl Loads {
                 load.failures.push(Failure {
                     service: task.service_id,
                     spec_version: task.spec_version,
+                    slot: task.slot,
+                    has_run: task.status.state == TaskState::Failed && task.was_started(),
                     ended_at,
                 });
             }
@@ -150,20 +155,29 @@ impl Loads {
     /// Counts the recent failures of tasks with this specification on a node. Returns 0 below the
     /// threshold.
     pub(crate) fn recent_failures(&self, node: NodeId, task: &Task) -> usize {
-        let recent = self
-            .on(node)
-            .failures
-            .iter()
-            .filter(|failure| failure.service == task.service_id)
-            .filter(|failure| failure.spec_version == task.spec_version)
-            .filter(|failure| self.now.since(failure.ended_at) < FAILURE_WINDOW)
-            .count();
-
+        let recent = self.failures(node, task).count();
         if recent < self.min_failures {
             0
         } else {
             recent
         }
+    }
+
+    /// Whether a node keeps failing the tasks of this slot before their program runs.
+    pub(crate) fn cannot_start(&self, node: NodeId, task: &Task) -> bool {
+        let failed_starts = self
+            .failures(node, task)
+            .filter(|failure| failure.slot == task.slot && !failure.has_run);
+        failed_starts.count() >= self.min_failures
+    }
+
+    fn failures(&self, node: NodeId, task: &Task) -> impl Iterator<Item = &Failure> {
+        self.on(node)
+            .failures
+            .iter()
+            .filter(|failure| failure.service == task.service_id)
+            .filter(|failure| failure.spec_version == task.spec_version)
+            .filter(|failure| self.now.since(failure.ended_at) < FAILURE_WINDOW)
     }
 }
 

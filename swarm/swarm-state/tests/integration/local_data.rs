@@ -95,9 +95,7 @@ fn a_replica_returns_after_each_kind_of_replacement_whatever_its_predecessor_hol
 fn neither_a_crash_loop_nor_a_short_history_nor_a_snapshot_loses_the_node() {
     for limit in [0, 1, 5] {
         let (mut world, service) = database(json!({}));
-        world.edit(|state| {
-            state["cluster"]["spec"]["Orchestration"]["TaskHistoryRetentionLimit"] = limit.into();
-        });
+        set_history_limit(&mut world, limit);
         assert!(world.state.history_limit() <= Some(limit.max(1)));
 
         for program in ["false", "missing", "v2"] {
@@ -198,6 +196,60 @@ fn the_rollback_of_an_update_that_failed_on_another_node_finds_the_data() {
 }
 
 #[test]
+fn only_a_replica_without_a_volume_leaves_a_node_that_cannot_start_it() {
+    for limit in [0, 1, 5, 20] {
+        for (source, end, moves) in [
+            ("/logs", TaskState::Rejected, true),
+            ("/logs", TaskState::Failed, true),
+            ("data", TaskState::Rejected, false),
+            ("data", TaskState::Failed, false),
+        ] {
+            let (mut world, service) = database(mounting("db", source));
+            set_history_limit(&mut world, limit);
+
+            crash(&mut world, service);
+            for _ in 0..10 {
+                fail_next_start(&mut world, service, end);
+            }
+            world.run_for(SECOND * 30);
+
+            let has_moved = place(&world, service) == world.nodes[1];
+            assert_eq!(has_moved, moves, "{limit}, {source}, {end}");
+        }
+    }
+}
+
+#[test]
+fn a_bind_mount_stays_through_crashes_and_a_few_rejections() {
+    let (mut world, service) = database(mounting("db", "/srv"));
+    for _ in 0..10 {
+        crash(&mut world, service);
+        world.run_for(SECOND * 10);
+        assert_eq!(place(&world, service), world.nodes[0]);
+    }
+
+    crash(&mut world, service);
+    for _ in 0..2 {
+        fail_next_start(&mut world, service, TaskState::Rejected);
+    }
+    world.run_for(SECOND * 30);
+    assert_eq!(place(&world, service), world.nodes[0]);
+}
+
+#[test]
+fn a_bind_mount_returns_once_a_mistyped_image_is_corrected() {
+    for seconds in (30..90).step_by(10) {
+        let (mut world, service) = database(mounting("db", "/srv"));
+        world.update_service(service, |spec| image(spec, "missing"));
+        world.run_for(SECOND * seconds);
+
+        world.update_service(service, |spec| image(spec, "v2"));
+        world.run_for(SECOND * 30);
+        assert_eq!(place(&world, service), world.nodes[0], "{seconds}");
+    }
+}
+
+#[test]
 fn it_waits_five_minutes_for_a_reboot() {
     let (mut waiting, service) = database(json!({}));
     let node = waiting.nodes[0];
@@ -277,6 +329,11 @@ fn a_new_service_finds_the_data_of_a_removed_one_by_its_name_or_its_volume() {
         ("/srv", "db", "/srv", true),
         ("data", "postgres", "data", true),
         ("data", "postgres", "other", false),
+        (OWN_VOLUME, "postgres", OWN_VOLUME, false),
+        (OWN_VOLUME, "postgres", "db-data", true),
+        ("postgres-data", "postgres", OWN_VOLUME, true),
+        ("{{.Task.Slot}}", "postgres", "{{ .Task.Slot }}", true),
+        ("{{.Task.ID}}", "postgres", "{{.Task.ID}}", false),
     ] {
         let (mut world, service) = database(mounting("db", old));
         world.ok(Operation::RemoveService { id: service });
@@ -303,6 +360,25 @@ fn a_new_service_waits_until_the_removed_one_has_stopped_writing() {
 
     world.settle();
     assert_eq!(place(&world, service), world.nodes[0]);
+}
+
+#[test]
+fn a_new_service_waits_only_for_a_volume_whose_filled_name_it_shares() {
+    let by_id = "{{.Service.ID}}";
+    let by_node = "{{.Node.ID}}";
+    for (old, new, waits) in [
+        (OWN_VOLUME, "db-data", true),
+        (by_node, by_node, true),
+        (by_id, by_id, false),
+    ] {
+        let (mut world, removed) = database(mounting("db", old));
+        world.ok(Operation::RemoveService { id: removed });
+        let service = world.create_service(mounting("db", new));
+
+        while world.plan() > 0 {}
+        let task = world.state.tasks_of(service).next().unwrap();
+        assert_eq!(task.node_id.is_none(), waits, "{old}, {new}");
+    }
 }
 
 #[test]
@@ -359,6 +435,26 @@ fn crash(world: &mut World, service: ServiceId) {
     world.report(task(world, service).id, TaskState::Failed);
 }
 
+/// Ends the replica's next task before its program runs, if that task is assigned to the first node.
+fn fail_next_start(world: &mut World, service: ServiceId, end: TaskState) {
+    world.now = world.now.plus(SECOND * 5);
+    while world.plan() > 0 {}
+
+    let next = world
+        .state
+        .tasks_of(service)
+        .find(|task| task.should_run() && !task.has_ended());
+    if let Some(task) = next.filter(|task| task.node_id == Some(world.nodes[0])) {
+        world.report(task.id, end);
+    }
+}
+
+fn set_history_limit(world: &mut World, limit: usize) {
+    world.edit(|state| {
+        state["cluster"]["spec"]["Orchestration"]["TaskHistoryRetentionLimit"] = limit.into();
+    });
+}
+
 fn roll_back(world: &mut World, id: ServiceId) {
     let service = world.state.service(id).unwrap();
     world.ok(Operation::UpdateService {
@@ -410,4 +506,5 @@ const REPLACEMENTS: [(&str, Replace); 5] = [
         world.scale(service, 1);
     }),
 ];
+const OWN_VOLUME: &str = "{{.Service.Name}}-data";
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! Sends a replica back to the node whose disk has its data, because anywhere else it would start with empty volumes.
 //!
-//! That outranks the spreading of tasks, placement preferences and recent failures. If the node cannot take
+//! That outranks the spreading of tasks, placement preferences and recent crashes. If the node cannot take
 //! the task for a reason that usually passes, the task waits for a limited time.
 
 use std::time::Duration;
@@ -12,9 +12,9 @@ use super::{
 use crate::object::{Node, Task, TaskState};
 use crate::reconcile::builder::PlanBuilder;
 use crate::reconcile::dirty::is_dirty;
-use crate::reconcile::outage::{REPORT_TIMEOUT, grace_end};
+use crate::reconcile::outage::{REPORT_TIMEOUT, grace_end, is_on_node};
 use crate::reconcile::start::STOP_TIMEOUT;
-use crate::spec::{Availability, MountKind, NodeState, shutdown_delay};
+use crate::spec::{Availability, Labels, MountKind, NodeState, Placeholders, shutdown_delay};
 use crate::state::loads::{Load, Loads};
 use crate::{NodeId, State, Timestamp};
 
@@ -39,6 +39,13 @@ impl<'a> Return<'a> {
         } = *plan;
         let task = demand.task;
         let node = state.data_node(task)?;
+
+        // Another node refuses a bind mount whose source it lacks, but would create an empty volume. And the
+        // cause may be a mistyped image or a registry's outage, which ends while the task is elsewhere.
+        if !has_volume(task) && loads.cannot_start(node.id, task) {
+            return None;
+        }
+
         let Some(reason) = unfit_reason(state, loads, demand, node) else {
             if is_data_in_use(plan, node, task) {
                 let in_the_way = Vec::new();
@@ -94,15 +101,39 @@ pub(super) fn deadlines(state: &State, task: &Task, deadlines: &mut Vec<Timestam
 /// Whether a task of a removed service is still stopping, and may be writing to the data that this one needs.
 fn is_data_in_use(plan: &PlanBuilder<'_>, node: &Node, task: &Task) -> bool {
     let state = plan.state;
-    stopping_tasks(state, node)
-        .filter(|old| state.service(old.service_id).is_none())
-        .filter(|old| plan.now < stop_deadline(state, old))
-        .flat_map(|old| old.spec.local_mounts())
-        .any(|used| {
-            task.spec
-                .local_mounts()
-                .any(|mount| mount.source == used.source)
+    let mut used = Vec::new();
+    for old in stopping_tasks(state, node).filter(|old| plan.now < stop_deadline(state, old)) {
+        if let Some(removed) = state.removed_services.get(&old.service_id) {
+            used.extend(mount_sources(old, &removed.name, &removed.labels, node));
+        }
+    }
+
+    !used.is_empty()
+        && state.service(task.service_id).is_some_and(|service| {
+            mount_sources(task, &service.spec.name, &service.spec.labels, node)
+                .iter()
+                .any(|source| used.contains(source))
         })
+}
+
+/// The local volumes and directories that a task mounts if it runs on this node.
+fn mount_sources(task: &Task, service_name: &str, labels: &Labels, node: &Node) -> Vec<String> {
+    task.with_placeholders(service_name, labels, &node.description, |values| {
+        let values = Placeholders {
+            node_id: node.id.as_str(),
+            ..*values
+        };
+        task.spec
+            .local_mounts()
+            .filter_map(|mount| values.mount_source(mount))
+            .collect()
+    })
+}
+
+fn has_volume(task: &Task) -> bool {
+    task.spec
+        .local_mounts()
+        .any(|mount| mount.kind() == Some(MountKind::Volume))
 }
 
 /// Whether a task still waits for a node that is away or out of order.
@@ -126,13 +157,8 @@ fn recovery_deadline(state: &State, node: &Node, task: &Task) -> Timestamp {
 /// How long a reboot or the start of an engine may take. Zero if the task is not waiting for either.
 fn recovery_timeout(node: &Node, task: &Task) -> Duration {
     // A bind mount is often on a file system that the hosts share, where waiting for a reboot would only add downtime.
-    let has_volume = task
-        .spec
-        .local_mounts()
-        .any(|mount| mount.kind() == Some(MountKind::Volume));
-
     match (node.description.is_shutting_down, node.status.state) {
-        (true, _) if has_volume => REBOOT_TIMEOUT,
+        (true, _) if has_volume(task) => REBOOT_TIMEOUT,
         (true, _) | (false, NodeState::Down) => Duration::ZERO,
         (false, _) => REPORT_TIMEOUT,
     }
@@ -178,9 +204,9 @@ fn has_room(load: &Load, task: &Task, node: &Node) -> bool {
 }
 
 fn stopping_tasks<'s>(state: &'s State, node: &Node) -> impl Iterator<Item = &'s Task> + use<'s> {
-    state.tasks_on(node.id).filter(|task| {
-        !task.should_run() && task.status.state >= TaskState::Assigned && !task.has_ended()
-    })
+    state
+        .tasks_on(node.id)
+        .filter(|task| !task.should_run() && is_on_node(task))
 }
 
 /// The time after which a task that was told to stop is taken to be stuck.
