@@ -1,6 +1,9 @@
 //! What programs and tools see of containers, on an engine with settings of its own.
 
+use std::fs;
+
 use super::{Host, IDLE};
+use crate::machine::Site;
 
 #[test(slow, root)]
 fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
@@ -31,6 +34,43 @@ fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
     host.stop("poll", "TERM");
 
     check_mounts(&host);
+}
+
+#[test(slow, root)]
+fn the_engines_address_pool_may_cover_the_networks_of_the_swarm() {
+    let site = Site::new();
+    let manager = site.add_machine("manager", &["clients"]);
+    manager.start_daemon();
+    manager.sh("swarm-bin swarm init --advertise-addr eth1
+         docker -H unix:///run/swarm-bin.sock network create -d overlay --subnet 10.0.1.0/24 first
+         docker -H unix:///run/swarm-bin.sock network create -d overlay --subnet 10.1.0.0/16 second
+         swarm-bin backup /run/swarm.backup");
+    let token = manager.sh("swarm-bin swarm join-token -q worker");
+
+    let host = site.add_machine("host", &["docker"]);
+    host.write(
+        "/etc/docker/daemon.json",
+        r#"{"default-address-pools": [{"base": "10.0.0.0/8", "size": 24}]}"#,
+    );
+    let backup = host.path("/run/swarm.backup");
+    fs::copy(manager.path("/run/swarm.backup"), backup).unwrap();
+    host.start_engine();
+    host.start_daemon();
+    host.eventually("swarm-bin info | grep -E '[0-9] at .*docker.sock'");
+
+    // The engine's own bridge has 10.0.0.0/24.
+    let join = format!("swarm join --token {} 192.168.99.1", token.trim());
+    for (command, gateway) in [
+        ("swarm init", "10.0.1.1/24"),
+        (&join, "10.2.0.1/24"),
+        ("restore --rehearse /run/swarm.backup", "10.0.2.1/24"),
+    ] {
+        host.sh(&format!("swarm-bin {command} --advertise-addr eth1"));
+        host.eventually(&format!(
+            "ip -4 address show swarm-gateway | grep -F ' {gateway} '"
+        ));
+        host.sh("swarm-bin swarm leave --force");
+    }
 }
 
 #[test(slow, root)]

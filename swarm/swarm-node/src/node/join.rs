@@ -298,7 +298,7 @@ impl Enrollment<'_> {
             .map_err(|error| RequestError::rpc(RequestErrorKind::FailedPrecondition, error))?;
         check_clock(&location)?;
 
-        let state = self.select_addresses(addr, &location, &ca_pem).await?;
+        let mut state = self.select_addresses(addr, &location, &ca_pem).await?;
 
         // From the inside, masquerading looks just like 1:1 NAT. To tell them apart, keep the gossip
         // port open during the request, and ask the manager to connect to it.
@@ -307,23 +307,37 @@ impl Enrollment<'_> {
         let is_behind_nat =
             state.addresses.control.is_behind_nat() && state.addresses.data_path.is_behind_nat();
 
-        // The route lists could exceed the size limit for unauthenticated messages, so they follow in the
-        // first session.
-        let mut networks = read_networks(state.worker_config(self.config)).await?;
-        networks.attached.clear();
-        networks.routed.clear();
-
-        let request = IssueRequest {
-            csr_pem: self.key.csr_pem.clone(),
-            token: self.token.to_string(),
-            availability: self.availability,
-            networks: Box::new(networks),
-            returning: None,
-            callback_port: is_behind_nat.then_some(port),
-            version: Version::current(),
-        };
         let target = target(&state.addresses, &location);
-        let issued = enrollment::request_certificate(target, &ca_pem, &self.key.key, request).await;
+        let issued = loop {
+            // The route lists could exceed the size limit for unauthenticated messages, so they follow in the
+            // first session.
+            let mut networks = read_networks(state.worker_config(self.config)).await?;
+            networks.attached.clear();
+            networks.routed.clear();
+            let gateway = networks.gateway;
+
+            let request = IssueRequest {
+                csr_pem: self.key.csr_pem.clone(),
+                token: self.token.to_string(),
+                availability: self.availability,
+                networks: Box::new(networks),
+                returning: None,
+                callback_port: is_behind_nat.then_some(port),
+                version: Version::current(),
+            };
+            let issued =
+                enrollment::request_certificate(target, &ca_pem, &self.key.key, request).await;
+
+            // The location only covers the default gateway subnets, not those of the engine's address pools. If the
+            // same range is refused twice, the user has chosen the subnet, or there is no other.
+            let refusal = issued.as_ref().err().zip(gateway);
+            match refusal.and_then(|(error, gateway)| range_to_avoid(error, gateway)) {
+                Some(range) if !state.swarm_networks.contains(&range) => {
+                    state.swarm_networks.push(range);
+                }
+                Some(_) | None => break issued,
+            }
+        };
 
         Ok(Enrolled {
             identity: issued.map_err(failed)?,
@@ -386,6 +400,21 @@ const fn target(addresses: &NodeAddresses, location: &Location) -> DialTarget {
         addr: location.manager,
         source: Some(addresses.control.local),
     }
+}
+
+/// If the manager has refused the subnet of the gateway bridge, returns the /16 around it, because the
+/// swarm's networks and nodes lie close together.
+fn range_to_avoid(error: &EnrollmentError, gateway: IpNet) -> Option<IpNet> {
+    // Only the text tells this refusal from others.
+    let EnrollmentError::Refused { reason, .. } = error else {
+        return None;
+    };
+    if !reason.contains(&format!("the subnet {gateway} of the node's")) {
+        return None;
+    }
+
+    let range = IpNet::new(gateway.addr(), gateway.prefix_len().min(16)).ok()?;
+    Some(range.trunc())
 }
 
 /// Checks that a certificate which the manager issues now would be valid by our clock.

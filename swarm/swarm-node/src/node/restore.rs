@@ -1,5 +1,6 @@
 //! Enters a swarm by restoring its backup.
 
+use ipnet::IpNet;
 use swarm_io::{blocking, files};
 use swarm_state::{NodeId, RequestError, State, epochs::Takeover};
 
@@ -136,7 +137,8 @@ impl RawNode {
         } else {
             backup.header.membership.clone()
         };
-        let state = with_addresses(config, stored, addresses).await?;
+        let mut state = with_addresses(config, stored, addresses).await?;
+        state.swarm_networks.extend(networks_of(&backup.state));
 
         let port = state.manager_addr().port();
         if manager_port.is_some_and(|wanted| wanted != port) {
@@ -224,6 +226,19 @@ impl RawNode {
         live?.check_nothing_is_lost(&state.epoch, RecoverySource::Backup)?;
         are_closed
     }
+}
+
+/// The subnets of the backup's networks and the addresses of its nodes, which the gateway bridge must avoid.
+fn networks_of(backup: &State) -> Vec<IpNet> {
+    let mut networks = Vec::new();
+    for network in backup.networks().values() {
+        networks.extend(network.subnets.iter().map(|subnet| subnet.net));
+    }
+    for node in backup.nodes().values() {
+        let addresses = [node.host_address(), node.data_path_addr];
+        networks.extend(addresses.into_iter().flatten().map(IpNet::from));
+    }
+    networks
 }
 
 /// Returns the manager in the backup whose address this host has, and whose id it can therefore take over. Any

@@ -61,6 +61,7 @@ impl State {
             }
         }
 
+        // A joining node recognises this refusal by the start of its text, and selects another subnet.
         if let Some(gateway) = host.gateway
             && self.is_used_by_swarm(gateway)
         {
