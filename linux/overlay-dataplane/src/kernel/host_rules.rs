@@ -269,10 +269,11 @@ impl HostRules {
     /// Keeps the previous rules if this fails.
     fn read_firewall(&mut self) -> Result<(), DataPlaneFailure> {
         let part = "cannot read the host's firewall, whose input rules apply to published ports";
-        let firewall = Firewall::read().map_err(|error| {
+        let mut firewall = Firewall::read().map_err(|error| {
             DataPlaneFailure::new(FailedObject::OtherProgram, error).in_part(part)
         })?;
 
+        firewall.read_input_sets();
         self.firewall = Some(firewall);
         Ok(())
     }

@@ -34,7 +34,7 @@ impl Firewall {
 
     /// Whether dockerd manages the IPv4 firewall, with iptables or with nftables. It does unless it is
     /// missing, or runs with `"iptables": false`.
-    fn is_managed_by_docker(&self) -> bool {
+    pub(super) fn is_managed_by_docker(&self) -> bool {
         let mut tables = self
             .tables
             .iter()
@@ -63,7 +63,8 @@ impl Firewall {
     }
 
     /// The administrator's rules that drop packets on one `side` of `bridge`, and have no counterpart in their
-    /// chain that does the same for `successor`. A rule that jumps to a chain with a drop counts too.
+    /// chain that does the same for `successor`. A rule that jumps to a chain with a drop counts
+    /// too, and so do the exceptions before them.
     #[must_use]
     pub fn drops_without_counterpart(
         &self,
@@ -84,25 +85,13 @@ impl Firewall {
                 .iter()
                 .filter(|(name, _)| !is_docker_chain(name))
             {
-                let counterparts: Vec<_> = rules
-                    .iter()
-                    .filter(|rule| side.selects(rule, successor))
-                    .collect();
-                for rule in rules {
-                    // Traffic from the bridge back to it is between containers, which have no such path here.
-                    let is_missed = side.selects(rule, bridge)
-                        && !side.opposite().selects(rule, bridge)
-                        && may_drop(table, rule, &mut BTreeSet::new())
-                        && !counterparts.iter().any(|other| side.covers(other, rule));
-                    if is_missed {
-                        found.push(Blocker {
-                            tool: table.tool,
-                            table: table.name_for_tool(),
-                            base_chain: chain.clone(),
-                            rule: Some((chain.clone(), rule.position)),
-                        });
-                    }
-                }
+                let missed = side.missed_rules(table, rules, bridge, successor);
+                found.extend(missed.into_iter().map(|rule| Blocker {
+                    tool: table.tool,
+                    table: table.name_for_tool(),
+                    base_chain: chain.clone(),
+                    rule: Some((chain.clone(), rule.position)),
+                }));
             }
         }
         found.dedup();
@@ -111,6 +100,35 @@ impl Firewall {
 }
 
 impl Side {
+    /// The rules of one chain that have to be repeated for `successor`.
+    fn missed_rules<'t>(
+        self,
+        table: &'t Table,
+        rules: &'t [Rule],
+        bridge: &Device,
+        successor: &Device,
+    ) -> Vec<&'t Rule> {
+        let counterparts: Vec<_> = rules
+            .iter()
+            .filter(|rule| self.selects(rule, successor))
+            .collect();
+
+        // Traffic from the bridge back to it is between containers, which have no such path here.
+        let mut missed: Vec<_> = rules
+            .iter()
+            .filter(|rule| self.selects(rule, bridge) && !self.opposite().selects(rule, bridge))
+            .filter(|rule| !rule.target().is_some_and(is_docker_chain))
+            .filter(|rule| !counterparts.iter().any(|other| self.covers(other, rule)))
+            .collect();
+
+        // The rules before a drop are its exceptions, without which it would drop too much.
+        let last_drop = missed
+            .iter()
+            .rposition(|rule| may_drop(table, rule, &mut BTreeSet::new()));
+        missed.truncate(last_drop.map_or(0, |index| index + 1));
+        missed
+    }
+
     /// Whether the rule names the device, alone, in a list or with a wildcard.
     fn selects(self, rule: &Rule, device: &Device) -> bool {
         let packet = Packet {
@@ -157,22 +175,12 @@ impl Side {
 }
 
 /// The rules that a table's forward hooks lead to, except those in Docker's chains.
-fn forward_rules(table: &Table) -> Vec<&Rule> {
-    let base_chains = table.base_chains_at(&Hook::Forward);
-    let mut pending: Vec<&str> = base_chains.map(|base| base.name.as_str()).collect();
-
-    let mut visited = BTreeSet::new();
-    let mut found = Vec::new();
-    while let Some(chain) = pending.pop() {
-        if !is_docker_chain(chain)
-            && visited.insert(chain)
-            && let Some(rules) = table.chains.get(chain)
-        {
-            pending.extend(rules.iter().filter_map(Rule::target));
-            found.extend(rules);
-        }
-    }
-    found
+fn forward_rules(table: &Table) -> impl Iterator<Item = &Rule> {
+    let names = table.chains_below(&Hook::Forward, is_docker_chain);
+    names
+        .into_iter()
+        .filter_map(|name| table.chains.get(name))
+        .flatten()
 }
 
 fn selects_destination(condition: &Condition, packet: &Packet) -> bool {
@@ -192,7 +200,18 @@ fn selects_destination(condition: &Condition, packet: &Packet) -> bool {
         let is_named = is_address && condition.holds_for(packet) == Some(!is_negated);
         return is_named || is_port(field);
     }
-    matches!(condition, Condition::DependsOn(field) if is_port(field))
+
+    // A set of destinations that we have not read may have the address.
+    matches!(
+        condition,
+        Condition::InLargeSet {
+            field: Field::Network {
+                offset: 16 | 24,
+                ..
+            },
+            ..
+        }
+    ) || matches!(condition, Condition::DependsOn(field) if is_port(field))
 }
 
 fn may_drop<'t>(table: &'t Table, rule: &'t Rule, visited: &mut BTreeSet<&'t str>) -> bool {

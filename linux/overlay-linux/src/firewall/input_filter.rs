@@ -21,7 +21,7 @@ use crate::{
 ///
 /// Conditions on the incoming device, addresses, protocols and ports are kept. For the others, the client
 /// is assumed to be an ordinary one: it has no mark, is within any rate limit, and is in none of the sets
-/// that we do not read, such as ipsets.
+/// that have not been [read](Firewall::read_input_sets).
 #[derive(Debug)]
 pub struct InputFilter {
     version: IpVersion,
@@ -30,6 +30,43 @@ pub struct InputFilter {
 }
 
 impl Firewall {
+    /// Reads the ipsets and the long named sets of addresses that a [`filter_of_published_ports`](Self::filter_of_published_ports)
+    /// would use. That can take a while, and is not needed to judge an ordinary client.
+    pub fn read_input_sets(&mut self) {
+        let skips_ipv4 = self.is_managed_by_docker();
+
+        for table in &mut self.tables {
+            let names = table.chains_below(&Hook::Input, |_| false);
+            let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
+
+            let chains = table
+                .chains
+                .iter_mut()
+                .filter(|(name, _)| names.contains(name));
+            for condition in chains
+                .flat_map(|(_, rules)| rules)
+                .flat_map(|rule| &mut rule.conditions)
+            {
+                if let Condition::InLargeSet {
+                    field,
+                    mask,
+                    set,
+                    is_negated,
+                } = condition
+                    && !(skips_ipv4 && mask.len() == 4)
+                    && let Some(ranges) = set.read(mask.len())
+                {
+                    *condition = Condition::InRanges {
+                        field: *field,
+                        mask: mask.clone(),
+                        ranges,
+                        is_negated: *is_negated,
+                    };
+                }
+            }
+        }
+    }
+
     /// The rules that a new connection to the host has to pass. `None` if they accept everything.
     pub(super) fn input_filter(&self, version: IpVersion) -> Option<InputFilter> {
         let tables: Vec<_> = self
@@ -172,6 +209,7 @@ fn resolve(rule: &Rule, version: IpVersion) -> Option<Rule> {
             Condition::RateLimit => matches!(rule.verdict, Verdict::Accept | Verdict::Return),
             // Another condition stands for the instruction that has read the field.
             Condition::DependsOn(_) | Condition::Likely => true,
+            Condition::InLargeSet { is_negated, .. } => *is_negated,
             Condition::Unknown | Condition::PerPacket | Condition::ReversePath => false,
         };
         if !holds {

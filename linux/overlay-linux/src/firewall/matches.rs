@@ -4,6 +4,7 @@
 use super::{
     packet::Field,
     rules::{ByteRange, Condition},
+    sets::LargeSet,
 };
 use crate::{link::IpVersion, nft::foreign_verdict::Verdict};
 
@@ -28,7 +29,7 @@ pub(crate) fn conditions(
         ("mark" | "connmark", 1) => mark(data),
         ("pkttype", 0) => packet_type(data),
         ("recent", _) => recent(data),
-        ("set", 1..) => Some(vec![set_membership(data)]),
+        ("set", 1..) => set_membership(data, version),
         ("rpfilter", _) => Some(vec![Condition::ReversePath]),
         _ => None,
     };
@@ -150,11 +151,7 @@ fn address_type(data: &[u8]) -> Option<Vec<Condition>> {
 
 /// `struct xt_iprange_mtinfo`, which has four addresses of 16 bytes each, and then the flags.
 fn address_ranges(data: &[u8], version: IpVersion) -> Option<Vec<Condition>> {
-    let (source, len) = if version == IpVersion::V4 {
-        (12, 4)
-    } else {
-        (8, 16)
-    };
+    let (source, len) = source_address(version);
     let flags = *data.get(64)?;
 
     // The same bits in the upper half of the flags negate a range.
@@ -205,11 +202,32 @@ fn recent(data: &[u8]) -> Option<Vec<Condition>> {
     ((command == SET) == (inverted == 0)).then(|| vec![Condition::Likely])
 }
 
-/// `struct xt_set_info`, whose fourth byte has the flag that negates the match.
-fn set_membership(data: &[u8]) -> Condition {
-    match data.get(3) {
-        Some(flags) if flags & 1 != 0 => Condition::Likely,
-        Some(_) | None => Condition::Unknown,
+/// `struct xt_set_info`, which has the set's index, the number of fields that are looked up, and flags.
+fn set_membership(data: &[u8], version: IpVersion) -> Option<Vec<Condition>> {
+    const NEGATED: u8 = 1;
+    const BY_SOURCE: u8 = 2;
+
+    let flags = *data.get(3)?;
+    let (source, len) = source_address(version);
+    let offset = if flags & BY_SOURCE == 0 {
+        source + len
+    } else {
+        source
+    };
+
+    Some(vec![Condition::InLargeSet {
+        field: Field::Network { offset, len },
+        mask: vec![0xff; len],
+        set: LargeSet::Ipset(u16_at(data, 0)?),
+        is_negated: flags & NEGATED != 0,
+    }])
+}
+
+/// Its offset and length in the IP header. The destination follows it.
+const fn source_address(version: IpVersion) -> (usize, usize) {
+    match version {
+        IpVersion::V4 => (12, 4),
+        IpVersion::V6 => (8, 16),
     }
 }
 

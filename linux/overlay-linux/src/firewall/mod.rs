@@ -18,6 +18,7 @@ mod matches;
 mod nf_tables;
 mod packet;
 mod rules;
+mod sets;
 mod translation;
 
 use std::{fmt, io};
@@ -154,6 +155,14 @@ impl Firewall {
         self.tables.is_empty()
     }
 
+    /// Whether some table has rules in a chain of this name.
+    #[must_use]
+    pub fn has_chain(&self, name: &str) -> bool {
+        self.tables
+            .iter()
+            .any(|table| table.chains.contains_key(name))
+    }
+
     /// The base chains at this hook, whatever their rules are.
     #[must_use]
     pub fn chains_at(&self, hook: &Hook) -> Vec<FilterChain<'_>> {
@@ -227,20 +236,14 @@ impl Blocker {
         self.insert_at(&self.base_chain, 1)
     }
 
-    /// The start of a command that inserts a rule just before this one, so that the administrator's earlier
-    /// rules still apply. For a policy, it inserts at the top of the chain.
+    /// The start of a command that adds a rule just before this rule or policy, so that the administrator's
+    /// earlier rules still apply.
     #[must_use]
     pub fn insert_before_command(&self) -> CommandLine {
         match &self.rule {
             Some((chain, position)) => self.insert_at(chain, *position),
-            None => self.insert_command(),
+            None => self.command("add", "-A", &self.base_chain),
         }
-    }
-
-    /// The start of a command that adds a rule at the end of the base chain.
-    #[must_use]
-    pub fn append_command(&self) -> CommandLine {
-        self.command("add", "-A", &self.base_chain)
     }
 
     /// A command that prints the chain of the rule. For `nft`, each rule has a handle.

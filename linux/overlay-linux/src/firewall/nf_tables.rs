@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, ops::Bound};
 
 use super::rules::{BaseChain, ByteRange, Condition, Rule, Table, masked};
+use super::sets::{LargeSet, read_elements, value};
 use super::{Tool, matches, packet::Field};
 use crate::link::IpVersion;
 use crate::netlink::{Attributes, attributes, find, find_str, find_u32, text};
@@ -15,12 +16,13 @@ use crate::nft::{Family, Nft, NftError, TableKey};
 
 /// Decodes one rule.
 struct Decoder<'n> {
-    nft: &'n mut Nft,
     table: &'n TableKey,
     position: usize,
     /// The field that each register holds. Registers with unknown contents are absent.
     registers: BTreeMap<u32, Loaded>,
     conditions: Vec<Condition>,
+    /// If there are any, the conditions of one of these must hold too.
+    alternatives: Vec<Vec<Condition>>,
     /// A verdict map expands to one rule per element.
     rules: Vec<Rule>,
 }
@@ -29,12 +31,6 @@ struct Decoder<'n> {
 struct Loaded {
     field: Field,
     mask: Vec<u8>,
-}
-
-/// An element of a set or of a verdict map.
-struct Element {
-    range: ByteRange,
-    verdict: Option<Verdict>,
 }
 
 impl Nft {
@@ -103,11 +99,11 @@ impl Nft {
             }
 
             let decoder = Decoder {
-                nft: self,
                 table: key,
                 position: *position,
                 registers: BTreeMap::new(),
                 conditions: Vec::new(),
+                alternatives: Vec::new(),
                 rules: Vec::new(),
             };
             chains
@@ -179,14 +175,14 @@ impl Decoder<'_> {
                 self.conditions.push(Condition::DependsOn(loaded.field));
             }
             if mangles(&name, data) {
-                self.add_rule(None, Verdict::Mangle);
+                self.add_rule(&[], Verdict::Mangle);
             }
 
             // An unknown instruction may have written any register, and a verdict map may accept the packet.
             self.registers.clear();
             self.conditions.push(unknown_condition(&name, data));
             if name == "lookup" && find_u32(data, NFTA_LOOKUP_DREG) == Some(NFT_REG_VERDICT) {
-                self.add_rule(None, Verdict::Accept);
+                self.add_rule(&[], Verdict::Accept);
             }
         }
         self.rules
@@ -200,7 +196,8 @@ impl Decoder<'_> {
             "meta" | "ct" | "payload" | "fib" => {
                 let (register, field, len) = load(name, data)?;
                 let mask = vec![0xff; len];
-                self.registers.insert(register, Loaded { field, mask });
+                self.registers
+                    .insert(register_index(register), Loaded { field, mask });
             }
             "bitwise" => self.bitwise(data)?,
             "cmp" => self.compare(data)?,
@@ -218,10 +215,10 @@ impl Decoder<'_> {
                 self.conditions
                     .extend(matches::conditions(&name, revision, info, version));
             }
-            "target" => self.add_rule(None, matches::verdict(&find_str(data, NFTA_TARGET_NAME)?)?),
-            "immediate" => self.add_rule(None, verdict(find(data, NFTA_IMMEDIATE_DATA)?)?),
-            "reject" => self.add_rule(None, Verdict::Drop),
-            "queue" | "synproxy" => self.add_rule(None, Verdict::Accept),
+            "target" => self.add_rule(&[], matches::verdict(&find_str(data, NFTA_TARGET_NAME)?)?),
+            "immediate" => self.add_rule(&[], verdict(find(data, NFTA_IMMEDIATE_DATA)?)?),
+            "reject" => self.add_rule(&[], Verdict::Drop),
+            "queue" | "synproxy" => self.add_rule(&[], Verdict::Accept),
             _ => return None,
         }
         Some(())
@@ -236,7 +233,7 @@ impl Decoder<'_> {
 
         loaded.mask = masked(&loaded.mask, value(data, NFTA_BITWISE_MASK)?);
         self.registers
-            .insert(find_u32(data, NFTA_BITWISE_DREG)?, loaded);
+            .insert(register_index(find_u32(data, NFTA_BITWISE_DREG)?), loaded);
         Some(())
     }
 
@@ -280,110 +277,110 @@ impl Decoder<'_> {
     fn lookup(&mut self, data: &[u8]) -> Option<()> {
         let loaded = self.register(data, NFTA_LOOKUP_SREG)?;
         let set = find_str(data, NFTA_LOOKUP_SET)?;
-
-        // A named set of addresses can be a block list with millions of elements, which is treated as unknown.
-        // Anonymous sets, whose names start with `__`, are written inline in a rule.
-        let is_address = matches!(loaded.field, Field::Network { len: 4.., .. });
-        if is_address && !set.starts_with("__") && !self.is_small(&set) {
-            return None;
-        }
-        let elements = self.elements(&set, loaded.mask.len())?;
+        let is_negated = find_u32(data, NFTA_LOOKUP_FLAGS).unwrap_or(0) & NFT_LOOKUP_F_INV != 0;
 
         // Without a destination register this is a membership test, and with the verdict register it is a verdict map.
-        match find_u32(data, NFTA_LOOKUP_DREG) {
-            None => {
-                let flags = find_u32(data, NFTA_LOOKUP_FLAGS).unwrap_or(0);
-                let ranges = elements.into_iter().map(|element| element.range).collect();
-                self.conditions
-                    .push(loaded.is_in(ranges, flags & NFT_LOOKUP_F_INV != 0));
-            }
-            Some(NFT_REG_VERDICT) => {
-                for Element { range, verdict } in elements {
-                    if let Some(verdict) = verdict {
-                        self.add_rule(Some(loaded.is_in(vec![range], false)), verdict);
-                    }
-                }
-            }
+        let is_map = match find_u32(data, NFTA_LOOKUP_DREG) {
+            None => false,
+            Some(NFT_REG_VERDICT) => true,
             Some(_) => return None,
+        };
+
+        // Anonymous sets, whose names start with `__`, are written inline in a rule.
+        let may_be_large =
+            matches!(loaded.field, Field::Network { len: 4.., .. }) && !set.starts_with("__");
+        let max_len = if may_be_large {
+            MAX_NAMED_SET_LEN
+        } else {
+            usize::MAX
+        };
+        let Some(elements) = read_elements(self.table, &set, max_len) else {
+            return (may_be_large && !is_map).then(|| {
+                self.conditions.push(Condition::InLargeSet {
+                    field: loaded.field,
+                    mask: loaded.mask,
+                    set: LargeSet::NfTables(self.table.clone(), set),
+                    is_negated,
+                });
+            });
+        };
+
+        if !is_map
+            && elements
+                .iter()
+                .all(|element| element.range.key_len() == loaded.mask.len())
+        {
+            let ranges = elements.into_iter().map(|element| element.range).collect();
+            self.conditions.push(loaded.is_in(ranges, is_negated));
+            return Some(());
+        }
+
+        // For a verdict map or a concatenation, each element becomes a rule of its own.
+        if is_negated || !self.alternatives.is_empty() || elements.len() > MAX_EXPANDED_ELEMENTS {
+            return None;
+        }
+        let first = register_index(find_u32(data, NFTA_LOOKUP_SREG)?);
+        let alternatives: Vec<_> = elements
+            .iter()
+            .map(|element| self.compare_key(first, &element.range))
+            .collect::<Option<_>>()?;
+
+        if !is_map {
+            self.alternatives = alternatives;
+            return Some(());
+        }
+        for (conditions, element) in alternatives.iter().zip(elements) {
+            if let Some(verdict) = element.verdict {
+                self.add_rule(conditions, verdict);
+            }
         }
         Some(())
     }
 
-    fn is_small(&self, set: &str) -> bool {
-        let family = self.table.family.number();
-        Nft::list_fits(
-            NFT_MSG_GETSETELEM,
-            family,
-            &self.filter_for(set),
-            MAX_NAMED_SET_LEN,
-        )
-    }
+    /// One condition for each field of a key, which begins in this register.
+    fn compare_key(&self, mut register: u32, range: &ByteRange) -> Option<Vec<Condition>> {
+        let mut conditions = Vec::new();
+        let mut offset = 0;
+        while offset < range.key_len() {
+            let loaded = self.registers.get(&register)?;
+            let len = loaded.mask.len();
+            conditions.push(loaded.is_in(vec![range.part(offset..offset + len)?], false));
 
-    fn filter_for(&self, set: &str) -> Attributes {
-        let mut filter = Attributes::default();
-        filter
-            .put_str(NFTA_SET_ELEM_LIST_TABLE, &self.table.name)
-            .put_str(NFTA_SET_ELEM_LIST_SET, set);
-        filter
-    }
-
-    /// Returns `None` if the keys have a different length, as concatenations do.
-    fn elements(&mut self, set: &str, key_len: usize) -> Option<Vec<Element>> {
-        let filter = self.filter_for(set);
-
-        let mut listed = Vec::new();
-        let family = self.table.family.number();
-        let result = self.nft.list(
-            "list elements",
-            NFT_MSG_GETSETELEM,
-            family,
-            &filter,
-            |_, message| {
-                let list = find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-                listed.extend(attributes(list).map(|(_, element)| element.to_vec()));
-            },
-        );
-        result.ok()?;
-
-        // An interval is stored as its first key, and the key after its last one.
-        let mut starts = Vec::new();
-        let mut ends = Vec::new();
-        for element in &listed {
-            let key = value(element, NFTA_SET_ELEM_KEY).filter(|key| key.len() == key_len)?;
-            let flags = find_u32(element, NFTA_SET_ELEM_FLAGS).unwrap_or(0);
-            if flags & NFT_SET_ELEM_INTERVAL_END == 0 {
-                starts.push((key, find(element, NFTA_SET_ELEM_DATA).and_then(verdict)));
-            } else {
-                ends.push(key);
-            }
+            // Each field is padded to whole registers.
+            offset += len.next_multiple_of(4);
+            register += u32::try_from(len.div_ceil(4)).ok()?;
         }
-        ends.sort_unstable();
-
-        // Pair each start with the next end. A set without any ends holds single keys, and in an interval set a missing
-        // end means that the range is open.
-        let elements = starts.into_iter().map(|(key, verdict)| {
-            let end = match ends.get(ends.partition_point(|end| *end <= key)) {
-                Some(end) => Bound::Excluded(end.to_vec()),
-                None if ends.is_empty() => Bound::Included(key.to_vec()),
-                None => Bound::Unbounded,
-            };
-            let range = ByteRange(Bound::Included(key.to_vec()), end);
-            Element { range, verdict }
-        });
-        Some(elements.collect())
+        Some(conditions)
     }
 
     fn register(&self, data: &[u8], attribute: u16) -> Option<Loaded> {
-        self.registers.get(&find_u32(data, attribute)?).cloned()
+        let index = register_index(find_u32(data, attribute)?);
+        self.registers.get(&index).cloned()
     }
 
-    fn add_rule(&mut self, last_condition: Option<Condition>, verdict: Verdict) {
-        let conditions = self.conditions.iter().cloned().chain(last_condition);
-        self.rules.push(Rule {
-            position: self.position,
-            conditions: conditions.collect(),
-            verdict,
-        });
+    fn add_rule(&mut self, last_conditions: &[Condition], verdict: Verdict) {
+        let only = [Vec::new()];
+        let alternatives = if self.alternatives.is_empty() {
+            &only[..]
+        } else {
+            &self.alternatives
+        };
+
+        for alternative in alternatives {
+            self.rules.push(Rule {
+                position: self.position,
+                conditions: [&self.conditions, alternative, last_conditions].concat(),
+                verdict: verdict.clone(),
+            });
+        }
+    }
+}
+
+/// A register in the numbering of those with 4 bytes. The four registers with 16 bytes overlap with them.
+const fn register_index(register: u32) -> u32 {
+    match register {
+        1..=4 => NFT_REG32_00 + (register - 1) * 4,
+        _ => register,
     }
 }
 
@@ -519,9 +516,7 @@ fn load(instruction: &str, data: &[u8]) -> Option<(u32, Field, usize)> {
     Some((find_u32(data, NFTA_META_DREG)?, field, len))
 }
 
-fn value(data: &[u8], attribute: u16) -> Option<&[u8]> {
-    find(find(data, attribute)?, NFTA_DATA_VALUE)
-}
-
 /// In bytes of its netlink form, which is enough for about a hundred ranges.
 const MAX_NAMED_SET_LEN: usize = 4096;
+/// Keeps the maps of a large cluster's load balancer from becoming rules.
+const MAX_EXPANDED_ELEMENTS: usize = 1024;

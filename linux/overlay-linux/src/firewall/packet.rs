@@ -251,7 +251,7 @@ fn extract(fields: &[(usize, Vec<u8>)], offset: usize, len: usize) -> Option<Vec
     })
 }
 
-fn octets(ip: IpAddr) -> Vec<u8> {
+pub(super) fn octets(ip: IpAddr) -> Vec<u8> {
     match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),

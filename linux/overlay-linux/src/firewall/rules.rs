@@ -5,7 +5,7 @@ use std::{
     ops::{Bound, Range, RangeBounds},
 };
 
-use super::{Blocker, Packet, Tool, Transport, packet::Field};
+use super::{Blocker, Packet, Tool, Transport, packet::Field, sets::LargeSet};
 use crate::{
     link::{IpVersion, Vxlan},
     nft::{Family, Hook, TableKey, foreign_verdict::Verdict},
@@ -43,6 +43,13 @@ pub(crate) enum Condition {
         field: Field,
         mask: Vec<u8>,
         ranges: Vec<ByteRange>,
+        is_negated: bool,
+    },
+    /// The same for a set that has not been read, so the result is unknown.
+    InLargeSet {
+        field: Field,
+        mask: Vec<u8>,
+        set: LargeSet,
         is_negated: bool,
     },
     Unknown,
@@ -258,6 +265,23 @@ impl Table {
             })
     }
 
+    /// The chains that the base chains at this hook lead to, without entering those that are `skipped`.
+    pub(super) fn chains_below(&self, hook: &Hook, skipped: fn(&str) -> bool) -> BTreeSet<&str> {
+        let mut pending: Vec<&str> = self
+            .base_chains_at(hook)
+            .map(|base| base.name.as_str())
+            .collect();
+
+        let mut found = BTreeSet::new();
+        while let Some(chain) = pending.pop() {
+            if !skipped(chain) && found.insert(chain) {
+                let rules = self.chains.get(chain).into_iter().flatten();
+                pending.extend(rules.filter_map(Rule::target));
+            }
+        }
+        found
+    }
+
     pub(super) fn sees(&self, version: IpVersion) -> bool {
         [Family::Inet, table_family(version)].contains(&self.key.family)
     }
@@ -383,7 +407,7 @@ impl Condition {
             }
             | Self::DependsOn(Field::Mark) => false,
             Self::InRanges { field, .. } | Self::DependsOn(field) => packet.load(*field).is_none(),
-            Self::Unknown | Self::Likely | Self::ReversePath => false,
+            Self::InLargeSet { .. } | Self::Unknown | Self::Likely | Self::ReversePath => false,
         }
     }
 
@@ -428,6 +452,24 @@ impl ByteRange {
             Bound::Included(first.to_vec()),
             Bound::Included(last.to_vec()),
         )
+    }
+
+    /// The length of its first value, or 0 if it has none.
+    pub(super) fn key_len(&self) -> usize {
+        match &self.0 {
+            Bound::Included(first) | Bound::Excluded(first) => first.len(),
+            Bound::Unbounded => 0,
+        }
+    }
+
+    /// The range of one field, if this one is of a concatenation.
+    pub(super) fn part(&self, bytes: Range<usize>) -> Option<Self> {
+        let cut = |bound: &Bound<Vec<u8>>| match bound {
+            Bound::Included(key) => Some(Bound::Included(key.get(bytes.clone())?.to_vec())),
+            Bound::Excluded(key) => Some(Bound::Excluded(key.get(bytes.clone())?.to_vec())),
+            Bound::Unbounded => Some(Bound::Unbounded),
+        };
+        Some(Self(cut(&self.0)?, cut(&self.1)?))
     }
 
     /// Whether it contains some of these ports, but not all.

@@ -1,6 +1,7 @@
 //! Turns the conditions of another program's rule into those of a rule of our own.
 
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     ops::{Bound, RangeInclusive},
 };
@@ -137,32 +138,44 @@ fn compare_header(
     mask: u128,
     ranges: &[RangeInclusive<u128>],
 ) -> Vec<nft::Rule> {
-    let left = if mask == max_value(field) {
+    // The networks of one size take a single lookup, so a block list needs only a few rules.
+    let mut rules = Vec::new();
+    let mut by_host_bits: BTreeMap<u128, Vec<Value>> = BTreeMap::new();
+    for range in ranges {
+        let first = value(field, *range.start());
+        let host_bits = range.start() ^ range.end();
+        let is_network =
+            host_bits & host_bits.wrapping_add(1) == 0 && range.start() & host_bits == 0;
+
+        if is_network {
+            by_host_bits.entry(host_bits).or_default().push(first);
+        } else {
+            let last = value(field, *range.end());
+            rules.push(
+                rule.clone()
+                    .when_between(masked_field(field, mask), first, last),
+            );
+        }
+    }
+
+    for (host_bits, values) in by_host_bits {
+        let left = masked_field(field, mask & !host_bits);
+        rules.push(match values.as_slice() {
+            [only] => rule.clone().when(left, only.clone()),
+            _ => rule.clone().when_in(left, values),
+        });
+    }
+    rules
+}
+
+fn masked_field(field: nft::Field, mask: u128) -> Expression {
+    if mask == max_value(field) {
         Expression::from(field)
     } else if let Value::Ip(netmask) = value(field, mask) {
         Expression::from(field).network(netmask)
     } else {
         Expression::from(field).masked(low_bits(mask))
-    };
-
-    let mut rules = Vec::new();
-    let mut values = Vec::new();
-    for range in ranges {
-        let first = value(field, *range.start());
-        if range.start() == range.end() {
-            values.push(first);
-        } else {
-            let last = value(field, *range.end());
-            rules.push(rule.clone().when_between(left.clone(), first, last));
-        }
     }
-
-    match values.as_slice() {
-        [] => {}
-        [only] => rules.push(rule.clone().when(left, only.clone())),
-        _ => rules.push(rule.clone().when_in(left, values)),
-    }
-    rules
 }
 
 /// Splits a comparison of both addresses or of both ports, which `nft` makes of two adjacent ones.

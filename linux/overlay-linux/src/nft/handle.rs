@@ -538,19 +538,20 @@ impl Nft {
         listed.map_err(|error| NftError::new(operation, error))
     }
 
-    /// Whether a [`list`](Self::list) in the calling thread's namespace would have at most `max_len` bytes. The
-    /// cost does not depend on its real length.
-    pub(crate) fn list_fits(kind: u16, family: u8, filter: &Attributes, max_len: usize) -> bool {
-        let Ok(mut nft) = Self::open() else {
-            return false;
-        };
-
+    /// A [`list`](Self::list) in the calling thread's namespace that fails beyond `max_len` bytes. It has a socket of
+    /// its own, so that the rest of a longer list need not be read.
+    pub(crate) fn list_within(
+        max_len: usize,
+        kind: u16,
+        family: u8,
+        filter: &Attributes,
+        mut each: impl FnMut(&[u8]),
+    ) -> Result<(), NftError> {
+        let mut nft = Self::open()?;
         nft.socket.limit_lists(max_len);
-        let listed = nft.list("measure a list", kind, family, filter, |_, _| {});
-        matches!(
-            listed,
-            Ok(()) | Err(NftError::Rejected { .. } | NftError::Busy { .. })
-        )
+        nft.list("list elements", kind, family, filter, |_, object| {
+            each(object)
+        })
     }
 }
 

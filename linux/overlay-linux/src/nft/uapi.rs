@@ -108,6 +108,7 @@ pub(crate) const NFTA_SET_EXPR: u16 = 17;
 pub(crate) const NFTA_SET_ELEM_KEY: u16 = 1;
 pub(crate) const NFTA_SET_ELEM_DATA: u16 = 2;
 pub(crate) const NFTA_SET_ELEM_FLAGS: u16 = 3;
+pub(crate) const NFTA_SET_ELEM_KEY_END: u16 = 10;
 pub(crate) const NFTA_SET_ELEM_EXPR: u16 = 7;
 
 pub(crate) const NFT_SET_ELEM_INTERVAL_END: u32 = 1;

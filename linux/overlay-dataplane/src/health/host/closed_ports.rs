@@ -2,7 +2,10 @@
 //!
 //! That may well be what the administrator wants, so these findings are only notes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use overlay_linux::{
     firewall::{Blocker, Device, Firewall, Packet, Tool, Transport},
@@ -21,6 +24,15 @@ use crate::{
     model::{link_names::INGRESS_DEVICE, topology::Topology, underlay::is_reachable},
 };
 
+/// The ports that one rule or policy closes.
+#[derive(Default)]
+struct Closed {
+    published: BTreeSet<(u16, Transport)>,
+    /// Their numbers as the rule sees them.
+    seen: BTreeSet<(u16, Transport)>,
+    is_forwarded: bool,
+}
+
 /// Returns one finding for each rule or policy that drops the connections which arrive on `device`.
 pub(super) fn examine(
     firewall: &Firewall,
@@ -33,8 +45,7 @@ pub(super) fn examine(
         name == device && IpVersion::of(*addr) == version && is_reachable(addr)
     });
 
-    let mut at_input: BTreeMap<Blocker, BTreeSet<_>> = BTreeMap::new();
-    let mut at_forward: BTreeMap<Blocker, BTreeSet<_>> = BTreeMap::new();
+    let mut closed: BTreeMap<Blocker, Closed> = BTreeMap::new();
     for (port, forwarded) in requests(topology, &Device::named(device), version) {
         let arriving = Packet {
             output: None,
@@ -43,24 +54,28 @@ pub(super) fn examine(
             ..forwarded.clone()
         };
 
-        let port = (port, forwarded.transport);
-        if let Some(blocker) = input_filter
+        let at_input = input_filter
             .as_ref()
-            .and_then(|filter| filter.find_drop(&arriving))
-        {
-            at_input.entry(blocker).or_default().insert(port);
-        } else if let Some(blocker) = firewall.find_drop(&Hook::Forward, &forwarded) {
-            at_forward.entry(blocker).or_default().insert(port);
+            .and_then(|filter| filter.find_drop(&arriving));
+        let (blocker, packet) = match at_input {
+            Some(blocker) => (Some(blocker), arriving),
+            None => (firewall.find_drop(&Hook::Forward, &forwarded), forwarded),
+        };
+        if let Some(blocker) = blocker {
+            let closed = closed.entry(blocker).or_default();
+            closed.is_forwarded = packet.output.is_some();
+            closed.published.insert((port, packet.transport));
+            closed
+                .seen
+                .insert((packet.destination_port, packet.transport));
         }
     }
 
-    let of_input = at_input
+    let has_ufw = firewall.has_chain("ufw-before-input") && Path::new("/usr/sbin/ufw").exists();
+    closed
         .iter()
-        .map(|(blocker, ports)| explain(blocker, ports, version, open_ports));
-    let of_forward = at_forward
-        .iter()
-        .map(|(blocker, ports)| explain(blocker, ports, version, forward_ports));
-    of_input.chain(of_forward).collect()
+        .map(|(blocker, closed)| closed.explain(blocker, version, has_ufw))
+        .collect()
 }
 
 /// For each published port, its number and a client's first packet as the forward chains see it.
@@ -101,32 +116,71 @@ fn requests(topology: &Topology, input: &Device, version: IpVersion) -> Vec<(u16
     requests
 }
 
-fn explain(
-    blocker: &Blocker,
-    ports: &BTreeSet<(u16, Transport)>,
-    version: IpVersion,
-    open: fn(&Blocker, &BTreeSet<(u16, Transport)>) -> String,
-) -> Finding {
-    let protocol = if version == IpVersion::V4 {
-        "IPv4"
-    } else {
-        "IPv6"
-    };
-    let noun = if ports.len() == 1 { "port" } else { "ports" };
-    let problem = format!(
-        "this host's firewall closes the published {noun} {} to {protocol} clients from other networks, by {blocker}",
-        list_names(ports.iter().map(port_name))
-    );
+impl Closed {
+    fn explain(&self, blocker: &Blocker, version: IpVersion, has_ufw: bool) -> Finding {
+        let protocol = if version == IpVersion::V4 {
+            "IPv4"
+        } else {
+            "IPv6"
+        };
+        let noun = if self.published.len() == 1 {
+            "port"
+        } else {
+            "ports"
+        };
+        let problem = format!(
+            "this host's firewall closes the published {noun} {} to {protocol} clients from other networks, by {blocker}",
+            list_names(self.published.iter().map(port_name))
+        );
 
-    let first = ports.iter().copied().take(MAX_COMMANDS).collect();
-    let mut remedy = format!("If they should have access, run {}", open(blocker, &first));
-    if ports.len() > MAX_COMMANDS {
-        remedy += "; do likewise for the other ports";
+        let first = self.published.iter().copied().take(MAX_COMMANDS).collect();
+        let commands = if has_ufw && let Some(commands) = self.for_ufw(blocker) {
+            commands
+        } else if self.is_forwarded {
+            forward_ports(blocker, &first)
+        } else {
+            open_ports(blocker, &blocker.insert_before_command(), &first)
+        };
+
+        let mut remedy = format!("If they should have access, run {commands}");
+        if self.published.len() > MAX_COMMANDS {
+            remedy += "; do likewise for the other ports";
+        }
+        Finding::new(Cause::HostFirewall, problem, remedy)
+            .about(format!("published over {protocol}, {blocker}"))
+            .into_note()
     }
 
-    Finding::new(Cause::HostFirewall, problem, remedy)
-        .about(format!("published over {protocol}, {blocker}"))
-        .into_note()
+    /// ufw discards rules that were added behind its back. Its own only get past its defaults, and ufw-docker's.
+    fn for_ufw(&self, blocker: &Blocker) -> Option<String> {
+        let is_default = match &blocker.rule {
+            Some((chain, _)) => ["-reject-input", "-docker-logging-deny"]
+                .iter()
+                .any(|end| chain.ends_with(end)),
+            None => blocker.base_chain == "INPUT",
+        };
+        if !is_default || self.seen.iter().any(|(port, _)| *port == 0) {
+            return None;
+        }
+
+        let commands = self
+            .seen
+            .iter()
+            .take(MAX_COMMANDS)
+            .map(|(port, transport)| {
+                let protocol = protocol_name(*transport);
+                String::from(if self.is_forwarded {
+                    shell!(
+                        "ufw route allow proto {protocol} from any to any port {port}",
+                        protocol,
+                        port
+                    )
+                } else {
+                    shell!("ufw allow {port}/{protocol}", port, protocol)
+                })
+            });
+        Some(format!("\"{}\"", Vec::from_iter(commands).join("; ")))
+    }
 }
 
 /// Like [`open_ports`], for a forward chain. The rules select the original port, which suits every kind of published port.

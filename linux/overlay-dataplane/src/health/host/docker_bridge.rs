@@ -48,16 +48,20 @@ pub(super) fn examine(firewall: &Firewall) -> Option<Finding> {
     let mut originals = Vec::from_iter(missing.iter().map(|rule| rule.original.to_string()));
     originals.dedup();
     let problem = format!(
-        "this host's firewall drops packets of {DOCKER_BRIDGE} by {}, which does not cover the \
+        "this host's firewall filters the packets of {DOCKER_BRIDGE} by {}, which does not cover the \
          workloads of this swarm, because their devices have other names",
         list_names(originals)
     );
 
-    let commands: Option<Vec<_>> = missing
-        .iter()
-        .take(MAX_COMMANDS)
-        .map(MissingRule::command)
-        .collect();
+    // Some of the commands would do harm without the others.
+    let commands = (missing.len() <= MAX_COMMANDS)
+        .then(|| {
+            missing
+                .iter()
+                .map(MissingRule::command)
+                .collect::<Option<Vec<_>>>()
+        })
+        .flatten();
     let remedy = match commands {
         Some(commands) => format!("Run {}", run_and_save(commands)),
         None => format!(
@@ -141,5 +145,5 @@ const SUCCESSORS: [(Side, &str, &str); 3] = [
     (Side::Output, INGRESS_DEVICE, INGRESS_DEVICE),
 ];
 
-/// Keeps a finding short. The next check names the remaining rules.
-const MAX_COMMANDS: usize = 12;
+/// Keeps a finding short.
+const MAX_COMMANDS: usize = 16;

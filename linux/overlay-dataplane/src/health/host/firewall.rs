@@ -163,7 +163,10 @@ pub(super) fn explain_flows(
             list_names(peers.iter().map(|peer| host_name(view, peer)))
         );
 
-        let remedy = format!("Run {}", open_ports(blocker, &ports));
+        let remedy = format!(
+            "Run {}",
+            open_ports(blocker, &blocker.insert_command(), &ports)
+        );
         let finding = Finding::new(Cause::HostFirewall, problem, remedy);
         findings.push(finding.about(format!("{list} {preposition} peers")));
     }
@@ -289,10 +292,7 @@ fn forwarding_remedy(blocker: &Blocker) -> String {
     };
 
     // The new rules come last before the drop, so that the administrator's earlier rules still apply.
-    let add = match blocker.rule {
-        Some(_) => blocker.insert_before_command(),
-        None => blocker.append_command(),
-    };
+    let add = blocker.insert_before_command();
     let command = shell!(
         "for d in {devices}; do {add} -i $d -j ACCEPT; {add} -o $d -j ACCEPT; done",
         devices = CommandLine::words(FORWARDED_DEVICES.split(' ')),
@@ -302,7 +302,12 @@ fn forwarding_remedy(blocker: &Blocker) -> String {
 }
 
 /// What to do so that the input or output chain of `blocker` accepts these ports, to follow the word "run".
-pub(super) fn open_ports(blocker: &Blocker, ports: &BTreeSet<(u16, Transport)>) -> String {
+/// `insert` is the start of the command that adds a rule.
+pub(super) fn open_ports(
+    blocker: &Blocker,
+    insert: &CommandLine,
+    ports: &BTreeSet<(u16, Transport)>,
+) -> String {
     if is_of_firewalld(blocker) {
         let options = ports
             .iter()
@@ -314,7 +319,6 @@ pub(super) fn open_ports(blocker: &Blocker, ports: &BTreeSet<(u16, Transport)>) 
         return format!("\"{command}\"");
     }
 
-    let insert = blocker.insert_command();
     let commands = ports.iter().map(|(port, transport)| {
         let protocol = protocol_name(*transport);
         match blocker.tool {

@@ -58,7 +58,10 @@ pub(super) fn examine(
 
 /// The command that inserts the rule just before `blocker`, so that the exceptions ahead of it still apply.
 fn missing_rule(blocker: &Blocker, range: IpNet) -> CommandLine {
-    let insert = blocker.insert_before_command();
+    let insert = match blocker.rule {
+        Some(_) => blocker.insert_before_command(),
+        None => blocker.insert_command(),
+    };
     if blocker.tool == Tool::Nft {
         let family = if range.addr().is_ipv4() { "ip" } else { "ip6" };
         return shell!(

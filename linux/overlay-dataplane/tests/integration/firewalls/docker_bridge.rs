@@ -20,6 +20,10 @@ fn a_drop_for_dockers_bridge_is_found_until_the_printed_rules_are_added() {
             "-I DOCKER-USER -i swarm-gateway -j DROP",
         ),
         (
+            "for rule in '-d 192.0.2.1 -j RETURN' '-j DROP'; do iptables-nft -A DOCKER-USER -i docker_gwbridge $rule; done",
+            "2 -i swarm-gateway -j DROP; iptables-nft -I DOCKER-USER -d 192.0.2.1/32 -i swarm-gateway -j RETURN",
+        ),
+        (
             "iptables-legacy -N deny; iptables-legacy -A deny -j DROP; iptables-legacy -A INPUT -i docker_gwbridge -j deny",
             "iptables-legacy -I INPUT -i swarm-gateway -j deny",
         ),

@@ -38,6 +38,21 @@ fn ports_follow_the_devices_addresses_and_ports_of_input_rules() {
         ),
         ("ip saddr 192.0.2.0/24 accept", &PORTS, none),
         (
+            "meta l4proto . th dport { tcp . 8081, udp . 8081 } accept",
+            &[HOST_PORT],
+            &[HOST_PORT],
+        ),
+        (
+            "ip6 saddr . th dport { fd99::/64 . 8082-8083, fd98::/64 . 8081 } accept",
+            none,
+            &[LOCAL, REMOTE],
+        ),
+        (
+            "ip saddr . th dport vmap { 192.0.2.99 . 8083 : accept, 192.0.2.98 . 8081 : accept }",
+            &[REMOTE],
+            none,
+        ),
+        (
             "ip saddr != { 10.0.0.1, 192.0.2.96/28 } accept; ip6 saddr fd99::/64 accept",
             none,
             &PORTS,
@@ -83,7 +98,6 @@ fn ports_follow_the_devices_addresses_and_ports_of_input_rules() {
             &[REMOTE],
         ),
     ] {
-        // A set of this size is not read.
         site.set_rules(&format!(
             "nft -f - <<END
             table inet own {{
@@ -163,6 +177,50 @@ fn an_ordinary_client_meets_the_extensions_of_iptables() {
         site.set_rules("");
         site.expect_open(open, &PORTS);
     }
+}
+
+#[test(slow, root, programs("nft", "iptables-nft", "ipset"))]
+fn long_lists_ban_and_admit_clients() {
+    let site = Site::new();
+
+    site.set_rules(
+        "list=$(seq 0 19999 | awk '{ printf \"10.%d.%d.%s, \", $1 / 200, $1 % 200, $1 % 2 ? 1 : \"0/25\" }')
+        nft -f - <<END
+        table inet own {
+            set banned { type ipv4_addr; flags interval; elements = { $list 192.0.2.96/29 }; }
+            chain input { type filter hook input priority 0; th dport 8082 ip saddr @banned drop; }
+        }\nEND",
+    );
+    site.expect_open(&[HOST_PORT, REMOTE], &PORTS);
+
+    site.set_rules(
+        "ipset create friends hash:net family inet6; ipset add friends fd99::90/124
+        ipset create banned hash:ip; ipset add banned 192.0.2.98
+        iptables-nft -A INPUT -m set --match-set banned src -j DROP
+        ip6tables-nft -A INPUT -m set --match-set friends src -j ACCEPT
+        for protocol in tcp udp; do ip6tables-nft -A INPUT -p $protocol --dport 8081:8083 -j DROP; done",
+    );
+    site.expect_open(&PORTS, &PORTS);
+
+    // The kernel does not announce the change of an ipset, but it does that of a table.
+    shell(
+        site.host(),
+        "ipset add banned 192.0.2.99; ipset flush friends; nft add table ip other",
+    );
+    site.expect_open(&[], &[]);
+}
+
+#[test(slow, namespaces, programs("nft", "iptables-nft"))]
+fn the_rule_of_a_note_lifts_no_ban() {
+    let site = Site::new();
+    site.set_rules("iptables-nft -A INPUT -s 192.0.2.99 -j DROP; iptables-nft -A INPUT -p tcp --dport 8081 -j DROP");
+
+    wait_until("the closed port is reported", TIMEOUT, || {
+        !site.notes().is_empty()
+    });
+    shell(site.host(), command_in(&site.notes()[0].remedy));
+    wait_until("the note ends", TIMEOUT, || site.notes().is_empty());
+    site.expect_open(&[], &PORTS);
 }
 
 #[test(namespaces, programs("nft"))]
