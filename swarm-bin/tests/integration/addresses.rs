@@ -299,7 +299,7 @@ fn conflicts_with_the_host_can_be_avoided_and_are_reported() {
         answers("192.168.99.100:8081")
     });
     let bridge = cluster.docker(1, "network inspect docker_gwbridge");
-    assert!(bridge.expect_success().contains("\"10.11.0.2/32\""));
+    assert!(bridge.expect_success().contains("\"10.11.0.3/32\""));
     let status = || {
         cluster
             .docker(0, "node inspect node01 -f {{.Status.Message}}")
