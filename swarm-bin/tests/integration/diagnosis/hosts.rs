@@ -39,7 +39,7 @@ const FIREWALL_FAULTS: [(usize, &str, &[&str]); 6] = [
     ),
     (
         2,
-        // The daemon opens the forward chains of nf_tables by itself, so that policy is no fault.
+        // The daemon lets tasks get past that policy, which only closes the published port.
         "nft 'table inet guard {
             chain routed { type filter hook forward priority 0; policy drop; }
             chain local { type filter hook input priority 0; udp dport { 53, 4789 } drop; }
@@ -100,6 +100,8 @@ fn firewalls_and_sysctls_are_named_and_their_remedies_work() {
     for (node, finding) in findings {
         run_remedy(&cluster, node, &finding.remedy);
     }
+    let note = expect_finding(&cluster, 2, &["closes the published port 8080/tcp"]);
+    run_remedy(&cluster, 2, &note.remedy);
 
     expect_healthy(&cluster);
     expect_answers(&cluster, &urls);

@@ -64,6 +64,9 @@ fn the_proxy_cannot_reach_the_database(manager: &Machine) {
     manager.eventually("swarm-bin enter guestbook_proxy -- getent hosts db");
     manager.sh("swarm-bin trace guestbook_proxy db:5432 | grep 'FAILED.*allow-from=app:5432'");
     manager.sh("swarm-bin trace guestbook_app db:5432");
+
+    // The map counts real connections, but no traces.
+    manager.sh("! swarm-bin enter guestbook_proxy -- curl -m 2 db:5432");
     manager.sh("swarm-bin map guestbook_db | grep -E '^guestbook_proxy +guestbook_db +5432/tcp +0 +0 +[1-9]'");
     manager.sh("docker service update -q --network-rm guestbook_back guestbook_proxy");
 }
