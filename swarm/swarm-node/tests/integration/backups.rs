@@ -169,7 +169,8 @@ fn the_backup_of_a_locked_swarm_needs_no_key_and_attracts_the_workers_of_a_locke
     let mut cluster = Cluster::new(3);
     init_locked(&cluster);
     cluster.join(1, false);
-    let backup = backup(&cluster);
+    let backup = cluster.run(0, cluster.nodes[0].handle.backup_for_encryption());
+    let backup = backup.unwrap();
     assert_eq!(BackupSummary::check(&backup).unwrap().nodes, 2);
 
     cluster.stop_daemon(0);
