@@ -3,8 +3,7 @@
 
 use super::{
     packet::Field,
-    rules::{ByteRange, Condition},
-    sets::LargeSet,
+    rules::{ByteRange, Condition, LargeSet},
 };
 use crate::{link::IpVersion, nft::foreign_verdict::Verdict};
 

@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, ops::Bound};
 
-use super::rules::{BaseChain, ByteRange, Condition, Rule, Table, masked};
-use super::sets::{LargeSet, read_elements, value};
+use super::rules::{BaseChain, ByteRange, Condition, LargeSet, Rule, Table, masked};
+use super::sets::{read_elements, value};
 use super::{Tool, matches, packet::Field};
 use crate::link::IpVersion;
 use crate::netlink::{Attributes, attributes, find, find_str, find_u32, text};

@@ -5,7 +5,7 @@ use std::{
     ops::{Bound, Range, RangeBounds},
 };
 
-use super::{Blocker, Packet, Tool, Transport, packet::Field, sets::LargeSet};
+use super::{Blocker, Packet, Tool, Transport, packet::Field};
 use crate::{
     link::{IpVersion, Vxlan},
     nft::{Family, Hook, TableKey, foreign_verdict::Verdict},
@@ -63,6 +63,14 @@ pub(crate) enum Condition {
     RateLimit,
     /// Unknown, and decided by the route back to the packet's source.
     ReversePath,
+}
+
+/// A set of addresses that is not read with the rules, because it may be a very long block list.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum LargeSet {
+    NfTables(TableKey, String),
+    /// An ipset, by its index.
+    Ipset(u16),
 }
 
 /// Values are compared byte by byte, as in the kernel.

@@ -5,7 +5,7 @@ use std::{net::IpAddr, ops::Bound};
 use ipnet::IpNet;
 use nix::libc::{AF_INET, NETLINK_NETFILTER};
 
-use super::rules::ByteRange;
+use super::rules::{ByteRange, LargeSet};
 use crate::{
     netlink::{Attributes, Socket, attributes, find, find_str, find_u32, netfilter_header},
     nft::{
@@ -14,14 +14,6 @@ use crate::{
         uapi::*,
     },
 };
-
-/// A set of addresses that is not read with the rules, because it may be a very long block list.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum LargeSet {
-    NfTables(TableKey, String),
-    /// An ipset, by its index.
-    Ipset(u16),
-}
 
 /// An element of a set or of a verdict map.
 pub(super) struct Element {

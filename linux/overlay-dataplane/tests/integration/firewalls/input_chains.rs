@@ -23,81 +23,8 @@ fn a_default_deny_closes_ports_wherever_docker_has_no_dnat() {
 #[test(slow, namespaces, programs("nft"))]
 fn ports_follow_the_devices_addresses_and_ports_of_input_rules() {
     let site = Site::new();
-    let none: &[u16] = &[];
 
-    for (rules, over_ipv4, over_ipv6) in [
-        (
-            "th dport { 8081, 8083-8090 } accept",
-            &[HOST_PORT, REMOTE][..],
-            &[HOST_PORT, REMOTE][..],
-        ),
-        (
-            "th dport != 8082 counter name seen accept",
-            &[HOST_PORT, REMOTE],
-            &[HOST_PORT, REMOTE],
-        ),
-        ("ip saddr 192.0.2.0/24 accept", &PORTS, none),
-        (
-            "meta l4proto . th dport { tcp . 8081, udp . 8081 } accept",
-            &[HOST_PORT],
-            &[HOST_PORT],
-        ),
-        (
-            "ip6 saddr . th dport { fd99::/64 . 8082-8083, fd98::/64 . 8081 } accept",
-            none,
-            &[LOCAL, REMOTE],
-        ),
-        (
-            "ip saddr . th dport vmap { 192.0.2.99 . 8083 : accept, 192.0.2.98 . 8081 : accept }",
-            &[REMOTE],
-            none,
-        ),
-        (
-            "ip saddr != { 10.0.0.1, 192.0.2.96/28 } accept; ip6 saddr fd99::/64 accept",
-            none,
-            &PORTS,
-        ),
-        (
-            "ip saddr 192.0.2.99 ip daddr 192.0.2.10 accept",
-            &PORTS,
-            none,
-        ),
-        (
-            "iifname eth* th dport 8082 accept; iifname != eth1 accept",
-            &[LOCAL],
-            &[LOCAL],
-        ),
-        (
-            "iif eth1 th dport 8083 limit rate 1000/second accept",
-            &[REMOTE],
-            &[REMOTE],
-        ),
-        (
-            "fib daddr type local th dport 8081 accept; meta mark 7 accept",
-            &[HOST_PORT],
-            &[HOST_PORT],
-        ),
-        (
-            "ip saddr @banned drop; ip saddr != @banned th dport 8082 drop; accept",
-            &[HOST_PORT, REMOTE],
-            &PORTS,
-        ),
-        (
-            "meta protocol ip6 meta mark != 1 th dport 8081 drop; meta pkttype host accept",
-            &PORTS,
-            &[LOCAL, REMOTE],
-        ),
-        (
-            "meta length 1400 accept; th dport 8082 meta mark set 1 ct mark set 2 accept",
-            &[LOCAL],
-            &[LOCAL],
-        ),
-        (
-            "th dport 8083 meter rate { th sport limit rate 9/second } accept",
-            &[REMOTE],
-            &[REMOTE],
-        ),
-    ] {
+    for (rules, over_ipv4, over_ipv6) in INPUT_RULES {
         site.set_rules(&format!(
             "nft -f - <<END
             table inet own {{
@@ -269,6 +196,81 @@ fn the_notes_have_the_rules_that_open_the_ports() {
     site.set_rules(UFW);
     site.follow_notes(2);
 }
+
+/// Rules under a default deny, with the ports that they open over IPv4 and over IPv6.
+const INPUT_RULES: &[(&str, &[u16], &[u16])] = &[
+    (
+        "th dport { 8081, 8083-8090 } accept",
+        &[HOST_PORT, REMOTE],
+        &[HOST_PORT, REMOTE],
+    ),
+    (
+        "th dport != 8082 counter name seen accept",
+        &[HOST_PORT, REMOTE],
+        &[HOST_PORT, REMOTE],
+    ),
+    ("ip saddr 192.0.2.0/24 accept", &PORTS, &[]),
+    (
+        "meta l4proto . th dport { tcp . 8081, udp . 8081 } accept",
+        &[HOST_PORT],
+        &[HOST_PORT],
+    ),
+    (
+        "ip6 saddr . th dport { fd99::/64 . 8082-8083, fd98::/64 . 8081 } accept",
+        &[],
+        &[LOCAL, REMOTE],
+    ),
+    (
+        "ip saddr . th dport vmap { 192.0.2.99 . 8083 : accept, 192.0.2.98 . 8081 : accept }",
+        &[REMOTE],
+        &[],
+    ),
+    (
+        "ip saddr != { 10.0.0.1, 192.0.2.96/28 } accept; ip6 saddr fd99::/64 accept",
+        &[],
+        &PORTS,
+    ),
+    (
+        "ip saddr 192.0.2.99 ip daddr 192.0.2.10 accept",
+        &PORTS,
+        &[],
+    ),
+    (
+        "iifname eth* th dport 8082 accept; iifname != eth1 accept",
+        &[LOCAL],
+        &[LOCAL],
+    ),
+    (
+        "iif eth1 th dport 8083 limit rate 1000/second accept",
+        &[REMOTE],
+        &[REMOTE],
+    ),
+    (
+        "fib daddr type local th dport 8081 accept; meta mark 7 accept",
+        &[HOST_PORT],
+        &[HOST_PORT],
+    ),
+    (
+        "ip saddr @banned drop; ip saddr != @banned th dport 8082 drop; accept",
+        &[HOST_PORT, REMOTE],
+        &PORTS,
+    ),
+    (
+        "meta protocol ip6 meta mark != 1 th dport 8081 drop; meta pkttype host accept",
+        &PORTS,
+        &[LOCAL, REMOTE],
+    ),
+    (
+        "meta length 1400 accept; th dport 8082 meta mark set 1 ct mark set 2 accept",
+        &[LOCAL],
+        &[LOCAL],
+    ),
+    (
+        "th dport 8083 meter rate { th sport limit rate 9/second } accept",
+        &[REMOTE],
+        &[REMOTE],
+    ),
+];
 
 /// What the hosts need to reach each other.
 const ESSENTIALS: &str =
