@@ -11,7 +11,7 @@ use std::{
 /// Formats a [`CommandLine`], and quotes each value so that a shell reads it as a single word.
 ///
 /// The values are listed after the template, as `name` or `name = expression`. Unlike `format!`, the template
-/// cannot capture a variable by itself, so none escapes the quoting. Do not put quotes around a placeholder.
+/// cannot capture a variable implicitly, so none escapes the quoting. Do not put quotes around a placeholder.
 ///
 /// ```
 /// use overlay_linux::shell;
@@ -112,7 +112,7 @@ fn quote(text: &str) -> String {
         return text.to_owned();
     }
 
-    // A backslash goes outside of the quotes too, because fish would take it for an escape inside them.
+    // A backslash goes outside the quotes too, because fish would take it for an escape inside them.
     let mut word = String::from('\'');
     for character in text.chars() {
         if matches!(character, '\'' | '\\') {

@@ -161,7 +161,7 @@ fn an_own_image_named_hello_wins_over_the_built_in_server(layer: &str) {
     host.create("ours", "hello:2");
     assert_eq!(host.container("ours"), "");
 
-    // The node decides by itself for a service that is older than the image.
+    // For a service that is older than the image, the decision is left to the node.
     host.sh("engine tag busybox hello:2");
     host.create(
         "later",

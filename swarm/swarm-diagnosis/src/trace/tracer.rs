@@ -344,7 +344,7 @@ impl<S: Swarm> Tracer<'_, S> {
     async fn withdraw(&self, id: u64, nodes: Vec<NodeId>, source: NodeId) {
         let (last, first): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| *node == source);
         for round in [first, last] {
-            // A node that does not respond ends its announcement by itself.
+            // A node that does not respond lets its announcement expire.
             join_all(
                 round
                     .into_iter()

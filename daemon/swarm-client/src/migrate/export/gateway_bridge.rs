@@ -61,7 +61,7 @@ fn losses(bridge: NetworkView, pools: &[AddressPool]) -> Vec<String> {
     losses
 }
 
-/// Whether Docker may have chosen this subnet by itself.
+/// Whether Docker may have chosen this subnet automatically.
 fn is_automatic(subnet: IpNet, pools: &[AddressPool]) -> bool {
     let configured = pools.iter().map(|pool| (pool.base.as_str(), pool.size));
     configured.chain(DOCKER_POOLS).any(|(base, size)| {
