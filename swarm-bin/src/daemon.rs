@@ -54,9 +54,9 @@ pub(crate) struct DaemonArgs {
     #[arg(long, value_name = "SOCKET", default_value = "auto")]
     engine: EngineChoice,
     /// Forwards the traffic of tasks with eBPF, which saves CPU time. `auto` does so on Linux 6.6 and later if the network
-    /// interface does not offload tunnels, as in most cloud VMs; `on` also elsewhere. `docker info` shows the outcome
-    #[arg(long, value_name = "auto|on|off", default_value_t = FastPath::Auto)]
-    fast_path: FastPath,
+    /// interface does not offload tunnels, as in most cloud VMs; `on` also elsewhere. `docker info` shows the outcome [default: auto]
+    #[arg(long, value_name = "auto|on|off")]
+    fast_path: Option<FastPath>,
     /// Serves Prometheus metrics on this address, such as 127.0.0.1:9323 or [::]:9323.
     /// Anyone who can reach it can read the names of nodes, services and networks [default: off]
     #[arg(long, value_name = "IP:PORT")]
@@ -156,10 +156,12 @@ impl DaemonArgs {
 
         let mut builder = Node::builder(self.data_dir)
             .version(env!("CARGO_PKG_VERSION"))
-            .fast_path(self.fast_path)
             .runtime(runtime.clone());
         if let Some(hostname) = self.hostname {
             builder = builder.hostname(hostname);
+        }
+        if let Some(setting) = self.fast_path {
+            builder = builder.fast_path(setting);
         }
 
         let node = builder.start().await.map_err(DaemonError::Start)?;

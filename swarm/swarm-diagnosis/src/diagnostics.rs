@@ -86,9 +86,6 @@ impl Diagnostics {
         NodeReport {
             findings,
             links: self.links(),
-            #[cfg(not(feature = "fast-path"))]
-            fast_path: None,
-            #[cfg(feature = "fast-path")]
             fast_path: Some(self.node.data_plane.fast_path())
                 // Only an operator who has asked for the fast path wants to hear why it is inactive.
                 .filter(|status| {

@@ -7,7 +7,6 @@ use std::{fs, net::IpAddr, path::PathBuf, time::Duration};
 #[cfg(feature = "manager")]
 use ipnet::IpNet;
 use ipnet::Ipv4Net;
-#[cfg(feature = "fast-path")]
 use overlay_dataplane::FastPath;
 #[cfg(feature = "manager")]
 use swarm_state::spec::SwarmSpec;
@@ -37,8 +36,7 @@ pub struct NodeConfig {
     /// Upstream DNS servers for names outside the swarm. If `None`, the node uses the container engine's
     /// servers and falls back to `/etc/resolv.conf`.
     pub upstream_dns: Option<Vec<IpAddr>>,
-    /// Whether to forward with eBPF where that is safe. Off by default.
-    #[cfg(feature = "fast-path")]
+    /// Whether to forward with eBPF where that is safe. Defaults to [`FastPath::Auto`].
     pub fast_path: FastPath,
     /// Whether the node leaves the kernel alone, as one from [`Node::test_builder`](crate::Node::test_builder).
     pub is_test_node: bool,
@@ -63,8 +61,7 @@ impl NodeConfig {
             #[cfg(feature = "unstable")]
             image_cleanup_interval: Duration::from_secs(3600),
             upstream_dns: None,
-            #[cfg(feature = "fast-path")]
-            fast_path: FastPath::default(),
+            fast_path: FastPath::Auto,
             is_test_node: false,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }

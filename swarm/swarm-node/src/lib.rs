@@ -46,7 +46,7 @@
 //! | Cargo feature | adds |
 //! |---|---|
 //! | `manager` (default) | Raft and its log; without it, a node can only join as a worker |
-//! | `fast-path` | experimental eBPF programs for unencrypted networks; exempt from semver |
+//! | `fast-path` | the status and the counters of the [fast path](FastPath), which every build has; exempt from semver |
 //! | `unstable` | tasks and the low-level `unstable` module; exempt from semver; implies the other two |
 //!
 //! The networking state of a host's kernel is a function of two inputs: the node's assignment from the
@@ -118,12 +118,12 @@ pub use model::{
 };
 pub use overlay_core::{MacAddr, MacAddrError};
 pub use overlay_dataplane::{
-    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, HostId, NetworkId,
-    OpenFileLimit, Permission, PolicyClient, PortRange, Protocol, ServicePolicy, UnknownProtocol,
-    WorkloadId, check_kernel, check_privileges,
+    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, FastPath, HostId,
+    NetworkId, OpenFileLimit, ParseFastPathError, Permission, PolicyClient, PortRange, Protocol,
+    ServicePolicy, UnknownProtocol, WorkloadId, check_kernel, check_privileges,
 };
 #[cfg(feature = "fast-path")]
-pub use overlay_dataplane::{FastPath, FastPathObstacle, FastPathStatus, ParseFastPathError};
+pub use overlay_dataplane::{FastPathObstacle, FastPathStatus};
 pub use swarm_diagnosis::findings::{Cause, Finding, Severity};
 #[cfg(feature = "unstable")]
 pub use swarm_runtime as runtime;

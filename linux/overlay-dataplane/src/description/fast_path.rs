@@ -6,11 +6,14 @@
 
 use std::{fmt, str::FromStr};
 
+// `swarm-node` re-exports this type and its error, so they follow semver although this crate's feature does not.
 /// Whether eBPF programs carry known unicast traffic past the host's network stack.
 ///
 /// The fast path only saves CPU time: workloads can reach exactly the same things without it. Whatever the
 /// setting, it needs root, and is not used where it would bypass something that the administrator has set up.
-/// A library should not load eBPF programs unasked, so the default is [`Off`](Self::Off).
+///
+/// A node of `swarm-node` starts with [`Auto`](Self::Auto). A data plane of `overlay-dataplane` starts with
+/// [`Off`](Self::Off), which is also what [`Default`] returns.
 ///
 /// ```
 /// use overlay_dataplane::FastPath;

@@ -3,9 +3,7 @@
 use std::{net::IpAddr, path::PathBuf};
 
 use super::{Error, ErrorKind, Node, loopback, membership::Addresses};
-#[cfg(feature = "fast-path")]
-use crate::FastPath;
-use crate::{check_privileges, config::NodeConfig, errors::host_problem, node::RawNode};
+use crate::{FastPath, check_privileges, config::NodeConfig, errors::host_problem, node::RawNode};
 
 /// Configures and starts a [`Node`]. On a host with one IP address, the defaults are enough.
 ///
@@ -116,9 +114,12 @@ impl Builder {
         self
     }
 
-    /// Sets whether eBPF programs carry the traffic of workloads where that is safe. Defaults to
-    /// [`FastPath::Off`]. Nodes with different settings work together.
-    #[cfg(feature = "fast-path")]
+    /// Sets whether eBPF programs carry the traffic of workloads, which saves CPU time. Defaults to
+    /// [`FastPath::Auto`]. Where the programs cannot be loaded, as in a user namespace, the node works without
+    /// them. Nodes with different settings work together.
+    ///
+    /// Like the node's links and rules, the programs keep forwarding after the node has stopped.
+    /// [`Node::leave`] removes them, and so does a node that is started with [`FastPath::Off`].
     pub const fn fast_path(mut self, setting: FastPath) -> Self {
         self.config.fast_path = setting;
         self

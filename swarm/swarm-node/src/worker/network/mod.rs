@@ -125,10 +125,7 @@ impl NodeNetwork {
         settings.check_interval = config.node.resync_interval;
         settings.is_paused = true;
         settings.is_dry_run = config.node.is_test_node;
-        #[cfg(feature = "fast-path")]
-        {
-            settings.fast_path = config.node.fast_path;
-        }
+        settings.fast_path = config.node.fast_path;
         settings.socket_hold_time = Some(SOCKET_HOLD_TIME);
         settings.trusts_clock = false; // the leader sends its time with each session
 

@@ -2,6 +2,7 @@
 
 mod contracts;
 mod diagnosis;
+mod fast_path;
 mod guide;
 mod host_errors;
 mod life;
