@@ -34,6 +34,7 @@ fn default_nodes_in_one_process_use_it_until_it_is_turned_off_or_they_leave() {
     wait_until("both nodes use the fast path", TIMEOUT, || {
         client.reaches(&server) && has_carried_traffic(&manager) && has_carried_traffic(&worker)
     });
+    assert!(has_bpf_files());
 
     // The programs outlive their node.
     second.run(worker.shutdown());
@@ -60,6 +61,7 @@ fn default_nodes_in_one_process_use_it_until_it_is_turned_off_or_they_leave() {
         .run(manager.leave(LeaveOptions::default().force()))
         .unwrap();
     assert!(!has_programs(&first));
+    wait_until("no program or map is open", TIMEOUT, || !has_bpf_files());
 }
 
 #[test(namespaces)]
@@ -166,6 +168,13 @@ fn has_programs(machine: &Machine) -> bool {
 
     let text = String::from_utf8_lossy(&output.stdout);
     text.contains("swarm_fp_") || text.contains("swarm_fast_path")
+}
+
+fn has_bpf_files() -> bool {
+    fs::read_dir("/proc/self/fd")
+        .unwrap()
+        .filter_map(|entry| fs::read_link(entry.unwrap().path()).ok())
+        .any(|target| target.to_string_lossy().starts_with("anon_inode:bpf"))
 }
 
 /// Affects the whole process. The kernel returns the error of the latest filter.
