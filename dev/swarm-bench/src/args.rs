@@ -81,8 +81,12 @@ Rows are named LAYOUT/TEST and give the work per CPU second, so higher is better
   tcp_connect   thousands of TCP connections with one round trip each
   …/vs_docker   divided by Docker's result in the same round; likewise for other baselines
 
+swarm_encrypted has a second network and two more rows, in which lower is better:
+  flood_per_round_trip   MB that four TCP streams carry in one network during a round trip in the other
+  busiest_thread         its share of a daemon's CPU time while both networks carry a TCP stream
+
 Examples:
-  swarm-bench dataplane                                      all tests, about two minutes
+  swarm-bench dataplane                                      all tests, about three minutes
   swarm-bench dataplane --list                               lists the layouts and missing programs
   swarm-bench dataplane --only docker,swarm
   swarm-bench dataplane --only swarm_encrypted --tests tcp_bulk --other /opt/old/swarm-bin
@@ -101,13 +105,13 @@ pub(crate) struct Plan {
     /// Number of rounds
     #[arg(long, default_value_t = 31, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
-    /// CPU time of each test in each round
+    /// CPU time of each test in each round; those with two networks take 30 times as long by the clock
     #[arg(long, default_value_t = 0.025, value_parser = parse_seconds)]
     pub(crate) seconds: f64,
     /// Measures only these layouts
     #[arg(long, value_delimiter = ',', value_name = "LAYOUT,…")]
     pub(crate) only: Vec<String>,
-    /// Runs only these tests: tcp_bulk, pps64, tcp_rr, tcp_connect
+    /// Runs only these tests: tcp_bulk, pps64, tcp_rr, tcp_connect, flood_per_round_trip, busiest_thread
     #[arg(
         long,
         value_delimiter = ',',

@@ -20,7 +20,7 @@ use crate::swarms::SwarmReport;
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  swarm-bench compare ./older-swarm-bench dataplane --rounds 1 --only kernel_plane,user_plane")]
+  swarm-bench compare ./older-swarm-bench dataplane --rounds 1 --only kernel_plane,embedded")]
 pub(crate) struct CompareArgs {
     /// Number of runs of each build
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..=1000))]

@@ -23,13 +23,17 @@ impl Goal {
         Self::new("swarm/pps64/vs_docker", 1.25, 1.5),
         Self::new("swarm/tcp_rr/vs_docker", 1.25, 1.5),
         Self::new("swarm/tcp_connect/vs_docker", 1.25, 1.5),
+        Self::new("embedded/tcp_bulk/vs_docker", 1.05, 1.2),
+        Self::new("embedded/pps64/vs_docker", 1.25, 1.5),
+        Self::new("embedded/tcp_rr/vs_docker", 1.25, 1.5),
+        Self::new("embedded/tcp_connect/vs_docker", 1.25, 1.5),
         Self::new("swarm_vip/tcp_bulk/vs_docker", 1.35, 2.0),
         Self::new("swarm_vip/pps64/vs_docker", 1.9, 2.0),
         Self::new("swarm_vip/tcp_rr/vs_docker", 1.7, 2.0),
         Self::new("swarm_vip/tcp_connect/vs_docker", 1.55, 2.0),
-        Self::new("swarm_mesh/tcp_bulk/vs_masquerade", 1.0, 1.2),
-        Self::new("swarm_mesh/tcp_rr/vs_masquerade", 1.0, 1.2),
-        Self::new("swarm_mesh/tcp_connect/vs_masquerade", 1.0, 1.2),
+        Self::new("swarm_mesh/tcp_bulk/vs_docker", 1.0, 1.2),
+        Self::new("swarm_mesh/tcp_rr/vs_docker", 1.0, 1.2),
+        Self::new("swarm_mesh/tcp_connect/vs_docker", 1.0, 1.2),
         Self::new("swarm_rules/tcp_bulk/vs_docker", 0.97, 1.1),
         Self::new("swarm_rules/pps64/vs_docker", 0.97, 1.1),
         Self::new("swarm_rules/tcp_rr/vs_docker", 0.97, 1.1),
@@ -47,13 +51,16 @@ impl Goal {
         Self::new("swarm_outside/pps64/vs_other", 0.9, 1.0),
         Self::new("swarm_outside/tcp_rr/vs_other", 0.9, 1.0),
         Self::new("swarm_outside/tcp_connect/vs_other", 0.9, 1.0),
-        Self::new("swarm_encrypted/tcp_bulk/vs_other", 0.9, 1.0),
-        Self::new("swarm_encrypted/pps64/vs_other", 0.9, 1.0),
-        Self::new("swarm_encrypted/tcp_rr/vs_other", 0.9, 1.0),
-        Self::new("swarm_encrypted/tcp_connect/vs_other", 0.9, 1.0),
-        Self::new("user_plane/tcp_bulk/vs_bare_vxlan", 0.7, 1.0),
-        Self::new("user_plane_sealed/tcp_bulk/vs_bare_vxlan", 0.5, 0.7),
-        Self::new("user_plane_sealed/tcp_bulk/vs_user_plane", 0.4, 0.7),
+        // With 0.3, which switched encrypted networks in user space, as the other build.
+        Self::new("swarm_encrypted/tcp_bulk/vs_other", 0.9, 1.1),
+        Self::new("swarm_encrypted/pps64/vs_other", 0.7, 0.85),
+        Self::new("swarm_encrypted/tcp_rr/vs_other", 0.85, 1.1),
+        Self::new("swarm_encrypted/flood_per_round_trip", 0.5, 0.1),
+        Self::new("swarm_encrypted/busiest_thread", 70.0, 55.0),
+        Self::new("swarm_local_encrypted/tcp_bulk/vs_docker", 0.85, 1.0),
+        Self::new("swarm_local_encrypted/pps64/vs_docker", 0.85, 1.0),
+        Self::new("swarm_local_encrypted/tcp_rr/vs_docker", 0.85, 1.0),
+        Self::new("swarm_local_encrypted/tcp_connect/vs_docker", 0.85, 1.0),
         Self::new("kernel_plane/tcp_bulk/vs_uncounted", 0.97, 1.0),
         Self::new("kernel_plane/tcp_connect/vs_uncounted", 0.97, 1.0),
         Self::new("kernel_plane_policy/tcp_bulk/vs_kernel_plane", 0.9, 0.97),
@@ -179,9 +186,9 @@ mod tests {
 
     #[test]
     fn goals_are_minimums_or_maximums() {
-        let bulk = Goal::for_row("user_plane/tcp_bulk/vs_bare_vxlan").unwrap();
+        let bulk = Goal::for_row("swarm_local_encrypted/tcp_bulk/vs_docker").unwrap();
         assert_eq!(
-            [0.69, 0.7, 1.0].map(|ratio| bulk.evaluate(ratio)),
+            [0.84, 0.85, 1.0].map(|ratio| bulk.evaluate(ratio)),
             [GoalResult::Missed, GoalResult::Must, GoalResult::Aim]
         );
         let failover = Goal::for_row("store/failover/killed/vs_idle").unwrap();

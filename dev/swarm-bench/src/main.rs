@@ -11,7 +11,7 @@
 //!  testbed   two nodes and two containers per layout, in their own namespaces (layout, testbed)
 //!     container ─ eth0 ─┐ node ─ eth1 ═ underlay, MTU 1500 ═ eth1 ─ node ┌─ eth0 ─ container
 //!       client          └─ data plane under test ═══════════════════════─┘          server
-//!  rounds    each runs every test in every testbed, for a few milliseconds (measure, traffic)
+//!  rounds    each runs every test in every testbed, for a moment (measure, traffic, neighbours)
 //!  report    work per CPU second; ratios are computed within a round (report, rows, goals)
 //! ```
 //!
@@ -43,6 +43,7 @@ mod load;
 mod managers;
 mod measure;
 mod mesh;
+mod neighbours;
 mod nodes;
 mod policy_change;
 mod process;

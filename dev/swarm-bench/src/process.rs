@@ -37,6 +37,10 @@ pub(crate) const ETHTOOL: Program = Program {
     name: "ethtool",
     package: "ethtool",
 };
+pub(crate) const CHRT: Program = Program {
+    name: "chrt",
+    package: "util-linux",
+};
 pub(crate) const WIREGUARD_GO: Program = Program {
     name: "wireguard-go",
     package: "wireguard-go",

@@ -76,7 +76,6 @@ impl Report {
 
     /// The report as JSON.
     pub(crate) fn json(&self) -> Value {
-        let rows = self.ratios().into_iter().chain(self.layout_rows());
         json!({
             "benchmark": "dataplane",
             "rounds": self.rounds,
@@ -86,7 +85,7 @@ impl Report {
             "build": build_kind(),
             "cores": cpu_cores(),
             "kernel": kernel_release(),
-            "rows": rows.map(|row| row.json()).collect::<Vec<_>>(),
+            "rows": self.rows().map(|row| row.json()).collect::<Vec<_>>(),
             "absent": self.omissions_as_json(OmissionKind::Absent),
             "failed": self.omissions_as_json(OmissionKind::Failed),
         })
@@ -114,7 +113,7 @@ impl Report {
             self.balancer,
         )];
         parts.push(self.layout_table());
-        parts.push(goal_table(self.ratios().into_iter()));
+        parts.push(goal_table(self.rows()));
         for Omission {
             kind,
             layout,
@@ -141,10 +140,10 @@ impl Report {
             "CONNECTIONS, k",
         ]);
         for layout in Layout::ALL {
-            let results = Test::ALL.map(|test| self.summary(layout.name, test));
+            let results = Test::RATES.map(|test| self.summary(layout.name, test));
             let mut lines = vec![(layout.name.to_owned(), results)];
             for baseline in layout.baselines {
-                let ratios = Test::ALL
+                let ratios = Test::RATES
                     .map(|test| Summary::new(self.quotients(layout.name, baseline.layout, test)));
                 lines.push((format!("  ÷ {}", baseline.layout), ratios));
             }
@@ -168,6 +167,10 @@ impl Report {
             .flatten()
             .filter_map(|(round, value)| Some(value / divisors?.get(round)?))
             .collect()
+    }
+
+    fn rows(&self) -> impl Iterator<Item = Row> {
+        self.ratios().into_iter().chain(self.layout_rows())
     }
 
     /// The results of each layout divided by those of its baselines in the same round.

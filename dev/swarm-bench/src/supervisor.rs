@@ -91,6 +91,10 @@ impl DataplaneRun<'_> {
             // Results that are divided by each other are measured as close together as possible.
             for test in self.plan.tests() {
                 layouts.retain_mut(|ReadyLayout { layout, testbed }| {
+                    if !test.applies_to(testbed) {
+                        return true;
+                    }
+
                     let result = testbed
                         .check_processes()
                         .and_then(|()| runner.run(test, testbed));

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use overlay_core::{MacAddr, Vni};
-use overlay_dataplane::DataPlane;
 use overlay_lab::Host;
 use overlay_linux::link::{Desired, Interface, Link, LinkName, Netlink, NetnsLink, Ownership};
 use overlay_linux::netns::NetNs;
@@ -35,8 +34,8 @@ pub(crate) struct Testbed {
     pub(crate) namespaces: Vec<Arc<NetNs>>,
     /// Programs that forward the traffic.
     pub(crate) processes: Vec<BackgroundProcess>,
-    /// Our data planes, if they have to keep running because they forward in user space.
-    pub(crate) data_planes: Vec<DataPlane>,
+    /// A client and a server in a second network between the same nodes.
+    pub(crate) neighbour: Option<Box<Self>>,
     /// The nodes of a swarm.
     pub(crate) daemons: Vec<SubprocessNode>,
     /// The IDs of the processes that packets pass through. Their CPU time counts as the path's.
@@ -97,7 +96,7 @@ impl Testbed {
             server_addr,
             namespaces: Vec::new(),
             processes: Vec::new(),
-            data_planes: Vec::new(),
+            neighbour: None,
             daemons: Vec::new(),
             forwarders: Vec::new(),
         }

@@ -28,9 +28,10 @@ pub(crate) struct Server {
     timeout: Duration,
 }
 
-struct Connection {
-    client: Socket,
-    server: Socket,
+/// Both ends of a TCP connection.
+pub(crate) struct Connection {
+    pub(crate) client: Socket,
+    pub(crate) server: Socket,
 }
 
 impl Server {
@@ -123,7 +124,7 @@ impl Server {
         })
     }
 
-    fn connect(&self) -> io::Result<Connection> {
+    pub(crate) fn connect(&self) -> io::Result<Connection> {
         let client = open(Type::STREAM, self.timeout)?;
         client.connect(&self.address)?;
         let (server, _) = self.socket.accept()?;
@@ -132,7 +133,7 @@ impl Server {
 }
 
 impl Connection {
-    fn round_trip(&mut self) -> io::Result<()> {
+    pub(crate) fn round_trip(&mut self) -> io::Result<()> {
         let mut message = MESSAGE;
         self.client.write_all(&message)?;
         self.server.read_exact(&mut message)?;
@@ -181,7 +182,7 @@ fn zero_if_blocked(result: io::Result<usize>) -> io::Result<usize> {
 }
 
 /// Bytes per system call, as in iperf3.
-const BLOCK_LEN: usize = 128 * 1024;
+pub(crate) const BLOCK_LEN: usize = 128 * 1024;
 const MESSAGE: [u8; 64] = [0x5a; 64];
 /// Datagrams or round trips per step.
 const BATCH_SIZE: usize = 32;

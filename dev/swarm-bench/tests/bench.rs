@@ -20,25 +20,33 @@ fn main() -> ExitCode {
     test_harness::main()
 }
 
-#[test(slow, root, programs("ethtool", "nsenter"))]
+#[test(slow, root, programs("chrt", "ethtool", "nsenter"))]
 fn each_data_plane_gets_its_rows() {
     for layer in ["base", "docker", "images"] {
         runtime_layer(layer);
     }
     let report = report(
-        "dataplane --rounds 1 --seconds 0.01 --only docker_vip,masquerade,swarm_mesh,user_plane",
+        "dataplane --rounds 1 --seconds 0.01 --only \
+         docker_vip,docker_mesh,swarm_mesh,embedded,swarm_encrypted,swarm_local_encrypted",
     );
 
+    let mut names = vec![
+        "swarm_encrypted/flood_per_round_trip".to_owned(),
+        "swarm_encrypted/busiest_thread".to_owned(),
+    ];
     for test in ["tcp_bulk", "pps64", "tcp_rr", "tcp_connect"] {
-        for name in [
+        names.extend([
             format!("docker_vip/{test}"),
-            format!("swarm_mesh/{test}/vs_masquerade"),
-            format!("user_plane/{test}"),
-        ] {
-            let row = row(&report, &name);
-            assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
-        }
+            format!("swarm_mesh/{test}/vs_docker"),
+            format!("embedded/{test}"),
+            format!("swarm_local_encrypted/{test}"),
+        ]);
     }
+    for name in names {
+        let row = row(&report, &name);
+        assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
+    }
+    assert_eq!(row(&report, "swarm_encrypted/busiest_thread")["must"], 70.0);
     assert_eq!(report["absent"], json!([]));
     assert_eq!(report["failed"], json!([]));
 
@@ -224,7 +232,7 @@ fn idle_nodes_are_measured_beside_dockers_swarm_mode() {
 #[test(slow, root, programs("ethtool"))]
 fn an_interrupt_ends_everything() {
     let temp = tempfile::tempdir().unwrap();
-    let line = "dataplane --rounds 900 --seconds 0.2 --only kernel_plane,user_plane --tests tcp_rr";
+    let line = "dataplane --rounds 900 --seconds 0.2 --only kernel_plane,embedded --tests tcp_rr";
     let child = swarm_bench(line, temp.path())
         .stderr(Stdio::null())
         .spawn()
@@ -233,7 +241,7 @@ fn an_interrupt_ends_everything() {
         fs::read_dir(temp.path())
             .unwrap()
             .flatten()
-            .any(|sandbox| sandbox.path().join("user_plane").exists())
+            .any(|sandbox| sandbox.path().join("kernel_plane").exists())
     });
 
     kill(
@@ -265,7 +273,7 @@ fn the_list_needs_no_root_and_unknown_layouts_are_named() {
     for layout in [
         "docker",
         "kernel_plane",
-        "user_plane_sealed",
+        "swarm_local_encrypted",
         "wireguard_go",
     ] {
         assert!(list.lines().any(|line| line.starts_with(layout)), "{list}");

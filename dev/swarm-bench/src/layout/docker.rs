@@ -1,4 +1,4 @@
-//! A real Docker swarm: two engines from `dev/scripts/runtimes`, with a task on each.
+//! A real Docker swarm: two engines from `dev/scripts/runtimes`, which run a client and a server.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -10,23 +10,18 @@ use overlay_linux::netns::NetNs;
 use serde_json::json;
 use swarm_client::system_error::Context as _;
 
-use super::services::{CLIENT, SERVER, Task, create_network, run_task, virtual_ip};
+use super::services::{CLIENT, Network, Route, SERVER, Task};
 use crate::containers::machine::{Machine, find_runtimes};
 use crate::error::BenchError;
 use crate::managers::host::{init_swarm, join_swarm};
-use crate::testbed::{Node, Testbed, TestbedConfig, block_on};
+use crate::testbed::{Node, PORT, PUBLIC_ADDR, Testbed, TestbedConfig, block_on};
 
-/// Builds a testbed whose client connects to the address of the server's task.
-pub(super) fn by_address(config: &TestbedConfig) -> Result<Testbed, BenchError> {
-    block_on(build(config, None))
+/// Builds the testbed.
+pub(super) fn build(config: &TestbedConfig, route: Route) -> Result<Testbed, BenchError> {
+    block_on(start_swarm(config, route))
 }
 
-/// Builds a testbed whose client connects through Docker's load balancer namespace.
-pub(super) fn by_vip(config: &TestbedConfig) -> Result<Testbed, BenchError> {
-    block_on(build(config, Some(Balancer::available())))
-}
-
-/// What translates a virtual IP for Docker.
+/// What translates a virtual IP or a published port for Docker.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Balancer {
     Ipvs,
@@ -52,7 +47,7 @@ impl Balancer {
     }
 }
 
-async fn build(config: &TestbedConfig, balancer: Option<Balancer>) -> Result<Testbed, BenchError> {
+async fn start_swarm(config: &TestbedConfig, route: Route) -> Result<Testbed, BenchError> {
     // The computer's file system may not support overlays.
     mount::tmpfs(&config.dir, DISKS_SIZE).context("mount the disks of the machines")?;
 
@@ -63,27 +58,33 @@ async fn build(config: &TestbedConfig, balancer: Option<Balancer>) -> Result<Tes
     init_swarm(api, false).await?;
     join_swarm(&worker.engine, api, first.addr.into(), "Worker").await?;
 
-    let mode = if balancer == Some(Balancer::Ipvs) {
-        "vip"
-    } else {
-        "dnsrr"
-    };
-    let endpoint = json!({"Mode": mode});
+    // Docker only publishes the ports of a service that has a virtual IP.
+    let has_ipvs = Balancer::available() == Balancer::Ipvs;
+    let has_vip = route == Route::Mesh || (route == Route::Vip && has_ipvs);
+    let mode = if has_vip { "vip" } else { "dnsrr" };
     let container = json!({"Image": "busybox", "Args": ["sleep", "1000000"]});
-    create_network(api, json!({})).await?;
-    let client = run_task(api, CLIENT, &container, &endpoint).await?;
-    let server = run_task(api, SERVER, &container, &endpoint).await?;
+    let [client, server] = Network::MAIN.deploy(api, route, &container, mode).await?;
 
-    let server_addr = match balancer {
-        None => server.addr,
-        Some(Balancer::Ipvs) => virtual_ip(api).await?,
-        Some(Balancer::Dnat) => add_dnat(&manager, server.addr)?,
-    };
+    let server_machine = if route.is_local() { &manager } else { &worker };
     let mut testbed = Testbed::new(
         netns(&manager, &client)?,
-        netns(&worker, &server)?,
-        server_addr,
+        netns(server_machine, &server)?,
+        server.addr,
     );
+    if route == Route::Vip {
+        testbed.server_addr = if has_ipvs {
+            Network::MAIN.virtual_ip(api).await?
+        } else {
+            add_vip_dnat(&manager, server.addr)?
+        };
+    }
+    if route == Route::Mesh {
+        testbed.client = config.create_outside_host(&first)?;
+        testbed.server_addr = PUBLIC_ADDR;
+        if !has_ipvs {
+            add_mesh_dnat(&manager, &server)?;
+        }
+    }
     testbed.daemons = vec![manager.node, worker.node];
     Ok(testbed)
 }
@@ -104,7 +105,7 @@ async fn start_engine(
 }
 
 /// Returns the virtual IP. As with IPVS, the load balancer replaces both addresses.
-fn add_dnat(machine: &Machine, server: Ipv4Addr) -> Result<Ipv4Addr, BenchError> {
+fn add_vip_dnat(machine: &Machine, server: Ipv4Addr) -> Result<Ipv4Addr, BenchError> {
     let vip = Ipv4Addr::new(10, 0, 9, 200);
     let script = format!(
         "nsenter --net=$(ls /run/docker/netns/lb_*) sh -ec '
@@ -115,6 +116,32 @@ fn add_dnat(machine: &Machine, server: Ipv4Addr) -> Result<Ipv4Addr, BenchError>
     );
     machine.run(&script, Stdio::null())?;
     Ok(vip)
+}
+
+/// Without IPVS, Docker sets up its ingress namespace but no rules for the port. This adds those that it would
+/// have on the host, and DNAT in that namespace.
+fn add_mesh_dnat(machine: &Machine, server: &Task) -> Result<(), BenchError> {
+    let addr = server.ingress_addr.ok_or_else(|| BenchError::Testbed {
+        report: "the server has no address in the ingress network".to_owned(),
+    })?;
+    let script = format!(
+        "set -e
+        ingress='nsenter --net=/run/docker/netns/ingress_sbox'
+        gateway=$($ingress ip -4 -o address show eth1 | grep -o 'inet [0-9.]*' | cut -c6-)
+        iptables -t nat -N MESH
+        iptables -t nat -I PREROUTING -m addrtype --dst-type LOCAL -j MESH
+        iptables -N MESH
+        iptables -I FORWARD 2 -j MESH
+        for protocol in udp tcp; do
+            iptables -t nat -I MESH -p $protocol --dport {PORT} -j DNAT --to $gateway
+            iptables -I MESH -p $protocol --sport {PORT} -m state --state ESTABLISHED,RELATED -j ACCEPT
+            iptables -I MESH -p $protocol --dport {PORT} -j ACCEPT
+            $ingress iptables -t nat -I PREROUTING -p $protocol --dport {PORT} -j DNAT --to {addr}
+        done
+        $ingress iptables -t nat -A POSTROUTING -d {addr} -j MASQUERADE
+        $ingress sh -c 'echo 1 > /proc/sys/net/ipv4/ip_forward'"
+    );
+    machine.run(&script, Stdio::null())
 }
 
 fn netns(machine: &Machine, task: &Task) -> Result<Arc<NetNs>, BenchError> {

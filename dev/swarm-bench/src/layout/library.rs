@@ -1,13 +1,12 @@
-//! Our data planes, exactly as `overlay-dataplane` sets them up on a node: with the source guard,
+//! The kernel's data plane, exactly as `overlay-dataplane` sets it up on a node: with the source guard,
 //! the rest of the isolation boundary, and the NAT rules in the container's namespace.
 
 use std::{fmt::Display, net::Ipv4Addr, sync::Arc};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{
-    AccessPolicy, Algorithm, AllowList, Config, DataPlane, Endpoint, FastPath, Forwarding, GroPort,
-    Host, Interface, Keyring, Network, Permission, PortRange, Protocol, Service, State,
-    UpdateError, Workload,
+    AccessPolicy, AllowList, Config, DataPlane, Endpoint, FastPath, Host, Interface, Network,
+    Permission, PortRange, Protocol, Service, State, UpdateError, Workload,
 };
 use swarm_client::system_error::Context as _;
 
@@ -18,8 +17,6 @@ use crate::testbed::{PORT, Side, Testbed, TestbedConfig, vni};
 /// The network between the two containers, and what else the nodes know about.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setup {
-    forwarding: Forwarding,
-    encryption: Option<Algorithm>,
     /// Endpoints on the other node that receive no traffic. They show what large tables cost.
     unused_endpoints: u16,
     /// Networks without endpoints, for the same purpose.
@@ -31,24 +28,10 @@ pub(super) struct Setup {
 
 impl Setup {
     pub(super) const KERNEL: Self = Self {
-        forwarding: Forwarding::Kernel,
-        encryption: None,
         unused_endpoints: 0,
         unused_networks: 0,
         allowed_clients: 0,
     };
-
-    pub(super) const USER_SPACE: Self = Self {
-        forwarding: Forwarding::UserSpace,
-        ..Self::KERNEL
-    };
-
-    pub(super) const fn encrypted(algorithm: Algorithm) -> Self {
-        Self {
-            encryption: Some(algorithm),
-            ..Self::USER_SPACE
-        }
-    }
 
     pub(super) const fn with_unused_endpoints(mut self, count: u16) -> Self {
         self.unused_endpoints = count;
@@ -78,7 +61,6 @@ impl Setup {
             .context("start a runtime")?;
 
         let [client, server] = &sides;
-        let mut running = Vec::new();
         for (local, remote) in [(client, server), (server, client)] {
             let plane = start(config, local)?;
             plane
@@ -91,38 +73,20 @@ impl Setup {
 
             // The kernel forwards without us. Stopping lets `without_access_table` remove rules
             // that would otherwise be repaired.
-            if self.forwarding == Forwarding::Kernel {
-                runtime.block_on(plane.stop());
-            } else {
-                running.push(plane);
-            }
+            runtime.block_on(plane.stop());
         }
 
-        runtime.block_on(exchange_profiles(&running, &sides))?;
-
-        let mut testbed = Testbed::between_containers(sides);
-        if self.forwarding == Forwarding::UserSpace {
-            testbed.forwarders.push(std::process::id());
-        }
-        testbed.data_planes = running;
-        Ok(testbed)
+        Ok(Testbed::between_containers(sides))
     }
 
     /// The containers' network comes first.
     fn networks(self) -> Result<Vec<Network>, BenchError> {
         let mut networks = Vec::new();
         for number in 0..=self.unused_networks {
-            let mut network = Network::new(vni(number)?, SUBNET);
-            network.forwarding = self.forwarding;
-            if let Some(algorithm) = self.encryption {
-                let key = vec![0x5a; algorithm.key_len()];
-                network.keys = Some(Keyring::new(algorithm, 1, &key).map_err(failure)?);
-            }
-            networks.push(network);
+            networks.push(Network::new(vni(number)?, SUBNET));
         }
 
-        // Every swarm has an ingress network. Its VXLAN device occupies the UDP port, so the
-        // user-space data plane gets no GRO there. Leaving it out would flatter the results.
+        // Every swarm has an ingress network, and leaving out its rules would flatter the results.
         let unused_vni = vni(self.unused_networks + 1)?;
         networks.push(Network::ingress(unused_vni, INGRESS_SUBNET));
         Ok(networks)
@@ -147,29 +111,12 @@ pub(super) fn without_access_table(config: &TestbedConfig) -> Result<Testbed, Be
 fn start(config: &TestbedConfig, side: &Side) -> Result<DataPlane, BenchError> {
     let name = side.node.addr.to_string();
     let mut settings = Config::new(name.as_str(), side.node.addr.into(), config.dir.join(&name));
-    settings.gro_port = Some(GroPort::Dedicated(7946));
 
     // These layouts compare rules and tables with each other, which the fast path would bypass.
     settings.fast_path = FastPath::Off;
 
     let started = side.node.netns.run(|| DataPlane::start(settings));
     started.context("enter a node")?.map_err(failure)
-}
-
-/// Tells the running data planes about each other's GRO port, as gossip does in a swarm.
-async fn exchange_profiles(planes: &[DataPlane], sides: &[Side]) -> Result<(), BenchError> {
-    for (source, side) in planes.iter().zip(sides) {
-        let id = side.node.addr.to_string();
-        let host = source.read(|state| state.description().hosts.remove(id.as_str()));
-        let mut host = host.ok_or_else(|| failure("a node does not know itself"))?;
-        host.profile = source.sync().await.profile.clone().unwrap_or_default();
-
-        for plane in planes {
-            plane.update(|state| state.set_host(id.as_str(), host.clone()));
-            plane.sync().await.check().map_err(failure)?;
-        }
-    }
-    Ok(())
 }
 
 fn describe(

@@ -2,9 +2,9 @@
 
 mod bare_vxlan;
 mod docker;
+mod embedded;
 mod fast_path;
 mod library;
-mod masquerade;
 mod raw;
 mod services;
 mod swarm;
@@ -12,12 +12,12 @@ mod third_party;
 
 use std::path::Path;
 
-use overlay_dataplane::Algorithm;
 use swarm_client::system_error::Context as _;
 
 pub(crate) use self::docker::Balancer;
 use self::library::Setup;
-use self::swarm::{Daemon, Route};
+use self::services::Route;
+use self::swarm::Daemon;
 use crate::containers::machine::find_runtimes;
 use crate::error::BenchError;
 use crate::process::{BRIDGE, IP, Program, WG, WIREGUARD_GO};
@@ -41,7 +41,7 @@ pub(crate) struct Layout {
 /// The daemon on a layout's nodes, which decides the options that apply to it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Software {
-    /// The nodes form no swarm.
+    /// The nodes run no daemon.
     Standalone,
     Docker,
     TestedDaemon,
@@ -75,22 +75,39 @@ impl Layout {
         Self::new(
             "docker",
             "a real Docker swarm, to a task's address",
-            docker::by_address,
+            |config| docker::build(config, Route::Address),
             VS_BARE,
         )
         .runs(Software::Docker),
         Self::new(
             "docker_vip",
             "to a virtual IP; with DNAT unless IPVS is loaded",
-            docker::by_vip,
+            |config| docker::build(config, Route::Vip),
             VS_BARE,
         )
         .runs(Software::Docker),
         Self::new(
-            "masquerade",
-            "a published port with DNAT and SNAT over bare VXLAN",
-            masquerade::build,
+            "docker_mesh",
+            "from an outside host through its routing mesh; likewise",
+            |config| docker::build(config, Route::Mesh),
             &[],
+        )
+        .runs(Software::Docker),
+        Self::new(
+            "docker_local",
+            "to a task's address on the same node",
+            |config| docker::build(config, Route::Local),
+            &[],
+        )
+        .runs(Software::Docker),
+        Self::new(
+            "embedded",
+            "swarm-node with default settings, to a workload's address",
+            embedded::build,
+            &[
+                baseline("docker", "vs_docker"),
+                baseline("swarm", "vs_daemon"),
+            ],
         ),
         Self::new(
             "swarm",
@@ -163,7 +180,7 @@ impl Layout {
             "from an outside host through the routing mesh",
             |config| Daemon::Tested.build(config, Route::Mesh),
             &[
-                baseline("masquerade", "vs_masquerade"),
+                baseline("docker_mesh", "vs_docker"),
                 baseline("other_mesh", "vs_other"),
             ],
         )
@@ -193,6 +210,20 @@ impl Layout {
             &[],
         )
         .runs(Software::OtherDaemon),
+        Self::new(
+            "swarm_local",
+            "to a task's address on the same node",
+            |config| Daemon::Tested.build(config, Route::Local),
+            &[baseline("docker_local", "vs_docker")],
+        )
+        .runs(Software::TestedDaemon),
+        Self::new(
+            "swarm_local_encrypted",
+            "the same on an encrypted network",
+            |config| Daemon::Tested.build(config, Route::LocalEncrypted),
+            &[baseline("docker_local", "vs_docker")],
+        )
+        .runs(Software::TestedDaemon),
         Self::new(
             "swarm_uplink",
             "other traffic between the nodes",
@@ -260,50 +291,6 @@ impl Layout {
             "it allows 1 000 services",
             |config| Setup::KERNEL.with_allowed_clients(1000).build(config),
             VS_ONE_CLIENT,
-        )
-        .optional(),
-        Self::new(
-            "user_plane",
-            "user-space data plane on a veth pair",
-            |config| Setup::USER_SPACE.build(config),
-            VS_ALL,
-        ),
-        Self::new(
-            "user_plane_fdb_10000",
-            "10 000 more entries",
-            |config| {
-                Setup::USER_SPACE
-                    .with_unused_endpoints(10_000)
-                    .build(config)
-            },
-            VS_USER,
-        )
-        .optional(),
-        Self::new(
-            "user_plane_networks_256",
-            "255 more networks",
-            |config| Setup::USER_SPACE.with_unused_networks(255).build(config),
-            VS_USER,
-        )
-        .optional(),
-        Self::new(
-            "user_plane_sealed",
-            "the same, AES-128-GCM",
-            |config| Setup::encrypted(Algorithm::Aes128Gcm).build(config),
-            VS_ENCRYPTED,
-        ),
-        Self::new(
-            "user_plane_sealed_256",
-            "the same, AES-256-GCM",
-            |config| Setup::encrypted(Algorithm::Aes256Gcm).build(config),
-            VS_ENCRYPTED,
-        )
-        .optional(),
-        Self::new(
-            "user_plane_sealed_chacha",
-            "ChaCha20-Poly1305",
-            |config| Setup::encrypted(Algorithm::ChaCha20Poly1305).build(config),
-            VS_ENCRYPTED,
         )
         .optional(),
         Self::new(
@@ -398,16 +385,3 @@ const VS_UNCOUNTED: &[Baseline] = &[
     baseline("kernel_plane_uncounted", "vs_uncounted"),
 ];
 const VS_ONE_CLIENT: &[Baseline] = &[baseline("kernel_plane_policy", "vs_one_client")];
-const VS_USER: &[Baseline] = &[
-    baseline("bare_vxlan", "vs_bare_vxlan"),
-    baseline("user_plane", "vs_user_plane"),
-];
-const VS_ALL: &[Baseline] = &[
-    baseline("bare_vxlan", "vs_bare_vxlan"),
-    baseline("wireguard_go", "vs_wireguard_go"),
-];
-const VS_ENCRYPTED: &[Baseline] = &[
-    baseline("bare_vxlan", "vs_bare_vxlan"),
-    baseline("user_plane", "vs_user_plane"),
-    baseline("wireguard_go", "vs_wireguard_go"),
-];

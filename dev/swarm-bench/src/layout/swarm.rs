@@ -1,36 +1,21 @@
-//! A swarm of two of our daemons, with a task on each.
+//! A swarm of two of our daemons, which run a client and a server.
 
 use std::ffi::OsStr;
 use std::sync::Arc;
 
 use overlay_linux::netns::NetNs;
-use serde_json::{Value, json};
+use serde_json::json;
+use swarm_client::api::Client;
 use swarm_client::system_error::Context as _;
 use test_cluster::Isolation;
 
-use super::fast_path;
-use super::services::{CLIENT, SERVER, Task, create_network, run_task, virtual_ip};
+use super::fast_path::{self, Evidence};
+use super::services::{CLIENT, Network, Route, SERVER, Task};
 use crate::error::BenchError;
 use crate::managers::host::{ManagerHost, wait_for_answer};
+use crate::measure::wait_until_connected;
 use crate::process::own_program;
-use crate::testbed::{
-    Node, OUTSIDE_ADDR, PORT, PUBLIC_ADDR, Testbed, TestbedConfig, Underlay, block_on,
-};
-
-/// The way from the client to the server.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Route {
-    Address,
-    Vip,
-    /// From an outside host to a published port of the node without the server's task.
-    Mesh,
-    /// By address, on an encrypted network.
-    Encrypted,
-    /// From a task to an outside host.
-    Outside,
-    /// Between the nodes themselves: traffic that has nothing to do with the swarm.
-    Uplink,
-}
+use crate::testbed::{Node, OUTSIDE_ADDR, PUBLIC_ADDR, Testbed, TestbedConfig, Underlay, block_on};
 
 /// The daemon that both nodes run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -61,15 +46,10 @@ impl Daemon {
         worker.join_swarm_as(&manager, "Worker").await?;
 
         let api = manager.client();
-        let container = json!({"Image": "hello"});
-        create_network(&api, route.network_options()).await?;
-        let client = run_task(&api, CLIENT, &container, &json!({})).await?;
-        let server = run_task(&api, SERVER, &container, &route.server_endpoint()).await?;
-
-        let mut testbed = Testbed::new(netns(&client)?, netns(&server)?, server.addr);
+        let mut testbed = deploy(&api, Network::MAIN, route).await?;
         match route {
-            Route::Address | Route::Uplink => {}
-            Route::Vip => testbed.server_addr = virtual_ip(&api).await?,
+            Route::Address | Route::Local | Route::LocalEncrypted | Route::Uplink => {}
+            Route::Vip => testbed.server_addr = Network::MAIN.virtual_ip(&api).await?,
             Route::Mesh => {
                 testbed.client = config.create_outside_host(&first)?;
                 testbed.server_addr = PUBLIC_ADDR;
@@ -79,21 +59,31 @@ impl Daemon {
                 testbed.server_addr = OUTSIDE_ADDR;
             }
             Route::Encrypted => {
-                for node in [&manager, &worker] {
-                    testbed
-                        .forwarders
-                        .push(node.daemon_pid().context("find a daemon")?);
-                }
+                let neighbour = deploy(&api, Network::NEIGHBOUR, route).await?;
+                wait_until_connected(&neighbour)?;
+                testbed.neighbour = Some(Box::new(neighbour));
             }
         }
 
-        // A plain veth pair offloads tunnels, so by default a daemon does not use the fast path there.
-        if config.underlay == Underlay::Segmenting
-            && !matches!(route, Route::Encrypted | Route::Outside)
-            && self.has_fast_path(&manager).await?
-        {
-            fast_path::wait_until_used(&api, &testbed).await?;
-            fast_path::wait_until_used(&worker.client(), &testbed).await?;
+        let nodes: &[_] = if route.is_local() {
+            &[&manager]
+        } else {
+            &[&manager, &worker]
+        };
+        for node in nodes {
+            if route.is_encrypted() {
+                let daemon = node.daemon_pid().context("find a daemon")?;
+                testbed.forwarders.push(daemon);
+            }
+
+            // A plain veth pair offloads tunnels, so by default a daemon does not use the fast path there.
+            if config.underlay == Underlay::Segmenting
+                && let Some(evidence) = Evidence::for_route(route)
+                && self.has_fast_path(node).await?
+            {
+                let check = async || evidence.check(&node.client()).await;
+                fast_path::wait_until_used(&testbed, check).await?;
+            }
         }
 
         // The tasks' traffic has shown that the programs are attached to the uplinks.
@@ -139,25 +129,10 @@ impl Daemon {
     }
 }
 
-impl Route {
-    fn network_options(self) -> Value {
-        if self == Self::Encrypted {
-            json!({"encrypted": ""})
-        } else {
-            json!({})
-        }
-    }
-
-    fn server_endpoint(self) -> Value {
-        if self != Self::Mesh {
-            return json!({});
-        }
-
-        let ports = ["tcp", "udp"].map(
-            |protocol| json!({"Protocol": protocol, "TargetPort": PORT, "PublishedPort": PORT}),
-        );
-        json!({"Ports": ports})
-    }
+async fn deploy(api: &Client, network: Network, route: Route) -> Result<Testbed, BenchError> {
+    let container = json!({"Image": "hello"});
+    let [client, server] = network.deploy(api, route, &container, "vip").await?;
+    Ok(Testbed::new(netns(&client)?, netns(&server)?, server.addr))
 }
 
 fn netns(task: &Task) -> Result<Arc<NetNs>, BenchError> {

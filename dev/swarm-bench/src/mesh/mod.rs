@@ -23,7 +23,7 @@ use crate::swarms::{SwarmReport, run_with_swarms};
 /// Measures the time until all nodes have applied a change of a published service; needs root
 ///
 /// Starts a swarm of three nodes in network namespaces of this computer. For the speed of the
-/// routing mesh, run `swarm-bench dataplane --only masquerade,swarm_mesh`.
+/// routing mesh, run `swarm-bench dataplane --only docker_mesh,swarm_mesh`.
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[command(after_help = "\
 Rows:

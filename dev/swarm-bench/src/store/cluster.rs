@@ -57,7 +57,7 @@ impl Cluster {
     }
 }
 
-pub(super) fn start_program(host: &mut ManagerHost) -> Result<(), BenchError> {
+pub(crate) fn start_program(host: &mut ManagerHost) -> Result<(), BenchError> {
     let mut command = own_program();
     command
         .arg("store-node")
@@ -67,7 +67,7 @@ pub(super) fn start_program(host: &mut ManagerHost) -> Result<(), BenchError> {
 }
 
 /// Repeats an order until it succeeds.
-pub(super) async fn ask<T: DeserializeOwned>(
+pub(crate) async fn ask<T: DeserializeOwned>(
     host: &ManagerHost,
     order: Order,
 ) -> Result<T, BenchError> {

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use clap::value_parser;
 use swarm_client::out;
 
-pub(crate) use self::node::NodeArgs;
+pub(crate) use self::cluster::{ask, start_program};
+pub(crate) use self::node::{NodeArgs, Order};
 use crate::error::BenchError;
 use crate::rows::{RATIO, Row};
 use crate::swarms::{SwarmReport, run_with_swarms};

@@ -1,7 +1,8 @@
-//! The program under test, which uses only the stable API. It takes puts in the format of etcd's JSON gateway,
-//! so that both sides pay for HTTP and JSON.
+//! The program under test, which uses only the stable API and the status of the fast path. It takes puts in
+//! the format of etcd's JSON gateway, so that both sides pay for HTTP and JSON.
 
 use std::error::Error;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,12 +30,14 @@ pub(crate) struct NodeArgs {
 
 /// A request from the benchmark.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) enum Order {
+pub(crate) enum Order {
     Init,
     Ticket(Role),
     Join(String),
-    /// Attaches a namespace as a ready member of a service.
+    /// Attaches a namespace as a ready member of a service, and returns its address.
     Attach(Box<AttachOptions>),
+    /// Fails unless the fast path has sent this many packets.
+    CheckFastPath(u64),
     /// Follows the events from now on, and answers once it has seen this many workloads.
     Subscribe(u8),
     /// Writes a key that no worker may read.
@@ -134,7 +137,13 @@ impl Program {
                 return Ok(self.node.cluster().ticket(role).await?.to_string().into());
             }
             Order::Join(ticket) => self.node.join(&ticket.parse()?).await?,
-            Order::Attach(options) => attach(&self.node, *options).await?,
+            Order::Attach(options) => return Ok(json!(attach(&self.node, *options).await?)),
+            Order::CheckFastPath(packets) => {
+                let status = self.node.fast_path().ok_or("the node is not active")?;
+                if status.sent_packets < packets {
+                    return Err(format!("{status}; {} packets", status.sent_packets).into());
+                }
+            }
             Order::Subscribe(workloads) => subscribe(&self.node, workloads).await?,
             Order::Report => {
                 let id = self.node.status().id.ok_or("the node is not active")?;
@@ -165,11 +174,14 @@ impl Program {
     }
 }
 
-async fn attach(node: &Node, options: AttachOptions) -> Outcome<()> {
+async fn attach(node: &Node, options: AttachOptions) -> Outcome<IpAddr> {
     let app = node.ensure_network(NetworkOptions::new("app")).await?;
     let web = node.ensure_service(ServiceOptions::new("web", app)).await?;
     let attachment = node.attach(options.member_of(web)).await?;
-    Ok(attachment.set_ready(true).await?)
+    attachment.set_ready(true).await?;
+
+    let address = attachment.addresses.first().ok_or("it has no address")?;
+    Ok(address.addr())
 }
 
 async fn subscribe(node: &Node, mut missing: u8) -> Outcome<()> {

@@ -1,5 +1,6 @@
 //! What writes to the store cost a reverse proxy that only follows the workloads.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub(super) async fn measure(dir: &Path, plan: &StoreArgs) -> Result<Vec<Row>, Be
     let cluster = Cluster::start(dir, "proxy", MANAGERS + 1).await?;
     let proxy = cluster.hosts.last().expect("a cluster has a host");
     for options in workloads {
-        ask::<()>(cluster.first(), Order::Attach(Box::new(options))).await?;
+        ask::<IpAddr>(cluster.first(), Order::Attach(Box::new(options))).await?;
     }
     ask::<()>(proxy, Order::Subscribe(plan.workloads)).await?;
     sleep(Duration::from_secs(3)).await; // for the catalog and the last reports of readiness
