@@ -13,12 +13,16 @@ impl State {
     /// Describes every inconsistency in the state. Any entry indicates a bug.
     ///
     /// This covers addresses ([`audit_addresses`](Self::audit_addresses)), VNIs and published ports,
-    /// and checks that reported routes and acknowledgements belong to existing nodes.
+    /// and checks that reported routes and acknowledgements belong to existing nodes, and that the ingress
+    /// network has keys if it needs them.
     pub fn audit(&self) -> Vec<String> {
         let mut findings = self.audit_addresses();
         self.audit_vnis(&mut findings);
         self.audit_ports(&mut findings);
         self.audit_nodes(&mut findings);
+        if self.missing_ingress_cipher().is_some() {
+            findings.push("the ingress network lacks the keys that a service needs".to_owned());
+        }
         findings
     }
 

@@ -408,8 +408,13 @@ impl Operation {
     }
 
     /// The number of blocks of random bytes that the command needs.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "few operations create keys")]
     pub fn random_blocks(&self) -> usize {
+        self.own_keys() + usize::from(self.may_encrypt_ingress())
+    }
+
+    /// The number of keys that the operation itself may create.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few operations create keys")]
+    fn own_keys(&self) -> usize {
         match self {
             Self::CreateNetwork { .. }
             | Self::RotateNetworkKeys { .. }
@@ -420,6 +425,25 @@ impl Operation {
             Self::Plan { steps } => steps.iter().filter(|step| step.creates_key()).count(),
             _ => 0,
         }
+    }
+
+    /// Whether the ingress network may need its first key afterwards, because the operation can change the
+    /// specification of a service or raise the cluster version. [`State::audit`](crate::State::audit) notices an omission.
+    fn may_encrypt_ingress(&self) -> bool {
+        if let Self::Plan { steps } = self {
+            return steps
+                .iter()
+                .any(|step| matches!(step, PlanStep::Rollback { .. }));
+        }
+
+        matches!(
+            self,
+            Self::CreateService { .. }
+                | Self::UpdateService { .. }
+                | Self::RegisterNode { .. }
+                | Self::RemoveNode { .. }
+                | Self::AbandonJoin { .. }
+        )
     }
 }
 

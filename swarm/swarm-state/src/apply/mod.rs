@@ -11,6 +11,7 @@ mod expected_ports;
 mod fixed_addresses;
 mod generic_resources;
 mod grow;
+mod ingress_keys;
 mod keys;
 mod members;
 mod names;
@@ -33,7 +34,7 @@ mod task;
 use std::fmt;
 
 use crate::label_check::check_labels;
-use crate::object::{Hold, ManagerStatus, Meta};
+use crate::object::{Hold, KeyBytes, ManagerStatus, Meta};
 use crate::{
     Change, Command, ObjectKind, Operation, Reply, ReplyValue, RequestError, RequestErrorKind,
     State,
@@ -80,11 +81,16 @@ impl State {
 
         let mut changes = Vec::new();
         let release_seq_before = self.ipam.release_seq();
-        let value = self.dispatch(&mut changes, command)?;
+        let mut random = command.random.iter();
+        let value = self.dispatch(&mut changes, command, &mut random)?;
         debug_assert!(
             self.ipam.release_seq() >= release_seq_before,
             "an old acknowledgement would end a new quarantine"
         );
+
+        if let Some(random) = random.next() {
+            self.encrypt_ingress(&mut changes, random);
+        }
 
         // These two depend on the allocator as a whole, so they run after every successful command.
         self.recall_where_addresses_are_scarce();
@@ -101,14 +107,13 @@ impl State {
     }
 
     #[expect(clippy::too_many_lines, reason = "one line for each operation")]
-    fn dispatch(
+    fn dispatch<'c>(
         &mut self,
         changes: &mut Vec<Change>,
         command: &Command,
+        random: &mut impl Iterator<Item = &'c KeyBytes>,
     ) -> Result<ReplyValue, RequestError> {
         use Operation::*;
-
-        let mut random = command.random.iter();
 
         match &command.operation {
             InitCluster {

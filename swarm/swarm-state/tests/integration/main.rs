@@ -32,6 +32,7 @@ mod fixed_addresses;
 mod generic_resources;
 mod golden;
 mod handovers;
+mod ingress_keys;
 mod jobs;
 mod keys;
 mod lb_policy;
