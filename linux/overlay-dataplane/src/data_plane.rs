@@ -250,8 +250,8 @@ impl DataPlane {
     /// forever for an echo that is lost, so the caller needs a timeout.
     ///
     /// Returns `None` if the probe cannot be made, either because this data plane has not
-    /// configured the kernel yet or because one of the hosts has no kernel-forwarded ingress
-    /// network.
+    /// configured the kernel yet or because one of the hosts has no address in the ingress
+    /// network or no VXLAN in its kernel.
     pub async fn echo(&self, host: impl Into<HostId>) -> Option<Duration> {
         let sent = tokio::time::Instant::now();
         let (reply, answer) = oneshot::channel();

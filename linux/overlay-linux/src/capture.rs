@@ -85,7 +85,7 @@ impl Capture {
 
     /// Captures all [encrypted](overlay_core::seal) tunnel packets on all interfaces, because a filter
     /// cannot see the ports inside them. They are recognized by their header, since they may use either
-    /// the VXLAN port or the [GRO port](crate::userspace::UserPlaneConfig::gro_port).
+    /// the VXLAN port or the [GRO port](crate::userspace::TunnelSockets::gro_port).
     ///
     /// # Errors
     /// The process lacks `CAP_NET_RAW`.

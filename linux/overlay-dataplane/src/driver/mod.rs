@@ -233,6 +233,9 @@ impl Shared {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         session.check_clock();
+        if self.user_plane.needs_new_session() {
+            session.advance();
+        }
         session.current()
     }
 }

@@ -32,7 +32,7 @@ use crate::{
     },
     model::topology::DesiredState,
     pace::Pace,
-    user_plane::{UserNetworks, UserPlaneHandle},
+    user_plane::UserPlaneHandle,
 };
 
 /// Runs passes and holds what they cache.
@@ -41,7 +41,7 @@ pub(crate) struct Reconciler {
     links: HostLinks,
     rules: HostRules,
     namespaces: Namespaces,
-    user_networks: UserNetworks,
+    user_plane: UserPlaneHandle,
     stale_neighbours: StaleNeighbours,
     reserved_ports: ReservedPorts,
     last: Option<LastPass>,
@@ -68,7 +68,7 @@ impl Reconciler {
             links: HostLinks::default(),
             rules: HostRules::default(),
             namespaces: Namespaces::default(),
-            user_networks: UserNetworks::new(user_plane),
+            user_plane,
             stale_neighbours: StaleNeighbours::default(),
             reserved_ports: ReservedPorts::new(ports),
             last: None,
@@ -192,9 +192,9 @@ impl Reconciler {
 
     /// Starts user-space forwarding over the existing links without changing the kernel. Failures
     /// are ignored, because the next [`sync`](Self::sync) retries and reports them.
-    pub(crate) fn forward(&mut self, desired: &DesiredState) {
+    pub(crate) fn forward(&self, desired: &DesiredState) {
         let indexes = LinkIndexes::read(&desired.topology);
-        self.user_networks
+        self.user_plane
             .sync(desired, &indexes, &mut Report::default());
     }
 
@@ -313,8 +313,7 @@ impl Reconciler {
             self.namespaces.forget_links();
         }
 
-        self.user_networks
-            .sync(desired, self.links.indexes(), report);
+        self.user_plane.sync(desired, self.links.indexes(), report);
         self.stale_neighbours.delete(desired);
         Ok(sync)
     }

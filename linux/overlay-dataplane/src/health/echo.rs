@@ -10,6 +10,9 @@
 //! The frame never reaches B's IP stack, so ICMP filters and rate limits do not apply. The rule only
 //! matches a source address derived from B's identity, so neither a rebooted host nor a different host at
 //! the same address will respond.
+//!
+//! An echo carries only a nonce and is never encrypted. If B forwards the ingress network in user space, it has a
+//! VXLAN device just for echoes, so the two hosts need not agree on whether that network has keys.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +23,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     HostId, MacAddr,
-    kernel::probe_rules::echo::{ETHER_TYPE, kernel_ingress, source_mac},
+    kernel::probe_rules::echo::{ETHER_TYPE, source_mac},
     model::topology::{IngressNetwork, Topology},
 };
 
@@ -39,17 +42,19 @@ pub(crate) struct Echoes {
 }
 
 impl Echoes {
-    /// Returns the echo to send and its destination, unless either host lacks a kernel ingress device.
+    /// Returns the echo to send and its destination, unless either host lacks an ingress address or the
+    /// kernel's VXLAN.
     pub(crate) fn start(
         &mut self,
         topology: &Topology,
         request: EchoRequest,
         nonce: u64,
     ) -> Option<(Vec<u8>, SocketAddr)> {
-        let ingress = kernel_ingress(topology)?;
+        let ingress = topology.ingress.as_ref()?;
         let peer = topology.peers.get(&request.host)?;
         let peer_addr = peer.ingress_addr?;
-        if peer.profile.lacks_kernel_vxlan || peer.vtep.is_ipv4() != topology.vtep.is_ipv4() {
+        let have_vxlan = topology.underlay.kernel_vxlan && !peer.profile.lacks_kernel_vxlan;
+        if !have_vxlan || peer.vtep.is_ipv4() != topology.vtep.is_ipv4() {
             return None;
         }
 

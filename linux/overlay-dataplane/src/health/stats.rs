@@ -1,10 +1,6 @@
 //! The counters of a data plane, for monitoring.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use overlay_linux::{proc_net::DropCounters, userspace::UserPlaneStats};
 
@@ -33,15 +29,6 @@ pub struct DataPlaneStats {
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) dns: Arc<QueryCounters>,
-    receive_buffer_full: Mutex<GrowingSum>,
-    send_queue_full: Mutex<GrowingSum>,
-}
-
-/// Turns the sum of the per-port counters, which drops when a port is removed, into a monotonic total.
-#[derive(Debug, Default)]
-struct GrowingSum {
-    last: u64,
-    total: u64,
 }
 
 impl Counters {
@@ -54,55 +41,40 @@ impl Counters {
 
         if let Some(user_plane) = user_plane {
             stats.user_plane_packets = user_plane_packets(user_plane);
-            stats.user_plane_drops = self.user_plane_drops(user_plane);
-            stats.encryption_drops = by_name(user_plane.seal.drops());
+            stats.user_plane_drops = user_plane_drops(user_plane);
+            stats.encryption_drops = by_name(&user_plane.open_errors);
         }
         stats
-    }
-
-    fn user_plane_drops(&self, stats: &UserPlaneStats) -> BTreeMap<String, u64> {
-        let unread = stats.ports.values().map(|port| port.kernel_drops).sum();
-        let unsent = stats.ports.values().map(|port| port.queue_full).sum();
-        let of_sockets = [
-            (
-                "receive_buffer_full",
-                stats.underlay.kernel_drops + grow(&self.receive_buffer_full, unread),
-            ),
-            (
-                "send_queue_full",
-                stats.underlay.queue_full + grow(&self.send_queue_full, unsent),
-            ),
-            ("send_failed", stats.underlay.send_errors),
-            ("invalid_datagram", stats.underlay.malformed),
-        ];
-
-        let mut drops = by_name(stats.vtep.drops());
-        drops.extend(of_sockets.map(|(reason, count)| (reason.to_owned(), count)));
-        drops
     }
 }
 
 fn user_plane_packets(stats: &UserPlaneStats) -> BTreeMap<&'static str, u64> {
     BTreeMap::from([
-        ("sent", stats.vtep.sent + stats.vtep.flooded),
-        ("delivered", stats.vtep.delivered),
-        ("answered", stats.vtep.replied),
-        ("sealed", stats.seal.sealed),
-        ("opened", stats.seal.opened),
-        ("merged", stats.underlay.received_merged),
+        ("sent", stats.sent),
+        ("delivered", stats.delivered),
+        ("answered", stats.answered),
+        ("sealed", stats.sealed),
+        ("opened", stats.opened),
+        ("merged", stats.sockets.received_merged),
     ])
 }
 
-/// Takes the current sum over all ports, and returns the running total.
-fn grow(sum: &Mutex<GrowingSum>, present: u64) -> u64 {
-    let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
-    sum.total += present.saturating_sub(sum.last);
-    sum.last = present;
-    sum.total
+fn user_plane_drops(stats: &UserPlaneStats) -> BTreeMap<String, u64> {
+    let mut drops = by_name(&stats.drops);
+    for (reason, count) in [
+        ("receive_buffer_full", stats.sockets.kernel_drops),
+        ("send_queue_full", stats.sockets.queue_full),
+        ("send_failed", stats.sockets.send_errors),
+        ("invalid_datagram", stats.sockets.invalid_datagrams),
+        ("malformed", stats.sockets.invalid_frames),
+    ] {
+        *drops.entry(reason.to_owned()).or_default() += count;
+    }
+    drops
 }
 
 /// Keys each count by its variant's name in snake case, so that `TooBig` becomes `too_big`.
-fn by_name(drops: impl Iterator<Item = (impl fmt::Debug, u64)>) -> BTreeMap<String, u64> {
+fn by_name(drops: &BTreeMap<impl fmt::Debug, u64>) -> BTreeMap<String, u64> {
     let mut named = BTreeMap::new();
     for (reason, count) in drops {
         let mut name = String::new();
@@ -112,7 +84,7 @@ fn by_name(drops: impl Iterator<Item = (impl fmt::Debug, u64)>) -> BTreeMap<Stri
             }
             name.push(letter.to_ascii_lowercase());
         }
-        named.insert(name, count);
+        named.insert(name, *count);
     }
     named
 }
@@ -142,14 +114,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sum_keeps_the_count_of_a_removed_port() {
-        let sum = Mutex::default();
-        assert_eq!([5, 2, 3].map(|present| grow(&sum, present)), [5, 5, 6]);
-    }
-
-    #[test]
     fn reasons_are_named_in_snake_case() {
-        let named = by_name([(DropReason::UnknownVtep, 1)].into_iter());
+        let named = by_name(&[(DropReason::UnknownVtep, 1)].into());
         assert_eq!(named.get("unknown_vtep"), Some(&1));
     }
 }

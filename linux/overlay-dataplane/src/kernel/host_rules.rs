@@ -11,7 +11,7 @@ use crate::{
     DataPlaneFailure, FailedObject, PortKey, Report,
     kernel::{
         boundary::{self, Finisher, RemoteAddresses, SourceGuards},
-        firewalld,
+        echo_device, firewalld,
         link_indexes::LinkIndexes,
         masquerade,
         routing_mesh::{
@@ -309,6 +309,7 @@ fn tables(state: &DesiredState, indexes: &LinkIndexes, guards: &SourceGuards) ->
     masquerade::add_tables(&mut ruleset, topology);
     routing_mesh::add_tables(&mut ruleset, topology, indexes);
     routing_mesh::unserved::add_chains(&mut ruleset, state);
+    echo_device::add_chain(&mut ruleset, topology, indexes);
     tunnel_traffic::add_tables(&mut ruleset, topology);
     steering::add_table(&mut ruleset, topology);
     ruleset

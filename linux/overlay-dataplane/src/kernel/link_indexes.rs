@@ -8,8 +8,8 @@ use crate::{
     LinkName,
     model::{
         link_names::{
-            CHECKSUM_LANE, GSO_LANE, INGRESS_DEVICE, INGRESS_PORT, gateway_link_name, name,
-            overlay_link_name, vxlan_name,
+            CHECKSUM_LANE, ECHO_DEVICE, GSO_LANE, INGRESS_DEVICE, gateway_link_name, name,
+            overlay_link_name, port_name, tunnel_name, user_space_tunnels,
         },
         topology::Topology,
     },
@@ -40,17 +40,19 @@ impl LinkIndexes {
         for lane in [CHECKSUM_LANE, GSO_LANE] {
             names.extend([lane.entry, lane.exit].map(name));
         }
-        if let Some(ingress) = &topology.ingress {
+        if topology.ingress.is_some() {
             names.push(name(INGRESS_DEVICE));
-            if ingress.network.is_in_user_space() {
-                names.push(name(INGRESS_PORT));
-            }
+        }
+        if topology.ingress_with_echo_device().is_some() {
+            names.push(name(ECHO_DEVICE));
         }
         names.extend(
             topology
-                .kernel_overlays()
-                .map(|(_, network)| vxlan_name(network.vni)),
+                .overlays
+                .values()
+                .map(|network| tunnel_name(network.vni)),
         );
+        names.extend(user_space_tunnels(topology).map(|(_, _, device)| port_name(&device)));
 
         for namespace in topology.namespaces.values() {
             let netns = &namespace.netns;

@@ -10,7 +10,7 @@ use overlay_linux::{
 };
 
 use crate::{
-    kernel::routing_mesh::{LOOPBACK_CLIENT, port_key},
+    kernel::routing_mesh::{LOOPBACK_CLIENT, host_addr, port_key},
     model::{
         ip_fields::IpFields,
         link_names::{GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE},
@@ -39,40 +39,58 @@ fn local_clients(topology: &Topology, ip: IpFields) -> Chain {
         .when_any_bit(Field::CtStatus, Field::DNAT)
         .when_in_network(ip.source, ip.loopback())
         .unless(Field::OifName, "lo");
+    let from_workload = Rule::new().when(Field::IifName, GATEWAY_BRIDGE);
+    let mut into_mesh = vec![from_workload.clone()];
 
-    // IPv6 has no `route_localnet`, so replies to `::1` have to be diverted to `lo`. A fixed source
-    // address lets the routing mesh recognise them.
-    let snat = match ip.version {
-        IpVersion::V4 => Statement::Masquerade,
-        IpVersion::V6 => Statement::SourceNat(NatTarget::address(LOOPBACK_CLIENT)),
-    };
+    let mut chain = Chain::base(BaseChain::nat(Hook::Postrouting, STANDARD_PRIORITY - 10));
+    let mut masqueraded = vec![from_workload.when(Field::OifName, GATEWAY_LINKS)];
+    match ip.version {
+        IpVersion::V4 => {
+            into_mesh.push(from_loopback.clone());
+            masqueraded.push(from_loopback);
+        }
+        // IPv6 has no `route_localnet`, so replies to `::1` have to be diverted to `lo`. A fixed source
+        // address lets the routing mesh recognise them.
+        IpVersion::V6 => {
+            let snat = Statement::SourceNat(NatTarget::address(LOOPBACK_CLIENT));
+            chain.rules.push(from_loopback.then(snat));
+        }
+    }
+    into_mesh.extend(processes_at_restricted_ports(topology));
 
-    let mut chain = Chain::base(BaseChain::nat(Hook::Postrouting, STANDARD_PRIORITY - 10))
-        .rule(from_loopback.then(snat));
-
-    for to_workload in [GATEWAY_LINKS, INGRESS_DEVICE] {
-        let from_workload = Rule::new()
-            .when(Field::IifName, GATEWAY_BRIDGE)
-            .when(Field::OifName, to_workload);
-        chain.rules.push(from_workload.then(Statement::Masquerade));
+    // The kernel forgets masqueraded connections when their device is deleted. Those through the ingress device
+    // have to outlast it, because it is replaced when its network gets keys.
+    if let Some(ingress) = &topology.ingress {
+        let own_addr = NatTarget::address(host_addr(ingress.address, ip.version));
+        for clients in into_mesh {
+            let rule = clients.when(Field::OifName, INGRESS_DEVICE);
+            chain
+                .rules
+                .push(rule.then(Statement::SourceNat(own_addr.clone())));
+        }
     }
 
-    // The workload's host checks `publish_from` again, and would not know that we have exempted a process.
+    for clients in masqueraded {
+        chain.rules.push(clients.then(Statement::Masquerade));
+    }
+    chain
+}
+
+/// The workload's host checks `publish_from` again, and would not know that we have exempted a process.
+fn processes_at_restricted_ports(topology: &Topology) -> Option<Rule> {
     let restricted: Vec<_> = topology
         .port_access
         .iter()
         .filter(|(_, access)| access.outside.is_some())
         .map(|(port, _)| port_key(*port))
         .collect();
-    if !restricted.is_empty() {
-        let port = Expression::concat([Field::CtProtocol, Field::CtDestinationPort]);
-        let from_process = Rule::new()
-            .when(Field::Iif, 0_u32)
-            .when(Field::OifName, INGRESS_DEVICE)
-            .when_in(port, restricted);
-        chain.rules.push(from_process.then(Statement::Masquerade));
+    if restricted.is_empty() {
+        return None;
     }
-    chain
+
+    let port = Expression::concat([Field::CtProtocol, Field::CtDestinationPort]);
+    let from_process = Rule::new().when(Field::Iif, 0_u32);
+    Some(from_process.when_in(port, restricted))
 }
 
 const TABLE: &str = "swarm-gateway";

@@ -5,6 +5,7 @@
 //! differs. When that happens is decided by the [`driver`](crate::driver).
 
 pub(crate) mod boundary;
+mod echo_device;
 pub(crate) mod fast_path;
 pub(crate) mod firewalld;
 mod gro_port_rules;
@@ -28,7 +29,7 @@ pub(crate) mod reserved_ports;
 pub(crate) mod routing_mesh;
 pub(crate) mod stale_flows;
 pub(crate) mod stale_neighbours;
-mod steering;
+pub(crate) mod steering;
 pub(crate) mod switch;
 pub(crate) mod tap;
 pub(crate) mod tunnel_traffic;

@@ -395,11 +395,8 @@ fn clear(netns: &NetNs, nft: Option<Nft>) -> Result<Nft, DataPlaneFailure> {
 fn room_for_sockets(topology: &Topology) -> usize {
     // Each namespace has a descriptor of its own, and two sockets for DNS.
     let mut needed = RESERVED_DESCRIPTORS + 3 * topology.namespaces.len();
+    needed += DESCRIPTORS_PER_TUNNEL * topology.user_space_networks().count();
     for workload in topology.workloads.values() {
-        needed += topology
-            .interfaces(workload)
-            .filter(|interface| interface.network.is_in_user_space())
-            .count();
         needed += workload.tap.iter().filter(|tap| tap.jail.is_some()).count();
         needed += workload.host_ports.len();
     }
@@ -422,5 +419,7 @@ const MAX_CHECKS_PER_ROUND: usize = 12;
 const MIN_NAMESPACES_PER_CHECK: usize = 16;
 /// Descriptors set aside for the rest of the data plane and for the application.
 const RESERVED_DESCRIPTORS: usize = 192;
+/// A busy network in user space has six sockets and an eventfd.
+const DESCRIPTORS_PER_TUNNEL: usize = 7;
 /// Closing a socket after a transaction waits for an RCU grace period, which several can share.
 const SOCKETS_CLOSED_TOGETHER: usize = 8;

@@ -4,13 +4,19 @@
 //! another socket without changing them, so the host's firewall sees the usual ports. Unlike rewriting the
 //! port, it is also allowed in a user namespace.
 
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
 
 use overlay_linux::nft::{
-    BaseChain, Chain, Field, Hook, Rule, Ruleset, Set, Statement, Table, Type, Verdict,
+    BaseChain, Chain, Expression, Field, Hook, Rule, Ruleset, Set, Statement, Table, Type, Verdict,
 };
 
 use crate::{
+    Vni,
     kernel::{
         gro_port_rules,
         probe_rules::{self, presence},
@@ -59,47 +65,67 @@ pub(super) fn bridge_netfilter() -> Option<u64> {
 
 fn steering_rules(table: &mut Table, topology: &Topology) -> Vec<Rule> {
     let addr = topology.underlay.addr;
-    let steer = |rule: Rule, socket| {
+    let steer = |rule: Rule, socket: Expression| {
         rule.when(IpFields::of(addr).destination, addr)
-            .then(Statement::TransparentProxy(socket))
+            .then(Statement::TransparentProxy {
+                addr: socket,
+                port: topology.socket_port(),
+            })
             .verdict(Verdict::Accept)
     };
 
     // Probes come first, because a sample has the VNI of the network that it imitates.
     let mut rules = Vec::new();
     for probes in probe_rules::for_socket(topology) {
-        rules.push(steer(probes, probe_rules::socket_addr(topology)));
+        rules.push(steer(
+            probes,
+            probe_rules::socket_addr(topology).ip().into(),
+        ));
     }
+    rules.extend(probe_rules::echo::leave_to_device(topology));
 
     let at_vxlan_port = user_space_networks(table, topology);
     let at_gro_port = gro_port_rules::encrypted_datagrams(topology);
     for datagrams in at_vxlan_port.into_iter().chain(at_gro_port) {
-        rules.push(steer(datagrams, topology.user_plane_addr()));
+        let socket = Expression::from(Field::VxlanVni).lookup(SOCKETS);
+        rules.push(steer(datagrams, socket));
     }
     rules
 }
 
-/// Matches the tunnel packets for the user-space data plane, if it shares the port with the kernel's devices.
+/// Where the socket of a user-space network is bound. Each network has an address of its own, so that
+/// all of them share one port. The host has none of these addresses, which leaves the rules as the only way
+/// to reach the sockets.
+pub(crate) fn socket_of(topology: &Topology, vni: Vni) -> SocketAddr {
+    let addr = match topology.underlay.addr {
+        IpAddr::V4(_) => IpAddr::V4(RESERVED_PREFIX | Ipv4Addr::from_bits(vni.get())),
+        IpAddr::V6(_) => IpAddr::V6(DISCARD_PREFIX | Ipv6Addr::from_bits(vni.get().into())),
+    };
+    SocketAddr::new(addr, topology.socket_port())
+}
+
+/// Matches the tunnel packets that may be for the user-space data plane, and adds the map of its sockets.
 fn user_space_networks(table: &mut Table, topology: &Topology) -> Option<Rule> {
     let underlay = &topology.underlay;
-    if topology.user_space_networks().next().is_none() || !underlay.kernel_vxlan {
-        return None;
-    }
+    topology.user_space_networks().next()?;
 
-    let mut vnis = Set::keys([Type::Vni]);
+    let mut sockets = Set::map([Type::Vni], [IpFields::of(underlay.addr).address_type]);
     for (_, network) in topology.user_space_networks() {
-        vnis = vnis.member(network.vni);
+        sockets = sockets.entry(network.vni, socket_of(topology, network.vni).ip());
     }
-    table.set(VNIS, vnis);
+    table.set(SOCKETS, sockets);
 
     let rule = Rule::new()
         .when(Field::UdpDestination, topology.vxlan_port)
-        .when_in_set(Field::VxlanVni, VNIS)
         .when_in(Field::IifName, underlay.devices.iter().map(String::as_str));
     Some(rule)
 }
 
 const TABLE: &str = "swarm-sockets";
-const VNIS: &str = "vnis";
+const SOCKETS: &str = "sockets";
+/// The last usable /8 of 240.0.0.0/4 (RFC 1112 §4).
+const RESERVED_PREFIX: Ipv4Addr = Ipv4Addr::new(254, 0, 0, 0);
+/// RFC 6666.
+const DISCARD_PREFIX: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0);
 /// After defragmentation, the boundary and conntrack.
 const BEFORE_DNAT: i32 = -150;

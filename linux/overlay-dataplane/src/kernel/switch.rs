@@ -1,10 +1,12 @@
-//! Connects the local workloads of a kernel network with each other and with its VXLAN device.
+//! Connects the local workloads of a network with each other and with its tunnel device.
 //!
 //! ```text
 //!   workload ═veth═ ve.… ─ source guard ─┬─▶ a local workload, by MAC address
 //!                                        └─▶ ov… ─▶ the tunnel
 //!   the tunnel ─▶ ingress of ov… ─▶ a local workload, by MAC address
 //! ```
+//!
+//! The rules are the same whether the tunnel is a VXLAN device or leads to user space.
 //!
 //! These few nf_tables rules take the place of a Linux bridge. They learn nothing from frames, pass
 //! nothing to the host's stack, and are not subject to `br_netfilter`, which Docker loads and which
@@ -18,7 +20,8 @@ use crate::{
     Vni,
     kernel::link_indexes::LinkIndexes,
     model::{
-        link_names::{overlay_link_name, vxlan_name},
+        ip_fields::IpFields,
+        link_names::{overlay_link_name, tunnel_name},
         topology::Topology,
     },
 };
@@ -45,25 +48,49 @@ pub(crate) fn deliver(vni: Vni) -> Statement {
 
 /// Copies broadcast and multicast frames to the local workloads, and continues with the next rule.
 pub(crate) fn flood(vni: Vni) -> Rule {
+    multicast().jump(flood_chain_name(vni))
+}
+
+fn multicast() -> Rule {
     // The first condition spares unicast frames the range, which is slower.
     Rule::new()
         .unless(Field::PacketType, Field::OTHER_HOST)
         .when_between(Field::PacketType, Field::BROADCAST, Field::MULTICAST)
-        .jump(flood_chain_name(vni))
+}
+
+/// Keeps requests for the address of a local workload out of the tunnel, since that workload answers itself.
+fn drop_if_local(vni: Vni, request: Rule, target: Field, ip: IpFields) -> Rule {
+    let key = Expression::concat([Expression::from(vni), target.into()]);
+    request
+        .when_in_set(key, ip.name(LOCAL))
+        .verdict(Verdict::Drop)
 }
 
 pub(crate) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
     let table = ruleset.table(table());
 
-    for (_, network) in topology.kernel_overlays() {
+    for network in topology.overlays.values() {
         let vni = network.vni;
-        let Some(tunnel) = indexes.of(&vxlan_name(vni)) else {
+        let Some(tunnel) = indexes.of(&tunnel_name(vni)) else {
             continue;
         };
 
+        let solicitation = multicast().when(Field::Icmp6Type, NEIGHBOUR_SOLICITATION);
         let send = Chain::regular()
             .rule(Rule::new().then(deliver(vni)))
             .rule(flood(vni))
+            .rule(drop_if_local(
+                vni,
+                multicast(),
+                Field::ArpTargetIp,
+                IpFields::V4,
+            ))
+            .rule(drop_if_local(
+                vni,
+                solicitation,
+                Field::NeighbourTarget,
+                IpFields::V6,
+            ))
             .rule(Rule::new().then(Statement::Transmit(tunnel.into())));
         table
             .chain(send_chain_name(vni), send)
@@ -103,4 +130,7 @@ fn flood_chain_name(vni: Vni) -> String {
     format!("flood-{vni}")
 }
 
+/// The sets with the addresses of local workloads, by network.
+pub(crate) const LOCAL: &str = "local";
 const PORTS: &str = "ports";
+const NEIGHBOUR_SOLICITATION: u8 = 135;

@@ -3,12 +3,15 @@
 use overlay_core::Vni;
 use overlay_linux::link::LinkName;
 
-use crate::{NetNs, model::topology::LocalInterface};
+use crate::{
+    NetNs, NetworkId,
+    model::topology::{LocalInterface, OverlayNetwork, Topology},
+};
 
 /// The host's device in the ingress network: a VXLAN device, or one end of a veth pair.
 pub const INGRESS_DEVICE: &str = "swarm-ingress";
-/// The other end of that veth pair, if the user-space data plane forwards the ingress network.
-pub(crate) const INGRESS_PORT: &str = "swarm-ingress-u";
+/// The VXLAN device that returns [echoes](crate::health::echo) if the ingress device is a veth pair.
+pub(crate) const ECHO_DEVICE: &str = "swarm-echo";
 /// The bridge that connects workloads to networks outside the cluster.
 pub const GATEWAY_BRIDGE: &str = "swarm-gateway";
 /// An unused link without which the fast path stops. The next data plane finds the maps through it.
@@ -25,6 +28,8 @@ pub(crate) const GSO_LANE: Lane = Lane {
 };
 /// Matches all names of [`gateway_link_name`] in nf_tables rules.
 pub(crate) const GATEWAY_LINKS: &str = "vg.*";
+/// Likewise for [`tunnel_name`] and its [`port_name`].
+pub(crate) const TUNNEL_LINKS: &str = "ov*";
 /// The link to a virtual machine, in the namespace of its router.
 pub(crate) const GUEST_LINK: &str = "guest";
 
@@ -35,8 +40,33 @@ pub(crate) struct Lane {
     pub(crate) exit: &'static str,
 }
 
-pub(crate) fn vxlan_name(vni: Vni) -> LinkName {
+/// The device through which the switch reaches the other hosts of a network: a VXLAN device, or one end of a
+/// veth pair.
+pub(crate) fn tunnel_name(vni: Vni) -> LinkName {
     name(&format!("ov{:06x}", vni.get()))
+}
+
+/// The other end of a tunnel device that is a veth pair. Only the user-space data plane uses it.
+pub(crate) fn port_name(device: &LinkName) -> LinkName {
+    name(&format!("{device}{PORT_SUFFIX}"))
+}
+
+pub(crate) fn is_port_of(link: &LinkName, device: &LinkName) -> bool {
+    link.as_str().strip_suffix(PORT_SUFFIX) == Some(device.as_str())
+}
+
+/// The networks that this process forwards, each with its tunnel device.
+pub(crate) fn user_space_tunnels(
+    topology: &Topology,
+) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork, LinkName)> {
+    topology.user_space_networks().map(|(id, network)| {
+        let device = if topology.overlays.contains_key(id) {
+            tunnel_name(network.vni)
+        } else {
+            name(INGRESS_DEVICE)
+        };
+        (id, network, device)
+    })
 }
 
 /// The name of the host end of an overlay interface, such as `ve.f0000123.000`. It stays the same
@@ -102,4 +132,5 @@ pub(crate) fn name(text: &str) -> LinkName {
 
 /// The highest interface position that fits in a three-digit tag.
 pub(crate) const MAX_INTERFACES: usize = 0xfff;
+const PORT_SUFFIX: &str = "-u";
 const DIGITS: &str = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";

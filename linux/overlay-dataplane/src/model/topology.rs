@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
@@ -281,14 +281,9 @@ impl DesiredState {
 }
 
 impl Topology {
-    /// The address of the user-space data plane's socket. If the kernel's devices occupy the VXLAN
-    /// port, it uses the next one.
-    pub(crate) const fn user_plane_addr(&self) -> SocketAddr {
-        let mut port = self.vxlan_port;
-        if self.underlay.kernel_vxlan {
-            port = port.wrapping_add(1);
-        }
-        SocketAddr::new(self.underlay.addr, port)
+    /// The port of the sockets to which rules steer datagrams from the VXLAN port. It never appears on the wire.
+    pub(crate) const fn socket_port(&self) -> u16 {
+        self.vxlan_port.wrapping_add(1)
     }
 
     pub(crate) fn has_encrypted_network(&self) -> bool {
@@ -298,7 +293,7 @@ impl Topology {
     /// The configured GRO port, unless it collides with our other ports.
     pub(crate) fn valid_gro_port(&self) -> Option<u16> {
         let port = self.underlay.gro_port?.number();
-        let taken = [0, self.vxlan_port, self.vxlan_port.wrapping_add(1)];
+        let taken = [0, self.vxlan_port, self.socket_port()];
         (!taken.contains(&port)).then_some(port)
     }
 
@@ -378,6 +373,12 @@ impl Topology {
             .any(|ip| self.gateway.own(ip.version).addr() == addr)
             || self.underlay.has_address(addr)
             || self.host_addresses().contains(&addr)
+    }
+
+    /// The ingress network, if its echoes need a VXLAN device of their own because this process forwards its frames.
+    pub(crate) fn ingress_with_echo_device(&self) -> Option<&IngressNetwork> {
+        let ingress = self.ingress.as_ref()?;
+        (ingress.network.is_in_user_space() && self.underlay.kernel_vxlan).then_some(ingress)
     }
 
     /// The MTU of the ingress network, if there is one.
@@ -491,13 +492,6 @@ impl Topology {
             .iter()
             .map(|ingress| (&ingress.id, &ingress.network));
         self.overlays.iter().chain(ingress)
-    }
-
-    /// The networks that the kernel forwards, without the ingress network.
-    pub(crate) fn kernel_overlays(&self) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork)> {
-        self.overlays
-            .iter()
-            .filter(|(_, network)| !network.is_in_user_space())
     }
 
     /// The networks that this process forwards.

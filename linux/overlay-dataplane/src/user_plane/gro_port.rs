@@ -1,63 +1,64 @@
-//! Opens the [`GroPort`], and tells the user-space data plane which peers have it too.
+//! The sockets that make the kernel merge tunnel packets. Nothing reads them, because a rule takes the
+//! datagrams before they get there.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    net::{IpAddr, SocketAddr},
-};
+use std::{collections::BTreeMap, io, net::SocketAddr};
 
 use nix::sys::socket::{setsockopt, sockopt::UdpGroSegment};
-use overlay_linux::userspace::UserPlane;
+use overlay_linux::keeper::SocketKeeper;
 use socket2::{Domain, Socket, Type};
 
 use crate::{FailedObject, GroPort, Report, model::topology::Topology};
 
-/// What was last applied.
 #[derive(Debug, Default)]
-pub(super) struct AppliedGroPort {
-    /// Only makes the kernel merge datagrams. A rule takes them before they get here.
-    socket: Option<Socket>,
-    peers: BTreeSet<IpAddr>,
-}
+pub(super) struct GroSockets(BTreeMap<SocketAddr, Socket>);
 
-impl AppliedGroPort {
-    pub(super) fn sync(&mut self, plane: &UserPlane, topology: &Topology, report: &mut Report) {
-        let peers = topology.gro_peers();
-        if peers != self.peers {
-            plane.set_gro_peers(peers.clone());
-            self.peers = peers;
-        }
-
-        if let Err(reason) = self.sync_socket(topology) {
+impl GroSockets {
+    pub(super) fn sync(&mut self, topology: &Topology, keeper: &SocketKeeper, report: &mut Report) {
+        if let Err(reason) = self.try_sync(topology, keeper) {
             let reason = format!("encrypted networks are slower than they could be: {reason}");
             report.add_failure(FailedObject::OtherProgram, reason);
         }
     }
 
-    fn sync_socket(&mut self, topology: &Topology) -> Result<(), String> {
-        let configured = topology.underlay.gro_port;
-        let Some(port) = configured.filter(|_| topology.has_encrypted_network()) else {
-            self.socket = None;
-            return Ok(());
-        };
-        if topology.gro_port().is_none() {
-            return Err("choose a GRO port other than 0, the VXLAN port and the next one".into());
+    fn try_sync(&mut self, topology: &Topology, keeper: &SocketKeeper) -> Result<(), String> {
+        let underlay = &topology.underlay;
+        let configured = underlay
+            .gro_port
+            .filter(|_| topology.has_encrypted_network());
+
+        let mut wanted = Vec::new();
+        if !underlay.kernel_vxlan {
+            wanted.push(SocketAddr::new(underlay.addr, topology.vxlan_port));
+        }
+        if let (Some(GroPort::Dedicated(_)), Some(port)) = (configured, topology.gro_port()) {
+            wanted.push(SocketAddr::new(underlay.addr, port));
         }
 
-        if let (GroPort::Dedicated(port), None) = (port, &self.socket) {
-            let addr = SocketAddr::new(topology.underlay.addr, port);
-            let socket = open(addr).map_err(|error| format!("cannot bind {addr}/udp: {error}"))?;
-            self.socket = Some(socket);
+        self.0.retain(|addr, _| wanted.contains(addr));
+        wanted.retain(|addr| !self.0.contains_key(addr));
+        for addr in wanted {
+            let socket =
+                open(addr, keeper).map_err(|error| format!("cannot bind {addr}/udp: {error}"))?;
+            self.0.insert(addr, socket);
+        }
+
+        if configured.is_some() && topology.gro_port().is_none() {
+            return Err("choose a GRO port other than 0, the VXLAN port and the next one".into());
         }
         Ok(())
     }
 }
 
-fn open(addr: SocketAddr) -> io::Result<Socket> {
+fn open(addr: SocketAddr, keeper: &SocketKeeper) -> io::Result<Socket> {
+    // Version 0.3 received at the VXLAN port, and its socket would be in the way after an upgrade.
+    if let Some((socket, _)) = keeper.claim(&format!("underlay {addr}")) {
+        return Ok(socket.into());
+    }
+
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, None)?;
     setsockopt(&socket, UdpGroSegment, &true)?;
 
-    // Nothing reads this socket, so keep stray datagrams from taking up memory.
+    // Keep stray datagrams from taking up memory.
     socket.set_recv_buffer_size(0)?;
     socket.bind(&addr.into())?;
     Ok(socket)

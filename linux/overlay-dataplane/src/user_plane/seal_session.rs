@@ -95,6 +95,11 @@ impl SealSession {
         self.session = Some(next);
     }
 
+    /// Begins the session that follows the current one, without asking a clock that may be wrong.
+    pub(crate) fn advance(&mut self) {
+        self.begin(UNIX_EPOCH, SAVE_TIMEOUT);
+    }
+
     /// Begins a new session if the time of day has jumped since the last call.
     pub(crate) fn check_clock(&mut self) {
         let now = ClockReading::now();

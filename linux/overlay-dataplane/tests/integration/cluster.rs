@@ -211,6 +211,14 @@ impl Cluster {
         });
     }
 
+    /// Changes how one host forwards the ingress network.
+    pub(crate) fn set_ingress(&self, host: usize, kind: Kind) {
+        let mut ingress = Network::ingress(Vni::new(4096).unwrap(), "10.0.0.0/24".parse().unwrap());
+        kind.configure(&mut ingress);
+        self.planes[host].update(|state| state.set_network("ingress", ingress).unwrap());
+        assert_eq!(self.sync(host).check(), Ok(()));
+    }
+
     /// Adds a network that also has the subnet fd00:NUMBER::/64.
     pub(crate) fn add_dual_stack_network(&self, number: u8, kind: Kind) {
         self.add_network(number, |network| {

@@ -2,21 +2,33 @@
 
 use std::time::Duration;
 
-use overlay_dataplane::{DataPlane, Forwarding, Host, Network, Vni};
+use overlay_dataplane::{DataPlane, Host};
 use test_harness::wait_until;
 
-use crate::cluster::{Cluster, block_on};
+use crate::cluster::{Cluster, Kind, block_on};
 
 #[test(namespaces)]
 fn a_host_answers_without_its_data_plane_but_not_after_a_reboot() {
-    let cluster = Cluster::new(2);
-    block_on(cluster.planes[1].stop());
-    wait_for_echo(&cluster, Some(true));
+    // The hosts get the keys of the ingress network at different times.
+    for kinds in [
+        [Kind::Kernel, Kind::Kernel],
+        [Kind::Kernel, Kind::Encrypted],
+        [Kind::Encrypted, Kind::Kernel],
+        [Kind::Encrypted, Kind::Encrypted],
+    ] {
+        let cluster = Cluster::new(2);
+        for (host, kind) in kinds.into_iter().enumerate() {
+            cluster.set_ingress(host, kind);
+        }
 
-    let state_dir = cluster.state_dir(1);
-    let failures = cluster.hosts[1].run(|| overlay_dataplane::remove_all(&state_dir));
-    assert_eq!(failures.unwrap(), []);
-    assert_eq!(echo_returns(&cluster.planes[0], "1"), Some(false));
+        block_on(cluster.planes[1].stop());
+        wait_for_echo(&cluster, Some(true));
+
+        let state_dir = cluster.state_dir(1);
+        let failures = cluster.hosts[1].run(|| overlay_dataplane::remove_all(&state_dir));
+        assert_eq!(failures.unwrap(), []);
+        assert_eq!(echo_returns(&cluster.planes[0], "1"), Some(false));
+    }
 }
 
 #[test(namespaces)]
@@ -30,13 +42,11 @@ fn another_host_with_the_same_address_does_not_answer() {
 }
 
 #[test(namespaces)]
-fn no_echo_is_possible_through_an_ingress_network_in_user_space() {
+fn no_echo_is_possible_without_an_ingress_network() {
     let cluster = Cluster::new(2);
     wait_for_echo(&cluster, Some(true));
 
-    let mut ingress = Network::ingress(Vni::new(4096).unwrap(), "10.0.0.0/24".parse().unwrap());
-    ingress.forwarding = Forwarding::UserSpace;
-    cluster.update_all(|state| state.set_network("ingress", ingress.clone()).unwrap());
+    cluster.update_all(|state| state.remove_network("ingress"));
     wait_for_echo(&cluster, None);
 }
 

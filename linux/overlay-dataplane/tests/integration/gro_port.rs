@@ -132,7 +132,9 @@ fn plaintext_cannot_hide_behind_an_encrypted_datagram() {
             .unwrap();
         victim.set_read_timeout(Some(scaled(TIMEOUT))).unwrap();
 
-        let batch = [[0x48; 100].as_slice(), &plain_datagram(b"hide")].concat();
+        let mut encrypted = [0x48; 100];
+        encrypted[4..7].copy_from_slice(&[0, 0x10, 1]); // the VNI of network 1
+        let batch = [encrypted.as_slice(), &plain_datagram(b"hide")].concat();
         let process = pair.socket_to_port();
         setsockopt(&process, UdpGsoSegment, &100).unwrap();
         wait_until("the plaintext is dropped", TIMEOUT, || {

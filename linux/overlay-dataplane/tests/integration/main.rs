@@ -57,6 +57,7 @@ mod taps;
 mod tunnel_traffic;
 mod uplinks;
 mod upstreams;
+mod user_space;
 mod workloads;
 
 use std::{

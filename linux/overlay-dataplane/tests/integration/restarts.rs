@@ -93,23 +93,48 @@ fn datagrams_of_an_encrypted_network_wait_in_both_directions() {
 }
 
 #[test(ordinary_user)]
-fn neighbours_on_one_host_wait_only_in_an_encrypted_network_and_no_name_resolves() {
-    let cluster = cluster_with_keeper(1);
-    cluster.add_network(1, |network| Kind::Kernel.configure(network));
-    cluster.add_network(2, |network| Kind::Encrypted.configure(network));
-    let client = cluster.add_workload(0, 11, &[1, 2], None);
-    serve(&cluster.add_workload(0, 12, &[1, 2], None), "peer");
+fn a_flood_fills_only_the_queue_of_its_own_network() {
+    let mut cluster = cluster_with_keeper(2);
+    for network in [1, 2] {
+        cluster.add_network(network, |network| Kind::Encrypted.configure(network));
+    }
+    serve(&cluster.add_workload(0, 11, &[1, 2], None), "near");
+    let far = cluster.add_workload(1, 12, &[1, 2], None);
 
-    let plain = udp_socket(&client, ip("10.0.1.12"), 80);
-    let encrypted = udp_socket(&client, ip("10.0.2.12"), 80);
-    expect("peer 10.0.2.11", || ask_udp(&encrypted));
+    let loud = udp_socket(&far, ip("10.0.1.11"), 80);
+    let quiet = udp_socket(&far, ip("10.0.2.11"), 80);
+    expect("near 10.0.1.12", || ask_udp(&loud));
+    expect("near 10.0.2.12", || ask_udp(&quiet));
     block_on(cluster.planes[0].stop());
 
-    expect("peer 10.0.1.11", || ask_udp(&plain));
+    // Small datagrams take whatever room the large ones have left.
+    let sealed = || cluster.planes[1].stats().user_plane_packets["sealed"];
+    for (len, count) in [(1200, 30_000), (1, 1000)] {
+        let goal = sealed() + count;
+        wait_until("the flood has left", TIMEOUT, || {
+            for _ in 0..1000 {
+                loud.send(&[0; 1200][..len]).unwrap();
+            }
+            sealed() >= goal
+        });
+    }
+    quiet.set_read_timeout(Some(TIMEOUT)).unwrap();
+    quiet.send(&[0; 1000]).unwrap();
 
-    // A new socket cannot get a late answer to an earlier question.
-    let encrypted = udp_socket(&client, ip("10.0.2.12"), 80);
-    assert_eq!(ask_udp(&encrypted), None);
+    take_over(&mut cluster);
+    cluster.planes[0].serve();
+    assert_eq!(receive(&quiet), b"near 10.0.2.12\n");
+    assert!(cluster.planes[0].stats().user_plane_drops["receive_buffer_full"] > 0);
+    remove(&cluster);
+}
+
+#[test(ordinary_user)]
+fn no_name_resolves_without_a_data_plane() {
+    let cluster = cluster_with_keeper(1);
+    cluster.add_network(1, |_| {});
+    let client = cluster.add_workload(0, 11, &[1], None);
+    exchange(&dns_socket(&client), &query(1, &["w11"]));
+    block_on(cluster.planes[0].stop());
 
     let dns = udp_socket(&client, SERVER_ADDR.into(), 53);
     dns.send(&query(1, &["example", "com"])).unwrap();

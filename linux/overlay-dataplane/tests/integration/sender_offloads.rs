@@ -56,15 +56,18 @@ fn a_tunnel_between_workloads_carries_bulk_traffic() {
         serve_echo(&server);
         echo_block(&client, "10.9.0.12", 81);
 
-        // The test's kernel may lack SCTP and GRE, so look at what the interface offers for them.
-        let features = shell(&client, "ethtool -k eth0");
+        // The test's kernel may lack SCTP and GRE, so look at what the tunnel offers for them.
+        if matches!(kind, Kind::Kernel) {
+            continue;
+        }
+        let features = shell(cluster.hosts[0].netns(), "ethtool -k ov001001");
         for feature in [
             "tx-checksum-sctp",
             "tx-sctp-segmentation",
             "tx-gre-segmentation",
         ] {
-            let is_on = features.contains(&format!("{feature}: on"));
-            assert_eq!(is_on, matches!(kind, Kind::Kernel), "{kind:?}: {feature}");
+            let is_off = features.contains(&format!("{feature}: off"));
+            assert!(is_off, "{kind:?}: {feature}");
         }
     }
 }

@@ -22,6 +22,16 @@ pub struct Settings {
     pub finished_link: Option<u32>,
 }
 
+/// Identifies a network by its way to the other hosts.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Tunnel {
+    /// Plain VXLAN, which the programs may send and receive themselves.
+    Vxlan(Vni),
+    /// A process that reads the link with this index. The programs do not know the VNI of such a network,
+    /// so they can neither put its frames on the wire nor accept any from there.
+    UserSpace(u32),
+}
+
 /// The addresses by which a [`Source`] or a [`Destination`] is found.
 ///
 /// The routing mesh switches by MAC address, so its keys have the unspecified address of an IP version.
@@ -29,6 +39,7 @@ pub struct Settings {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Key {
     scope: [u8; 4],
+    is_behind_port: bool,
     mac: MacAddr,
     ip: Option<IpAddr>,
 }
@@ -37,7 +48,7 @@ pub struct Key {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Source {
     /// The network that the frames enter.
-    pub vni: Vni,
+    pub tunnel: Tunnel,
     /// Its MTU.
     pub mtu: u16,
     /// For replies of the routing mesh: the workload's ingress address, and the source MAC address.
@@ -47,7 +58,7 @@ pub struct Source {
 /// Where frames for the addresses of a [`Key`] go.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Destination {
-    /// To the host with this VTEP.
+    /// Through the network's tunnel, to the host with this VTEP.
     Remote(IpAddr),
     /// Into a workload.
     Workload(Receiver),
@@ -101,7 +112,7 @@ impl Settings {
         bytes.extend(self.port.to_be_bytes());
         bytes.extend(ports.start.to_ne_bytes());
         bytes.extend((ports.end - ports.start).to_ne_bytes());
-        bytes.extend(version(self.vtep).to_ne_bytes());
+        bytes.extend(u16::from(version(self.vtep)).to_ne_bytes());
         bytes.extend(self.mesh.map_or(NO_VNI, |(vni, _)| on_wire(vni)));
         bytes.extend(prefix);
         bytes.extend(self.mesh.map_or(MacAddr::ZERO, |(_, mac)| mac).octets());
@@ -117,16 +128,18 @@ impl Key {
     pub const fn on_link(link: u32, mac: MacAddr, ip: IpAddr) -> Self {
         Self {
             scope: link.to_ne_bytes(),
+            is_behind_port: false,
             mac,
             ip: Some(ip),
         }
     }
 
-    /// The key of the source that names the network of a VXLAN device.
+    /// The key of the source that names the network of a tunnel device.
     #[must_use]
     pub const fn of_tunnel(link: u32) -> Self {
         Self {
             scope: link.to_ne_bytes(),
+            is_behind_port: false,
             mac: MacAddr::ZERO,
             ip: None,
         }
@@ -134,18 +147,29 @@ impl Key {
 
     /// The key of a destination.
     #[must_use]
-    pub fn in_network(vni: Vni, mac: MacAddr, ip: IpAddr) -> Self {
+    pub fn in_network(tunnel: Tunnel, mac: MacAddr, ip: IpAddr) -> Self {
+        let (scope, is_behind_port) = match tunnel {
+            Tunnel::Vxlan(vni) => (on_wire(vni), false),
+            Tunnel::UserSpace(port) => (port.to_ne_bytes(), true),
+        };
         Self {
-            scope: on_wire(vni),
+            scope,
+            is_behind_port,
             mac,
             ip: Some(ip),
         }
     }
 
+    /// Whether this is the key of a destination in a network whose tunnel is in user space.
+    #[must_use]
+    pub const fn is_in_user_space(&self) -> bool {
+        self.is_behind_port
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = self.scope.to_vec();
         bytes.extend(self.mac.octets());
-        bytes.extend(self.ip.map_or(0, version).to_ne_bytes());
+        bytes.extend([self.ip.map_or(0, version), self.is_behind_port.into()]);
         bytes.extend(encode_address(&self.ip.unwrap_or(NO_ADDRESS)));
         bytes
     }
@@ -155,7 +179,12 @@ impl Source {
     pub(super) fn encode(&self) -> Vec<u8> {
         let (address, mac) = self.mesh.unwrap_or((Ipv4Addr::UNSPECIFIED, MacAddr::ZERO));
 
-        let mut bytes = on_wire(self.vni).to_vec();
+        let (vni, port) = match self.tunnel {
+            Tunnel::Vxlan(vni) => (on_wire(vni), 0),
+            Tunnel::UserSpace(port) => (NO_VNI, port),
+        };
+
+        let mut bytes = [vni, port.to_ne_bytes()].concat();
         bytes.extend(address.octets());
         bytes.extend(mac.octets());
         bytes.extend(self.mtu.to_ne_bytes());
@@ -249,7 +278,7 @@ pub(super) fn decode_address(bytes: &[u8], version: IpVersion) -> Option<IpAddr>
     })
 }
 
-const fn version(ip: IpAddr) -> u16 {
+const fn version(ip: IpAddr) -> u8 {
     if ip.is_ipv4() { 4 } else { 6 }
 }
 
@@ -284,7 +313,7 @@ mod tests {
             finished_link: None,
         };
         let source = Source {
-            vni: Vni::new(1).unwrap(),
+            tunnel: Tunnel::UserSpace(1),
             mtu: 0,
             mesh: None,
         };

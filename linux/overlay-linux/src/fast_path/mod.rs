@@ -15,6 +15,12 @@
 //! completes the lower path. The programs thereby follow routes, neighbours, MTUs, firewalls and IPsec
 //! policies without any process. No lease is granted once the [anchor](Programs::set_anchor) is gone.
 //!
+//! A network whose [`Tunnel`] is in user space needs no lease, because its frames stay on the host:
+//!
+//! ```text
+//!   workloads ── FromWorkload ─▶ port ─▶ the process ─▶ device ── FromProcess ─▶ workload
+//! ```
+//!
 //! [`Programs::load`] needs the feature `fast-path`. Everything else is always available, so that any
 //! build can remove the programs of another.
 
@@ -24,7 +30,7 @@ mod programs;
 mod sys;
 mod traffic_control;
 
-pub use entries::{Destination, Key, Peer, Receiver, Settings, Source, Traffic};
+pub use entries::{Destination, Key, Peer, Receiver, Settings, Source, Traffic, Tunnel};
 pub use object::Program;
 pub use programs::{Programs, Table};
 pub use traffic_control::TrafficControl;

@@ -18,6 +18,8 @@ pub enum Program {
     FromUplink,
     /// Grants the leases for receiving, on each VXLAN device.
     FromTunnel,
+    /// Delivers what comes out of a tunnel in user space, on its device.
+    FromProcess,
 }
 
 /// The maps and programs, by their names in the C source.
@@ -34,6 +36,7 @@ impl Program {
             Self::ToUplink => "to_uplink",
             Self::FromUplink => "from_uplink",
             Self::FromTunnel => "from_tunnel",
+            Self::FromProcess => "from_process",
         }
     }
 
@@ -106,6 +109,7 @@ fn kernel_name(symbol: &str) -> String {
         "to_uplink" => "egress",
         "from_uplink" => "recv",
         "from_tunnel" => "tunnel",
+        "from_process" => "user",
         short => short,
     };
     format!("{NAME_PREFIX}{suffix}")

@@ -232,6 +232,14 @@ fn netns_link(peer: &NetnsLink, owner: LinkGroup) -> LinkMessage {
     message
 }
 
+/// Above 64 KiB, the limit for IPv4 does not follow the general one. Kernels before 6.3 ignore it.
+pub(super) const fn gso_limits(size: u32) -> [LinkAttribute; 2] {
+    [
+        LinkAttribute::GsoMaxSize(size),
+        LinkAttribute::GsoIpv4MaxSize(size),
+    ]
+}
+
 fn put_settings(
     message: &mut LinkMessage,
     mac: Option<MacAddr>,
@@ -244,7 +252,7 @@ fn put_settings(
     let attributes = &mut message.attributes;
     attributes.push(LinkAttribute::Address(mac.to_vec()));
     attributes.extend(mtu.map(LinkAttribute::Mtu));
-    attributes.extend(gso_max_size.map(LinkAttribute::GsoMaxSize));
+    attributes.extend(gso_max_size.into_iter().flat_map(gso_limits));
 }
 
 /// A locally administered unicast address.

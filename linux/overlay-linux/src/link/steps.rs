@@ -151,7 +151,10 @@ impl<'a> Steps<'a> {
             }
             Change::SetMtu { name, mtu } => set_attribute(name, LinkAttribute::Mtu(*mtu)),
             Change::SetGsoMaxSize { name, size } => {
-                set_attribute(name, LinkAttribute::GsoMaxSize(*size))
+                let [general, ipv4] = encode::gso_limits(*size);
+                let mut link = encode::link_with(name, general);
+                link.attributes.push(ipv4);
+                Message::SetLink(link)
             }
             Change::SetMaster { name, master } => {
                 let index = match master {

@@ -39,6 +39,7 @@ pub enum Field {
     EtherDestination,
     ArpSenderMac,
     ArpSenderIp,
+    ArpTargetIp,
     /// The first byte of an IPv4 header, which is 0x45 if there are no options.
     IpVersionAndLength,
     IpSource,
@@ -167,6 +168,7 @@ impl Field {
             Self::IpSource
             | Self::IpDestination
             | Self::ArpSenderIp
+            | Self::ArpTargetIp
             | Self::CtReplyIpSource
             | Self::CtIpSource
             | Self::CtIpDestination => Type::Ipv4,

@@ -21,7 +21,7 @@
 //! | `Statement::Transmit(device)` | `fwd to device` |
 //! | `Statement::Duplicate(device)` | `dup to device` |
 //! | `.when(Field::VxlanVni, 4097_u32)` | `@th,96,24 4097` |
-//! | `Statement::TransparentProxy(socket)` | `tproxy to socket` |
+//! | `Statement::TransparentProxy { addr, port }` | `tproxy to addr:port` |
 
 mod batch;
 mod compile;

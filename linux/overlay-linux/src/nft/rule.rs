@@ -253,7 +253,12 @@ pub enum Statement {
     /// Delivers the packet to the local socket bound to this address, regardless of its destination
     /// (prerouting hook only). The socket needs `IP_TRANSPARENT`. If there is no such socket, the
     /// rule stops here.
-    TransparentProxy(SocketAddr),
+    TransparentProxy {
+        /// The socket's IP address.
+        addr: Expression,
+        /// Its port.
+        port: u16,
+    },
 }
 
 /// A comparison.

@@ -6,7 +6,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 
 use super::sys;
 use crate::kernel_version;
-use crate::link::{Feature, LinkName, Netlink};
+use crate::link::{Feature, LinkName};
 
 /// A TAP device: an interface whose frames this process reads and writes. Needs access to
 /// `/dev/net/tun`.
@@ -22,8 +22,6 @@ pub struct Tap {
 #[derive(Debug)]
 pub struct PacketSocket {
     pub(super) fd: OwnedFd,
-    pub(super) interface_index: u32,
-    pub(super) big_tcp: bool,
 }
 
 impl Tap {
@@ -72,11 +70,7 @@ impl PacketSocket {
         sys::bind_packet_socket(fd.as_fd(), interface_index)?;
         sys::set_promiscuous(fd.as_fd(), interface_index)?;
 
-        Ok(Self {
-            fd,
-            interface_index,
-            big_tcp: false,
-        })
+        Ok(Self { fd })
     }
 
     /// Makes a link in the calling thread's namespace send only frames that a packet socket can read. Call
@@ -97,20 +91,6 @@ impl PacketSocket {
             (Feature::SctpChecksum, false),
         ];
         Feature::set(link, &features)
-    }
-
-    /// Passes TCP over IPv4 to the task in packets of up to 256 KiB instead of 64 KiB, which
-    /// increases the throughput by a quarter.
-    ///
-    /// Raises `gso_max_size` and `gso_ipv4_max_size` of the interface, which must be in the
-    /// namespace of `netlink`. The packets stay small if the interface does not accept that, and
-    /// before Linux 6.3.
-    #[must_use]
-    pub fn with_big_tcp(self, netlink: &Netlink) -> Self {
-        Self {
-            big_tcp: netlink.enable_big_tcp(self.interface_index),
-            ..self
-        }
     }
 }
 

@@ -1,55 +1,33 @@
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use overlay_core::seal::{KeyError, SessionError};
-use overlay_core::{NetworkError, PortId};
+use overlay_core::NetworkError;
+use overlay_core::seal::KeyError;
 
-/// Why a [`UserPlane`](super::UserPlane) call failed. The failed call has no effect.
+/// Why a [`UserPlane`](super::UserPlane) cannot forward a network.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum UserPlaneError {
-    /// The receiving socket could not be opened. `EADDRINUSE` usually means that a VXLAN device or
-    /// another data plane has the port.
-    #[error("cannot receive tunnel packets at {local}: {source}")]
+    /// The receiving socket could not be opened. `EADDRINUSE` means that another program has its port.
+    #[error("cannot receive tunnel packets at UDP port {}: {source}", local.port())]
     Listen {
         local: SocketAddr,
         source: io::Error,
     },
     /// A sending socket could not be opened.
     #[error("cannot send tunnel packets from {local}: {source}")]
-    Send {
-        local: SocketAddr,
-        source: io::Error,
-    },
+    Send { local: IpAddr, source: io::Error },
+    /// The packet socket could not be opened.
+    #[error("cannot open the packet socket of a tunnel: {0}")]
+    Port(#[source] io::Error),
     /// The thread could not be started.
-    #[error("cannot {operation}: {source}")]
-    Start {
-        operation: &'static str,
-        source: io::Error,
-    },
-    /// The network is invalid.
+    #[error("cannot start the thread of a tunnel: {0}")]
+    Start(#[source] io::Error),
+    /// The table is invalid.
     #[error(transparent)]
     Network(#[from] NetworkError),
     /// The keys are invalid.
     #[error(transparent)]
     Keys(#[from] KeyError),
-    /// The session is not newer than the current one.
-    #[error(transparent)]
-    Session(#[from] SessionError),
-    /// The device of a port cannot be opened or polled.
-    #[error("cannot attach port {port}: {source}")]
-    Attach { port: PortId, source: io::Error },
-    /// The forwarding thread has exited.
-    #[error("the data plane has stopped")]
-    Stopped,
-}
-
-impl UserPlaneError {
-    pub(super) fn start(operation: &'static str, source: impl Into<io::Error>) -> Self {
-        Self::Start {
-            operation,
-            source: source.into(),
-        }
-    }
 }

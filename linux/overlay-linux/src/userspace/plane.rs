@@ -1,207 +1,199 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
-use std::thread::{self, JoinHandle};
+use std::sync::Arc;
 
-use nix::sys::eventfd::{EfdFlags, EventFd};
-use overlay_core::seal::{KeyId, SealKey, Session};
-use overlay_core::{Network, PortId, Vni};
+use overlay_core::Vni;
+use overlay_core::seal::{Seal, Session};
 
-use super::command::{Command, CommandSender, command_channel};
-use super::config::UserPlaneConfig;
-use super::device::PacketSocket;
+use super::config::UserNetwork;
 use super::error::UserPlaneError;
-use super::event_loop::EventLoop;
+use super::event_loop::{EventLoop, Shared};
 use super::stats::UserPlaneStats;
-use super::underlay::Underlay;
 use crate::keeper::SocketKeeper;
 
-/// A running user-space data plane: a thread that forwards frames between the tasks of this node
-/// and other nodes.
+/// The tunnels of a node's user-space networks, each with a thread and sockets of its own. They stop
+/// on drop.
 ///
-/// The data plane runs in the network namespace of the thread that started it, and stops on drop.
-/// Its methods can be called from any thread, and block for the few microseconds it takes to finish
-/// the current batch.
-///
-/// ```no_run
-/// use overlay_core::{Location, MacAddr, Network, PortId, Vni};
-/// use overlay_linux::userspace::{PacketSocket, UserPlane, UserPlaneConfig};
-///
-/// let local_task = MacAddr::new([2, 0, 0, 0, 0, 1]);
-/// let remote_task = MacAddr::new([2, 0, 0, 0, 0, 2]);
-///
-/// let plane = UserPlane::start(UserPlaneConfig::default())?;
-/// plane.attach(PortId::new(7), PacketSocket::open(12)?)?;
-/// let mut network = Network::default();
-/// network.forwarding_table.insert(local_task, Location::Port(PortId::new(7)));
-/// network.forwarding_table.insert(remote_task, Location::Vtep([192, 0, 2, 2].into()));
-/// plane.set_network(Vni::new(4097)?, network)?;
-/// println!("{:?}", plane.stats());
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
-#[derive(Debug)]
+/// Call its methods in the network namespace of the tunnels, with `CAP_NET_ADMIN` and `CAP_NET_RAW`.
+/// They wait for a busy network to finish its current batch.
 pub struct UserPlane {
-    commands: CommandSender,
-    pub(super) keeper: SocketKeeper,
-    thread: Option<JoinHandle<()>>,
+    sender: IpAddr,
+    session: Session,
+    keeper: SocketKeeper,
+    running: BTreeMap<Vni, Running>,
+    /// The counters of networks that have stopped. Without them, a network that returns within the session
+    /// would reuse nonces.
+    idle_seals: BTreeMap<Vni, Seal>,
+    /// What the stopped networks have counted, except for that which is still in their seals.
+    past_stats: UserPlaneStats,
+    shared: Arc<Shared>,
+}
+
+struct Running {
+    applied: UserNetwork,
+    event_loop: EventLoop,
 }
 
 impl UserPlane {
-    /// Opens the sockets in the calling thread's network namespace and starts the thread.
+    /// Creates a data plane without networks.
     ///
-    /// # Errors
-    /// Fails if a socket cannot be opened or the thread cannot be started.
-    pub fn start(config: UserPlaneConfig) -> Result<Self, UserPlaneError> {
-        let plane = Self::start_paused(config, SocketKeeper::default())?;
-        plane.resume();
-        Ok(plane)
-    }
-
-    /// Starts a data plane that takes over the previous one's sockets but does not read from them
-    /// until [`resume`](Self::resume). This gives you time to restore networks, keys and ports, so
-    /// that the packets queued during a restart can be forwarded.
-    ///
-    /// `keeper` holds the receiving socket and any sockets that
-    /// [`UserPlaneNetworks`](super::UserPlaneNetworks) opens.
-    ///
-    /// # Errors
-    /// See [`start`](Self::start).
-    pub fn start_paused(
-        config: UserPlaneConfig,
-        keeper: SocketKeeper,
-    ) -> Result<Self, UserPlaneError> {
-        let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
-        let wakeup = EventFd::from_value_and_flags(0, flags)
-            .map_err(|errno| UserPlaneError::start("create an eventfd", errno))?;
-        let (sender, receiver) = command_channel(wakeup);
-
-        // Open everything before spawning the thread, so that errors reach the caller.
-        let underlay = Underlay::open(&config, &keeper)?;
-        let epoll = EventLoop::epoll(&underlay, &receiver)
-            .map_err(|error| UserPlaneError::start("poll sockets", error))?;
-
-        let thread = thread::Builder::new()
-            .name("overlay-plane".to_owned())
-            .spawn(move || EventLoop::new(&config, underlay, receiver, epoll).run())
-            .map_err(|error| UserPlaneError::start("start a thread", error))?;
-
-        Ok(Self {
-            commands: sender,
+    /// `sender` is this node's source address as its peers see it, which is an input to key derivation.
+    /// `session` must be newer than any that the node has used before. `keeper` holds the sockets that
+    /// receive, so that packets queue up during a restart.
+    #[must_use]
+    pub fn new(sender: IpAddr, session: Session, keeper: SocketKeeper) -> Self {
+        Self {
+            sender,
+            session,
             keeper,
-            thread: Some(thread),
-        })
+            running: BTreeMap::new(),
+            idle_seals: BTreeMap::new(),
+            past_stats: UserPlaneStats::default(),
+            shared: Arc::new(Shared::new()),
+        }
     }
 
-    /// Starts forwarding packets. Does nothing if the data plane is not paused.
-    pub fn resume(&self) {
-        let _ = self.commands.send(Command::Resume); // fails if the thread has stopped
-    }
-
-    /// Adds or replaces a network.
+    /// Starts or updates a network, and returns whether anything has changed.
     ///
     /// # Errors
-    /// Fails if the network is invalid or the data plane has stopped.
-    pub fn set_network(&self, vni: Vni, network: Network) -> Result<(), UserPlaneError> {
-        let network = Box::new(network);
-        self.commands.request(|reply| Command::SetNetwork {
-            vni,
-            network,
-            reply,
-        })??;
-        Ok(())
+    /// Fails if the network is invalid or cannot be started. It then forwards nothing, because its
+    /// former configuration may lack encryption or list an endpoint that is gone.
+    pub fn set_network(&mut self, vni: Vni, network: UserNetwork) -> Result<bool, UserPlaneError> {
+        let outcome = match self.running.get_mut(&vni) {
+            Some(running) if running.applied == network => return Ok(false),
+            Some(running) if running.can_become(&network) => running.update(network),
+            Some(_) | None => self.restart(vni, network),
+        };
+        if outcome.is_err() {
+            self.stop(vni);
+        }
+        outcome.map(|()| true)
     }
 
-    /// Removes a network and its keys. Its frames are dropped from now on.
-    pub fn remove_network(&self, vni: Vni) {
-        // If the thread has stopped, there are no networks.
-        let _ = self.commands.send(Command::RemoveNetwork { vni });
+    /// Stops the networks for which `is_wanted` returns `false`, and forgets their keys.
+    pub fn retain_networks(&mut self, is_wanted: impl Fn(Vni) -> bool) {
+        let all: Vec<Vni> = self.running.keys().copied().collect();
+        for vni in all.into_iter().filter(|vni| !is_wanted(*vni)) {
+            self.stop(vni);
+        }
     }
 
-    /// Replaces the keys of an encrypted network: `active` encrypts, all of `keys` decrypt.
-    ///
-    /// # Errors
-    /// Fails if `active` is not in `keys` or the data plane has stopped.
-    pub fn set_keys(
-        &self,
-        vni: Vni,
-        active: KeyId,
-        keys: BTreeMap<KeyId, SealKey>,
-    ) -> Result<(), UserPlaneError> {
-        self.commands.request(|reply| Command::SetKeys {
-            vni,
-            active,
-            keys,
-            reply,
-        })??;
-        Ok(())
+    /// Begins a [new session](Seal::set_session) in all networks, if it is newer than the current one.
+    pub fn set_session(&mut self, session: Session) {
+        if session <= self.session {
+            return;
+        }
+        self.session = session;
+
+        if self.needs_new_session() {
+            for seal in std::mem::take(&mut self.idle_seals).values() {
+                self.past_stats.add_seal(seal.stats());
+            }
+        }
+        self.for_each_seal(|seal| {
+            let _ = seal.set_session(session); // all of them are in the former session
+        });
     }
 
-    /// Begins a new session in all encrypted networks; see
-    /// [`Seal::set_session`](overlay_core::seal::Seal::set_session).
-    ///
-    /// # Errors
-    /// Fails if `session` is not newer than the current one or the data plane has stopped.
-    pub fn set_session(&self, session: Session) -> Result<(), UserPlaneError> {
-        self.commands
-            .request(|reply| Command::SetSession { session, reply })??;
-        Ok(())
+    /// Whether so many networks have come and gone that their counters should be freed, which takes a
+    /// new session.
+    #[must_use]
+    pub fn needs_new_session(&self) -> bool {
+        self.idle_seals.len() > MAX_IDLE_SEALS
     }
 
-    /// Sets this node's source address as its peers see it, which is an input to key derivation.
-    /// Behind NAT it differs from [`UserPlaneConfig::local`].
-    ///
-    /// # Errors
-    /// Fails if the data plane has stopped.
-    pub fn set_sender(&self, addr: IpAddr) -> Result<(), UserPlaneError> {
-        self.commands
-            .request(|reply| Command::SetSender { addr, reply })
+    /// Replaces the address that was given to [`new`](Self::new).
+    pub fn set_sender(&mut self, sender: IpAddr) {
+        if sender != self.sender {
+            self.sender = sender;
+            self.for_each_seal(|seal| seal.set_sender(sender));
+        }
     }
 
-    /// Sets the nodes that have the same [`UserPlaneConfig::gro_port`] as this one.
-    pub fn set_gro_peers(&self, vteps: BTreeSet<IpAddr>) {
-        let _ = self.commands.send(Command::SetGroPeers { vteps }); // fails if the thread has stopped
-    }
-
-    /// Connects a port to a device, and closes its previous one.
-    ///
-    /// # Errors
-    /// Fails if the device cannot be polled or the data plane has stopped.
-    pub fn attach(&self, port: PortId, device: PacketSocket) -> Result<(), UserPlaneError> {
-        let attached = self.commands.request(|reply| Command::Attach {
-            port,
-            device,
-            reply,
-        })?;
-        attached.map_err(|source| UserPlaneError::Attach { port, source })
-    }
-
-    /// Closes the device of a port.
-    pub fn detach(&self, port: PortId) {
-        // If the thread has stopped, its devices are closed.
-        let _ = self.commands.send(Command::Detach { port });
-    }
-
-    /// Stops the thread and waits for it to exit. Equivalent to dropping the data plane.
-    pub fn shutdown(self) {
-        drop(self);
-    }
-
-    /// Returns the cumulative counters, or all zeros if the thread has stopped.
+    /// Returns the cumulative counters.
     #[must_use]
     pub fn stats(&self) -> UserPlaneStats {
-        self.commands
-            .request(|reply| Command::Stats { reply })
-            .map(|stats| *stats)
-            .unwrap_or_default()
+        let mut stats = self.past_stats.clone();
+        for seal in self.idle_seals.values() {
+            stats.add_seal(seal.stats());
+        }
+        for running in self.running.values() {
+            let forwarder = running.event_loop.forwarder();
+            forwarder.add_stats(&mut stats);
+            stats.add_seal(forwarder.seal.stats());
+        }
+        stats
+    }
+
+    fn restart(&mut self, vni: Vni, network: UserNetwork) -> Result<(), UserPlaneError> {
+        self.stop(vni);
+
+        let mut event_loop = EventLoop::open(vni, &network, &self.keeper, &self.shared)?;
+        let idle = self.idle_seals.remove(&vni);
+        event_loop.forwarder().seal = idle.unwrap_or_else(|| Seal::new(self.sender, self.session));
+
+        // Inherited sockets have packets waiting, so the thread starts last.
+        let configured = event_loop.forwarder().configure(&network);
+        let started = configured.and_then(|()| event_loop.start());
+
+        // Even after a failure, so that `stop` gets the seal back.
+        let running = Running {
+            applied: network,
+            event_loop,
+        };
+        self.running.insert(vni, running);
+        started
+    }
+
+    fn stop(&mut self, vni: Vni) {
+        if let Some(running) = self.running.remove(&vni) {
+            let mut forwarder = running.event_loop.forwarder();
+            forwarder.add_stats(&mut self.past_stats);
+            self.idle_seals.insert(vni, forwarder.close());
+        }
+    }
+
+    fn for_each_seal(&mut self, change: impl Fn(&mut Seal)) {
+        self.idle_seals.values_mut().for_each(&change);
+        for running in self.running.values() {
+            change(&mut running.event_loop.forwarder().seal);
+        }
+    }
+}
+
+impl Running {
+    fn can_become(&self, network: &UserNetwork) -> bool {
+        self.applied.sockets == network.sockets
+            && self.applied.keys.is_some() == network.keys.is_some()
+    }
+
+    fn update(&mut self, network: UserNetwork) -> Result<(), UserPlaneError> {
+        self.applied = network;
+        self.event_loop.forwarder().configure(&self.applied)
     }
 }
 
 impl Drop for UserPlane {
-    /// Stops the thread and waits for it to exit.
+    /// Stops all threads before it waits for any, because each may need a while to close its sockets.
     fn drop(&mut self) {
-        let _ = self.commands.send(Command::Stop);
-        if let Some(thread) = self.thread.take() {
-            // A panic in the thread has already been printed.
-            let _ = thread.join();
+        let running = std::mem::take(&mut self.running).into_values();
+        let threads: Vec<_> = running
+            .filter_map(|running| running.event_loop.stop())
+            .collect();
+        for thread in threads {
+            let _ = thread.join(); // a panic has already been printed
         }
     }
 }
+
+impl fmt::Debug for UserPlane {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("UserPlane")
+            .field("networks", &self.running.keys())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Each takes about 2 kB.
+const MAX_IDLE_SEALS: usize = 1024;

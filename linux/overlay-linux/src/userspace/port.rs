@@ -1,10 +1,8 @@
-//! The device of one task.
+//! The packet socket of one network, and the packets that are being coalesced for it.
 
-use std::cell::Cell;
 use std::io::{self, IoSlice};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::rc::Rc;
-use std::thread;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::sys::uio::writev;
@@ -12,111 +10,57 @@ use overlay_core::offload::{
     BufferRange, Coalescer, Offload, PushOutcome, SegmentKind, VerifiedChecksum,
 };
 
+use super::config::TunnelSockets;
 use super::device::PacketSocket;
-use super::stats::PortStats;
-use super::sys::{self, ReceiveBatch};
+use super::stats::SocketStats;
+use crate::keeper::{Kept, SocketKeeper};
+use crate::kernel_version;
 
-/// The device of a port, and the packets that are being coalesced for it.
 pub(super) struct Port {
-    fd: OwnedFd,
-    /// The interface that the packet socket is bound to.
-    interface_index: u32,
+    pub(super) socket: Arc<OwnedFd>,
+    _kept: Kept,
     coalescer: Coalescer,
     verify: VerifiedChecksum,
     /// Whether the kernel accepts UDP super-frames (Linux 6.2 and later).
     coalesces_udp: bool,
     /// How many more frames to send before trying BIG TCP again, or `None` if it is unsupported.
     big_tcp_pause: Option<u32>,
-    /// Whether all frames of the last batch were large, in which case the next batch is limited to `LARGE_FRAME_BATCH`.
-    receives_large_frames: bool,
-    /// Whether the last attempt to use the interface found it down.
-    is_down: bool,
-    /// Shared with the event loop, and set when an error suggests that the device is down or deleted.
-    needs_check: Rc<Cell<bool>>,
-    pub(super) stats: PortStats,
+    pub(super) stats: SocketStats,
 }
 
 impl Port {
-    pub(super) fn new(
-        device: PacketSocket,
+    /// Opens the socket, or takes over a kept one. The kernel does not reuse interface indexes, so
+    /// a kept socket is still bound to the right interface.
+    pub(super) fn open(
+        sockets: &TunnelSockets,
         verify: VerifiedChecksum,
-        needs_check: Rc<Cell<bool>>,
-    ) -> Self {
+        keeper: &SocketKeeper,
+    ) -> io::Result<Self> {
+        let (socket, kept) = keeper.open(&format!("port {}", sockets.port), || {
+            Ok(PacketSocket::open(sockets.port)?.fd)
+        })?;
+        let has_big_tcp = kernel_version::is_at_least(6, 3);
+        Ok(Self::new(socket, kept, verify, has_big_tcp))
+    }
+
+    fn new(socket: OwnedFd, kept: Kept, verify: VerifiedChecksum, has_big_tcp: bool) -> Self {
         let mut port = Self {
-            fd: device.fd,
-            interface_index: device.interface_index,
+            socket: Arc::new(socket),
+            _kept: kept,
             coalescer: Coalescer::new(verify),
             verify,
             coalesces_udp: true,
-            big_tcp_pause: device.big_tcp.then_some(0),
-            receives_large_frames: false,
-            is_down: false,
-            needs_check,
-            stats: PortStats::default(),
+            big_tcp_pause: has_big_tcp.then_some(0),
+            stats: SocketStats::default(),
         };
         port.reset_coalescer();
         port
     }
 
-    /// Closes the device. Closing a packet socket blocks for an RCU grace period, so that is done
-    /// on another thread while forwarding continues.
-    pub(super) fn close(self) {
-        let fd = self.fd;
-
-        // If spawning fails, dropping the closure closes the socket on this thread.
-        let thread = thread::Builder::new().name("close-port".to_owned());
-        let _ = thread.spawn(move || drop(fd));
-    }
-
-    pub(super) fn fd(&self) -> BorrowedFd<'_> {
-        self.fd.as_fd()
-    }
-
-    /// Reads a batch of frames, each with an [`Offload`] header. Returns their number.
-    pub(super) fn receive(&mut self, frames: &mut ReceiveBatch) -> usize {
-        let fd = self.fd.as_fd();
-        let max_frames = if self.receives_large_frames {
-            LARGE_FRAME_BATCH
-        } else {
-            frames.capacity()
-        };
-
-        match frames.receive(fd, max_frames) {
-            Ok(0) => 0,
-            Ok(count) => {
-                self.is_down = false;
-                self.receives_large_frames = (0..count)
-                    .map(|index| frames.get(index))
-                    .all(|frame| frame.len > LARGE_FRAME_LEN);
-                count
-            }
-            Err(error) => {
-                self.record_error(errno_of(&error));
-                0
-            }
-        }
-    }
-
     /// Adds the frame at `offset` in `storage` to the coalescer, flushing first if it cannot be merged.
-    pub(super) fn push(
-        &mut self,
-        storage: &[u8],
-        offset: usize,
-        len: usize,
-        verify: VerifiedChecksum,
-    ) {
-        let Some(frame) = storage.get(offset..offset + len) else {
-            debug_assert!(false, "the frame lies beyond its storage");
-            self.stats.errors += 1;
-            return;
-        };
-
-        // The verification mode is fixed per coalescer, but differs between encrypted and plain datagrams.
-        if verify != self.verify {
-            self.flush(storage);
-            self.verify = verify;
-            self.reset_coalescer();
-        }
+    #[expect(clippy::indexing_slicing, reason = "the frame lies in this storage")]
+    pub(super) fn push(&mut self, storage: &[u8], offset: usize, len: usize) {
+        let frame = &storage[offset..offset + len];
 
         let mut outcome = self.coalescer.push(0, offset, frame);
         if matches!(outcome, PushOutcome::FlushFirst) {
@@ -126,7 +70,7 @@ impl Port {
 
         debug_assert_ne!(outcome, PushOutcome::FlushFirst, "it was just flushed");
         if outcome == PushOutcome::BadChecksum {
-            self.stats.bad_checksums += 1;
+            self.stats.invalid_frames += 1;
         }
     }
 
@@ -153,7 +97,7 @@ impl Port {
         }
 
         debug_assert_eq!(count, 2 + frame.payload.len(), "a segment was left out");
-        let written = writev(self.fd.as_fd(), &slices[..count]);
+        let written = writev(self.socket.as_fd(), &slices[..count]);
 
         let header_len = frame.headers.len();
         let len = header_len + frame.payload.iter().map(|range| range.len).sum::<usize>();
@@ -176,8 +120,7 @@ impl Port {
             return;
         }
 
-        let packets = frame.payload.len();
-        self.record_write(written, packets);
+        self.record_write(written);
 
         // Count down the pause, and enable BIG TCP again when it is over.
         if let Some(pause @ 1..) = &mut self.big_tcp_pause {
@@ -194,12 +137,7 @@ impl Port {
 
         // In the storage, each payload still follows the headers of its own frame.
         for range in payload {
-            self.push(
-                storage,
-                range.offset - header_len,
-                header_len + range.len,
-                self.verify,
-            );
+            self.push(storage, range.offset - header_len, header_len + range.len);
         }
 
         self.flush(storage);
@@ -221,62 +159,19 @@ impl Port {
     /// Sends one frame without coalescing.
     pub(super) fn write(&mut self, offload: Offload, frame: &[u8]) {
         let header = offload.to_bytes();
-        let written = writev(
-            self.fd.as_fd(),
-            &[IoSlice::new(&header), IoSlice::new(frame)],
-        );
-        self.record_write(written, 1);
+        let parts = [IoSlice::new(&header), IoSlice::new(frame)];
+        self.record_write(writev(self.socket.as_fd(), &parts));
     }
 
-    /// The number of frames that the kernel dropped because the receive buffer was full.
-    pub(super) fn kernel_drops(&self) -> u64 {
-        sys::drops(self.fd.as_fd()).unwrap_or(0)
-    }
-
-    fn record_write(&mut self, written: nix::Result<usize>, packets: usize) {
+    const fn record_write(&mut self, written: nix::Result<usize>) {
         match written {
-            Ok(len) => {
-                self.is_down = false;
-                self.stats.sent_frames += 1;
-                self.stats.sent_packets += packets as u64;
-                self.stats.sent_bytes += len.saturating_sub(Offload::LEN) as u64;
-            }
+            Ok(_) => {}
             Err(Errno::EAGAIN | Errno::ENOBUFS) => self.stats.queue_full += 1,
-            Err(errno) => self.record_error(errno),
-        }
-    }
-
-    fn record_error(&mut self, errno: Errno) {
-        self.stats.errors += 1;
-        self.stats.last_error = Some(errno);
-
-        // A packet socket cannot tell whether its interface is down or deleted; `check` finds out.
-        if matches!(errno, Errno::ENETDOWN | Errno::ENXIO | Errno::ENODEV) {
-            self.is_down = true;
-            self.needs_check.set(true);
-        }
-    }
-
-    pub(super) const fn is_down(&self) -> bool {
-        self.is_down
-    }
-
-    /// Checks whether an interface that is down was deleted.
-    pub(super) fn check(&mut self) {
-        if self.is_down {
-            self.stats.device_removed = !sys::interface_exists(self.fd(), self.interface_index);
+            Err(_) => self.stats.send_errors += 1,
         }
     }
 }
 
-fn errno_of(error: &io::Error) -> Errno {
-    Errno::from_raw(error.raw_os_error().unwrap_or(0))
-}
-
-/// Longer frames are read in smaller batches.
-const LARGE_FRAME_LEN: usize = 16 << 10;
-/// So many large frames still fit in the CPU cache.
-const LARGE_FRAME_BATCH: usize = 8;
 /// Two headers and the payloads of a coalesced frame.
 const MAX_SLICES: usize = 2 + Coalescer::BIG_TCP_MAX_SEGMENTS;
 /// How many frames to send without BIG TCP after the kernel rejects such a packet.
@@ -304,16 +199,12 @@ mod tests {
             )
             .unwrap();
             setsockopt(&fd, SndBuf, &buffer).unwrap();
-            let device = PacketSocket {
-                fd,
-                interface_index: 1,
-                big_tcp: true,
-            };
-            let mut port = Port::new(device, VerifiedChecksum::Outer, Rc::default());
+            let kept = SocketKeeper::default().keep("port", fd.as_fd());
+            let mut port = Port::new(fd, kept, VerifiedChecksum::Outer, true);
 
             let storage: Vec<u8> = (0..100).flat_map(segment).collect();
             for number in 0..100 {
-                port.push(&storage, number * 1054, 1054, VerifiedChecksum::Outer);
+                port.push(&storage, number * 1054, 1054);
             }
             port.flush(&storage);
 

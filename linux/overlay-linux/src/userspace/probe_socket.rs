@@ -32,9 +32,6 @@ impl ProbeSocket {
         let fd = underlay::open(local)?;
         sys::set_receive_buffer(fd.as_fd(), RECEIVE_BUFFER)?;
 
-        // `tproxy` only delivers to transparent sockets. The option also allows a non-local source address.
-        sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
-
         if local.is_ipv4() {
             let mode = libc::IP_PMTUDISC_PROBE;
             sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, mode)?;
@@ -61,7 +58,6 @@ impl ProbeSocket {
     /// The address is in use, or the process lacks `CAP_NET_ADMIN`.
     pub fn open_sender(local: SocketAddr, source: IpAddr) -> io::Result<Self> {
         let fd = underlay::open(local)?;
-        sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
         underlay::bind(fd.as_fd(), local)?;
         Ok(Self { fd, source })
     }

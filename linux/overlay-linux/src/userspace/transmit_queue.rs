@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 use std::ops::Range;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::BorrowedFd;
 use std::time::Instant;
 
 use nix::errno::Errno;
@@ -17,9 +17,9 @@ use overlay_core::wire::{Ecn, VxlanHeader};
 use overlay_core::{Encapsulation, Vni};
 
 use super::gro_port::{Burst, Leases, Target};
-use super::stats::UnderlayStats;
+use super::stats::SocketStats;
 use super::sys::{OutgoingMessage, RawSocketAddr, SendBatch};
-use super::underlay::Underlay;
+use super::underlay::{SOURCE_PORTS, Underlay};
 
 /// The datagrams of one batch.
 ///
@@ -51,13 +51,13 @@ pub(super) struct OutgoingFrame<'b> {
     pub(super) ecn: Ecn,
 }
 
-/// The parts of the event loop that the queue borrows in order to send.
+/// The parts of the forwarder that the queue borrows in order to send.
 pub(super) struct TransmitContext<'c> {
     pub(super) now: Instant,
     pub(super) underlay: &'c Underlay,
     pub(super) leases: &'c mut Leases,
     pub(super) seal: &'c mut Seal,
-    pub(super) stats: &'c mut UnderlayStats,
+    pub(super) stats: &'c mut SocketStats,
 }
 
 /// Datagrams with the same destination, socket and ECN field. All but the last have the same length.
@@ -65,7 +65,7 @@ struct Message {
     to: RawSocketAddr,
     vtep: IpAddr,
     ecn: Ecn,
-    /// The network, if it is encrypted. Its datagrams share a message with no others.
+    /// The network, if it is encrypted.
     encrypted: Option<Vni>,
     /// The index of the sending socket.
     socket: usize,
@@ -119,7 +119,7 @@ impl TransmitQueue {
             Encapsulation::Encrypted(_) => SegmentChecksums::Partial,
         };
         let Ok(mut segments) = segment(bytes, frame.offload, checksums) else {
-            context.stats.malformed_frames += 1;
+            context.stats.invalid_frames += 1;
             return;
         };
 
@@ -128,7 +128,7 @@ impl TransmitQueue {
             Seal::HEADER_LEN + header_len + segments.segment_len() + Seal::TAG_LEN;
 
         // The source port is a hash of the inner flow, so a flow always uses the same socket and stays in order.
-        let socket = usize::from(frame.source_port) % context.underlay.senders.len().max(1);
+        let socket = usize::from(frame.source_port) % SOURCE_PORTS;
 
         let mut headers = [0; MAX_HEADER_LEN];
         while let Some(payload) = segments.next_into(&mut headers) {
@@ -149,7 +149,7 @@ impl TransmitQueue {
                 }
             };
             let Some(datagram) = datagram else {
-                context.stats.seal_errors += 1;
+                context.stats.send_errors += 1;
                 return;
             };
 
@@ -162,9 +162,11 @@ impl TransmitQueue {
 
     /// Sends all queued messages. `storage` must be the buffer that the queued frames came from.
     pub(super) fn flush(&mut self, storage: &[u8], context: &mut TransmitContext<'_>) {
-        if self.queued > 0 {
-            for (index, socket) in context.underlay.senders.iter().enumerate() {
-                self.send_through(index, socket.as_fd(), storage, context.stats);
+        for index in 0..SOURCE_PORTS {
+            let messages = &self.messages[..self.queued];
+            if messages.iter().any(|message| message.socket == index) {
+                let socket = context.underlay.sender(index);
+                self.send_through(index, socket, storage, context.stats);
             }
         }
 
@@ -273,7 +275,6 @@ impl TransmitQueue {
             .rfind(|message| message.vtep == vtep && message.socket == socket);
         if let Some(message) = last
             && message.ecn == datagram.ecn
-            && message.encrypted == datagram.encrypted
             && message.has_room(len)
         {
             message.append(datagram, len);
@@ -286,7 +287,6 @@ impl TransmitQueue {
         };
         let Some(to) = context.underlay.remote(vtep, target) else {
             context.stats.send_errors += 1;
-            context.stats.last_error = Some(Errno::EAFNOSUPPORT);
             return;
         };
 
@@ -315,7 +315,7 @@ impl TransmitQueue {
         index: usize,
         socket: BorrowedFd<'_>,
         storage: &[u8],
-        stats: &mut UnderlayStats,
+        stats: &mut SocketStats,
     ) {
         let Self {
             arena,
@@ -342,12 +342,13 @@ impl TransmitQueue {
             match result.map_err(|error| errno_of(&error)) {
                 Ok(sent) => {
                     for message in messages.clone().skip(done).take(sent) {
-                        stats.count_sent(message);
+                        stats.sent_messages += 1;
+                        stats.sent_datagrams += message.count as u64;
                     }
                     done += sent.max(1);
                 }
                 Err(Errno::EINTR) => {}
-                // Wait only once per batch: this thread also serves all other traffic.
+                // Wait only once per batch: this thread also receives for the network.
                 Err(Errno::EAGAIN | Errno::ENOBUFS) if !waited => {
                     waited = true;
                     let mut fds = [PollFd::new(socket, PollFlags::POLLOUT)];
@@ -473,11 +474,11 @@ impl Message {
         socket: BorrowedFd<'_>,
         arena: &[u8],
         storage: &[u8],
-        stats: &mut UnderlayStats,
+        stats: &mut SocketStats,
     ) {
         // Retrying only helps if the error can have been caused by GSO.
         if self.count == 1 || !matches!(errno, Errno::EMSGSIZE | Errno::EINVAL | Errno::EIO) {
-            stats.count_errors(self.count, errno);
+            stats.send_errors += self.count as u64;
             return;
         }
 
@@ -493,30 +494,14 @@ impl Message {
                 slices,
             };
             match batch.send(socket, std::iter::once(message)) {
-                Ok(_) => {
-                    sent += 1;
-                    stats.sent_bytes += datagram.len() as u64;
-                }
-                Err(error) => stats.count_errors(1, errno_of(&error)),
+                Ok(_) => sent += 1,
+                Err(_) => stats.send_errors += 1,
             }
         }
 
         stats.segmented_in_userspace += 1;
         stats.sent_messages += sent;
         stats.sent_datagrams += sent;
-    }
-}
-
-impl UnderlayStats {
-    const fn count_sent(&mut self, message: &Message) {
-        self.sent_messages += 1;
-        self.sent_datagrams += message.count as u64;
-        self.sent_bytes += message.total_len as u64;
-    }
-
-    const fn count_errors(&mut self, datagrams: usize, errno: Errno) {
-        self.send_errors += datagrams as u64;
-        self.last_error = Some(errno);
     }
 }
 
@@ -539,6 +524,8 @@ const QUEUE_FULL_TIMEOUT_MILLIS: u8 = 1;
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsFd;
+
     use super::*;
 
     #[test]
@@ -558,8 +545,8 @@ mod tests {
         };
 
         let not_a_socket = std::fs::File::open("/dev/null").unwrap();
-        let mut stats = UnderlayStats::default();
+        let mut stats = SocketStats::default();
         message.handle_error(Errno::EIO, not_a_socket.as_fd(), &[0; 20], &[], &mut stats);
-        assert_eq!((stats.send_errors, stats.sent_bytes), (2, 0));
+        assert_eq!((stats.send_errors, stats.sent_datagrams), (2, 0));
     }
 }

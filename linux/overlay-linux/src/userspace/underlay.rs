@@ -1,105 +1,90 @@
 //! The UDP sockets that carry traffic to and from other nodes.
 
+use std::cell::OnceCell;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
 
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, SockaddrIn6, socket};
 use overlay_core::offload::VerifiedChecksum;
 use overlay_core::wire::Ecn;
 
-use super::config::UserPlaneConfig;
+use super::config::TunnelSockets;
 use super::device::SOCKET_BUFFER_LEN;
 use super::error::UserPlaneError;
 use super::gro_port::Target;
 use super::sys::{self, FilterInstruction, OutgoingMessage, RawSocketAddr, SendBatch};
 use crate::keeper::{Kept, SocketKeeper};
 
-/// One receiving socket, and several sending ones, each with its own source port.
+/// One receiving socket, and several sending ones. A UDP socket has a fixed source port, so spreading flows
+/// over ECMP paths and receive queues takes several of them.
 #[derive(Debug)]
 pub(super) struct Underlay {
-    pub(super) receiver: OwnedFd,
+    pub(super) receiver: Arc<OwnedFd>,
     _kept: Kept,
-    pub(super) senders: Vec<OwnedFd>,
-    reachable: Reachable,
-    remote_port: u16,
+    first_sender: OwnedFd,
+    /// Opened on first use, so that idle networks take few ports and descriptors. The first sender stands in
+    /// for one that could not be opened.
+    other_senders: [OnceCell<Option<OwnedFd>>; SOURCE_PORTS - 1],
+    source: IpAddr,
+    vxlan_port: u16,
     gro_port: Option<u16>,
-}
-
-/// The addresses to which the sockets can send.
-#[derive(Clone, Copy, Debug)]
-enum Reachable {
-    V4,
-    V6,
-    Both,
 }
 
 impl Underlay {
     pub(super) fn open(
-        config: &UserPlaneConfig,
+        sockets: &TunnelSockets,
         keeper: &SocketKeeper,
     ) -> Result<Self, UserPlaneError> {
-        let local = config.local;
+        let local = sockets.listen;
         let (receiver, kept) = keeper
-            .open(&format!("underlay {local}"), || open_receiver(config))
+            .open(&format!("underlay {local}"), || open_receiver(sockets))
             .map_err(|source| UserPlaneError::Listen { local, source })?;
 
-        // This is not part of opening the socket, because an inherited one needs it too.
-        if config.gro_port.is_some() {
-            report_destinations(receiver.as_fd(), local)
-                .map_err(|source| UserPlaneError::Listen { local, source })?;
-        }
-
-        // The kernel's UDP sockets have a fixed source port, so spreading flows over ECMP paths and receive queues
-        // takes several of them.
-        let senders = (0..SOURCE_PORTS)
-            .map(|_| open_sender(config))
-            .collect::<io::Result<_>>()
-            .map_err(|source| UserPlaneError::Send { local, source })?;
-
-        let reachable = match local.ip() {
-            IpAddr::V4(_) => Reachable::V4,
-            IpAddr::V6(addr) if addr.is_unspecified() => Reachable::Both,
-            IpAddr::V6(_) => Reachable::V6,
-        };
+        let local = sockets.source;
+        let first_sender =
+            open_sender(local).map_err(|source| UserPlaneError::Send { local, source })?;
 
         Ok(Self {
-            receiver,
+            receiver: Arc::new(receiver),
             _kept: kept,
-            senders,
-            reachable,
-            remote_port: config.remote_port,
-            gro_port: config.gro_port,
+            first_sender,
+            other_senders: Default::default(),
+            source: sockets.source,
+            vxlan_port: sockets.vxlan_port,
+            gro_port: sockets.gro_port,
         })
+    }
+
+    /// The sending socket with this index, which is less than [`SOURCE_PORTS`].
+    pub(super) fn sender(&self, index: usize) -> BorrowedFd<'_> {
+        let other = index
+            .checked_sub(1)
+            .and_then(|index| self.other_senders.get(index))
+            .and_then(|cell| cell.get_or_init(|| open_sender(self.source).ok()).as_ref());
+        other.unwrap_or(&self.first_sender).as_fd()
     }
 
     /// The socket address of another node, or `None` if our sockets cannot send to its IP version.
     pub(super) fn remote(&self, vtep: IpAddr, target: Target) -> Option<RawSocketAddr> {
-        let vtep = match (self.reachable, vtep) {
-            (Reachable::V4, IpAddr::V4(_)) | (Reachable::V6 | Reachable::Both, IpAddr::V6(_)) => {
-                vtep
-            }
-            (Reachable::Both, IpAddr::V4(addr)) => IpAddr::V6(addr.to_ipv6_mapped()),
-            (Reachable::V4, IpAddr::V6(_)) | (Reachable::V6, IpAddr::V4(_)) => return None,
-        };
         let port = match target {
-            Target::VxlanPort => self.remote_port,
+            Target::VxlanPort => self.vxlan_port,
             Target::GroPort => self.gro_port?,
         };
-        Some(RawSocketAddr::from(SocketAddr::new(vtep, port)))
+        let is_reachable = vtep.is_ipv4() == self.source.is_ipv4();
+        is_reachable.then(|| SocketAddr::new(vtep, port).into())
     }
 
-    /// Whether plaintext is acceptable at a destination port. At the GRO port it never is, because
-    /// any process of a peer can send there.
-    pub(super) fn accepts_plaintext(&self, to_port: Option<u16>) -> bool {
-        self.gro_port
-            .is_none_or(|gro_port| to_port.is_some_and(|port| port != gro_port))
+    /// Plaintext is acceptable at no other destination port, because any process of a peer can send to those.
+    pub(super) fn is_vxlan_port(&self, port: Option<u16>) -> bool {
+        port == Some(self.vxlan_port)
     }
 
     /// Sends a probe or an ack from one of the sending sockets. An error is just another way to lose it.
     pub(super) fn send_probe(&self, socket: usize, vtep: IpAddr, target: Target, payload: &[u8]) {
-        let Some((socket, to)) = self.senders.get(socket).zip(self.remote(vtep, target)) else {
+        let Some(to) = self.remote(vtep, target) else {
             return;
         };
 
@@ -109,56 +94,52 @@ impl Underlay {
             ecn: Ecn::NotEct,
             slices: std::iter::once(payload),
         };
-        let _ = SendBatch::default().send(socket.as_fd(), std::iter::once(message));
+        let _ = SendBatch::default().send(self.sender(socket), std::iter::once(message));
     }
 }
 
-fn report_destinations(fd: BorrowedFd<'_>, local: SocketAddr) -> io::Result<()> {
-    if local.is_ipv6() {
-        sys::set_int_option(fd, libc::IPPROTO_IPV6, libc::IPV6_RECVORIGDSTADDR, 1)?;
-    }
-    sys::set_int_option(fd, libc::IPPROTO_IP, libc::IP_RECVORIGDSTADDR, 1)
-}
-
-fn open_receiver(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
-    let fd = open(config.local)?;
+fn open_receiver(sockets: &TunnelSockets) -> io::Result<OwnedFd> {
+    let fd = open(sockets.listen)?;
     sys::set_receive_buffer(fd.as_fd(), SOCKET_BUFFER_LEN)?;
     sys::set_int_option(fd.as_fd(), libc::SOL_UDP, libc::UDP_GRO, 1)?;
 
-    // The ECN field of the outer header is needed for decapsulation (RFC 6040).
-    sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_RECVTOS, 1)?;
-    if config.local.is_ipv6() {
-        sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_RECVTCLASS, 1)?;
-    }
+    // If the network has just been restarted, its previous socket may not be closed yet.
+    sys::set_int_option(fd.as_fd(), libc::SOL_SOCKET, libc::SO_REUSEADDR, 1)?;
 
-    if config.transparent {
-        sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
+    // Report the destination port, and the ECN field of the outer header (RFC 6040).
+    let (level, options) = if sockets.listen.is_ipv4() {
+        let options = [libc::IP_RECVORIGDSTADDR, libc::IP_RECVTOS];
+        (libc::IPPROTO_IP, options)
+    } else {
+        let options = [libc::IPV6_RECVORIGDSTADDR, libc::IPV6_RECVTCLASS];
+        (libc::IPPROTO_IPV6, options)
+    };
+    for option in options {
+        sys::set_int_option(fd.as_fd(), level, option, 1)?;
     }
 
     // In this mode inner checksums go unverified, so insist on an outer one.
-    if config.verify == VerifiedChecksum::Outer {
+    if sockets.verify == VerifiedChecksum::Outer {
         sys::attach_filter(fd.as_fd(), &DROP_WITHOUT_CHECKSUM)?;
     }
 
-    bind(fd.as_fd(), config.local)?;
+    bind(fd.as_fd(), sockets.listen)?;
     Ok(fd)
 }
 
-fn open_sender(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
-    let local = SocketAddr::new(config.local.ip(), 0);
+fn open_sender(source: IpAddr) -> io::Result<OwnedFd> {
+    let local = SocketAddr::new(source, 0);
     let fd = open(local)?;
 
     // Nothing reads from this socket, so datagrams to its port must not fill its buffer.
     sys::attach_filter(fd.as_fd(), &DROP_ALL)?;
     sys::set_send_buffer(fd.as_fd(), SOCKET_BUFFER_LEN)?;
-    if config.transparent {
-        sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
-    }
 
     bind(fd.as_fd(), local)?;
     Ok(fd)
 }
 
+/// Opens a transparent socket. `tproxy` delivers to no other, and it may have an address that is not local.
 pub(super) fn open(local: SocketAddr) -> io::Result<OwnedFd> {
     let family = if local.is_ipv4() {
         AddressFamily::Inet
@@ -172,11 +153,9 @@ pub(super) fn open(local: SocketAddr) -> io::Result<OwnedFd> {
         None,
     )?;
 
-    if local.is_ipv6() {
-        // A socket bound to `::` is dual-stack, regardless of the `bindv6only` sysctl.
-        let v6_only = i32::from(!local.ip().is_unspecified());
-        sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, v6_only)?;
+    sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
 
+    if local.is_ipv6() {
         // Routers never fragment IPv6, so let this host fragment according to the path MTU that
         // they report.
         let discovery = libc::IPV6_PMTUDISC_DONT;
@@ -207,7 +186,7 @@ pub(super) fn bind(fd: BorrowedFd<'_>, addr: SocketAddr) -> io::Result<()> {
     Ok(())
 }
 
-const SOURCE_PORTS: usize = 4;
+pub(super) const SOURCE_PORTS: usize = 4;
 
 /// A classic BPF program that drops datagrams whose UDP checksum is 0. A UDP socket's filter sees the packet from the
 /// UDP header onwards, so the checksum is at offset 6. The return value is the number of bytes to keep.

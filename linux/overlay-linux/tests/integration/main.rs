@@ -34,7 +34,6 @@ mod reconcile;
 mod stale_objects;
 mod user_encrypted;
 mod user_plane;
-mod user_ports;
 mod user_support;
 mod watch;
 

@@ -128,10 +128,10 @@ fn redirect(ip: IpAddr) -> Ruleset {
     let ours = Rule::new()
         .when(Field::UdpDestination, VXLAN_PORT)
         .when_in_set(Field::VxlanVni, "vnis")
-        .then(Statement::TransparentProxy(SocketAddr::new(
-            ip,
-            SOCKET_PORT,
-        )))
+        .then(Statement::TransparentProxy {
+            addr: ip.into(),
+            port: SOCKET_PORT,
+        })
         .verdict(Verdict::Accept);
     let prerouting = Chain::base(BaseChain::filter(Hook::Prerouting, -150)).rule(ours);
     let mut ruleset = Ruleset::default();

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, recv, setsockopt, socket, sockopt};
-use overlay_core::seal::{Algorithm, KeyId, OpenError};
+use overlay_core::seal::{Algorithm, OpenError};
 use overlay_core::wire::Ecn;
 use overlay_core::{DropReason, VXLAN_PORT};
 use test_harness::{wait_for, wait_until};
 
-use crate::common::{TIMEOUT, vni};
+use crate::common::TIMEOUT;
 use crate::user_support::{End, Plan, VNI, World, keys, ping, transfer, world};
 
 const MEGABYTES: usize = 1 << 20;
@@ -31,22 +31,18 @@ fn an_encrypted_network_carries_everything() {
     world.exercise(20 * MEGABYTES);
     let [a, b] = world.stats();
     assert_eq!(
-        (
-            a.seal.not_sealed,
-            a.underlay.seal_errors,
-            a.underlay.segmented_in_userspace
-        ),
-        (0, 0, 0)
+        (a.sockets.send_errors, a.sockets.segmented_in_userspace),
+        (0, 0)
     );
     assert_eq!(
-        (a.seal.sealed, b.seal.sealed),
-        (a.underlay.sent_datagrams, b.underlay.sent_datagrams)
+        (a.sealed, b.sealed),
+        (a.sockets.sent_datagrams, b.sockets.sent_datagrams)
     );
     assert!(
-        a.seal
-            .drops()
-            .chain(b.seal.drops())
-            .all(|(_, count)| count == 0)
+        a.open_errors
+            .values()
+            .chain(b.open_errors.values())
+            .all(|count| *count == 0)
     );
 }
 
@@ -135,16 +131,13 @@ fn replayed_forged_truncated_and_plain_datagrams_are_dropped_and_counted() {
     send(&forged);
     let after = wait_for("the last datagram is counted", TIMEOUT, || {
         let after = world.stats()[1].clone();
-        (after.seal.dropped(OpenError::NotAuthentic) > 0).then_some(after)
+        (after.open_errors[&OpenError::NotAuthentic] > 0).then_some(after)
     });
-    assert_eq!(after.seal.dropped(OpenError::Replayed), 10);
-    assert_eq!(after.seal.dropped(OpenError::Truncated), 10);
-    assert_eq!(after.seal.dropped(OpenError::NotAuthentic), 1);
-    assert_eq!(after.vtep.dropped(DropReason::NotEncrypted), 10);
-    assert_eq!(
-        after.vtep.delivered, before.vtep.delivered,
-        "no frame was delivered"
-    );
+    assert_eq!(after.open_errors[&OpenError::Replayed], 10);
+    assert_eq!(after.open_errors[&OpenError::Truncated], 10);
+    assert_eq!(after.open_errors[&OpenError::NotAuthentic], 1);
+    assert_eq!(after.drops[&DropReason::NotEncrypted], 10);
+    assert_eq!(after.delivered, before.delivered, "no frame was delivered");
     ping(&world.a.task, world.b.addrs[0], 56);
 }
 
@@ -182,7 +175,7 @@ fn congestion_marks_are_kept_in_the_tunnel() {
         .unwrap()
         .unwrap();
     setsockopt(&router, sockopt::Ipv4Tos, &i32::from(Ecn::Ce.bits())).unwrap();
-    let before = world.stats()[1].vtep.clone();
+    let before = world.stats()[1].clone();
     for frame in &sent[..2] {
         // Behind the outer headers of Ethernet, IPv4 and UDP.
         router
@@ -190,16 +183,16 @@ fn congestion_marks_are_kept_in_the_tunnel() {
             .unwrap();
     }
     let after = wait_for("the last datagram is counted", TIMEOUT, || {
-        let after = world.stats()[1].vtep.clone();
-        (after.dropped(DropReason::Congestion) > 0).then_some(after)
+        let after = world.stats()[1].clone();
+        (after.drops[&DropReason::Congestion] > 0).then_some(after)
     });
-    assert_eq!(after.dropped(DropReason::Congestion), 1);
+    assert_eq!(after.drops[&DropReason::Congestion], 1);
     assert_eq!(after.delivered - before.delivered, 1);
 }
 
 #[test(namespaces)]
 fn keys_rotate_under_load_without_a_loss() {
-    let world = encrypted(Algorithm::Aes128Gcm);
+    let mut world = encrypted(Algorithm::Aes128Gcm);
     let done = Arc::new(AtomicBool::new(false));
     let load = {
         let (a, b, ip, done) = (
@@ -217,7 +210,6 @@ fn keys_rotate_under_load_without_a_loss() {
             }
         })
     };
-    let planes = [&world.a, &world.b].map(|side| side.plane.as_ref().unwrap());
     for old in 1..=20 {
         // All nodes get the new key, then use it, then delete the old one.
         for (active, installed) in [
@@ -230,14 +222,10 @@ fn keys_rotate_under_load_without_a_loss() {
                 // directions.
                 ping(&world.a.task, world.b.addrs[0], 56);
             }
-            for plane in planes {
-                plane
-                    .set_keys(
-                        vni(VNI),
-                        KeyId::new(active),
-                        keys(Algorithm::Aes128Gcm, &installed),
-                    )
-                    .unwrap();
+            for side in [&mut world.a, &mut world.b] {
+                side.network.as_mut().unwrap().keys =
+                    Some(keys(Algorithm::Aes128Gcm, active, &installed));
+                assert!(side.apply().unwrap());
             }
             thread::sleep(Duration::from_millis(5));
         }
@@ -246,12 +234,65 @@ fn keys_rotate_under_load_without_a_loss() {
     load.join().unwrap();
     for stats in world.stats() {
         assert!(
-            stats.seal.drops().all(|(_, count)| count == 0),
+            stats.open_errors.values().all(|count| *count == 0),
             "{:?}",
-            stats.seal
+            stats.open_errors
         );
-        assert_eq!(stats.underlay.seal_errors, 0);
+        assert_eq!(stats.sockets.send_errors, 0);
     }
+}
+
+/// The peer would drop the datagrams as replays if their counters began again.
+#[test(namespaces)]
+fn a_network_that_returns_reuses_no_nonce_and_accepts_no_replay() {
+    let mut world = encrypted(Algorithm::Aes128Gcm);
+    ping(&world.a.task, world.b.addrs[0], 56);
+    let frames = capture(&world, 1, || ping(&world.a.task, world.b.addrs[0], 999));
+    let old_datagram = &frames.iter().find(|frame| frame.len() > 999).unwrap()[14 + 20 + 8..];
+    let sealed_before = world.stats()[1].sealed;
+
+    world.b.plane.as_mut().unwrap().retain_networks(|_| false);
+    assert_eq!(world.stats()[1].sealed, sealed_before);
+    assert!(world.b.apply().unwrap());
+
+    let replayer = world
+        .a
+        .host
+        .run(|| UdpSocket::bind((world.a.ip, 0)))
+        .unwrap()
+        .unwrap();
+    replayer
+        .send_to(old_datagram, (world.b.ip, VXLAN_PORT))
+        .unwrap();
+    ping(&world.a.task, world.b.addrs[0], 56);
+
+    let errors = world
+        .stats()
+        .map(|stats| stats.open_errors.values().sum::<u64>());
+    assert_eq!(errors, [0, 1]);
+}
+
+#[test(namespaces)]
+fn a_network_that_cannot_be_encrypted_forwards_nothing() {
+    let mut world = world(Plan::new(End::Packet, End::Packet));
+    ping(&world.a.task, world.b.addrs[0], 56);
+
+    let active_key_is_missing = keys(Algorithm::Aes128Gcm, 2, &[1]);
+    world.a.network.as_mut().unwrap().keys = Some(active_key_is_missing);
+    assert!(world.a.apply().is_err());
+
+    let socket = world
+        .a
+        .task
+        .run(|| UdpSocket::bind("0.0.0.0:0"))
+        .unwrap()
+        .unwrap();
+    let frames = capture(&world, 0, || {
+        socket
+            .send_to(&SECRET.repeat(20), (world.b.addrs[0], 999))
+            .unwrap();
+    });
+    assert!(frames.iter().all(|frame| frame.len() < 1000));
 }
 
 /// Captures the frames between the hosts while `work` runs, and until at least `large` of them have

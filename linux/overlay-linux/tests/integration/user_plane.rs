@@ -9,7 +9,7 @@ use overlay_core::seal::Algorithm;
 use test_harness::wait_for;
 
 use crate::common::TIMEOUT;
-use crate::user_support::{self, End, Plan, ping, world};
+use crate::user_support::{End, Plan, ping, world};
 
 const MEGABYTES: usize = 1 << 20;
 
@@ -19,11 +19,11 @@ fn packet_sockets_on_both_hosts() {
     world.exercise(50 * MEGABYTES);
     let [a, b] = world.stats();
     assert!(
-        a.underlay.sent_messages * 4 < a.underlay.sent_datagrams,
+        a.sockets.sent_messages * 4 < a.sockets.sent_datagrams,
         "most datagrams are sent in super-frames"
     );
     assert_eq!(
-        a.underlay.segmented_in_userspace + b.underlay.segmented_in_userspace,
+        a.sockets.segmented_in_userspace + b.sockets.segmented_in_userspace,
         0
     );
 }
@@ -69,7 +69,7 @@ fn inner_checksums_are_verified_if_configured() {
     for end in [End::Kernel, End::Packet] {
         let world = world(Plan::new(End::Packet, end).inner());
         world.exercise(5 * MEGABYTES);
-        assert_eq!(world.stats()[0].ports[&user_support::PORT].bad_checksums, 0);
+        assert_eq!(world.stats()[0].sockets.invalid_frames, 0);
     }
 }
 
@@ -83,7 +83,7 @@ fn datagrams_longer_than_the_mtu_of_the_underlay_are_fragmented() {
         };
         let world = world(plan);
         world.exercise(MEGABYTES);
-        assert!(world.stats()[0].underlay.segmented_in_userspace > 0);
+        assert!(world.stats()[0].sockets.segmented_in_userspace > 0);
     }
 }
 
@@ -119,18 +119,18 @@ fn datagrams_without_a_checksum_are_dropped_unless_inner_ones_are_verified() {
                 .send_to(&[8, 0, 0, 0, 0, 0, 0, 0], (world.b.ip, VXLAN_PORT))
                 .unwrap();
         }
-        let earlier = before.underlay.received_datagrams + before.underlay.kernel_drops;
+        let earlier = before.sockets.received_datagrams + before.sockets.kernel_drops;
         let after = wait_for("the datagrams are counted", TIMEOUT, || {
             let after = world.stats()[1].clone();
-            let counted = after.underlay.received_datagrams + after.underlay.kernel_drops;
+            let counted = after.sockets.received_datagrams + after.sockets.kernel_drops;
             (counted >= earlier + 10).then_some(after)
         });
         assert_eq!(
-            after.underlay.received_datagrams - before.underlay.received_datagrams,
+            after.sockets.received_datagrams - before.sockets.received_datagrams,
             received
         );
         assert_eq!(
-            after.underlay.kernel_drops - before.underlay.kernel_drops,
+            after.sockets.kernel_drops - before.sockets.kernel_drops,
             10 - received
         );
     }

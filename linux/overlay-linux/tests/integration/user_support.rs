@@ -1,11 +1,9 @@
 //! Two hosts with a task each in an overlay network. Each host uses the user-space or the kernel
 //! data plane.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::{
-    IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket,
-};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::thread;
@@ -13,21 +11,22 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use overlay_core::offload::VerifiedChecksum;
-use overlay_core::seal::{Algorithm, KeyId, SealKey};
+use overlay_core::seal::{Algorithm, KeyId, SealKey, Session};
 use overlay_core::wire::IpVersion;
-use overlay_core::{Location, MacAddr, Network, PortId, mtu};
+use overlay_core::{Location, MacAddr, Network, VXLAN_PORT, mtu};
+use overlay_linux::keeper::SocketKeeper;
 use overlay_linux::link::{
     Desired, FdbEntry, Link, NeighbourKey, Netlink, NetnsLink, Ownership, Vxlan,
 };
 use overlay_linux::netns::NetNs;
 use overlay_linux::userspace::{
-    GSO_MAX_SIZE, PacketSocket, UserPlane, UserPlaneConfig, UserPlaneStats,
+    BIG_TCP_GSO_MAX_SIZE, GSO_MAX_SIZE, Keys, PORT, TunnelSockets, UserNetwork, UserPlane,
+    UserPlaneError, UserPlaneStats,
 };
 
 use crate::common::{TIMEOUT, name, netns, vni, wire};
 
 pub const VNI: u32 = 4097;
-pub const PORT: PortId = PortId::new(7);
 
 /// The data plane of one host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -43,7 +42,7 @@ pub struct Plan {
     pub sealed: Option<Algorithm>,
     /// The MTU of the tasks' interfaces; `None`: the maximum for the underlay.
     pub mtu: Option<u16>,
-    pub config: UserPlaneConfig,
+    pub verify: VerifiedChecksum,
 }
 
 impl Plan {
@@ -53,12 +52,12 @@ impl Plan {
             underlay_v6: false,
             sealed: None,
             mtu: None,
-            config: UserPlaneConfig::default(),
+            verify: VerifiedChecksum::Outer,
         }
     }
 
     pub fn inner(mut self) -> Self {
-        self.config.verify = VerifiedChecksum::Inner;
+        self.verify = VerifiedChecksum::Inner;
         self
     }
 }
@@ -71,6 +70,7 @@ pub struct Side {
     pub addrs: [IpAddr; 2],
     pub mac: MacAddr,
     pub plane: Option<UserPlane>,
+    pub network: Option<UserNetwork>,
 }
 
 pub struct World {
@@ -99,6 +99,7 @@ pub fn world(plan: Plan) -> World {
         ],
         mac: MacAddr::new([2, 0x42, 10, 0, 1, number]),
         plane: None,
+        network: None,
     };
     let mut world = World {
         a: side(a, ip_a, 5),
@@ -142,9 +143,12 @@ fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {
     }
 
     let peer = peer.with_gso_max_size(GSO_MAX_SIZE);
-    desired
-        .links
-        .insert(name("ve1"), Link::veth(peer).with_mtu(inner));
+    desired.links.insert(
+        name("ve1"),
+        Link::veth(peer)
+            .with_mtu(inner)
+            .with_gso_max_size(BIG_TCP_GSO_MAX_SIZE),
+    );
     for value in ["ipv6/conf/ve1/disable_ipv6 1", "ipv4/conf/ve1/arp_ignore 8"] {
         let (key, value) = value.split_once(' ').unwrap();
         desired
@@ -152,54 +156,53 @@ fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {
             .insert(format!("net/{key}"), value.to_owned());
     }
     apply(&own.netlink, &desired);
-    let index = own.netlink.interface("ve1").unwrap().unwrap().index;
-    let device = own
-        .host
-        .run(|| PacketSocket::open(index))
-        .unwrap()
-        .unwrap()
-        .with_big_tcp(&own.netlink);
 
-    let mut config = plan.config.clone();
-    let local = match (plan.sealed, plan.underlay_v6) {
-        (Some(_), _) => own.ip,
-        (None, true) => Ipv6Addr::UNSPECIFIED.into(),
-        (None, false) => Ipv4Addr::UNSPECIFIED.into(),
+    let sockets = TunnelSockets {
+        port: own.netlink.interface("ve1").unwrap().unwrap().index,
+        listen: SocketAddr::new(own.ip, VXLAN_PORT),
+        source: own.ip,
+        vxlan_port: VXLAN_PORT,
+        gro_port: None,
+        verify: plan.verify,
     };
-    config.local = SocketAddr::new(local, 4789);
-    config.session = UserPlaneConfig::default().session;
-    let plane = own.host.run(|| UserPlane::start(config)).unwrap().unwrap();
-    plane.attach(PORT, device).unwrap();
-    if let Some(algorithm) = plan.sealed {
-        plane
-            .set_keys(vni(VNI), KeyId::new(1), keys(algorithm, &[1]))
-            .unwrap();
+
+    let mut table = Network::default();
+    table.forwarding_table.insert(own.mac, Location::Port(PORT));
+    table.add_remote(other.ip, other.mac, other.addrs);
+    table
+        .neighbours
+        .extend(own.addrs.map(|addr| (addr, own.mac)));
+
+    own.plane = Some(UserPlane::new(
+        own.ip,
+        Session::new(1),
+        SocketKeeper::default(),
+    ));
+    own.network = Some(UserNetwork {
+        sockets,
+        table,
+        keys: plan.sealed.map(|algorithm| keys(algorithm, 1, &[1])),
+        gro_peers: BTreeSet::new(),
+    });
+    own.apply().unwrap();
+}
+
+impl Side {
+    /// Hands the current `network` to the data plane.
+    pub fn apply(&mut self) -> Result<bool, UserPlaneError> {
+        let (plane, network) = (self.plane.as_mut().unwrap(), self.network.clone().unwrap());
+        self.host
+            .run(|| plane.set_network(vni(VNI), network))
+            .unwrap()
     }
-    plane
-        .set_network(vni(VNI), network(own, other, plan.sealed.is_some()))
-        .unwrap();
-    own.plane = Some(plane);
 }
 
-pub fn network(own: &Side, other: &Side, sealed: bool) -> Network {
-    let neighbours = |side: &Side| side.addrs.map(|addr| (addr, side.mac));
-    let mut network = Network::default();
-    network.forwarding_table = [
-        (own.mac, Location::Port(PORT)),
-        (other.mac, Location::Vtep(other.ip)),
-    ]
-    .into();
-    network.neighbours = [neighbours(own), neighbours(other)]
-        .concat()
-        .into_iter()
-        .collect();
-    network.encrypted = sealed;
-    network
-}
-
-pub fn keys(algorithm: Algorithm, ids: &[u16]) -> BTreeMap<KeyId, SealKey> {
+pub fn keys(algorithm: Algorithm, active: u16, ids: &[u16]) -> Keys {
     let key = |id: u16| SealKey::new(algorithm, &vec![id as u8; algorithm.key_len()]).unwrap();
-    ids.iter().map(|id| (KeyId::new(*id), key(*id))).collect()
+    Keys {
+        active: KeyId::new(active),
+        accepted: ids.iter().map(|id| (KeyId::new(*id), key(*id))).collect(),
+    }
 }
 
 fn kernel(own: &Side, other: &Side, desired: &mut Desired, peer: NetnsLink) {

@@ -13,12 +13,12 @@ use crate::{
     kernel::{
         netlink, peer_tags,
         probe_rules::{self, presence},
-        routing_mesh::{LOOPBACK_CLIENT, port_key},
+        routing_mesh::{LOOPBACK_CLIENT, mesh_network, port_key},
         udp_port::to_udp_port,
     },
     model::{
         ip_fields::IpFields,
-        link_names::{GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE},
+        link_names::{GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE, TUNNEL_LINKS},
         topology::Topology,
         underlay::Bridge,
     },
@@ -154,7 +154,9 @@ pub(super) fn destination(destination: Destination, topology: &Topology) -> Vec<
         Destination::RemovedWorkload => replies_to_removed_workloads(topology),
         Destination::Overlay => {
             let mut rules = vec![to_own_device];
+            rules.extend(to_tunnel_ports(topology));
             rules.extend(tap_devices(topology, Field::OifName));
+            rules.extend(stray_mesh_requests(topology));
             rules
         }
         Destination::Container => vec![to_containers(topology)],
@@ -165,6 +167,18 @@ pub(super) fn destination(destination: Destination, topology: &Topology) -> Vec<
         | Destination::LimitedPort
         | Destination::LoopbackPort => vec![Rule::new()],
     }
+}
+
+/// A port is the other end of a veth pair, and has the group of those. So has the host's uplink, if the
+/// host is itself a workload of another swarm.
+fn to_tunnel_ports(topology: &Topology) -> Option<Rule> {
+    topology.user_space_networks().next()?;
+
+    let other_ends = netlink::ownership().group().in_other_namespaces();
+    let rule = Rule::new()
+        .when(Field::OifGroup, u32::from(other_ends))
+        .when(Field::OifName, TUNNEL_LINKS);
+    Some(rule)
 }
 
 /// Matches the TAP devices of virtual machines, which belong to other programs. `None` if there is
@@ -180,19 +194,16 @@ pub(super) fn tap_devices(topology: &Topology, device: Field) -> Option<Rule> {
 }
 
 /// The kernel's socket receives at every address of the host, including broadcast addresses. The
-/// sockets of the user-space data plane and of the probes have the next port.
+/// socket of the probes has the next port. So do those of the user-space data plane, which have no route.
 fn tunnel_sockets(topology: &Topology) -> Vec<Rule> {
     let to_any_address = to_vxlan_port(topology)
         .when_in_set(Field::VxlanVni, VNIS)
         .unless(Field::RouteOfDestination, Field::UNICAST);
 
     let probes = probe_rules::socket_addr(topology);
-    let mut rules = vec![to_any_address];
-    for addr in [topology.underlay.addr, probes.ip()] {
-        let to_next_port = to_udp_port(Rule::new(), probes.port());
-        rules.push(to_next_port.when(IpFields::of(addr).destination, addr));
-    }
-    rules
+    let to_probes = to_udp_port(Rule::new(), probes.port())
+        .when(IpFields::of(probes.ip()).destination, probes.ip());
+    vec![to_any_address, to_probes]
 }
 
 fn cluster_ports(topology: &Topology) -> Vec<Rule> {
@@ -237,6 +248,16 @@ fn replies_to_removed_workloads(topology: &Topology) -> Vec<Rule> {
         rules.push(rule);
     }
     rules
+}
+
+/// While the ingress device is missing or being replaced, requests for workloads on other hosts follow the
+/// host's default route, and would leave it unencrypted.
+fn stray_mesh_requests(topology: &Topology) -> impl Iterator<Item = Rule> {
+    topology.gateway.ip_versions().iter().map(|ip| {
+        Rule::new()
+            .when_in_network(ip.destination, mesh_network(ip.version))
+            .when_any_bit(Field::CtStatus, Field::DNAT)
+    })
 }
 
 /// Every bridge leads to containers unless it is known to lead to other machines. So one that an

@@ -9,8 +9,7 @@
 //!
 //! A workload with an enforced `allow_to` is always guarded, and may send only to the addresses of endpoints.
 //!
-//! The MAC address must always be the workload's own. The user-space data plane reads frames before
-//! these chains run, so `overlay_core::Vtep` applies the same table to its networks.
+//! The MAC address must always be the workload's own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,14 +38,14 @@ use crate::{
         multicast,
         probe_rules::echo,
         routing_mesh::{forwarding, mesh_network},
-        switch,
+        switch::{self, LOCAL},
         tunnel_traffic::count_decapsulated,
     },
     model::{
         ip_fields::IpFields,
         link_names::{
-            CHECKSUM_LANE, GSO_LANE, INGRESS_DEVICE, INGRESS_PORT, gateway_link_name, name,
-            overlay_link_name, vxlan_name,
+            CHECKSUM_LANE, GSO_LANE, INGRESS_DEVICE, gateway_link_name, name, overlay_link_name,
+            port_name, tunnel_name, user_space_tunnels,
         },
         tables::{self, RemoteEndpoints, Tables},
         topology::{LocalNamespace, Topology},
@@ -86,8 +85,10 @@ impl SourceGuards {
         indexes: &LinkIndexes,
         finisher: Option<Finisher>,
     ) -> Self {
-        // Only the user-space data plane reads this one.
-        let mut guards = BTreeMap::from([(name(INGRESS_PORT), None)]);
+        // Only the user-space data plane reads these.
+        let mut guards: BTreeMap<_, _> = user_space_tunnels(topology)
+            .map(|(_, _, device)| (port_name(&device), None))
+            .collect();
 
         for workload in topology.workloads.values() {
             for overlay in topology.interfaces(workload) {
@@ -95,7 +96,7 @@ impl SourceGuards {
                 let vni = overlay.network.vni;
                 let mac = overlay.interface.mac;
 
-                let link = indexes.of(&vxlan_name(vni)).and(indexes.of(&device));
+                let link = indexes.of(&tunnel_name(vni)).and(indexes.of(&device));
                 let guard = finisher.zip(link).map(|(finisher, link)| Guard {
                     finisher,
                     link,
@@ -313,14 +314,14 @@ impl Guard {
     }
 }
 
-/// The addresses of the endpoints on other hosts, for each network that the kernel forwards. They
+/// The addresses of the endpoints on other hosts, for each network. They
 /// change often, so they are applied element by element.
 #[derive(Debug)]
 pub(crate) struct RemoteAddresses(BTreeMap<Vni, RemoteEndpoints>);
 
 impl RemoteAddresses {
     pub(crate) fn new(topology: &Topology, tables: &Tables) -> Self {
-        let networks = topology.kernel_overlays();
+        let networks = topology.overlays.iter();
         Self(
             networks
                 .map(|(id, network)| (network.vni, tables.remote_of(id)))
@@ -351,7 +352,7 @@ impl RemoteAddresses {
     }
 }
 
-/// Adds what the chains of single devices refer to, and the chains of the VXLAN devices.
+/// Adds what the chains of single devices refer to, and the chains of the tunnel devices.
 pub(super) fn add_shared_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
     let table = ruleset.table(switch::table());
     for ip in IpFields::BOTH {
@@ -369,13 +370,13 @@ pub(super) fn add_shared_chains(ruleset: &mut Ruleset, topology: &Topology, inde
     return_resets(table, topology, indexes);
 
     let unverified = deny(Rule::new().when(Field::Priority, UNVERIFIED));
-    for (_, network) in topology.kernel_overlays() {
-        let device = vxlan_name(network.vni);
+    for network in topology.overlays.values() {
+        let device = tunnel_name(network.vni);
         if indexes.of(&device).is_none() {
             continue;
         }
 
-        // The first rule decides a peer's unicast frames. The device's own answers to ARP have no tag.
+        // The first rule decides a peer's unicast frames. Answers to ARP and frames from user space have no tag.
         let deliver = switch::deliver(network.vni);
         let from_tunnel = ingress_chain(&device)
             .rule(count_decapsulated().then(deliver.clone()))
@@ -524,7 +525,6 @@ fn targets_chain_name(vni: Vni) -> String {
 
 const GATEWAY_LINKS: &str = "gateway-links";
 const GUARDS: &str = "guards";
-const LOCAL: &str = "local";
 const REMOTE: &str = "remote";
 /// Ahead of other programs' chains at the standard priority.
 const BEFORE_FILTER: i32 = -10;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use overlay_linux::{
-    fast_path::{Destination, Key, Program, Receiver, Settings, Source},
+    fast_path::{Destination, Key, Program, Receiver, Settings, Source, Tunnel},
     link::IpVersion,
 };
 
@@ -21,9 +21,9 @@ use crate::{
     model::{
         link_names::{
             CHECKSUM_LANE, GSO_LANE, INGRESS_DEVICE, gateway_link_name, name, overlay_link_name,
-            vxlan_name,
+            port_name, tunnel_name,
         },
-        topology::{LocalNamespace, LocalWorkload, Topology},
+        topology::{LocalNamespace, LocalWorkload, OverlayNetwork, Topology},
     },
 };
 
@@ -36,7 +36,7 @@ pub(super) struct Layout {
     pub(super) sources: BTreeMap<Key, Source>,
     pub(super) destinations: BTreeMap<Key, Destination>,
     /// The networks whose remote endpoints are needed.
-    pub(super) networks: BTreeSet<Vni>,
+    pub(super) networks: BTreeMap<Vni, Tunnel>,
 }
 
 struct Builder<'a> {
@@ -76,18 +76,10 @@ impl Builder<'_> {
     fn add_interfaces(&mut self, workload: &LocalWorkload) {
         let topology = self.topology;
         for overlay in topology.interfaces(workload) {
-            let vni = overlay.network.vni;
-            let mtu = topology.mtu_of(overlay.network);
-            let source = Source {
-                vni,
-                mtu,
-                mesh: None,
-            };
-            if overlay.network.is_in_user_space()
-                || self.add_tunnel(&vxlan_name(vni), source).is_none()
-            {
+            let network = overlay.network;
+            let Some((_, source)) = self.add_tunnel(&tunnel_name(network.vni), network) else {
                 continue;
-            }
+            };
 
             let device = overlay_link_name(&workload.netns, overlay.interface);
             let Some(link) = self.attach(&device, None) else {
@@ -95,14 +87,14 @@ impl Builder<'_> {
             };
 
             let mac = overlay.interface.mac;
-            let destination = Destination::Workload(receiver(workload, link, mtu));
+            let destination = Destination::Workload(receiver(workload, link, source.mtu));
             for ip in overlay.interface.ips() {
                 self.layout
                     .sources
                     .insert(Key::on_link(link, mac, ip), source);
                 self.layout
                     .destinations
-                    .insert(Key::in_network(vni, mac, ip), destination);
+                    .insert(Key::in_network(source.tunnel, mac, ip), destination);
             }
         }
     }
@@ -110,16 +102,8 @@ impl Builder<'_> {
     fn add_mesh(&mut self) -> Option<()> {
         let topology = self.topology;
         let ingress = kernel_ingress(topology)?;
-        let vni = ingress.network.vni;
-        let mtu = topology.mtu_of(&ingress.network);
-        let link = self.add_tunnel(
-            &name(INGRESS_DEVICE),
-            Source {
-                vni,
-                mtu,
-                mesh: None,
-            },
-        )?;
+        let (link, source) = self.add_tunnel(&name(INGRESS_DEVICE), &ingress.network)?;
+        let Source { tunnel, mtu, .. } = source;
         self.layout
             .attachments
             .insert((link, Some(Program::MeshRequest)));
@@ -131,7 +115,7 @@ impl Builder<'_> {
         });
         for ip in topology.gateway.ip_versions() {
             let key = Key::in_network(
-                vni,
+                tunnel,
                 MacAddr::from_ipv4(ingress.address),
                 any_address(ip.version),
             );
@@ -140,7 +124,7 @@ impl Builder<'_> {
 
         for namespace in topology.namespaces.values() {
             for workload in &namespace.workloads {
-                self.add_mesh_workload(namespace, workload, vni, mtu);
+                self.add_mesh_workload(namespace, workload, tunnel, mtu);
             }
         }
 
@@ -152,7 +136,7 @@ impl Builder<'_> {
         {
             for peer in topology.peers.values() {
                 if let Some(address) = peer.ingress_addr {
-                    let key = Key::in_network(vni, MacAddr::from_ipv4(address), address.into());
+                    let key = Key::in_network(tunnel, MacAddr::from_ipv4(address), address.into());
                     self.layout
                         .destinations
                         .insert(key, Destination::Remote(peer.vtep));
@@ -166,7 +150,7 @@ impl Builder<'_> {
         &mut self,
         namespace: &LocalNamespace,
         workload: &LocalWorkload,
-        vni: Vni,
+        tunnel: Tunnel,
         mtu: u16,
     ) -> Option<()> {
         let endpoint = workload.ingress?;
@@ -186,19 +170,33 @@ impl Builder<'_> {
             let replies = Key::on_link(link, endpoint.mac, any);
             self.layout
                 .sources
-                .insert(replies, Source { vni, mtu, mesh });
+                .insert(replies, Source { tunnel, mtu, mesh });
 
-            let requests = Key::in_network(vni, endpoint.request_mac, any);
+            let requests = Key::in_network(tunnel, endpoint.request_mac, any);
             self.layout.destinations.insert(requests, destination);
         }
         Some(())
     }
 
-    fn add_tunnel(&mut self, device: &LinkName, network: Source) -> Option<u32> {
-        let link = self.attach(device, Some(Program::FromTunnel))?;
-        self.layout.sources.insert(Key::of_tunnel(link), network);
-        self.layout.networks.insert(network.vni);
-        Some(link)
+    /// Returns the index of a network's tunnel device, and the entry that names the network. All other entries
+    /// take their [`Tunnel`] from that one, so none can give a network in user space a way to the uplink.
+    fn add_tunnel(&mut self, device: &LinkName, network: &OverlayNetwork) -> Option<(u32, Source)> {
+        let (tunnel, program) = if network.is_in_user_space() {
+            let port = self.attach(&port_name(device), None)?;
+            (Tunnel::UserSpace(port), Program::FromProcess)
+        } else {
+            (Tunnel::Vxlan(network.vni), Program::FromTunnel)
+        };
+        let link = self.attach(device, Some(program))?;
+
+        let source = Source {
+            tunnel,
+            mtu: self.topology.mtu_of(network),
+            mesh: None,
+        };
+        self.layout.sources.insert(Key::of_tunnel(link), source);
+        self.layout.networks.insert(network.vni, tunnel);
+        Some((link, source))
     }
 
     /// Returns the link's index if it may have entries. An excluded link is still listed, so that it is

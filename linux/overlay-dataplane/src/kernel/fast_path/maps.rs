@@ -98,7 +98,7 @@ impl Maps {
     }
 
     /// The links that have come to need a program since the last call, and cannot have carried traffic yet.
-    /// They need not be new: a network's VXLAN device may be older than its first workload.
+    /// They need not be new: a network's tunnel device may be older than its first workload.
     pub(super) fn take_unused_links(&mut self) -> Vec<u32> {
         let links = self
             .layout
@@ -115,8 +115,11 @@ impl Maps {
     }
 
     pub(super) fn needs(&self) -> Needs {
-        let mut vteps = BTreeSet::new();
-        vteps.extend(self.remotes.entries().iter().map(|(_, vtep)| *vtep));
+        let remotes = self.remotes.entries().iter();
+        let mut vteps: BTreeSet<_> = remotes
+            .filter(|(key, _)| !key.is_in_user_space())
+            .map(|(_, vtep)| *vtep)
+            .collect();
         for destination in self.layout.destinations.values() {
             if let Destination::Remote(vtep) = destination {
                 vteps.insert(*vtep);

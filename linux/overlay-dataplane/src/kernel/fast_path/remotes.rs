@@ -6,7 +6,7 @@ use std::{
 };
 
 use overlay_linux::{
-    fast_path::{Destination, Key},
+    fast_path::{Destination, Key, Tunnel},
     link::{IpVersion, RemoteEndpoint},
 };
 
@@ -26,7 +26,7 @@ pub(super) struct Remotes {
 /// What a network's keys depend on.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Scope {
-    vni: Vni,
+    tunnel: Tunnel,
     is_mesh: bool,
 }
 
@@ -35,19 +35,13 @@ impl Remotes {
     pub(super) fn update(
         &mut self,
         desired: &DesiredState,
-        networks: &BTreeSet<Vni>,
+        networks: &BTreeMap<Vni, Tunnel>,
     ) -> BTreeSet<Key> {
         let mut wanted = BTreeMap::new();
         for (id, network) in desired.topology.networks() {
-            if networks.contains(&network.vni) && !network.is_in_user_space() {
+            if let Some(&tunnel) = networks.get(&network.vni) {
                 let is_mesh = !desired.topology.overlays.contains_key(id);
-                wanted.insert(
-                    Scope {
-                        vni: network.vni,
-                        is_mesh,
-                    },
-                    desired.tables.remote_of(id),
-                );
+                wanted.insert(Scope { tunnel, is_mesh }, desired.tables.remote_of(id));
             }
         }
 
@@ -66,7 +60,7 @@ impl Remotes {
             .collect()
     }
 
-    /// `None` also if several hosts have the addresses, which is left to the VXLAN device.
+    /// `None` also if several hosts have the addresses, which is left to the tunnel.
     pub(super) fn destination(&self, key: Key) -> Option<Destination> {
         let lowest = (key, any_address(IpVersion::V4));
         let mut matching = self
@@ -95,7 +89,7 @@ impl Scope {
         };
         addresses
             .into_iter()
-            .map(|ip| Key::in_network(self.vni, endpoint.mac, ip))
+            .map(|ip| Key::in_network(self.tunnel, endpoint.mac, ip))
             .collect()
     }
 }

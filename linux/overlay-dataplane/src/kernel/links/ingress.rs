@@ -1,25 +1,23 @@
 //! The host's device in the ingress network, with the routes and neighbours of the
 //! [routing mesh](crate::kernel::routing_mesh).
 
-use std::{net::IpAddr, sync::Arc};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
-use overlay_linux::link::{
-    Desired, FdbEntry, Link, NeighbourKey, NetnsLink, RemoteEndpoint, Route, Vxlan,
-};
+use overlay_linux::link::{Desired, FdbEntry, Link, NeighbourKey, RemoteEndpoint, Route, Vxlan};
 
-use super::{accept_replies, ignore_router_advertisements, offloads::gso_max_size};
+use super::{accept_replies, ignore_router_advertisements, user_space};
 use crate::{
     kernel::routing_mesh::{host_addr, mesh_addr, mesh_network},
     model::{
-        link_names::{INGRESS_DEVICE, INGRESS_PORT, name},
+        link_names::{INGRESS_DEVICE, name},
         topology::{IngressNetwork, Topology},
     },
 };
 
 pub(super) fn add_device(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwork) {
-    let mut link = link(topology, ingress).with_mac(MacAddr::from_ipv4(ingress.address));
+    let mut link = link(desired, topology, ingress).with_mac(MacAddr::from_ipv4(ingress.address));
 
     for ip in topology.gateway.ip_versions() {
         // Use a host address, because a subnet route would shadow clients in the same range.
@@ -38,21 +36,16 @@ pub(super) fn add_device(desired: &mut Desired, topology: &Topology, ingress: &I
     add_peers(desired, topology, ingress);
 }
 
-fn link(topology: &Topology, ingress: &IngressNetwork) -> Link {
-    let mtu = topology.mtu_of(&ingress.network);
-
+fn link(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwork) -> Link {
     if ingress.network.is_in_user_space() {
-        let port = NetnsLink::new(Arc::clone(&topology.host_netns), name(INGRESS_PORT));
-        return Link::veth(port.with_mtu(mtu))
-            .with_mtu(mtu)
-            .with_gso_max_size(gso_max_size(ingress.network.tunnel_mtu(&topology.underlay)));
+        return user_space::tunnel(desired, topology, &ingress.network, &name(INGRESS_DEVICE));
     }
 
     let vxlan = Vxlan {
         port: topology.vxlan_port,
         ..Vxlan::new(ingress.network.vni, topology.underlay.addr)
     };
-    Link::vxlan(vxlan).with_mtu(mtu)
+    Link::vxlan(vxlan).with_mtu(topology.mtu_of(&ingress.network))
 }
 
 /// Adds the neighbour and FDB entries that carry replies back to the other hosts.

@@ -1,11 +1,13 @@
 //! The links, addresses, routes and neighbours of the host and its workloads.
 
+mod echo;
 mod finisher;
 mod gateway;
 mod ingress;
 mod offloads;
 mod overlays;
 mod sync;
+mod user_space;
 mod workloads;
 
 use overlay_core::mtu;
@@ -26,7 +28,8 @@ fn desired(topology: &Topology) -> Desired {
     if let Some(network) = &topology.ingress {
         ingress::add_device(&mut desired, topology, network);
     }
-    for (_, network) in topology.kernel_overlays() {
+    echo::add_device(&mut desired, topology);
+    for network in topology.overlays.values() {
         overlays::add_device(&mut desired, topology, network);
     }
 

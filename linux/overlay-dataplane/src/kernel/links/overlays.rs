@@ -1,35 +1,40 @@
-//! The VXLAN devices of the overlay networks that the kernel forwards, and their FDB entries.
+//! The tunnel devices of the overlay networks, and their FDB entries.
 
 use overlay_linux::link::{Desired, FdbEntry, Link, Vxlan};
 
-use super::{ignore_router_advertisements, ingress, set_ipv6, suppress_link_local_address};
+use super::{
+    ignore_router_advertisements, ingress, set_ipv6, suppress_link_local_address, user_space,
+};
 use crate::{
     MacAddr, NetworkId,
     model::{
-        link_names::vxlan_name,
+        link_names::tunnel_name,
         tables::{self, FloodList, RemoteEndpoints},
         topology::{DesiredState, OverlayNetwork, Topology},
     },
 };
 
-/// Adds the VXLAN device of a network. It answers ARP and neighbour discovery for workloads on
+/// Adds the tunnel device of a network. It answers ARP and neighbour discovery for workloads on
 /// other hosts.
 pub(super) fn add_device(desired: &mut Desired, topology: &Topology, network: &OverlayNetwork) {
-    let mtu = topology.mtu_of(network);
-    let vxlan = Vxlan {
-        port: topology.vxlan_port,
-        ..Vxlan::new(network.vni, topology.underlay.addr).with_proxy()
+    let device = tunnel_name(network.vni);
+    let link = if network.is_in_user_space() {
+        user_space::tunnel(desired, topology, network, &device)
+    } else {
+        let vxlan = Vxlan {
+            port: topology.vxlan_port,
+            ..Vxlan::new(network.vni, topology.underlay.addr).with_proxy()
+        };
+        Link::vxlan(vxlan).with_mtu(topology.mtu_of(network))
     };
-    let link = Link::vxlan(vxlan).with_mtu(mtu);
-    let device = vxlan_name(network.vni);
     desired.links.insert(device.clone(), link);
 
     suppress_link_local_address(desired, topology, device.as_str());
     ignore_router_advertisements(desired, topology, device.as_str());
 
-    // The device only proxies neighbour discovery if IPv6 is enabled on it, which may not be the
+    // A VXLAN device only proxies neighbour discovery if IPv6 is enabled on it, which may not be the
     // host's default. It does not need an address.
-    if network.has_ipv6 {
+    if network.has_ipv6 && !network.is_in_user_space() {
         set_ipv6(desired, device.as_ref(), "disable_ipv6", "0");
     }
 }
@@ -61,7 +66,7 @@ pub(super) fn add_remote_endpoints(
             None => (RemoteEndpoints::default(), FloodList::default()),
         };
 
-        let device = vxlan_name(network.vni);
+        let device = tunnel_name(network.vni);
         // Endpoints with the same address share a neighbour entry, so they change together.
         let all = state.tables.remote_of(id);
         for remote in all

@@ -12,7 +12,7 @@ use crate::{
     model::{
         link_names::{
             FAST_PATH_ANCHOR, GATEWAY_BRIDGE, gateway_link_name, guest_link_name, name,
-            overlay_link_name, vxlan_name,
+            overlay_link_name, port_name, tunnel_name,
         },
         topology::{DesiredState, LocalNamespace, Topology},
     },
@@ -239,7 +239,8 @@ fn affected_objects(topology: &Topology, op: &Op) -> Vec<FailedObject> {
     }
 
     for (id, network) in &topology.overlays {
-        if vxlan_name(network.vni).as_str() == link {
+        let device = tunnel_name(network.vni);
+        if device.as_str() == link || port_name(&device).as_str() == link {
             return vec![FailedObject::Network(id.clone())];
         }
     }

@@ -28,12 +28,13 @@ fn a_workload_has_a_veth_pair_and_its_network_a_vxlan_device() {
 }
 
 #[test]
-fn a_network_in_user_space_has_no_vxlan_device() {
-    let topology = example(DataPlaneKind::User(None));
-    let link = workload_link(&topology);
+fn a_network_in_user_space_has_a_veth_pair_instead_of_a_vxlan_device() {
+    let links = desired(&example(DataPlaneKind::User(None))).links;
 
-    assert!(matches!(link.kind, LinkKind::Veth(_)) && link.master.is_none());
-    assert!(!desired(&topology).links.contains_key("ov001001"));
+    let LinkKind::Veth(port) = &links["ov001001"].kind else {
+        panic!("{links:?}")
+    };
+    assert_eq!(port.name.as_str(), "ov001001-u");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::link::{Desired, IpVersion, Link, NeighbourKey, NetnsLink, Route};
 
-use super::{ignore_router_advertisements, offloads::gso_max_size, set_sysctl};
+use super::{ignore_router_advertisements, set_sysctl, user_space};
 use crate::{
     LinkName,
     kernel::routing_mesh::neighbour_addr,
@@ -31,15 +31,14 @@ pub(super) fn add_overlay_links(
         inner.addresses.extend(&link.interface.addresses);
         limit_ipv4_routes(&mut inner, topology, link);
 
-        if link.network.is_in_user_space() {
-            inner =
-                inner.with_gso_max_size(gso_max_size(link.network.tunnel_mtu(&topology.underlay)));
-        }
+        let veth = if link.network.is_in_user_space() {
+            user_space::workload_link(topology, link.network, inner)
+        } else {
+            Link::veth(inner)
+        };
 
         let device = overlay_link_name(&workload.netns, link.interface);
-        desired
-            .links
-            .insert(device.clone(), Link::veth(inner).with_mtu(mtu));
+        desired.links.insert(device.clone(), veth.with_mtu(mtu));
         ignore_router_advertisements(desired, topology, device.as_str());
     }
 }

@@ -42,7 +42,7 @@ pub(crate) fn socket_addr(topology: &Topology) -> SocketAddr {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::new(127, 0, 0, 47)),
         IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::LOCALHOST),
     };
-    SocketAddr::new(loopback, topology.vxlan_port.wrapping_add(1))
+    SocketAddr::new(loopback, topology.socket_port())
 }
 
 /// The first byte of a path MTU probe or ack: the OAM flag of VXLAN-GPE.

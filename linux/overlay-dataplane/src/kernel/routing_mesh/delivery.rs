@@ -13,8 +13,9 @@
 use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
 
 use ipnet::IpNet;
+use overlay_core::seal::Seal;
 use overlay_linux::{
-    link::{self, Desired, NeighbourKey, Route},
+    link::{self, Desired, IpVersion, NeighbourKey, Route},
     nft::{
         BaseChain, Chain, ChainKind, Expression, Field, Hook, NatTarget, Rule, Statement, Table,
         WritableField,
@@ -104,14 +105,18 @@ pub(crate) fn add_chains(
         kind: ChainKind::Route,
         ..BaseChain::filter(Hook::Output, -150)
     };
+    let mut replies = Chain::base(reroute).rule(mark_packet(Rule::new()));
+    let mut incoming = mark_incoming(ip, own_addresses);
+
+    // The replies of a virtual machine pass its router as incoming packets.
+    for chain in [&mut replies, &mut incoming] {
+        chain.rules.extend(clamp_mss(topology, namespace, ip));
+    }
     table
         .chain("published", published)
         .chain("dnat", dnat)
-        .chain("incoming", mark_incoming(ip, own_addresses))
-        .chain(
-            "replies",
-            Chain::base(reroute).rule(mark_packet(Rule::new())),
-        );
+        .chain("incoming", incoming)
+        .chain("replies", replies);
 
     let hidden = masquerade_hidden_clients(topology, namespace, ip);
     if !hidden.rules.is_empty() {
@@ -190,6 +195,35 @@ fn mark_incoming(ip: IpFields, own_addresses: BTreeSet<IpAddr>) -> Chain {
     chain.rule(mark_packet(
         Rule::new().when(Field::CtDirection, Field::REPLY),
     ))
+}
+
+/// Tells the clients of the routing mesh to send TCP segments that fit into an encrypted tunnel, even while the
+/// ingress network has no keys. If it got them later, an open connection could learn of the smaller MTU only through
+/// ICMP, which many firewalls drop and which does not work for all clients on the entry host itself.
+fn clamp_mss(topology: &Topology, namespace: &LocalNamespace, ip: IpFields) -> Option<Rule> {
+    namespace.mesh_endpoints().next()?;
+    let network = &topology.ingress.as_ref()?.network;
+
+    let reserved = if network.is_encrypted() {
+        0
+    } else {
+        Seal::OVERHEAD
+    };
+    let headers_len = match ip.version {
+        IpVersion::V4 => 20 + 20,
+        IpVersion::V6 => 40 + 20,
+    };
+    let mss = topology
+        .mtu_of(network)
+        .saturating_sub(reserved + headers_len);
+
+    // The kernel only ever lowers the option.
+    let mark = Expression::from(Field::CtMark).masked(MESH_MARK_MASK);
+    let syn_ack = Rule::new()
+        .when_any_bit(Field::TcpFlags, Field::SYN)
+        .when(Field::CtDirection, Field::REPLY)
+        .when(mark, FIRST_MESH_MARK);
+    Some(syn_ack.set(WritableField::TcpSegmentSize, mss))
 }
 
 /// Copies the connection's mark to the selected packets.
@@ -313,6 +347,7 @@ fn rule_preference(own_rules: &[link::Rule]) -> u32 {
 pub(crate) const LOCAL_MARK: u32 = 0x5a00_0000;
 /// The marks of connections from other hosts have these 8 upper bits.
 const FIRST_MESH_MARK: u32 = 0x5b00_0000;
+const MESH_MARK_MASK: u32 = 0xff00_0000;
 /// The bits that all these marks have in common.
 const MARK_MASK: u32 = 0xfe00_0000;
 /// The routing tables for replies, each numbered after its mark.

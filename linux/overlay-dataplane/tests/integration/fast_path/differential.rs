@@ -277,13 +277,13 @@ fn collect(ports: &[Port], arrivals: &mut Arrivals) {
 }
 
 /// A packet socket on one link.
-struct Port {
+pub(super) struct Port {
     socket: Socket,
     link: LinkAddr,
 }
 
 impl Port {
-    fn open(netns: &NetNs, device: &str) -> Self {
+    pub(super) fn open(netns: &NetNs, device: &str) -> Self {
         let opened = netns.run(|| {
             let link = getifaddrs()
                 .unwrap()
@@ -306,12 +306,12 @@ impl Port {
         opened.unwrap()
     }
 
-    fn mac(&self) -> MacAddr {
+    pub(super) fn mac(&self) -> MacAddr {
         MacAddr::new(self.link.addr().unwrap())
     }
 
     /// Frames that exceed the link's MTU fail in both runs.
-    fn send(&self, frame: &[u8]) {
+    pub(super) fn send(&self, frame: &[u8]) {
         let sent = sendto(
             self.socket.as_raw_fd(),
             frame,
@@ -321,7 +321,7 @@ impl Port {
         assert!(matches!(sent, Ok(_) | Err(Errno::EMSGSIZE)), "{sent:?}");
     }
 
-    fn receive(&self) -> Option<Vec<u8>> {
+    pub(super) fn receive(&self) -> Option<Vec<u8>> {
         let mut buffer = [0; 2000];
         while let Ok((len, Some(from))) = recvfrom::<LinkAddr>(self.socket.as_raw_fd(), &mut buffer)
         {

@@ -2,6 +2,7 @@
 
 mod cards;
 mod differential;
+mod encrypted;
 mod lifecycle;
 mod obstacles;
 

@@ -39,12 +39,16 @@ struct settings {
 struct key {
     __u32 scope; // in `sources` an interface index, and in `destinations` a VNI as on the wire
     struct mac mac;
-    __u16 version;
+    __u8 version;
+    // Marks the destinations of a user-space network, whose scope is the index of its port instead.
+    // No packet has a say in this field, so nothing from the uplink can match them.
+    __u8 is_behind_port;
     struct address ip;
 };
 
 struct source {
-    __be32 vni;
+    __be32 vni; // only for a network with a VXLAN device
+    __u32 port; // only for one in user space: the link on which the process reads its frames
     __be32 ingress_addr; // for replies of the routing mesh
     struct mac mac;      // likewise, because their key holds the destination
     __u16 mtu;
@@ -92,7 +96,7 @@ struct traffic {
     __u64 received_packets, received_bytes;
 };
 
-// No peer has this slot. It counts the packets between workloads of this host.
+// No peer has this slot. It counts the packets between links of this host.
 #define LOCAL_SLOT 0
 
 // This form needs no BTF, which keeps the object file small and free of paths.

@@ -87,7 +87,10 @@ INLINE void *parse_ip(void *frame, void *end, __u32 len, struct packet *packet)
     if (ethernet->type == bpf_htons(ETH_P_IP)) {
         if (*(__u8 *)ipv4 != IPV4_WITHOUT_OPTIONS || ipv4->frag_off & bpf_htons(IPV4_FRAGMENT))
             return NULL;
-        if ((__u32)bpf_ntohs(ipv4->tot_len) + ETH_HLEN != len)
+
+        // The length of a BIG TCP packet does not fit into its header.
+        __u32 total_len = len - ETH_HLEN > 0xffff ? 0 : len - ETH_HLEN;
+        if (bpf_ntohs(ipv4->tot_len) != total_len)
             return NULL;
 
         __builtin_memcpy(&packet->ip, ipv4, 12);

@@ -50,7 +50,13 @@ INLINE const struct destination *find_destination(const struct settings *host, _
     return bpf_map_lookup_elem(&destinations, &key);
 }
 
-// Finds the network of the VXLAN device on which the program runs.
+INLINE const struct destination *find_behind_port(__u32 port, const struct packet *packet)
+{
+    struct key key = {port, packet->ethernet.to, packet->version, true, packet->destination};
+    return bpf_map_lookup_elem(&destinations, &key);
+}
+
+// Finds the network of the tunnel device on which the program runs.
 INLINE const struct source *find_network(struct __sk_buff *skb)
 {
     struct key key = {.scope = skb->ifindex};
@@ -69,6 +75,48 @@ INLINE int enter_workload(struct __sk_buff *skb, const struct settings *host,
     if (skb->pkt_type != PACKET_HOST)
         bpf_skb_change_type(skb, PACKET_HOST);
     return bpf_redirect_peer(to->link, 0);
+}
+
+// Counts a packet that goes from one link of this host to another. Returns whether it may.
+INLINE bool count_local(void)
+{
+    struct traffic *counters = element(&traffic, LOCAL_SLOT);
+    if (!counters || !is_anchored())
+        return false;
+    counters->sent_packets++;
+    return true;
+}
+
+// Networks in user space, such as encrypted ones. Their frames never get from here to the uplink.
+
+INLINE int send_behind_port(struct __sk_buff *skb, const struct settings *host, __u32 port,
+                            const struct packet *packet)
+{
+    const struct destination *to = find_behind_port(port, packet);
+    if (!to || !count_local())
+        return ORDINARY_PATH;
+    if (to->kind != REMOTE)
+        return enter_workload(skb, host, to);
+
+    skb->mark = 0;
+    return bpf_redirect(port, BPF_F_INGRESS);
+}
+
+// The process has checked these frames. It merges some of a flow's packets and not others, so this
+// takes both kinds, or they could overtake each other.
+SEC("classifier")
+int from_process(struct __sk_buff *skb)
+{
+    struct packet packet;
+    const struct settings *host = active_settings();
+    const struct source *network = find_network(skb);
+    if (!host || !network || !parse_ip(start_of(skb), end_of(skb), skb->len, &packet))
+        return ORDINARY_PATH;
+
+    const struct destination *to = find_behind_port(network->port, &packet);
+    if (!to || to->kind == REMOTE || !count_local())
+        return ORDINARY_PATH;
+    return enter_workload(skb, host, to);
 }
 
 // Sending
@@ -124,9 +172,13 @@ INLINE int send_in_overlay(struct __sk_buff *skb, const struct settings *host,
 {
     // This is the source guard: there are only entries for a link's own addresses. Those of a gateway
     // link have no IP address, and must not be taken for the source 0.0.0.0.
-    struct key key = {skb->mark, packet->ethernet.from, packet->version, packet->source};
+    struct key key = {skb->mark, packet->ethernet.from, packet->version, false, packet->source};
     const struct source *from = bpf_map_lookup_elem(&sources, &key);
-    if (!from || from->vni == host->mesh_vni || packet->segment_len > from->mtu)
+    if (!from || packet->segment_len > from->mtu)
+        return ORDINARY_PATH;
+    if (from->port)
+        return send_behind_port(skb, host, from->port, packet);
+    if (from->vni == host->mesh_vni)
         return ORDINARY_PATH;
 
     const struct destination *to = find_destination(host, from->vni, packet);
@@ -134,12 +186,7 @@ INLINE int send_in_overlay(struct __sk_buff *skb, const struct settings *host,
         return ORDINARY_PATH;
     if (to->kind == REMOTE)
         return send(skb, host, from->vni, to, packet);
-
-    struct traffic *counters = element(&traffic, LOCAL_SLOT);
-    if (!counters || !is_anchored())
-        return ORDINARY_PATH;
-    counters->sent_packets++;
-    return enter_workload(skb, host, to);
+    return count_local() ? enter_workload(skb, host, to) : ORDINARY_PATH;
 }
 
 // The entry host has already applied its firewall, conntrack and DNAT to these.

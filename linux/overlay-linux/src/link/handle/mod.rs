@@ -11,12 +11,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use netlink_packet_core::{Emitable, NetlinkDeserializable, NetlinkHeader};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
+use netlink_packet_route::link::{LinkFlags, LinkMessage};
 use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::rule::RuleAttribute;
 use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
-use overlay_core::offload::Coalescer;
 
 use self::watch::Watch;
 use super::decode::{self, RawLink};
@@ -255,25 +254,6 @@ impl Netlink {
         decode::link(message)
             .map(Some)
             .ok_or(RequestError::Malformed)
-    }
-
-    /// Raises a link's GSO limits so that a [`Coalescer`]'s largest packets pass unsegmented (BIG
-    /// TCP). Returns whether the kernel supports that.
-    pub(crate) fn enable_big_tcp(&self, index: u32) -> bool {
-        let max_frame_len = u32::try_from(Coalescer::BIG_TCP_MAX_LEN + 64).unwrap_or_default();
-        let ipv4_limit = LinkAttribute::GsoIpv4MaxSize(max_frame_len);
-
-        let mut change = encode::indexed_link(index);
-        change.attributes = vec![LinkAttribute::GsoMaxSize(max_frame_len), ipv4_limit.clone()];
-        let _ = self.request(&RouteNetlinkMessage::SetLink(change), 0);
-
-        // Older kernels silently ignore the IPv4 limit, so read it back.
-        let query = RouteNetlinkMessage::GetLink(encode::indexed_link(index));
-        let reply = self.request(&query, 0).unwrap_or_default();
-        let Some(RouteNetlinkMessage::NewLink(link)) = reply.first() else {
-            return false;
-        };
-        link.attributes.contains(&ipv4_limit)
     }
 
     /// Returns a handle to another namespace, cached until it is evicted or

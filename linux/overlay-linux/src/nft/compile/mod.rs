@@ -150,9 +150,9 @@ impl ProgramBuilder<'_> {
                 let device = self.evaluate(device, &[Type::Device])?;
                 self.push(instruction::duplicate(device));
             }
-            Statement::TransparentProxy(socket) => {
-                let (family, address) = self.address(&socket.ip().into())?;
-                let port = self.evaluate(&Expression::from(socket.port()), &[Type::Port])?;
+            Statement::TransparentProxy { addr, port } => {
+                let (family, address) = self.address(addr)?;
+                let port = self.evaluate(&Expression::from(*port), &[Type::Port])?;
                 self.push(instruction::transparent_proxy(family, address, port));
             }
         }

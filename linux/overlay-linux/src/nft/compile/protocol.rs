@@ -32,7 +32,7 @@ impl Protocol {
     pub(super) const fn of(field: Field) -> Option<Self> {
         match field {
             Field::EtherSource | Field::EtherDestination => Some(Self::Ethernet),
-            Field::ArpSenderMac | Field::ArpSenderIp => Some(Self::Arp),
+            Field::ArpSenderMac | Field::ArpSenderIp | Field::ArpTargetIp => Some(Self::Arp),
             Field::Icmp6Type | Field::NeighbourTarget => Some(Self::Icmp6),
             Field::IpSource
             | Field::IpDestination
@@ -154,6 +154,7 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::EtherSource => instruction::payload(NFT_PAYLOAD_LL_HEADER, 6, 6, dest),
         Field::ArpSenderMac => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 8, 6, dest),
         Field::ArpSenderIp => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 14, 4, dest),
+        Field::ArpTargetIp => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 24, 4, dest),
         Field::IpVersionAndLength => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 0, 1, dest),
         Field::IpSource => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 12, 4, dest),
         Field::IpDestination => instruction::payload(NFT_PAYLOAD_NETWORK_HEADER, 16, 4, dest),

@@ -1,4 +1,4 @@
-//! Decides when encrypted datagrams go to a peer's [GRO port](super::UserPlaneConfig::gro_port).
+//! Decides when encrypted datagrams go to a peer's [GRO port](super::TunnelSockets::gro_port).
 //!
 //! ```text
 //!   a burst of data ─▶ probe to the GRO port   ─▶ ack ─┬─▶ a lease of one second
@@ -23,7 +23,7 @@ use overlay_core::Vni;
 
 pub(super) use self::probe::{Probe, Target};
 
-/// The peers that have a GRO port, and which of them may currently be sent data there.
+/// The peers of one network that have a GRO port, and which of them may currently be sent data there.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     peers: BTreeMap<IpAddr, Peer>,

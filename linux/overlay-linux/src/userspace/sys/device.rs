@@ -95,18 +95,3 @@ pub(in super::super) fn set_promiscuous(
     Errno::result(result)?;
     Ok(())
 }
-
-/// Whether the socket's namespace has an interface with this index.
-pub(in super::super) fn interface_exists(fd: BorrowedFd<'_>, interface_index: u32) -> bool {
-    let Ok(index) = i32::try_from(interface_index) else {
-        return false;
-    };
-
-    // SAFETY: all zeros is a valid `ifreq`.
-    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    request.ifr_ifru.ifru_ifindex = index;
-    // SAFETY: SIOCGIFNAME reads and writes one `ifreq`, the type of `request`.
-    Errno::result(unsafe { libc::ioctl(fd.as_raw_fd(), SIOCGIFNAME, &raw mut request) }).is_ok()
-}
-
-const SIOCGIFNAME: libc::Ioctl = 0x8910;

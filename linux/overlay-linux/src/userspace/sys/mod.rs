@@ -18,7 +18,7 @@ mod send;
 pub(super) use crate::socket_option::{
     FilterInstruction, attach_filter, drops, set_int_option, set_receive_buffer, set_send_buffer,
 };
-pub(super) use device::{bind_packet_socket, interface_exists, open_tap, set_promiscuous};
+pub(super) use device::{bind_packet_socket, open_tap, set_promiscuous};
 pub(super) use message::RawSocketAddr;
 pub(super) use receive::ReceiveBatch;
 pub(super) use send::{OutgoingMessage, SendBatch};

@@ -29,6 +29,9 @@ pub(in super::super) struct ReceiveBatch {
     controls: Vec<Control>,
 }
 
+// SAFETY: the raw pointers are set anew for each system call, and are not used after it.
+unsafe impl Send for ReceiveBatch {}
+
 /// Describes what was received into one buffer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Received {

@@ -26,6 +26,9 @@ pub(in super::super) struct SendBatch {
     messages: Vec<PreparedMessage>,
 }
 
+// SAFETY: the raw pointers are set anew for each system call, and are not used after it.
+unsafe impl Send for SendBatch {}
+
 struct PreparedMessage {
     /// How many consecutive entries of `SendBatch::iovecs` belong to this message.
     slices: usize,
