@@ -19,6 +19,7 @@ mod descriptions;
 mod dns;
 mod early_flows;
 mod echo;
+mod encrypted_mesh;
 mod fast_path;
 mod findings;
 mod firewalls;
