@@ -97,6 +97,8 @@ pub(super) struct EndpointIndex {
     /// Endpoints saved by the previous daemon that no live record has replaced yet.
     saved: BTreeMap<(TaskId, NetworkId), SavedEndpoint>,
     pub(super) absent: AbsentMembers,
+    /// The ingress network, if it has keys.
+    encrypted_ingress: Option<NetworkId>,
 }
 
 /// A workload of any node in the assignment.
@@ -113,6 +115,11 @@ impl EndpointIndex {
         let networks = &assignment.networks;
         self.tables
             .retain(|id, _| networks.iter().any(|network| network.id == *id));
+
+        self.encrypted_ingress = networks
+            .iter()
+            .find(|network| network.ingress && network.keyring.is_some())
+            .map(|network| network.id);
 
         for network in networks {
             if let Ok(id) = overlay_gossip::NetworkId::new(network.id.as_str()) {
@@ -328,6 +335,7 @@ impl EndpointIndex {
 
         self.apply_of_owners(state, |owner| {
             former.gets_traffic(owner) != absent.gets_traffic(owner)
+                || former.without_daemon.contains(&owner) != absent.without_daemon.contains(&owner)
                 || former.gone.contains(&owner) != absent.gone.contains(&owner)
         });
     }
@@ -434,7 +442,11 @@ impl EndpointIndex {
         if self.absent.gone.contains(&node) {
             endpoint.phase = Phase::Gone;
         }
-        endpoint.is_suspected = !self.absent.gets_traffic(node);
+
+        // An encrypted routing mesh reaches a workload only through the daemon of its node.
+        let lacks_daemon = self.encrypted_ingress == Some(network.network_id)
+            && self.absent.without_daemon.contains(&node);
+        endpoint.is_suspected = lacks_daemon || !self.absent.gets_traffic(node);
         Some(endpoint)
     }
 }

@@ -121,7 +121,10 @@ fn publish(
             tracing::info!(peer = %node, "a node does not answer; new connections avoid it");
         }
     }
-    if absent.without_traffic() != former.without_traffic() || absent.gone != former.gone {
+    if absent.without_traffic() != former.without_traffic()
+        || absent.gone != former.gone
+        || absent.without_daemon != former.without_daemon
+    {
         network.set_absent_members(&absent);
     }
 

@@ -82,6 +82,30 @@ fn an_endpoint_gets_new_connections_until_its_node_has_failed() {
 }
 
 #[test]
+fn only_an_encrypted_routing_mesh_avoids_a_node_whose_daemon_is_away() {
+    let keyring = json!({"cipher": "aes-128-gcm", "active": 1, "keys": {"1": "07".repeat(16)}});
+    for keyring in [json!(null), keyring] {
+        let swarm = Swarm::new();
+        let mut assignment = swarm.assignment();
+        assignment.networks[0].keyring = serde_json::from_value(keyring.clone()).unwrap();
+        swarm.network.set_assignment(&Arc::new(assignment));
+        swarm.receive(vec![record(swarm.web, swarm.node, swarm.ingress)]);
+
+        let is_avoided = |is_dead: bool| {
+            let mut absent = AbsentMembers::default();
+            absent.set_state(swarm.node, PeerState::Away);
+            absent.without_daemon.extend(is_dead.then_some(swarm.node));
+            swarm.network.set_absent_members(&absent);
+
+            let plane = &swarm.network.data_plane;
+            plane.read(|state| state.endpoints().all(|(_, endpoint)| endpoint.is_suspected))
+        };
+        assert_eq!(is_avoided(true), !keyring.is_null());
+        assert!(!is_avoided(false), "gossip has not found it yet");
+    }
+}
+
+#[test]
 fn a_starting_task_can_be_discoverable_by_its_host_name_and_its_short_id() {
     let swarm = Swarm::new();
     let starting = |discovery: Discovery| {

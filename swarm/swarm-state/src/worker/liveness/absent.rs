@@ -30,6 +30,9 @@ pub struct AbsentMembers {
     /// The nodes without traffic whose failure is more than our own suspicion, because they have left or
     /// the leader has marked them as down.
     pub gone: BTreeSet<NodeId>,
+    /// The nodes whose daemons gossip has declared dead, whatever their hosts do. Unlike [`PeerState::Away`], this
+    /// leaves out those that gossip has not found yet, as after our own restart.
+    pub without_daemon: BTreeSet<NodeId>,
     /// The recent round-trip time of each node behind a slow link, whether it is up or not.
     pub slow: BTreeMap<NodeId, Duration>,
 }

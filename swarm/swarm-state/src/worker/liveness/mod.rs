@@ -279,6 +279,9 @@ impl Liveness {
             if peer.is_gone() {
                 absent.gone.insert(node);
             }
+            if peer.daemon == Daemon::Dead {
+                absent.without_daemon.insert(node);
+            }
             if let Some(round_trip) = peer.link.round_trip() {
                 absent.slow.insert(node, round_trip);
             }
