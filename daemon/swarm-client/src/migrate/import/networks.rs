@@ -79,6 +79,11 @@ fn compare(mut current: NetworkSpec, wanted: &NetworkSpec) -> Comparison {
         current.ipam.clone_from(&wanted.ipam);
     }
 
+    // The swarm encrypts its ingress network by itself once it has imported a service that needs that.
+    if wanted.ingress && !wanted.options.contains_key("encrypted") {
+        current.options.remove("encrypted");
+    }
+
     // The new swarm chooses a subnet for any IP version in which the old one had none.
     if let Some(ipam) = &mut current.ipam {
         let old = wanted.subnets();
