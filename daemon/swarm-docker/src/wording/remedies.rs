@@ -112,19 +112,6 @@ impl Remedies for Docker {
         "Start them. Only if they are gone for good, remove them with \"docker node rm\"".to_owned()
     }
 
-    fn encrypt_ingress(&self, name: &str) -> String {
-        // The ingress network cannot be removed while a service publishes a port through it.
-        format!(
-            "Publish the ports with mode=host, or encrypt the ingress network: remove the \
-             published ports of all services, run \"{}\" and \"{}\", then publish them again",
-            shell!("docker network rm {name}", name),
-            shell!(
-                "docker network create -d overlay --ingress --opt encrypted {name}",
-                name
-            )
-        )
-    }
-
     fn grow_network(&self, name: &str) -> String {
         let command = shell!("swarm-bin network grow {name} SUBNET", name);
         format!("Add a subnet with \"{command}\", or remove tasks")

@@ -315,8 +315,9 @@ impl Fault {
         (1..=3).contains(&self.hop)
     }
 
+    /// The ingress network is encrypted too, because the servers are in an encrypted network.
     fn is_hidden(&self) -> bool {
-        self.is_in_tunnel() && self.traffic.network == "encrypted"
+        self.is_in_tunnel() && self.traffic.network != "plain"
     }
 
     /// Asserts that the trace tells the truth, and finds the exact hop.

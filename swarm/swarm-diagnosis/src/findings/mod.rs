@@ -127,7 +127,8 @@ pub enum Cause {
     ClosedTargetPort,
     /// Tasks listen only on a loopback address.
     LoopbackOnly,
-    /// Services of encrypted networks publish ports through an ingress network that is not encrypted.
+    /// Only reported by a manager of version 0.3: services of encrypted networks publish ports through an ingress
+    /// network that is not encrypted. It gets keys once all nodes are upgraded.
     UnencryptedIngress,
     /// The access policy of a service names a service that does not exist.
     UnknownClient,

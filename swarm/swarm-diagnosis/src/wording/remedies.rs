@@ -110,14 +110,6 @@ pub trait Remedies {
             .to_owned()
     }
 
-    /// Published ports bypass an encrypted network, through the ingress network `name`.
-    fn encrypt_ingress(&self, name: &str) -> String {
-        format!(
-            "Use TLS on these ports, or publish them as host ports of the workloads, which do not \
-             use the network {name}"
-        )
-    }
-
     /// A network has no free address.
     fn grow_network(&self, name: &str) -> String {
         format!("Detach workloads from {name}, or move them to a network with a larger subnet")

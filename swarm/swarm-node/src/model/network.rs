@@ -25,7 +25,8 @@ pub struct NetworkOptions {
     /// A name that is unique in the swarm: at most 63 letters, digits, `-` and `_`.
     pub name: String,
     /// Whether to encrypt traffic between nodes. Encrypted traffic is forwarded by the node's process, so it
-    /// pauses while that process restarts.
+    /// pauses while that process restarts. Once a service of this network publishes a port, the same goes for
+    /// the published ports of all services.
     #[serde(default)]
     pub encrypted: bool,
     /// Whether to cut workloads off from everything outside the network.

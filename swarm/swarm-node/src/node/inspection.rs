@@ -3,29 +3,16 @@
 use std::collections::BTreeSet;
 
 use swarm_diagnosis::{
-    ClusterReport, ConnectionMap, NodeReport, WorkloadNetwork,
-    findings::{Finding, swarm},
-    policies::PolicyStatus,
-    trace::workload::Workload,
-    wording::wording,
+    ClusterReport, ConnectionMap, NodeReport, WorkloadNetwork, policies::PolicyStatus,
+    trace::workload::Workload, wording::wording,
 };
-use swarm_state::{
-    RequestError, RequestErrorKind,
-    spec::{NodeRole, ServiceSpec},
-};
+use swarm_state::{RequestError, RequestErrorKind, spec::NodeRole};
 
 use super::RawNode;
 use crate::errors::not_in_swarm;
 use crate::rpc::questions::Question;
 
 impl RawNode {
-    /// Warns if a service with this specification would use an encrypted network, but publish ports
-    /// through an ingress network that is not encrypted. Always `None` on a worker.
-    pub fn unencrypted_ingress(&self, service: &ServiceSpec) -> Option<Finding> {
-        self.read(|state| swarm::unencrypted_ingress(state, [service]))
-            .ok()?
-    }
-
     /// Returns this node's own observations, without contacting other nodes.
     #[must_use]
     pub fn report(&self) -> NodeReport {

@@ -6,7 +6,6 @@ use axum::{Extension, Json};
 use swarm_api::{
     CreateResponse, ServiceView, UpdateResponse, move_networks_into_template, without_fixed_values,
 };
-use swarm_node::Finding;
 use swarm_state::object::Service;
 use swarm_state::spec::{RegistryAuth, ServiceSpec, TaskSpec};
 use swarm_state::{Operation, Reply, ServiceId};
@@ -83,12 +82,11 @@ pub(crate) async fn create(
     let mut spec = Box::new(normalise(&app, spec)?);
     own_image::qualify(&app, &mut spec).await;
     let rejection = rejection_warning(&app, &spec);
-    let unencrypted = app.node.raw().unencrypted_ingress(&spec);
 
     let reply = app.propose(Operation::CreateService { id, spec }).await?;
     let response = CreateResponse {
         id: id.to_string(),
-        warnings: warnings(reply, rejection, unencrypted),
+        warnings: warnings(reply, rejection),
         ..CreateResponse::default()
     };
     Ok((StatusCode::CREATED, Json(response)))
@@ -130,12 +128,6 @@ pub(crate) async fn update(
     } else {
         rejection_warning(&app, &spec)
     };
-    let next_spec = if rollback {
-        service.previous_spec.as_ref()
-    } else {
-        Some(&*spec)
-    };
-    let unencrypted = next_spec.and_then(|spec| app.node.raw().unencrypted_ingress(spec));
 
     let reply = app
         .propose(Operation::UpdateService {
@@ -146,7 +138,7 @@ pub(crate) async fn update(
         })
         .await?;
     Ok(Json(UpdateResponse {
-        warnings: warnings(reply, rejection, unencrypted),
+        warnings: warnings(reply, rejection),
         ..UpdateResponse::default()
     }))
 }
@@ -229,9 +221,8 @@ fn stored_registry_auth(service: &Service, from: &str) -> Result<Option<Registry
 const MAX_REGISTRY_AUTH_LEN: usize = 64 << 10;
 
 /// Combines the managers' warning with our own warnings about the spec.
-fn warnings(reply: Reply, rejection: Option<String>, finding: Option<Finding>) -> Vec<String> {
-    let finding = finding.map(|finding| finding.to_string());
-    Vec::from_iter([warning(reply), rejection, finding].into_iter().flatten())
+fn warnings(reply: Reply, rejection: Option<String>) -> Vec<String> {
+    Vec::from_iter([warning(reply), rejection].into_iter().flatten())
 }
 
 /// Checks a specification, replaces the names of networks by their IDs, and removes the values that

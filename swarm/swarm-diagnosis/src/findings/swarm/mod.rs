@@ -1,7 +1,6 @@
 //! Problems of the whole swarm, which a manager finds in the cluster state.
 
 mod certificate_authority;
-mod ingress;
 mod nodes;
 mod policies;
 mod services;
@@ -16,7 +15,6 @@ use swarm_state::{NodeId, State, Timestamp};
 use super::{Cause, Finding};
 use crate::wording::wording;
 
-pub use ingress::unencrypted_ingress;
 pub use nodes::{nodes_with_findings, silent_nodes};
 
 /// Checks the cluster state. `running` lists the nodes that gossip considers alive. `public_key` extracts
@@ -35,9 +33,6 @@ pub fn examine(
     findings.extend(policies::unknown_clients(state));
     findings.extend(certificate_authority::examine(state, public_key));
     findings.extend(versions::examine(state, clock));
-
-    let specs = state.services().values().map(|service| &service.spec);
-    findings.extend(unencrypted_ingress(state, specs));
     findings
 }
 

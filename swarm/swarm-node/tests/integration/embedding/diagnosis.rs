@@ -8,7 +8,7 @@ use overlay_linux::{
     netns::NetNs,
 };
 use swarm_node::{
-    AccessPolicy, AttachOptions, Cause, ErrorKind, NetworkOptions, Role, ServiceOptions,
+    AccessPolicy, AttachOptions, Cause, ErrorKind, NetworkOptions, Role,
     diagnosis::{LinkState, StepKind, TraceRequest},
 };
 use test_harness::wait_until;
@@ -82,28 +82,6 @@ fn a_misspelt_policy_is_found_and_traced_between_attachments() {
             .flat_map(|report| &report.links)
             .any(|link| Some(link.peer) == worker.status().id && link.state == LinkState::Up)
     });
-}
-
-#[test(namespaces)]
-fn a_published_port_of_an_encrypted_network_is_reported_as_unencrypted() {
-    let mut lab = Lab::new().unwrap();
-    let machine = Machine::new(&mut lab, 1);
-    let node = machine.manager();
-    let network = NetworkOptions::new("secret").encrypted();
-    let network = machine.run(node.ensure_network(network)).unwrap();
-    let note = || {
-        let mut findings = node.cluster_findings().into_iter();
-        findings.find(|finding| finding.cause == Cause::UnencryptedIngress)
-    };
-
-    let vault = ServiceOptions::new("vault", &network);
-    machine.run(node.ensure_service(vault.clone())).unwrap();
-    assert_eq!(note(), None);
-
-    let vault = vault.publish_tcp(8200, 8200);
-    machine.run(node.ensure_service(vault)).unwrap();
-    let note = note().unwrap().to_string();
-    assert!(note.contains("vault") && note.contains("TLS"), "{note}");
 }
 
 #[test(namespaces)]
