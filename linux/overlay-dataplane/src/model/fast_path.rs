@@ -26,7 +26,7 @@ pub struct FastPathStatus {
     pub sent_packets: u64,
     /// The packets from other hosts that it has delivered.
     pub received_packets: u64,
-    /// The packets that it has passed between workloads of this host.
+    /// The packets that it has passed between workloads of this host, or between those and a tunnel in user space.
     pub local_packets: u64,
 }
 

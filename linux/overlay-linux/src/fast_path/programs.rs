@@ -104,7 +104,7 @@ impl Programs {
         self.traffic.insert(&slot.to_ne_bytes(), &traffic.encode())
     }
 
-    /// The packets that have passed between workloads of this host.
+    /// The packets that have passed between links of this host.
     ///
     /// # Errors
     ///
