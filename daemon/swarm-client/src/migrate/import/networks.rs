@@ -197,3 +197,29 @@ async fn find(
 
 /// The status with which a subnet that is in use is refused.
 const OVERLAP: u16 = 403;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_ingress_network_may_have_become_encrypted() {
+        for is_ingress in [true, false] {
+            let spec = |options| -> NetworkSpec {
+                let spec = json!({"Name": "net", "Ingress": is_ingress, "Options": options});
+                serde_json::from_value(spec).unwrap()
+            };
+            let plain = spec(json!({}));
+            let encrypted = spec(json!({"encrypted": "aes-128-gcm"}));
+
+            let gained = compare(encrypted.clone(), &plain);
+            assert_eq!(matches!(gained, Comparison::Same), is_ingress);
+            assert!(matches!(
+                compare(plain, &encrypted),
+                Comparison::Different(_)
+            ));
+        }
+    }
+}
