@@ -363,7 +363,9 @@ impl DataPlane {
     }
 
     /// Starts serving DNS and forwarding user-space networks while the data plane is still
-    /// [paused](Config::is_paused). The kernel is not touched.
+    /// [paused](Config::is_paused). The kernel is not touched, unless such a network has workloads but
+    /// no tunnel device, as after an upgrade from 0.3. The description is then applied, if it has all the
+    /// workloads that are connected.
     ///
     /// Call this after a restart, as soon as you have restored the previous description. If you
     /// call it sooner, queued DNS queries are told that their names do not exist.

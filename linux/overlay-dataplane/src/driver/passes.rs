@@ -10,6 +10,7 @@ use crate::{
     connections::Departures,
     health::path_mtu,
     kernel::{
+        link_indexes,
         port_history::PortHistory,
         tap::{Pins, Routers},
         underlay::KernelFeatures,
@@ -138,9 +139,16 @@ impl Passes {
         }
     }
 
-    /// Forwards packets without changing the kernel.
+    /// Forwards packets without changing the kernel, unless that lacks the tunnels for it.
     pub(super) fn forward(&mut self, shared: &Shared) {
-        if let Ok(desired) = self.desired_state(shared) {
+        let Ok(desired) = self.desired_state(shared) else {
+            return;
+        };
+
+        // A node may stay paused for long, as a locked manager does.
+        if link_indexes::lacks_only_tunnels(&desired.topology) {
+            self.run(shared, Cause::Update);
+        } else {
             self.reconciler.forward(&desired);
         }
     }

@@ -2,16 +2,16 @@
 
 use std::{collections::BTreeMap, mem};
 
-use nix::net::if_::{if_nameindex, if_nametoindex};
+use nix::net::if_::{Interface, if_nameindex, if_nametoindex};
 
 use crate::{
     LinkName,
     model::{
         link_names::{
-            CHECKSUM_LANE, ECHO_DEVICE, GSO_LANE, INGRESS_DEVICE, gateway_link_name, name,
-            overlay_link_name, port_name, tunnel_name, user_space_tunnels,
+            CHECKSUM_LANE, ECHO_DEVICE, GSO_LANE, INGRESS_DEVICE, gateway_link_name,
+            is_workload_link, name, overlay_link_name, port_name, tunnel_name, user_space_tunnels,
         },
-        topology::Topology,
+        topology::{LocalWorkload, Topology},
     },
 };
 
@@ -88,4 +88,26 @@ impl LinkIndexes {
             .iter()
             .any(|(link, index)| earlier.of(link).is_some_and(|former| former != *index))
     }
+}
+
+/// Whether workloads are connected to a user-space network that has no tunnel device, which is how version 0.3
+/// leaves them. `false` if the host has links of other workloads too, because a pass would delete those.
+pub(crate) fn lacks_only_tunnels(topology: &Topology) -> bool {
+    let indexes = LinkIndexes::read(topology);
+    let lacks_tunnel = |workload: &LocalWorkload| {
+        topology.interfaces(workload).any(|link| {
+            let own = overlay_link_name(&workload.netns, link.interface);
+            link.network.is_in_user_space()
+                && indexes.of(&own).is_some()
+                && indexes.of(&tunnel_name(link.network.vni)).is_none()
+        })
+    };
+    let is_described = |link: &Interface| {
+        let name = link.name().to_string_lossy();
+        !is_workload_link(&name) || indexes.0.contains_key(name.as_ref())
+    };
+
+    let mut workloads = topology.workloads.values();
+    workloads.any(|workload| lacks_tunnel(workload))
+        && if_nameindex().is_ok_and(|links| links.iter().all(is_described))
 }

@@ -133,4 +133,4 @@ fn flood_chain_name(vni: Vni) -> String {
 /// The sets with the addresses of local workloads, by network.
 pub(crate) const LOCAL: &str = "local";
 const PORTS: &str = "ports";
-const NEIGHBOUR_SOLICITATION: u8 = 135;
+pub(crate) const NEIGHBOUR_SOLICITATION: u8 = 135;

@@ -81,6 +81,11 @@ pub(crate) fn gateway_link_name(netns: &NetNs) -> LinkName {
     name(&format!("vg.{:08x}", number(netns)))
 }
 
+/// Whether this is an [`overlay_link_name`] or a [`gateway_link_name`].
+pub(crate) fn is_workload_link(name: &str) -> bool {
+    name.starts_with("ve.") || name.starts_with("vg.")
+}
+
 /// The key of a router's [`GUEST_LINK`] among the host's desired links.
 pub(crate) fn guest_link_name(router: &NetNs) -> LinkName {
     name(&format!("vt.{:08x}", number(router)))

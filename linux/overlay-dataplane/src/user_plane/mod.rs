@@ -84,10 +84,8 @@ impl UserPlaneHandle {
         };
 
         let mut lifecycle = self.lifecycle();
-        let is_needed = topology.user_space_networks().next().is_some();
-        if is_needed && matches!(*lifecycle, Lifecycle::NotStarted) {
-            let plane = UserPlane::new(topology.vtep, session, self.keeper.clone());
-            *lifecycle = Lifecycle::Running(Box::new((plane, GroSockets::default())));
+        if topology.user_space_networks().next().is_some() {
+            lifecycle.start(|| UserPlane::new(topology.vtep, session, self.keeper.clone()));
         }
         let Some((plane, gro_sockets)) = lifecycle.running() else {
             return;
@@ -108,6 +106,12 @@ impl UserPlaneHandle {
 }
 
 impl Lifecycle {
+    fn start(&mut self, plane: impl FnOnce() -> UserPlane) {
+        if matches!(self, Self::NotStarted) {
+            *self = Self::Running(Box::new((plane(), GroSockets::default())));
+        }
+    }
+
     fn running(&mut self) -> Option<&mut (UserPlane, GroSockets)> {
         match self {
             Self::Running(running) => Some(running),
@@ -190,4 +194,29 @@ fn keys(network: &OverlayNetwork) -> Result<Option<Keys>, KeyError> {
         active: keyring.active(),
         accepted: keyring.seal_keys()?,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::seal::Session;
+
+    use super::*;
+
+    #[test]
+    fn the_data_plane_starts_only_once() {
+        let plane = || {
+            UserPlane::new(
+                [192, 0, 2, 1].into(),
+                Session::new(1),
+                SocketKeeper::default(),
+            )
+        };
+        let handle = UserPlaneHandle::default();
+        handle.lifecycle().start(plane);
+        assert!(handle.stats().is_some());
+
+        handle.stop();
+        handle.lifecycle().start(plane);
+        assert!(handle.stats().is_none(), "nonces would be used twice");
+    }
 }

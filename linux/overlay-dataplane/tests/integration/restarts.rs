@@ -15,7 +15,7 @@ use test_harness::wait_until;
 use crate::{
     cluster::{Cluster, Kind, block_on},
     dns::{exchange, query},
-    programs::{ask, ask_udp, connect, expect, ip, serve, udp_socket},
+    programs::{ask, ask_udp, connect, expect, ip, serve, shell, udp_socket},
 };
 
 #[test(ordinary_user)]
@@ -89,6 +89,36 @@ fn datagrams_of_an_encrypted_network_wait_in_both_directions() {
     assert_eq!(receive(&inbound), b"near 10.0.1.12\n");
     assert_eq!(receive(&outbound[0]), b"far 10.0.1.11\n");
     assert_eq!(receive(&outbound[1]), b"far fd00:1::11\n");
+    remove(&cluster);
+}
+
+/// Version 0.3 had none, and a locked manager stays paused.
+#[test(namespaces, programs("ip"))]
+fn a_paused_data_plane_adds_missing_tunnel_devices_once_it_knows_all_workloads() {
+    let mut cluster = cluster_with_keeper(2);
+    cluster.add_network(1, |network| Kind::Encrypted.configure(network));
+    let client = cluster.add_workload(0, 11, &[1], None);
+    let neighbour = cluster.add_workload(0, 12, &[1], None);
+    serve(&neighbour, "near");
+    serve(&cluster.add_workload(1, 13, &[1], None), "far");
+
+    block_on(cluster.planes[0].stop());
+    shell(cluster.hosts[0].netns(), "ip link delete ov001001");
+    take_over(&mut cluster);
+    let plane = &cluster.planes[0];
+    let late = plane.read(|state| state.workload("w12").unwrap().clone());
+    plane.update(|state| state.remove_workload("w12"));
+    plane.serve();
+
+    exchange(&dns_socket(&client), &query(1, &["w13"]));
+    assert_eq!(ask(&client, ip("10.0.1.13"), 80), None);
+    shell(&neighbour, "ip link show eth0");
+
+    plane
+        .update(|state| state.set_workload("w12", late))
+        .unwrap();
+    expect("far 10.0.1.11", || ask(&client, ip("10.0.1.13"), 80));
+    expect("near 10.0.1.11", || ask(&client, ip("10.0.1.12"), 80));
     remove(&cluster);
 }
 

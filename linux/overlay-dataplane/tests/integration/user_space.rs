@@ -2,7 +2,8 @@
 
 use std::{
     fs,
-    net::{IpAddr, UdpSocket},
+    io::ErrorKind,
+    net::{IpAddr, SocketAddr, UdpSocket},
     path::PathBuf,
     sync::Arc,
     thread,
@@ -12,11 +13,15 @@ use std::{
 use ipnet::IpNet;
 use nix::sys::{
     resource::{Resource, getrlimit, setrlimit},
-    socket::{setsockopt, sockopt::UdpGsoSegment},
+    socket::{
+        setsockopt,
+        sockopt::{IpFreebind, UdpGsoSegment},
+    },
 };
 use overlay_dataplane::{
     Endpoint, Host, Interface, MacAddr, NetNs, Network, Service, Vni, Workload,
 };
+use socket2::{Domain, Socket, Type};
 use test_harness::wait_until;
 
 use crate::{
@@ -139,26 +144,72 @@ fn each_network_has_a_thread_and_a_workload_adds_no_socket() {
     });
 }
 
+/// The kernel would prefer the newer socket, and neither of these options needs a privilege.
+#[test(namespaces)]
+fn no_other_program_can_bind_the_address_of_a_tunnel() {
+    let cluster = Cluster::new(1);
+    cluster.add_network(1, |network| Kind::Encrypted.configure(network));
+
+    let socket = cluster.hosts[0].run(|| Socket::new(Domain::IPV4, Type::DGRAM, None));
+    let socket = socket.unwrap().unwrap();
+    socket.set_reuse_address(true).unwrap();
+    setsockopt(&socket, IpFreebind, &true).unwrap();
+
+    let addr = SocketAddr::new(ip("254.0.16.1"), 4790);
+    assert_eq!(
+        socket.bind(&addr.into()).map_err(|error| error.kind()),
+        Err(ErrorKind::AddrInUse)
+    );
+}
+
+#[test(slow, namespaces)]
+fn a_new_session_begins_before_the_counters_of_removed_networks_are_freed() {
+    raise_limit_on_open_files();
+    let cluster = Cluster::new(2);
+    cluster.add_network(1, |network| Kind::Encrypted.configure(network));
+    let client = cluster.add_workload(0, 11, &[1], None);
+    serve(&cluster.add_workload(1, 12, &[1], None), "far");
+
+    let session = || fs::read_to_string(cluster.state_dir(0).join("session")).unwrap();
+    let first_session = session();
+    for round in 0..11 {
+        assert_eq!(session(), first_session);
+        let numbers = 100 * round..100 * (round + 1);
+        cluster.planes[0].update(|state| {
+            for number in numbers.clone() {
+                state
+                    .set_network(format!("n{number}"), numbered_network(number))
+                    .unwrap();
+            }
+        });
+        assert_eq!(cluster.sync(0).check(), Ok(()));
+        cluster.planes[0].update(|state| {
+            for number in numbers {
+                state.remove_network(format!("n{number}"));
+            }
+        });
+        assert_eq!(cluster.sync(0).check(), Ok(()));
+    }
+
+    wait_until("a new session begins", answer_timeout(), || {
+        session() != first_session
+    });
+    expect("far 10.0.1.11", || ask(&client, ip("10.0.1.12"), 80));
+}
+
 #[test(slow, namespaces)]
 fn five_hundred_idle_networks_never_wake_up_and_take_little_memory() {
-    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit).unwrap();
+    raise_limit_on_open_files();
     let cluster = Cluster::new(1);
     let before = resident_bytes();
 
     let namespaces = [(); 25].map(|()| Arc::new(NetNs::create().unwrap()));
-    let addr = |network: usize, host| {
-        let [.., high, low] = network.to_be_bytes();
-        IpAddr::from([10, 1 + high, low, host])
-    };
     cluster.update_all(|state| {
         state.set_host("far", Host::new(ip("192.0.2.99")));
         for (index, netns) in namespaces.iter().enumerate() {
             let mut workload = Workload::new(Arc::clone(netns), []);
             for number in 20 * index..20 * (index + 1) {
-                let vni = Vni::new(5000 + u32::try_from(number).unwrap()).unwrap();
-                let mut network = Network::new(vni, IpNet::new(addr(number, 0), 24).unwrap());
-                Kind::Encrypted.configure(&mut network);
+                let network = numbered_network(number);
                 state.set_network(number.to_string(), network).unwrap();
 
                 let interface = |host| Interface::new(number.to_string(), addr(number, host));
@@ -193,6 +244,24 @@ fn five_hundred_idle_networks_never_wake_up_and_take_little_memory() {
     let growth = resident_bytes() - before;
     eprintln!("the networks take {growth} bytes");
     assert!(growth <= 100_000_000);
+}
+
+/// An encrypted network, out of a few thousand.
+fn numbered_network(number: usize) -> Network {
+    let vni = Vni::new(5000 + u32::try_from(number).unwrap()).unwrap();
+    let mut network = Network::new(vni, IpNet::new(addr(number, 0), 24).unwrap());
+    Kind::Encrypted.configure(&mut network);
+    network
+}
+
+fn addr(network: usize, host: u8) -> IpAddr {
+    let [.., high, low] = network.to_be_bytes();
+    [10, 1 + high, low, host].into()
+}
+
+fn raise_limit_on_open_files() {
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit).unwrap();
 }
 
 /// Their directories in `/proc`.

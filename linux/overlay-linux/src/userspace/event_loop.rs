@@ -93,6 +93,11 @@ impl EventLoop {
         Ok(())
     }
 
+    /// Whether the thread has ended unasked, as after a panic.
+    pub(super) fn has_failed(&self) -> bool {
+        self.thread.as_ref().is_some_and(JoinHandle::is_finished)
+    }
+
     pub(super) fn forwarder(&self) -> MutexGuard<'_, Forwarder> {
         self.tunnel.forwarder()
     }

@@ -94,6 +94,7 @@ impl Forwarder {
 
     /// Drops everything from now on, and returns the seal without its keys.
     pub(super) fn close(&mut self) -> Seal {
+        self.underlay.release_address();
         self.vtep.remove_network(self.vni);
         self.seal.remove_network(self.vni);
         std::mem::replace(&mut self.seal, no_seal())

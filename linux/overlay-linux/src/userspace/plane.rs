@@ -54,13 +54,14 @@ impl UserPlane {
         }
     }
 
-    /// Starts or updates a network, and returns whether anything has changed.
+    /// Starts, restarts or updates a network, and returns whether anything has changed.
     ///
     /// # Errors
     /// Fails if the network is invalid or cannot be started. It then forwards nothing, because its
     /// former configuration may lack encryption or list an endpoint that is gone.
     pub fn set_network(&mut self, vni: Vni, network: UserNetwork) -> Result<bool, UserPlaneError> {
-        let outcome = match self.running.get_mut(&vni) {
+        let running = self.running.get_mut(&vni);
+        let outcome = match running.filter(|running| !running.event_loop.has_failed()) {
             Some(running) if running.applied == network => return Ok(false),
             Some(running) if running.can_become(&network) => running.update(network),
             Some(_) | None => self.restart(vni, network),

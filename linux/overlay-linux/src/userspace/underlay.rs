@@ -58,6 +58,11 @@ impl Underlay {
         })
     }
 
+    /// Lets a successor take the receiving socket's address before this one is closed.
+    pub(super) fn release_address(&self) {
+        let _ = share_address(self.receiver.as_fd(), true); // otherwise the successor reports the conflict
+    }
+
     /// The sending socket with this index, which is less than [`SOURCE_PORTS`].
     pub(super) fn sender(&self, index: usize) -> BorrowedFd<'_> {
         let other = index
@@ -103,9 +108,6 @@ fn open_receiver(sockets: &TunnelSockets) -> io::Result<OwnedFd> {
     sys::set_receive_buffer(fd.as_fd(), SOCKET_BUFFER_LEN)?;
     sys::set_int_option(fd.as_fd(), libc::SOL_UDP, libc::UDP_GRO, 1)?;
 
-    // If the network has just been restarted, its previous socket may not be closed yet.
-    sys::set_int_option(fd.as_fd(), libc::SOL_SOCKET, libc::SO_REUSEADDR, 1)?;
-
     // Report the destination port, and the ECN field of the outer header (RFC 6040).
     let (level, options) = if sockets.listen.is_ipv4() {
         let options = [libc::IP_RECVORIGDSTADDR, libc::IP_RECVTOS];
@@ -123,8 +125,16 @@ fn open_receiver(sockets: &TunnelSockets) -> io::Result<OwnedFd> {
         sys::attach_filter(fd.as_fd(), &DROP_WITHOUT_CHECKSUM)?;
     }
 
+    // If the network has just been restarted, its previous socket may not be closed yet. Afterwards the option
+    // would let any user bind a newer socket to this address, and thereby stop the network.
+    share_address(fd.as_fd(), true)?;
     bind(fd.as_fd(), sockets.listen)?;
+    share_address(fd.as_fd(), false)?;
     Ok(fd)
+}
+
+fn share_address(fd: BorrowedFd<'_>, is_shared: bool) -> io::Result<()> {
+    sys::set_int_option(fd, libc::SOL_SOCKET, libc::SO_REUSEADDR, is_shared.into())
 }
 
 fn open_sender(source: IpAddr) -> io::Result<OwnedFd> {

@@ -14,6 +14,7 @@ use crate::{
         netlink, peer_tags,
         probe_rules::{self, presence},
         routing_mesh::{LOOPBACK_CLIENT, mesh_network, port_key},
+        switch::NEIGHBOUR_SOLICITATION,
         udp_port::to_udp_port,
     },
     model::{
@@ -37,7 +38,6 @@ pub(super) const UNVERIFIED: u32 = 0x5b00_0000;
 pub(super) const ICMP: u8 = 1;
 pub(super) const ICMPV6: u8 = 58;
 pub(super) const ROUTER_ADVERTISEMENT: u8 = 134;
-const NEIGHBOUR_SOLICITATION: u8 = 135;
 pub(super) const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 
 /// Matches packets from the devices of the data plane.
