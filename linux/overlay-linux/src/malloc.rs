@@ -1,4 +1,4 @@
-//! Settings of the C library's allocator, which apply to the whole process.
+//! The C library's allocator, which the whole process shares.
 
 /// Makes all threads share at most this many of glibc's heaps, unless `MALLOC_ARENA_MAX` is set.
 ///
@@ -14,4 +14,13 @@ pub fn limit_arenas(count: u8) {
 
     #[cfg(not(target_env = "gnu"))]
     let _ = count;
+}
+
+/// Returns the free pages of glibc's heaps to the kernel. It otherwise keeps all that lie below a block in use.
+pub fn release_free_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: The call only touches free blocks, under the allocator's locks.
+    unsafe {
+        nix::libc::malloc_trim(0);
+    }
 }

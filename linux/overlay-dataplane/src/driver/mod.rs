@@ -576,8 +576,10 @@ impl Driver<'_> {
             return false;
         }
 
-        let answer =
-            self.run_in_background(|passes, shared| passes.reconciler.can_skip_check(&shared.pace));
+        let answer = self.run_in_background(|passes, shared| {
+            passes.release_memory();
+            passes.reconciler.can_skip_check(&shared.pace)
+        });
         answer.await.unwrap_or(false)
     }
 

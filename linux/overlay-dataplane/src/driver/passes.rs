@@ -29,6 +29,8 @@ pub(super) struct Passes {
     kernel: KernelFeatures,
     /// `None` if the host's interfaces have to be read.
     pub(super) built: Option<BuiltTopology>,
+    /// Whether a pass has left much free memory behind.
+    has_memory_to_release: bool,
 }
 
 /// The last topology, with the inputs from which it was built.
@@ -49,6 +51,7 @@ impl Passes {
             routers: Routers::new(Pins::new(&shared.config.state_dir)),
             kernel: KernelFeatures::probe(),
             built: None,
+            has_memory_to_release: false,
         }
     }
 
@@ -80,6 +83,7 @@ impl Passes {
             Err(failure) => return Report::aborted(failure),
         };
         let topology = Arc::clone(&desired.topology);
+        self.has_memory_to_release |= topology.overlays.len() >= MANY_NETWORKS;
 
         // Work out what is leaving now, because `sync` replaces the applied state.
         let departures = Departures::between(self.reconciler.applied(), &desired);
@@ -120,6 +124,14 @@ impl Passes {
             published.replace(Arc::clone(&topology)) != Some(topology)
         });
         report
+    }
+
+    /// Call this now and then. With many networks, a pass briefly takes more memory for their rules
+    /// than the data plane needs otherwise.
+    pub(super) fn release_memory(&mut self) {
+        if std::mem::take(&mut self.has_memory_to_release) {
+            overlay_linux::malloc::release_free_memory();
+        }
     }
 
     /// A container engine can connect a namespace to its own networks at any time.
@@ -186,3 +198,6 @@ impl Passes {
         })
     }
 }
+
+/// A pass takes about 0.1 MB for each.
+const MANY_NETWORKS: usize = 50;

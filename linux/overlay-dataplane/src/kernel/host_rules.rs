@@ -199,18 +199,11 @@ impl HostRules {
     /// Compares all our rules with the kernel, including those in the host's firewall, and returns
     /// the number of changes made.
     fn reconcile(&mut self, desired: &Rules) -> Result<usize, NftError> {
-        let mut ruleset = desired.tables.clone();
-        for port in desired.ports.keys() {
-            add_port(&mut ruleset, &desired.destinations, &desired.ports, port);
-        }
-        desired.guards.add_chains(&mut ruleset, None);
-        desired.remote_addresses.add_elements(&mut ruleset, None);
-
         let mut nft = match self.nft.take() {
             Some(nft) => nft,
             None => Nft::open()?.with_protection(),
         };
-        let mut apply = |admission| self.apply(&mut nft, &ruleset, desired.gateway, admission);
+        let mut apply = |admission| self.apply(&mut nft, desired, admission);
         let applied = match apply(Admission::ByTranslation) {
             // Rules that we have not written must not keep all the others from being applied.
             Err(error) if !matches!(error, NftError::Busy { .. }) => {
@@ -247,21 +240,20 @@ impl HostRules {
         Ok(changes)
     }
 
-    /// Applies `ruleset` together with the chains that depend on the host's firewall.
+    /// Applies all rules, together with the chains that depend on the host's firewall.
     fn apply(
         &mut self,
         nft: &mut Nft,
-        ruleset: &Ruleset,
-        gateway: GatewayBridge,
+        desired: &Rules,
         admission: Admission,
     ) -> Result<nft::Report, NftError> {
         nft.reconcile_with(|| {
             self.firewall_failure = self.read_firewall().err();
             let firewall = self.firewall.as_ref();
 
-            let mut ruleset = ruleset.clone();
-            input_rules::add_chains(&mut ruleset, firewall, gateway, admission);
-            forward_chains::add_base_chains(&mut ruleset, firewall, gateway);
+            let mut ruleset = desired.to_ruleset();
+            input_rules::add_chains(&mut ruleset, firewall, desired.gateway, admission);
+            forward_chains::add_base_chains(&mut ruleset, firewall, desired.gateway);
             ruleset
         })
     }
@@ -297,6 +289,16 @@ impl Rules {
                 .err()
                 .map(|error| DataPlaneFailure::of_host(error).in_part(part)),
         }
+    }
+
+    fn to_ruleset(&self) -> Ruleset {
+        let mut ruleset = self.tables.clone();
+        for port in self.ports.keys() {
+            add_port(&mut ruleset, &self.destinations, &self.ports, port);
+        }
+        self.guards.add_chains(&mut ruleset, None);
+        self.remote_addresses.add_elements(&mut ruleset, None);
+        ruleset
     }
 }
 

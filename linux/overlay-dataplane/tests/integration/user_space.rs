@@ -222,9 +222,9 @@ fn five_hundred_idle_networks_never_wake_up_and_take_little_memory() {
         }
     });
 
-    // A network that has carried traffic must not keep its buffers either.
-    for number in 0..500 {
-        let socket = udp_socket(&namespaces[number / 20], addr(number, 2), 9);
+    // Networks must not keep their buffers either, even if all of them have needed some at the same time.
+    let socket = |number: usize| udp_socket(&namespaces[number / 20], addr(number, 2), 9);
+    for socket in Vec::from_iter((0..500).map(socket)) {
         socket.send(b"?").unwrap();
     }
     wait_until("all have sent", answer_timeout(), || {
@@ -241,9 +241,9 @@ fn five_hundred_idle_networks_never_wake_up_and_take_little_memory() {
             scheduler_statistics() == before
         },
     );
-    let growth = resident_bytes() - before;
-    eprintln!("the networks take {growth} bytes");
-    assert!(growth <= 100_000_000);
+    wait_until("they take at most 100 MB", Duration::from_secs(30), || {
+        resident_bytes() - before <= 100_000_000
+    });
 }
 
 /// An encrypted network, out of a few thousand.

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
+use memmap2::{Advice, MmapMut};
 use nix::errno::Errno;
 use nix::libc;
 use overlay_core::wire::Ecn;
@@ -16,10 +17,11 @@ use super::message::{Control, RawSocketAddr};
 
 /// Buffers for a batch of messages or frames, next to each other in one allocation.
 ///
-/// The first 2 MiB are one huge page if possible, which makes copies faster.
+/// They are mapped rather than taken from the heap, so only the pages that a packet has touched take memory,
+/// and dropping the batch returns those to the kernel.
 pub(in super::super) struct ReceiveBatch {
     /// The buffers begin at `offset`.
-    memory: Vec<u8>,
+    memory: MmapMut,
     offset: usize,
     buffer_len: usize,
     received: Vec<Received>,
@@ -57,18 +59,10 @@ impl ReceiveBatch {
     pub(in super::super) fn new(capacity: usize, buffer_len: usize) -> Self {
         let len = capacity * buffer_len;
         // One extra huge page leaves room to align the start.
-        let mut memory = vec![0_u8; len.max(HUGE_PAGE_LEN) + HUGE_PAGE_LEN];
+        let memory =
+            MmapMut::map_anon(len.max(HUGE_PAGE_LEN) + HUGE_PAGE_LEN).expect("out of memory");
         let offset = memory.as_ptr().addr().wrapping_neg() % HUGE_PAGE_LEN;
-
-        // SAFETY: the range is inside `memory`, and this advice does not change its content. A
-        // kernel without huge pages refuses it.
-        unsafe {
-            libc::madvise(
-                memory.as_mut_ptr().add(offset).cast(),
-                HUGE_PAGE_LEN,
-                libc::MADV_HUGEPAGE,
-            )
-        };
+        let _ = memory.advise(Advice::NoHugePage); // fails if the kernel has none
 
         Self {
             memory,
@@ -80,6 +74,13 @@ impl ReceiveBatch {
             senders: vec![RawSocketAddr::EMPTY; capacity],
             controls: vec![Control::EMPTY; capacity],
         }
+    }
+
+    /// Makes the first 2 MiB one huge page if possible. Copies get faster, but the first takes all of that memory.
+    pub(in super::super) fn use_huge_page(&self) {
+        let _ = self
+            .memory
+            .advise_range(Advice::HugePage, self.offset, HUGE_PAGE_LEN);
     }
 
     /// The memory of all buffers.
