@@ -175,7 +175,9 @@ fn expect_owner(host: &Host, name: &str) {
 #[track_caller]
 fn expect_nothing_left(host: &Host) {
     host.eventually("test -z \"$(docker ps -aqf label=docker-agent.workload)\"");
-    host.eventually("! ip -o link show type veth | grep -Ev ': (eth1@|swarm-csum|swarm-gso)'");
+
+    // The tunnels of encrypted networks are veth pairs too, and belong to the node.
+    host.eventually("! ip -o link show type veth | grep -Ev ': (eth1@|swarm-|ov[0-9a-f]{6})'");
 }
 
 const GREETING: &str = "hello from web-1";

@@ -127,8 +127,10 @@ impl Hosts {
         for node in self.nodes() {
             node.sh("ip netns attach host 1");
             node.eventually("ip netns list-id; test $(ip netns list-id | grep -c -v host) = 1");
+
+            // The tunnels of encrypted networks are veth pairs too, and belong to the node.
             node.eventually(
-                "! ip -o link show type veth | grep -Ev ': (eth1@|swarm-csum|swarm-gso)'",
+                "! ip -o link show type veth | grep -Ev ': (eth1@|swarm-|ov[0-9a-f]{6})'",
             );
             node.eventually("! nft --stateless list ruleset | grep -w -e 8080 -e 8081");
         }
