@@ -104,10 +104,7 @@ fn user_space_data_plane_carries_tcp_and_udp_over_both_ip_versions() {
     setup.check();
     for node in 0..3 {
         let links = setup.cluster.links(node);
-        assert!(
-            !links.iter().any(|link| link.starts_with("ov")),
-            "{links:?}"
-        );
+        assert!(links.iter().any(|link| is_port(link)), "{links:?}");
         let stats = setup.cluster.nodes[node].handle.stats().unwrap();
         assert!(stats.data_plane.user_plane_packets["sent"] > 0);
     }
@@ -120,7 +117,13 @@ fn kernel_data_plane_carries_tcp_and_udp_over_both_ip_versions() {
     for node in 0..3 {
         let links = setup.cluster.links(node);
         assert!(links.iter().any(|link| link.starts_with("ov")), "{links:?}");
+        assert!(!links.iter().any(|link| is_port(link)), "{links:?}");
     }
+}
+
+/// Whether this is the link that a tunnel in user space reads.
+fn is_port(link: &str) -> bool {
+    link.starts_with("ov") && link.ends_with("-u")
 }
 
 /// Compares the frames between the nodes of a network without encryption and one with it.
