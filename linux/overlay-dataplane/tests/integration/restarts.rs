@@ -131,9 +131,10 @@ fn a_flood_fills_only_the_queue_of_its_own_network() {
     serve(&cluster.add_workload(0, 11, &[1, 2], None), "near");
     let far = cluster.add_workload(1, 12, &[1, 2], None);
 
-    let loud = udp_socket(&far, ip("10.0.1.11"), 80);
+    // The flood goes to another port, or it would fill the server's socket too.
+    let loud = udp_socket(&far, ip("10.0.1.11"), 9);
     let quiet = udp_socket(&far, ip("10.0.2.11"), 80);
-    expect("near 10.0.1.12", || ask_udp(&loud));
+    expect("near 10.0.1.12", || ask(&far, ip("10.0.1.11"), 80));
     expect("near 10.0.2.12", || ask_udp(&quiet));
     block_on(cluster.planes[0].stop());
 
