@@ -1,4 +1,4 @@
-//! A swarm encrypts its ingress network by itself, and stays healthy when it does.
+//! A swarm encrypts its ingress network automatically, and stays healthy when it does.
 
 use std::fs;
 use std::time::Duration;

@@ -79,7 +79,7 @@ fn compare(mut current: NetworkSpec, wanted: &NetworkSpec) -> Comparison {
         current.ipam.clone_from(&wanted.ipam);
     }
 
-    // The swarm encrypts its ingress network by itself once it has imported a service that needs that.
+    // The swarm encrypts its ingress network automatically once it has imported a service that needs that.
     if wanted.ingress && !wanted.options.contains_key("encrypted") {
         current.options.remove("encrypted");
     }

@@ -60,7 +60,7 @@ impl Remotes {
             .collect()
     }
 
-    /// `None` also if several hosts have the addresses, which is left to the tunnel.
+    /// Returns `None` too if several hosts have the addresses, which is left to the tunnel.
     pub(super) fn destination(&self, key: Key) -> Option<Destination> {
         let lowest = (key, any_address(IpVersion::V4));
         let mut matching = self
