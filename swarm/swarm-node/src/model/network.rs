@@ -38,7 +38,8 @@ pub struct NetworkOptions {
     /// Whether to enable IPv6 alongside IPv4. Implied by an IPv6 subnet.
     #[serde(default)]
     pub ipv6: bool,
-    /// The subnets to use. If empty, a free subnet (a /24 by default) is allocated from the swarm's pools.
+    /// The subnets to use. If empty, a free subnet (a /24 by default) is allocated from the swarm's pools,
+    /// and the network grows when that is full.
     #[serde(default)]
     pub subnets: Vec<IpNet>,
 }

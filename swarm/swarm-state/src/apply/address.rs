@@ -13,10 +13,11 @@ use overlay_ipam::{
 
 use crate::object::{Network, NetworkAttachment, Service, Task, VirtualIp};
 use crate::table::Key;
-use crate::{NetworkId, NodeId, ServiceId, State, TaskId, Timestamp};
+use crate::{ClusterVersion, NetworkId, NodeId, ServiceId, State, TaskId, Timestamp};
 
 impl State {
-    /// Allocates all requested addresses or none. An owner that already has an address keeps it.
+    /// Allocates all requested addresses or none. An owner that already has an address keeps it, and an automatic
+    /// network that is full grows.
     pub(super) fn acquire(
         &mut self,
         mut requests: Vec<AddressRequest>,
@@ -26,6 +27,25 @@ impl State {
         }
 
         self.avoid_fixed_addresses(&mut requests);
+        match self.acquire_without_growth(requests.clone()) {
+            Err(error)
+                if self.grows_on_demand()
+                    && self.growth_for(&error).is_some()
+                    && self.check_with_growth(self.now, requests.clone()).is_ok() =>
+            {
+                // Growth is rare, so we can afford a copy for the case that the pools run out on the way.
+                let backup = self.clone();
+                self.grow_and_acquire(&requests)
+                    .inspect_err(|_| *self = backup)
+            }
+            result => result,
+        }
+    }
+
+    fn acquire_without_growth(
+        &mut self,
+        requests: Vec<AddressRequest>,
+    ) -> Result<Vec<Lease>, IpamError> {
         let command = IpamCommand::Acquire { requests };
         match self.ipam.apply(self.now.as_millis(), &command)? {
             IpamReply::Leases(leases) => Ok(leases),
@@ -33,15 +53,60 @@ impl State {
         }
     }
 
-    /// Checks whether all requested addresses are free.
+    /// Grows networks until all requests fit. After an error, some may have grown.
+    fn grow_and_acquire(&mut self, requests: &[AddressRequest]) -> Result<Vec<Lease>, IpamError> {
+        loop {
+            let error = match self.acquire_without_growth(requests.to_vec()) {
+                Ok(leases) => return Ok(leases),
+                Err(error) => error,
+            };
+            let Some((network, growth)) = self.growth_for(&error) else {
+                return Err(error);
+            };
+
+            let mut changes = Vec::new();
+            if self.grow_network(&mut changes, network, &growth).is_err() || changes.is_empty() {
+                return Err(error);
+            }
+            self.growths.append(&mut changes);
+        }
+    }
+
+    /// Whether the log entry that needs an address also grows its network. Otherwise the leader does so a moment later.
+    fn grows_on_demand(&self) -> bool {
+        self.has_reached(ClusterVersion::V0_4)
+    }
+
+    /// Checks whether [`acquire`](Self::acquire) would find all requested addresses.
     pub(crate) fn check_available(
         &self,
         now: Timestamp,
         mut requests: Vec<AddressRequest>,
     ) -> Result<(), IpamError> {
         self.avoid_fixed_addresses(&mut requests);
-        self.ipam
-            .check(now.as_millis(), &IpamCommand::Acquire { requests })
+        self.check_with_growth(now, requests)
+    }
+
+    /// Assumes that a network which can grow has room for all requests.
+    fn check_with_growth(
+        &self,
+        now: Timestamp,
+        mut requests: Vec<AddressRequest>,
+    ) -> Result<(), IpamError> {
+        loop {
+            let command = IpamCommand::Acquire {
+                requests: requests.clone(),
+            };
+            let Err(error) = self.ipam.check(now.as_millis(), &command) else {
+                return Ok(());
+            };
+
+            let Some((network, _)) = self.growth_for(&error).filter(|_| self.grows_on_demand())
+            else {
+                return Err(error);
+            };
+            requests.retain(|request| request.network.as_str() != network.as_str());
+        }
     }
 
     /// Applies an allocator command that cannot fail, or whose failure needs no handling.

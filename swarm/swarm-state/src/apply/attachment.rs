@@ -428,8 +428,14 @@ impl State {
         requests.extend(checked.ingress.map(|ingress| request(ingress, &owner)));
         requests.extend(self.node_requests(checked.node, &[checked.network]));
 
-        self.acquire(requests)
-            .map_err(|error| RequestError::new(kind_of(&error), self.describe(&error)))
+        self.acquire(requests).map_err(|error| {
+            // During an upgrade it is the leader that grows a network, so the node has to try again.
+            let kind = match self.growth_for(&error) {
+                Some(_) => RequestErrorKind::Unavailable,
+                None => kind_of(&error),
+            };
+            RequestError::new(kind, self.describe(&error))
+        })
     }
 }
 

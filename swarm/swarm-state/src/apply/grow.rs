@@ -1,10 +1,10 @@
 //! Adds addresses to a network that is in use.
 
-use std::{ops::RangeInclusive, slice};
+use std::slice;
 
 use ipnet::IpNet;
 use overlay_core::Vni;
-use overlay_ipam::{Command as IpamCommand, Reply as IpamReply, Subnet};
+use overlay_ipam::{Command as IpamCommand, IpVersion, IpamError, Reply as IpamReply, Subnet};
 
 use super::address::network_key;
 use super::network::{
@@ -93,50 +93,80 @@ impl State {
         Ok(ReplyValue::Warning(warnings.join("; ")))
     }
 
-    /// Returns an operation that doubles a nearly full subnet, provided that it was allocated
-    /// automatically and the adjacent addresses are free.
+    /// Returns an operation that grows an automatic network which is full, before anybody needs the room.
     pub(crate) fn next_growth(&self) -> Option<Operation> {
         self.networks.values().find_map(|network| {
-            let subnet = self.crowded_subnet(network)?;
-            let doubled = subnet
-                .supernet()
-                .filter(|supernet| self.is_free_around(*supernet))?;
+            if !self.is_crowded(network) {
+                return None;
+            }
             Some(Operation::GrowNetwork {
                 id: network.id,
-                subnet: Box::new(IpamConfig {
-                    subnet: doubled.to_string(),
-                    ..IpamConfig::default()
-                }),
+                subnet: Box::new(self.growth_of(network)?),
             })
         })
     }
 
-    fn crowded_subnet(&self, network: &Network) -> Option<IpNet> {
-        // Subnets that a user specified or added, and small ones, were sized deliberately.
-        let mut ipv4 = network
-            .subnets
-            .iter()
-            .filter(|subnet| subnet.net.addr().is_ipv4());
-        let (Some(subnet), None) = (ipv4.next(), ipv4.next()) else {
-            return None;
-        };
-        let is_named = network
-            .spec
-            .subnets()
-            .iter()
-            .any(|config| !config.subnet.is_empty());
-        if is_named || !GROWING_PREFIX_LENS.contains(&subnet.net.prefix_len()) {
-            return None;
-        }
-
-        let usages = self.ipam.usage(&network_key(network.id));
-        let usage = usages.iter().find(|usage| usage.subnet == subnet.net)?;
-
+    fn is_crowded(&self, network: &Network) -> bool {
         // The ingress network has an address for each node, and cannot get a second subnet. It has to
         // grow early, before another network takes the addresses next to it.
         let share = if network.is_ingress() { 4 } else { 1 };
-        let needed = (usage.in_use + 1) * share;
-        (needed + usage.reserved > usage.capacity).then_some(subnet.net)
+
+        let usages = self.ipam.usage(&network_key(network.id));
+        usages
+            .iter()
+            .filter(|usage| usage.subnet.addr().is_ipv4())
+            .all(|usage| (usage.in_use + 1) * share + usage.reserved > usage.capacity)
+    }
+
+    /// The network that has caused this error, and how it can grow to remove the cause.
+    pub(super) fn growth_for(&self, error: &IpamError) -> Option<(NetworkId, IpamConfig)> {
+        let IpamError::AddressesExhausted {
+            network,
+            ip_version: IpVersion::V4,
+            ..
+        } = error
+        else {
+            return None;
+        };
+
+        let network = self.network_of(network)?;
+        Some((network.id, self.growth_of(network)?))
+    }
+
+    /// The request that gives a network more IPv4 addresses. `None` if the user has chosen its subnet, or if the
+    /// pools have no room.
+    fn growth_of(&self, network: &Network) -> Option<IpamConfig> {
+        let configs = network.spec.subnets();
+        if configs
+            .iter()
+            .any(|config| !config.subnet.is_empty() && !config.subnet.contains(':'))
+        {
+            return None;
+        }
+
+        let subnets = network.subnets.iter().map(|subnet| subnet.net);
+        let subnets: Vec<IpNet> = subnets.filter(|net| net.addr().is_ipv4()).collect();
+
+        // Any further subnet may be one that the user has added, so only a sole one is doubled.
+        if let [subnet] = *subnets
+            && subnet.prefix_len() > MIN_PREFIX_LEN
+            && let Some(doubled) = subnet.supernet()
+            && self.is_free_around(doubled)
+        {
+            return Some(doubling(network, subnet, doubled));
+        }
+        if network.is_ingress() || subnets.is_empty() {
+            return None;
+        }
+
+        // Each subnet costs every workload a route, so we add one that is as large as the others together.
+        let size: u64 = subnets.iter().map(|net| 1 << (32 - net.prefix_len())).sum();
+        let prefix_len = u8::try_from(32_u32.saturating_sub(size.ilog2())).ok()?;
+        let added = self.additional_subnet(prefix_len.max(MIN_PREFIX_LEN))?;
+        Some(IpamConfig {
+            subnet: added.to_string(),
+            ..IpamConfig::default()
+        })
     }
 
     /// Whether a doubled subnet is inside a pool, and neither a host nor another network uses it.
@@ -195,6 +225,27 @@ impl State {
     }
 }
 
+/// The request that replaces `subnet` with `doubled`.
+fn doubling(network: &Network, subnet: IpNet, doubled: IpNet) -> IpamConfig {
+    let mut config = IpamConfig {
+        subnet: doubled.to_string(),
+        ..IpamConfig::default()
+    };
+
+    // The guest of a VM keeps its prefix length, so it could not reach a workload at the former broadcast or network
+    // address. One of those is about to become an ordinary address.
+    if network.spec.attachable {
+        let addr = if subnet.network() == doubled.network() {
+            subnet.broadcast()
+        } else {
+            subnet.network()
+        };
+        let name = format!("edge-of-{subnet}");
+        config.auxiliary_addresses.insert(name, addr.to_string());
+    }
+    config
+}
+
 fn overlaps(a: &IpNet, b: &IpNet) -> bool {
     a.contains(b) || b.contains(a)
 }
@@ -235,5 +286,5 @@ fn set_prefix_length(address: &mut IpNet, subnets: &[Subnet]) {
     }
 }
 
-/// The subnets that double when they are crowded, up to a /16.
-const GROWING_PREFIX_LENS: RangeInclusive<u8> = 17..=24;
+/// Automatic growth makes no subnet larger than a /16.
+const MIN_PREFIX_LEN: u8 = 16;

@@ -82,7 +82,9 @@ impl State {
         let mut changes = Vec::new();
         let release_seq_before = self.ipam.release_seq();
         let mut random = command.random.iter();
-        let value = self.dispatch(&mut changes, command, &mut random)?;
+        let result = self.dispatch(&mut changes, command, &mut random);
+        changes.append(&mut self.growths);
+        let value = result?;
         debug_assert!(
             self.ipam.release_seq() >= release_seq_before,
             "an old acknowledgement would end a new quarantine"

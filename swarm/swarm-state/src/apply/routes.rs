@@ -126,13 +126,7 @@ impl State {
 
     /// A subnet for a request such as 0.0.0.0/26, in which the length 0 means that of the pool.
     fn free_subnet(&self, requested: IpNet, planned: &[IpNet]) -> Option<IpNet> {
-        let mut avoided = Vec::new();
-        for host in self.host_networks.values() {
-            avoided.extend(&host.routed);
-            avoided.extend(host.addresses.iter().copied().filter_map(neighbourhood));
-        }
-        avoided.sort_unstable_by_key(|net| (net.prefix_len(), *net));
-        avoided.dedup();
+        let mut avoided = self.avoided_networks();
 
         // If nothing is free, stop avoiding the largest networks first, since any given address in them
         // is the least likely to be in use.
@@ -151,6 +145,35 @@ impl State {
             let shortest = avoided.first()?.prefix_len();
             avoided.retain(|net| net.prefix_len() > shortest);
         }
+    }
+
+    /// A further IPv4 subnet for a network that is full, if possible with this prefix length.
+    pub(super) fn additional_subnet(&self, prefix_len: u8) -> Option<IpNet> {
+        let avoided = self.avoided_networks();
+        let now = self.now.as_millis();
+        let pools = &self.ipam.config().pools;
+        let pools = pools.iter().filter(|pool| pool.base.addr().is_ipv4());
+        let longest = pools.map(|pool| pool.subnet_len).max()?;
+
+        // A smaller subnet is better than one that hides a host's route. The last resort is what a new network would get.
+        (prefix_len..=longest)
+            .find_map(|len| {
+                self.ipam
+                    .free_subnet(now, IpVersion::V4, Some(len), &avoided)
+            })
+            .or_else(|| self.free_subnet(Ipv4Net::default().into(), &[]))
+    }
+
+    /// The networks that selected subnets avoid while the pools have others, the largest first.
+    fn avoided_networks(&self) -> Vec<IpNet> {
+        let mut avoided = Vec::new();
+        for host in self.host_networks.values() {
+            avoided.extend(&host.routed);
+            avoided.extend(host.addresses.iter().copied().filter_map(neighbourhood));
+        }
+        avoided.sort_unstable_by_key(|net| (net.prefix_len(), *net));
+        avoided.dedup();
+        avoided
     }
 
     /// A warning for each subnet that overlaps with a routed network of a host.

@@ -113,6 +113,9 @@ pub struct State {
     pub(crate) plan_cache: PlanCache,
     #[serde(skip)]
     pub(crate) recent_changes: RecentChanges,
+    /// The networks that have grown for the command that is being applied. Empty between commands.
+    #[serde(skip)]
+    pub(crate) growths: Vec<crate::Change>,
 }
 
 impl State {
@@ -151,6 +154,7 @@ impl State {
             ports: BTreeMap::new(),
             plan_cache: PlanCache::default(),
             recent_changes: RecentChanges::default(),
+            growths: Vec::new(),
         }
     }
 
@@ -185,6 +189,7 @@ impl State {
             ports: self.ports.clone(),
             plan_cache: PlanCache::default(),
             recent_changes: RecentChanges::default(),
+            growths: Vec::new(),
             ..*self
         }
     }

@@ -554,6 +554,10 @@ fn crowded_subnets_double_unless_a_user_has_named_them() {
 
     let subnets = names.map(|(_, network)| test.world.subnet(network));
     assert_eq!(subnets, ["10.9.0.0/24", "10.0.2.0/23", "10.0.4.0/24"]);
+    assert_eq!(
+        test.world.state.network(blocked.0).unwrap().subnets.len(),
+        2
+    );
 }
 
 /// A leader whose proposals are applied at once.

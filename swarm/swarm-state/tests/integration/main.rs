@@ -31,6 +31,7 @@ mod failed_updates;
 mod fixed_addresses;
 mod generic_resources;
 mod golden;
+mod growth;
 mod handovers;
 mod ingress_keys;
 mod jobs;
