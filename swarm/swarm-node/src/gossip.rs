@@ -1,8 +1,24 @@
-//! Converts between the types of the gossip agent and those of the swarm, and publishes records.
+//! Converts between the types of the gossip agent and those of the swarm, publishes records, and checks its port.
+
+use std::net::SocketAddr;
 
 use overlay_gossip::{Bytes, Key, MemberState, NetworkId, Phase, PublishError, tokio::Agent};
 use swarm_io::is_new_failure;
-use swarm_state::{Assignment, worker::GossipMember};
+use swarm_state::{Assignment, RequestError, worker::GossipMember};
+use tokio::net::{TcpListener, UdpSocket};
+
+use crate::errors::listen_error;
+
+/// Checks that an agent could listen on `addr`. Unlike the agent's own error, this one names the protocol.
+pub(crate) async fn check_port(addr: SocketAddr) -> Result<TcpListener, RequestError> {
+    let explain = |protocol, error| listen_error(&format!("{addr}/{protocol} for gossip"), error);
+
+    let udp = UdpSocket::bind(addr).await;
+    udp.map_err(|error| explain("udp", error))?;
+
+    let tcp = TcpListener::bind(addr).await;
+    tcp.map_err(|error| explain("tcp", error))
+}
 
 /// Returns the gossip members that are swarm nodes, skipping any whose name is not a node id.
 pub(crate) fn members(agent: &Agent) -> Vec<GossipMember> {
@@ -30,6 +46,11 @@ pub(crate) fn publish(
     phase: Phase,
     value: Bytes,
 ) {
+    // Publishing would join the network too, but without asking its nodes for their records.
+    if phase != Phase::Gone {
+        agent.join_network(network.clone());
+    }
+
     let name = agent.name().clone();
     let span = tracing::Span::current();
     agent.publish_in_background(

@@ -10,14 +10,15 @@ use swarm_io::{
     blocking,
 };
 use swarm_state::RequestError;
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::TcpListener;
 
 #[cfg(feature = "manager")]
 use crate::config::InitRequest;
 use crate::{
     config::JoinRequest,
     epoch::StoredEpoch,
-    errors::{host_error, invalid_argument, listen_error},
+    errors::{host_error, invalid_argument},
+    gossip,
     state_file::StateFile,
 };
 
@@ -150,12 +151,7 @@ pub(super) async fn check_gossip_port(
     addresses: &NodeAddresses,
     port: u16,
 ) -> Result<TcpListener, RequestError> {
-    let addr = SocketAddr::new(addresses.control.local, port);
-    let bound = tokio::try_join!(UdpSocket::bind(addr), TcpListener::bind(addr));
-    match bound {
-        Ok((_, listener)) => Ok(listener),
-        Err(error) => Err(listen_error(&format!("{addr} for the gossip"), error)),
-    }
+    gossip::check_port(SocketAddr::new(addresses.control.local, port)).await
 }
 
 /// Replaces each lost local address with the new address of the same interface, provided that there is

@@ -3,9 +3,12 @@
 use std::{pin::pin, time::Duration};
 
 use overlay_dataplane::health::Pace;
-use swarm_diagnosis::findings::{Cause, Finding, disk, host, log::FindingLog};
+use swarm_diagnosis::{
+    findings::{Cause, Finding, disk, host, log::FindingLog},
+    wording::wording,
+};
 use swarm_io::{Publisher, Subscriber, files, tick};
-use swarm_state::spec::NodeRole;
+use swarm_state::{RequestError, spec::NodeRole};
 
 use super::{ActiveNode, RawNode, replaced_logs};
 
@@ -40,6 +43,7 @@ impl RawNode {
             findings.extend(node.worker.session_finding());
             findings.extend(node.worker.diagnostics().host_findings());
             findings.extend(node.worker.gateway_finding());
+            findings.extend(node.worker.network().obstacle().as_ref().map(obstructed));
             findings.extend(self.stuck_promotion(&node));
 
             let keeper_failure = node.worker.data_plane().keeper_failure();
@@ -92,6 +96,17 @@ impl RawNode {
         tasks.spawn_loop("findings", log_changes(self.unowned()));
         tasks.spawn_loop("swarm findings", log_swarm_changes(self.unowned()));
     }
+}
+
+fn obstructed(obstacle: &RequestError) -> Finding {
+    Finding::new(
+        Cause::DataPlaneFailure,
+        format!(
+            "this node cannot connect workloads or hear of those on other nodes: {}",
+            wording().message(obstacle)
+        ),
+        "Fix that cause; the node tries again every second",
+    )
 }
 
 fn unkept_sockets(reason: &str) -> Finding {

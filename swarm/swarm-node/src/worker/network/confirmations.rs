@@ -1,5 +1,5 @@
 //! Asks the other nodes of a task's networks to confirm that their rules reflect its new phase. A
-//! task waits for this before it starts next to a service with `allow-from`, before it replaces
+//! task waits for this before it [starts](super::introduction), before it replaces
 //! another task, and before it is stopped. Attachments are treated like tasks here.
 //!
 //! ```text
@@ -14,6 +14,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter, mem,
     time::{Duration, Instant},
 };
 
@@ -23,12 +24,12 @@ use swarm_io::{Lock, Pacer, Publisher};
 use swarm_state::{NodeId, TaskId, worker::batch_interval};
 use tokio::time::sleep;
 
-use super::NodeNetwork;
+use super::{NodeNetwork, record_summary::RecordSummary};
 use crate::clock;
 
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 /// As many as fit in one datagram.
-const MAX_TASKS_PER_MESSAGE: usize = 24;
+const MAX_TASKS_PER_MESSAGE: usize = 16;
 /// Queries beyond this limit are dropped, which is safe because their senders repeat them.
 const MAX_PENDING_QUERIES: usize = 100_000;
 
@@ -41,9 +42,19 @@ pub(in crate::worker) struct Confirmations {
     progress: Publisher<()>,
     /// Notified for every confirmation, which in a large swarm is too often for most waiters.
     confirmed: Publisher<()>,
-    /// Each with its time of arrival.
-    queries: Lock<BTreeMap<(NodeId, Change), Instant>>,
+    /// Confirmations of new workloads that only count once their senders' records have arrived too.
+    ahead_of_records: Lock<BTreeMap<(NodeId, TaskId), RecordSummary>>,
+    /// The nodes that have not confirmed a new workload in time, nor any since.
+    overdue: Lock<BTreeSet<NodeId>>,
+    queries: Lock<BTreeMap<(NodeId, Change), Query>>,
     query_arrived: Publisher<()>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Query {
+    arrival: Instant,
+    /// See [`Message::in_dns`].
+    is_in_dns: bool,
 }
 
 /// A task and its new phase.
@@ -68,6 +79,13 @@ struct Message {
     kind: MessageKind,
     from: NodeId,
     tasks: Vec<Change>,
+    /// For each task of a query, whether it is new and already has its DNS names, which the receiver must have too.
+    /// Version 0.3 ignores this field, but would reject another phase.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    in_dns: Vec<bool>,
+    /// For each task of a confirmation, what the sender has published in its networks if it is new.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    records: Vec<RecordSummary>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -98,41 +116,110 @@ impl Confirmations {
             .unwrap_or_default()
     }
 
+    /// The nodes that have missed the deadline of a new workload, and have not confirmed one since.
+    pub(super) fn overdue(&self) -> BTreeSet<NodeId> {
+        self.overdue.lock().clone()
+    }
+
+    pub(super) fn set_overdue(&self, nodes: BTreeSet<NodeId>) {
+        self.overdue.lock().extend(nodes);
+    }
+
     /// Handles a peer's message, ignoring any that belong to another protocol.
-    pub(in crate::worker) fn handle_message(&self, payload: &[u8]) {
-        let Ok(Message { kind, from, tasks }) = serde_json::from_slice(payload) else {
+    pub(in crate::worker) fn handle_message(&self, network: &NodeNetwork, payload: &[u8]) {
+        let Ok(message) = serde_json::from_slice::<Message>(payload) else {
             return;
         };
 
-        match kind {
-            MessageKind::Query => {
-                let mut queries = self.queries.lock();
-                let room = MAX_PENDING_QUERIES.saturating_sub(queries.len());
-                queries.extend(
-                    tasks
-                        .into_iter()
-                        .take(room)
-                        .map(|task| ((from, task), clock::instant())),
-                );
-                drop(queries);
-                self.query_arrived.notify();
-            }
-            MessageKind::Confirmation => self.confirm(from, &tasks),
+        match message.kind {
+            MessageKind::Query => self.handle_query(message),
+            MessageKind::Confirmation => self.handle_confirmation(network, message),
         }
     }
 
-    /// Asks the nodes whose confirmations are missing, until the worker stops.
-    pub(in crate::worker) async fn send_queries(&self, agent: &Agent) {
-        let mut asked = BTreeMap::new();
-        loop {
-            self.progress
-                .wait_until(|()| !self.missing.lock().is_empty())
-                .await;
+    fn handle_query(&self, message: Message) {
+        let arrival = clock::instant();
+        let in_dns = message.in_dns.into_iter().chain(iter::repeat(false));
 
+        let mut queries = self.queries.lock();
+        let room = MAX_PENDING_QUERIES.saturating_sub(queries.len());
+        for (change, is_in_dns) in message.tasks.into_iter().zip(in_dns).take(room) {
+            queries.insert((message.from, change), Query { arrival, is_in_dns });
+        }
+        drop(queries);
+        self.query_arrived.notify();
+    }
+
+    fn handle_confirmation(&self, network: &NodeNetwork, message: Message) {
+        let from = message.from;
+        let records = message
+            .records
+            .into_iter()
+            .chain(iter::repeat_with(RecordSummary::default));
+
+        let mut confirmed = Vec::new();
+        for (change @ (task, phase), records) in message.tasks.into_iter().zip(records) {
+            if phase == PhaseChange::Starting {
+                self.overdue.lock().remove(&from);
+                if !self.is_missing(change, from) {
+                    continue;
+                }
+
+                // We keep asking meanwhile, because a record that is withdrawn may never arrive.
+                if !records.is_received(network, from, task) {
+                    self.ahead_of_records.lock().insert((from, task), records);
+                    continue;
+                }
+            }
+            confirmed.push(change);
+        }
+        self.confirm(from, &confirmed);
+    }
+
+    /// Accepts the confirmations whose records have arrived. Call this after reading gossip's tables.
+    pub(super) fn check_records(&self, network: &NodeNetwork) {
+        // `is_received` locks the tables, so it must not run under our lock.
+        let mut waiting = mem::take(&mut *self.ahead_of_records.lock());
+        waiting.retain(|&(node, task), records| {
+            let change = (task, PhaseChange::Starting);
+            if self.is_missing(change, node) && records.is_received(network, node, task) {
+                self.confirm(node, &[change]);
+            }
+            self.is_missing(change, node)
+        });
+        *self.ahead_of_records.lock() = waiting;
+    }
+
+    fn is_missing(&self, change: Change, node: NodeId) -> bool {
+        let missing = self.missing.lock();
+        missing
+            .get(&change)
+            .is_some_and(|nodes| nodes.contains(&node))
+    }
+
+    /// Asks the nodes whose confirmations are missing, until the worker stops.
+    pub(in crate::worker) async fn send_queries(&self, agent: &Agent, network: &NodeNetwork) {
+        let mut progress = self.progress.subscribe();
+        let mut asked = BTreeMap::new();
+
+        loop {
+            progress.mark_unchanged();
             let size = agent.members().len();
             let queries = self.due_queries(clock::instant(), size, &mut asked);
-            send(agent, MessageKind::Query, queries).await;
-            sleep(send_interval(size)).await;
+
+            // A large swarm lets further changes accumulate, and asks about them together.
+            let pause = batch_interval(size);
+            let has_asked = !queries.is_empty();
+            send(agent, network, MessageKind::Query, queries).await;
+            if has_asked && !pause.is_zero() {
+                sleep(pause).await;
+            }
+
+            let is_waiting = !self.missing.lock().is_empty();
+            tokio::select! {
+                () = progress.changed() => {}
+                () = sleep(QUERY_INTERVAL), if is_waiting => {}
+            }
         }
     }
 
@@ -160,17 +247,17 @@ impl Confirmations {
         &self,
         now: Instant,
         size: usize,
-        is_applied: impl Fn(Change) -> bool,
-    ) -> Vec<(NodeId, Change)> {
+        is_applied: impl Fn(Change, Query) -> bool,
+    ) -> BTreeMap<(NodeId, Change), Query> {
         // `is_applied` locks the tables, so it must not run under our lock.
-        let mut taken: Vec<_> = self.queries.lock().keys().copied().collect();
-        taken.retain(|(_, change)| is_applied(*change));
+        let mut taken = self.queries.lock().clone();
+        taken.retain(|(_, change), query| is_applied(*change, *query));
 
         let mut queries = self.queries.lock();
-        for query in &taken {
-            queries.remove(query);
+        for key in taken.keys() {
+            queries.remove(key);
         }
-        queries.retain(|_, arrival| now < *arrival + 2 * repeat_interval(size));
+        queries.retain(|_, query| now < query.arrival + 2 * repeat_interval(size));
         taken
     }
 
@@ -192,8 +279,9 @@ impl Confirmations {
             arrivals.mark_unchanged();
             tables.mark_unchanged();
 
-            let mut queries =
-                self.take_queries(clock::instant(), size, |change| is_applied(network, change));
+            let mut queries = self.take_queries(clock::instant(), size, |change, query| {
+                is_applied(network, change, query)
+            });
             if queries.is_empty() {
                 continue;
             }
@@ -205,8 +293,14 @@ impl Confirmations {
             }
 
             // Check again, because after a restart the first endpoints arrive while we wait for the pass.
-            queries.retain(|(_, task)| is_applied(network, *task));
-            send(agent, MessageKind::Confirmation, queries).await;
+            queries.retain(|(_, change), query| is_applied(network, *change, *query));
+            send(
+                agent,
+                network,
+                MessageKind::Confirmation,
+                queries.into_keys(),
+            )
+            .await;
         }
     }
 
@@ -287,26 +381,29 @@ impl Drop for Request<'_> {
     }
 }
 
-fn send_interval(nodes: usize) -> Duration {
-    QUERY_INTERVAL.max(batch_interval(nodes))
-}
-
 /// The time after which an unanswered query is sent again: 100 ms for up to 15 nodes, and 2 s for 110 or more.
 fn repeat_interval(nodes: usize) -> Duration {
     QUERY_INTERVAL.max(4 * batch_interval(nodes))
 }
 
 /// Whether the tables of this node contain the change.
-fn is_applied(network: &NodeNetwork, (task, phase): Change) -> bool {
+fn is_applied(network: &NodeNetwork, (task, phase): Change, query: Query) -> bool {
     match phase {
-        PhaseChange::Starting => network.is_known_everywhere(task),
+        PhaseChange::Starting => {
+            network.is_known_everywhere(task) && (!query.is_in_dns || network.is_discoverable(task))
+        }
         PhaseChange::Ready => network.is_ready_everywhere(task),
         PhaseChange::Draining => !network.is_ready(task),
     }
 }
 
 /// Sends each node its tasks.
-async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = (NodeId, Change)>) {
+async fn send(
+    agent: &Agent,
+    network: &NodeNetwork,
+    kind: MessageKind,
+    tasks: impl IntoIterator<Item = (NodeId, Change)>,
+) {
     let Ok(from) = agent.name().as_str().parse() else {
         return;
     };
@@ -318,16 +415,35 @@ async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = 
 
     for (node, tasks) in by_node {
         for tasks in tasks.chunks(MAX_TASKS_PER_MESSAGE) {
-            let message = serde_json::to_vec(&Message {
+            let mut message = Message {
                 kind,
                 from,
                 tasks: tasks.to_vec(),
-            });
+                in_dns: Vec::new(),
+                records: Vec::new(),
+            };
+            describe_new_tasks(&mut message, agent, network);
+
+            let message = serde_json::to_vec(&message);
             if let (Ok(to), Ok(message)) = (NodeName::new(node.as_str()), message)
                 && let Err(error) = agent.send_message(to, message.into()).await
             {
                 tracing::debug!(peer = %node, ?kind, %error, "cannot send a message about the phases of tasks");
             }
+        }
+    }
+}
+
+/// Fills in the fields that only concern the phase `Starting`.
+fn describe_new_tasks(message: &mut Message, agent: &Agent, network: &NodeNetwork) {
+    for &(task, phase) in &message.tasks {
+        let is_new = phase == PhaseChange::Starting;
+        match message.kind {
+            MessageKind::Query => message.in_dns.push(is_new && network.is_discoverable(task)),
+            MessageKind::Confirmation if is_new => message
+                .records
+                .push(RecordSummary::of_own(agent, network, task)),
+            MessageKind::Confirmation => message.records.push(RecordSummary::default()),
         }
     }
 }
@@ -354,14 +470,39 @@ mod tests {
         }
 
         for (seconds, expected) in [(3, 1), (4, 0)] {
-            confirmations.queries.lock().insert((node, change), start);
+            confirmations.queries.lock().insert(
+                (node, change),
+                Query {
+                    arrival: start,
+                    is_in_dns: false,
+                },
+            );
             let now = start + Duration::from_secs(seconds);
-            assert_eq!(confirmations.take_queries(now, 200, |_| false), []);
+            assert!(
+                confirmations
+                    .take_queries(now, 200, |_, _| false)
+                    .is_empty()
+            );
             assert_eq!(
-                confirmations.take_queries(now, 200, |_| true).len(),
+                confirmations.take_queries(now, 200, |_, _| true).len(),
                 expected
             );
         }
+    }
+
+    #[test]
+    fn the_longest_message_fits_into_a_datagram() {
+        let change = (TaskId::from_random([2; _]), PhaseChange::Starting);
+        let message = Message {
+            kind: MessageKind::Confirmation,
+            from: NodeId::from_random([1; _]),
+            tasks: vec![change; MAX_TASKS_PER_MESSAGE],
+            in_dns: Vec::new(),
+            records: vec![RecordSummary(u32::MAX, u64::MAX); MAX_TASKS_PER_MESSAGE],
+        };
+
+        // Gossip's datagrams have 1,400 bytes, including its headers and encryption.
+        assert!(serde_json::to_vec(&message).unwrap().len() <= 1340);
     }
 
     #[test]

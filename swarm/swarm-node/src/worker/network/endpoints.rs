@@ -297,6 +297,15 @@ impl EndpointIndex {
         networks.map(|interface| interface.network_id).collect()
     }
 
+    /// Whether a node has published a record of this workload.
+    pub(super) fn has_record(&self, network: NetworkId, owner: NodeId, id: TaskId) -> bool {
+        let (Some(table), Ok(owner)) = (self.tables.get(&network), NodeName::new(owner.as_str()))
+        else {
+            return false;
+        };
+        table.records().get(&owner, id.as_str()).is_some()
+    }
+
     /// Reads the records that have changed since the last call.
     pub(super) fn read(&mut self, agent: &Agent) -> Vec<RecordChange> {
         let mut changes = Vec::new();
@@ -578,7 +587,7 @@ fn not_in<'a, T: Eq, I: Ord>(
 }
 
 /// The gossip table that holds endpoint records.
-const TABLE: &str = "endpoints";
+pub(super) const TABLE: &str = "endpoints";
 
 #[cfg(test)]
 mod tests {

@@ -28,7 +28,8 @@ use tokio::{
 use super::{NodeNetwork, liveness, publish_endpoints, seeds};
 use crate::{
     clock,
-    gossip::keys,
+    errors::listen_error,
+    gossip::{check_port, keys},
     worker::{
         cluster::{ClusterWatch, GossipPublishers},
         saved,
@@ -62,19 +63,7 @@ pub(in crate::worker) async fn run(
     let first = assignments.wait_until(Option::is_some).await;
     let first = first.expect("that was the condition");
 
-    let (agent, events) = loop {
-        match start(&network, &first).await {
-            Ok(started) => break started,
-            Err(error) => {
-                let port = config.node.gossip_port;
-                if is_new_failure(first.node, &error) {
-                    tracing::warn!(port, %error, "cannot start the gossip agent; trying again every second");
-                }
-                sleep(START_RETRY_INTERVAL).await;
-            }
-        }
-    };
-
+    let (agent, events) = start_when_possible(&network, &first).await;
     if config.owns(&first) {
         withdraw_lost_workloads(&network, &agent, &first);
     }
@@ -92,12 +81,41 @@ pub(in crate::worker) async fn run(
         () = share_slowdown(&network, &agent) => {}
         () = seeds::run(&cluster, &agent) => {}
         () = liveness::run(&cluster, &publishers.absent, &network, &agent, reports) => {}
-        () = network.confirmations.send_queries(&agent) => {}
+        () = network.confirmations.send_queries(&agent, &network) => {}
         () = network.confirmations.answer_queries(&agent, &network) => {}
     }
 }
 
-async fn start(network: &NodeNetwork, assignment: &Assignment) -> io::Result<(Agent, Events)> {
+/// Keeps trying to start the agent, and publishes the reason as the node's obstacle while that fails.
+async fn start_when_possible(network: &NodeNetwork, assignment: &Assignment) -> (Agent, Events) {
+    let config = &network.config;
+    let listen = SocketAddr::new(config.addresses.control.local, config.node.gossip_port);
+
+    loop {
+        let error = match start(network, assignment, listen).await {
+            Ok(started) => {
+                network.obstacle.set_if_different(None);
+                return started;
+            }
+            Err(error) => error,
+        };
+
+        let obstacle = match check_port(listen).await {
+            Err(taken) => taken,
+            Ok(_) => listen_error(&format!("{listen} for gossip"), error),
+        };
+        network.obstacle.set_if_different(Some(obstacle));
+        sleep(START_RETRY_INTERVAL).await;
+    }
+}
+
+/// `listen` must be a specific address. With a wildcard, the routing table would pick each datagram's source
+/// and peers might not recognize it. Nothing is lost, as they only send to the advertised address.
+async fn start(
+    network: &NodeNetwork,
+    assignment: &Assignment,
+    listen: SocketAddr,
+) -> io::Result<(Agent, Events)> {
     let config = &network.config;
     let name = NodeName::new(assignment.node.as_str())
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error.to_string()))?;
@@ -107,11 +125,7 @@ async fn start(network: &NodeNetwork, assignment: &Assignment) -> io::Result<(Ag
     gossip.user_messages = true;
     gossip.max_members = MAX_MEMBERS;
 
-    // Bind to the specific address. With a wildcard, the routing table would pick each datagram's source and
-    // peers might not recognize it. Nothing is lost, as they only send to the advertised address.
-    let control = config.addresses.control;
-    let listen = SocketAddr::new(control.local, config.node.gossip_port);
-    gossip.advertise = SocketAddr::new(control.advertised, config.node.gossip_port);
+    gossip.advertise = SocketAddr::new(config.addresses.control.advertised, listen.port());
     let agent = Agent::bind(gossip, listen);
     network.gossip_thread.run(agent).await
 }
@@ -183,6 +197,7 @@ async fn follow_assignment(
             network.publish_profile(agent, &assignment);
         }
         network.read_gossip(agent);
+        network.confirmations.check_records(network);
 
         tokio::select! {
             () = assignments.changed() => {}
@@ -208,6 +223,14 @@ async fn share_slowdown(network: &NodeNetwork, agent: &Agent) {
 
 /// Joins newly assigned networks and leaves those that are no longer assigned.
 fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<NetworkId>) {
+    let assigned = assignment
+        .networks
+        .iter()
+        .map(|network| network.id.as_str());
+    if assigned.eq(joined.iter().map(NetworkId::as_str)) {
+        return;
+    }
+
     let desired = assignment
         .networks
         .iter()
@@ -223,22 +246,16 @@ fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<N
     *joined = desired;
 }
 
-/// Enables the data plane once remote endpoints have had time to arrive, then dispatches messages from peers.
-async fn handle_events(
-    network: &NodeNetwork,
-    assignment: &Assignment,
-    mut events: Events,
-    reports: mpsc::Sender<NodeId>,
-    probes: mpsc::Sender<port_probes::Message>,
-    duplicates: &Duplicates,
-) {
+/// Enables the data plane once remote endpoints have had time to arrive.
+///
+/// After a restart our tables are empty. Programming the kernel from them would delete the entries of all remote
+/// endpoints and interrupt running workloads, so this waits for a peer first.
+async fn enable_data_plane(network: &NodeNetwork, assignment: &Assignment, events: &mut Events) {
     let has_peers = assignment
         .nodes
         .iter()
         .any(|peer| !peer.down && peer.id != assignment.node);
 
-    // After a restart our tables are empty. Programming the kernel from them would delete the entries of all
-    // remote endpoints and interrupt running workloads, so wait for a peer first.
     if has_peers {
         let _ = timeout(PEER_TIMEOUT, async {
             while let Some(event) = events.recv().await {
@@ -252,6 +269,21 @@ async fn handle_events(
 
     sleep(TABLE_SYNC_TIME).await;
     network.enable();
+}
+
+/// Enables the data plane, then dispatches messages from peers.
+async fn handle_events(
+    network: &NodeNetwork,
+    assignment: &Assignment,
+    mut events: Events,
+    reports: mpsc::Sender<NodeId>,
+    probes: mpsc::Sender<port_probes::Message>,
+    duplicates: &Duplicates,
+) {
+    // That of a new node is enabled with its first assignment.
+    if !network.is_enabled() {
+        enable_data_plane(network, assignment, &mut events).await;
+    }
 
     while let Some(event) = events.recv().await {
         if let Event::Message { payload } = event {
@@ -262,7 +294,7 @@ async fn handle_events(
             } else if let Ok(probe) = serde_json::from_slice(&payload) {
                 let _ = probes.try_send(probe);
             } else {
-                network.confirmations.handle_message(&payload);
+                network.confirmations.handle_message(network, &payload);
             }
         } else if let Event::NameProbed { from } = event {
             duplicates.record(assignment.node, from.ip());

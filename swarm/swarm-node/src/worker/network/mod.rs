@@ -17,6 +17,7 @@ pub(crate) mod host_routes;
 pub(super) mod introduction;
 pub(super) mod liveness;
 mod profiles;
+mod record_summary;
 pub(super) mod release_acks;
 pub(super) mod retries;
 pub(super) mod saved_endpoints;
@@ -40,7 +41,7 @@ use overlay_dataplane::{DataPlaneFailure, FailedObject};
 use overlay_gossip::tokio::Agent;
 use swarm_io::{Lock, LockGuard, OwnThread, Publisher, Subscriber, blocking};
 use swarm_state::{
-    Assignment, NetworkId, NodeId, TaskId,
+    Assignment, NetworkId, NodeId, RequestError, TaskId,
     worker::{AbsentMembers, join_batch_interval},
 };
 use tokio::{sync::Notify, time::sleep_until};
@@ -81,6 +82,8 @@ pub(crate) struct NodeNetwork {
     new_profiles: Notify,
     /// Whether the data plane may change the kernel.
     is_enabled: Publisher<bool>,
+    /// Why the gossip agent cannot start.
+    obstacle: Publisher<Option<RequestError>>,
 }
 
 /// An adopted workload could not be added to the data plane, whose first pass would then remove its interfaces.
@@ -150,6 +153,7 @@ impl NodeNetwork {
             changes: Publisher::default(),
             new_profiles: Notify::new(),
             is_enabled: Publisher::new(false),
+            obstacle: Publisher::default(),
         })
     }
 
@@ -174,6 +178,16 @@ impl NodeNetwork {
 
     pub(crate) fn watch_enabled(&self) -> Subscriber<bool> {
         self.is_enabled.subscribe()
+    }
+
+    /// What keeps this node from connecting workloads until the operator removes it, such as another program
+    /// on the gossip port. The data plane of a restarted node stays paused for as long as there is one.
+    pub(crate) fn obstacle(&self) -> Option<RequestError> {
+        self.obstacle.get()
+    }
+
+    pub(crate) fn watch_obstacle(&self) -> Subscriber<Option<RequestError>> {
+        self.obstacle.subscribe()
     }
 
     pub(super) async fn wait_until_enabled(&self) {
@@ -569,6 +583,19 @@ impl NodeNetwork {
 }
 
 impl Described {
+    /// The networks in which a workload meets others directly, which leaves out the ingress network.
+    fn shared_networks(&self, id: TaskId) -> Vec<NetworkId> {
+        let mut assigned = self
+            .assignment
+            .iter()
+            .flat_map(|assignment| &assignment.networks);
+        let ingress = assigned.find(|network| network.ingress);
+
+        let mut networks = self.endpoints.networks_of(id);
+        networks.retain(|network| Some(*network) != ingress.map(|ingress| ingress.id));
+        networks
+    }
+
     fn apply_profiles(&mut self, state: &mut State, config: &WorkerConfig) {
         if let Some(assignment) = &self.assignment
             && mem::take(&mut self.has_new_profiles)

@@ -1,12 +1,12 @@
-use futures_util::FutureExt;
-use overlay_dataplane::AccessPolicy;
+use std::{net::IpAddr, path::Path};
+
 use overlay_gossip::{NodeName, Profile, Record};
 use serde_json::json;
 use swarm_io::addresses::{MappedAddr, NodeAddresses};
 use swarm_state::{NetworkId, ServiceId, worker::PeerState};
 
-use super::{discovery::Discovery, introduction::introduce, *};
-use crate::{config::NodeConfig, worker::cluster::ClusterWatch};
+use super::{discovery::Discovery, *};
+use crate::config::NodeConfig;
 
 /// A worker that knows all gossip keys can publish records with any key.
 #[test]
@@ -266,34 +266,6 @@ fn only_the_tasks_of_a_removed_service_that_may_have_started_are_draining() {
     }
 }
 
-#[test]
-#[tokio::main(flavor = "current_thread")]
-async fn a_new_client_waits_to_be_known_only_beside_a_protected_server_outside_the_ingress_network()
-{
-    let gossip = overlay_gossip::Config::new(NodeName::new("a").unwrap(), Profile::Fast);
-    let loopback = ([127, 0, 0, 1], 0).into();
-    let (agent, _events) = Agent::bind(gossip, loopback).await.unwrap();
-    let protected = AccessPolicy::default().allow_from("web:80".parse().unwrap());
-
-    for (access, is_ingress, has_to_wait) in [
-        (protected.clone(), false, true),
-        (protected, true, false),
-        (AccessPolicy::default(), false, false),
-    ] {
-        let swarm = Swarm::new();
-        let mut assignment = swarm.assignment();
-        Arc::make_mut(&mut assignment.services[0]).access = access;
-        assignment.networks[0].ingress = is_ingress;
-        let assignment = Arc::new(assignment);
-        swarm.network.set_assignment(&assignment);
-
-        let (cluster, publishers) = ClusterWatch::new(Some(assignment));
-        publishers.gossip.agent.set(Some(agent.clone()));
-        let introduced = introduce(&cluster, &swarm.network, swarm.web).now_or_never();
-        assert_eq!(introduced.is_none(), has_to_wait);
-    }
-}
-
 /// One node, whose data plane stays paused, so the kernel is not changed.
 struct Swarm {
     network: NodeNetwork,
@@ -309,23 +281,7 @@ impl Swarm {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let node = NodeId::from_random([1; 16]);
-        let addr = MappedAddr::own([192, 0, 2, 1].into());
-        let config = WorkerConfig {
-            installed: swarm_state::InstalledVersion::current(swarm_state::Timestamp::default()),
-            moved: None,
-            node: NodeConfig {
-                is_test_node: true,
-                ..NodeConfig::new(dir.path())
-            },
-            addresses: NodeAddresses {
-                control: addr,
-                data_path: addr,
-                listen: (addr.local, 2377).into(),
-                port: 2377,
-            },
-            swarm_networks: Vec::new(),
-        };
-
+        let config = config(dir.path(), [192, 0, 2, 1].into());
         let network = NodeNetwork::start_blocking(&config, node).unwrap();
 
         let swarm = Self {
@@ -371,6 +327,26 @@ impl Swarm {
                 .map(|(id, endpoint)| (id.as_str().parse().unwrap(), endpoint.phase))
                 .collect()
         })
+    }
+}
+
+/// A test node at this address.
+pub(super) fn config(data_dir: &Path, addr: IpAddr) -> WorkerConfig {
+    let addr = MappedAddr::own(addr);
+    WorkerConfig {
+        installed: swarm_state::InstalledVersion::current(swarm_state::Timestamp::default()),
+        moved: None,
+        node: NodeConfig {
+            is_test_node: true,
+            ..NodeConfig::new(data_dir)
+        },
+        addresses: NodeAddresses {
+            control: addr,
+            data_path: addr,
+            listen: (addr.local, 2377).into(),
+            port: 2377,
+        },
+        swarm_networks: Vec::new(),
     }
 }
 
