@@ -12,7 +12,7 @@ use super::batch::{Action, Batch, Op};
 use super::error::NftError;
 use super::messages::Request;
 use super::observed::Observed;
-use super::plan::{plan, plan_update};
+use super::plan::{plan, plan_table_update, plan_update};
 use super::ruleset::{Ruleset, TableKey};
 use super::uapi::*;
 use crate::netlink::{
@@ -98,8 +98,7 @@ impl Nft {
     /// # Errors
     /// See [`Nft::open`] and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> Result<Self, NftError> {
-        netns
-            .run(Self::open)
+        crate::netns::visit(netns, Self::open)
             .map_err(|error| NftError::new("enter the network namespace", error))?
             .map(Self::with_read_limit)
     }
@@ -218,13 +217,30 @@ impl Nft {
     /// [`NftError::Busy`] if anyone else has changed the ruleset since the last call, in which case
     /// you should fall back to [`reconcile`](Self::reconcile). See also [`apply`](Self::apply).
     pub fn update(&mut self, from: &Ruleset, to: &Ruleset) -> Result<Report, NftError> {
+        self.apply_unless_changed(plan_update(from, to)?)
+    }
+
+    /// Like [`update`](Self::update), but also creates and deletes the tables and sets that only one of the
+    /// rulesets has. It takes the [changes of fragments](super::Fragments::take_changes).
+    ///
+    /// # Errors
+    /// See [`update`](Self::update).
+    pub fn update_tables(&mut self, from: &Ruleset, to: &Ruleset) -> Result<Report, NftError> {
+        let add_table = Action::AddTable {
+            owner: self.owner.clone(),
+            protected: self.protect,
+        };
+        self.apply_unless_changed(plan_table_update(from, to, &add_table)?)
+    }
+
+    fn apply_unless_changed(&mut self, ops: Vec<Op>) -> Result<Report, NftError> {
         let batch = Batch {
-            ops: plan_update(from, to)?,
+            ops,
             generation: self.known_generation,
         };
 
-        // The kernel checks the generation too, but only if we know one and have something to send.
-        if !self.is_unchanged()? {
+        // The kernel checks the generation, but only if we know one and have something to send.
+        if (batch.is_empty() || batch.generation.is_none()) && !self.is_unchanged()? {
             return Err(NftError::Busy {
                 operation: APPLY.to_owned(),
             });

@@ -6,7 +6,8 @@
 //!   Nft::observe ───────┘
 //! ```
 //!
-//! [`Nft::reconcile`] runs all three steps, of which [`plan()`] is a pure function.
+//! [`Nft::reconcile`] runs all three steps, of which [`plan()`] is a pure function. A large ruleset that changes
+//! often is better kept as [`Fragments`], whose changes are applied without reading anything.
 //!
 //! Every table is tagged in the kernel with its owner, and every set and rule with a fingerprint.
 //! This lets a restarted process pick up its own tables while leaving everyone else's alone.
@@ -33,6 +34,7 @@ mod fingerprint;
 mod firewall_defaults;
 pub(crate) mod foreign_verdict;
 mod forwarding;
+mod fragments;
 mod handle;
 mod instruction;
 mod messages;
@@ -54,6 +56,7 @@ pub use counters::Counter;
 pub use error::NftError;
 pub use expression::{Expression, MapRef};
 pub use field::{Field, WritableField};
+pub use fragments::Fragments;
 pub use handle::{Nft, Report};
 pub use observed::Observed;
 pub use plan::{PlanError, plan};

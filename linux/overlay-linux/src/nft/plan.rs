@@ -87,6 +87,7 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
             key,
             table,
             current,
+            has_all_chains: true,
             stages: &mut stages,
         };
         table_plan.run()?;
@@ -106,23 +107,10 @@ pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanE
     let mut stages = Stages::default();
 
     for (table, set) in set_names(from).union(&set_names(to)) {
-        let current = changed_elements(from, to, table, set)?
-            .into_iter()
-            .map(|element| (element.key, element.data))
-            .collect();
-        let mut elements = changed_elements(to, from, table, set)?;
-        let keys = difference(&current, &mut elements);
-
-        if !keys.is_empty() {
-            let set = set.clone();
-            let action = Action::DeleteElements { set, keys };
-            stages.remove_references.push(Op::new(table, action));
-        }
-        if !elements.is_empty() {
-            let set = set.clone();
-            let action = Action::AddElements { set, elements };
-            stages.add_elements.push(Op::new(table, action));
-        }
+        let [old, new] = [from, to].map(|ruleset| ruleset.tables.get(table)?.sets.get(set));
+        stages
+            .update_elements(table, set, old, new)
+            .map_err(|source| set_error(table, set, source))?;
     }
 
     let empty = Table::default();
@@ -133,9 +121,47 @@ pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanE
             key,
             table: to.tables.get(key).unwrap_or(&empty),
             current: &ObservedTable::default(),
+            has_all_chains: true,
             stages: &mut stages,
         };
-        table_plan.update_chains(&present.chains)?;
+        table_plan.update_chains(&present.chains, &BTreeSet::new())?;
+    }
+
+    Ok(stages.in_order())
+}
+
+/// Like [`plan_update`], but also creates and deletes the tables and sets that only one side has.
+pub(super) fn plan_table_update(
+    from: &Ruleset,
+    to: &Ruleset,
+    add_table: &Action,
+) -> Result<Vec<Op>, PlanError> {
+    let mut stages = Stages::default();
+    for key in from
+        .tables
+        .keys()
+        .filter(|key| !to.tables.contains_key(key))
+    {
+        stages.tables.push(Op::new(key, Action::DeleteTable));
+    }
+
+    let empty = Table::default();
+    for (key, table) in &to.tables {
+        if !from.tables.contains_key(key) {
+            check_name(&key.name)?;
+            stages.tables.push(Op::new(key, add_table.clone()));
+        }
+
+        let present = from.tables.get(key).unwrap_or(&empty);
+        let mut table_plan = TablePlan {
+            key,
+            table,
+            current: &ObservedTable::default(),
+            has_all_chains: false,
+            stages: &mut stages,
+        };
+        let deleted_sets = table_plan.update_sets(&present.sets)?;
+        table_plan.update_chains(&present.chains, &deleted_sets)?;
     }
 
     Ok(stages.in_order())
@@ -151,34 +177,30 @@ fn set_names(ruleset: &Ruleset) -> BTreeSet<(TableKey, String)> {
     names
 }
 
-/// The encoded elements that a set has in `ruleset` but not in `other`.
+/// The encoded elements that `set` has but `other` has not.
 fn changed_elements(
-    ruleset: &Ruleset,
-    other: &Ruleset,
-    table: &TableKey,
-    set: &str,
-) -> Result<Vec<EncodedElement>, PlanError> {
-    let [Some(definition), other] =
-        [ruleset, other].map(|ruleset| ruleset.tables.get(table)?.sets.get(set))
-    else {
+    set: Option<&Set>,
+    other: Option<&Set>,
+) -> Result<Vec<EncodedElement>, CompileError> {
+    let Some(set) = set.filter(|set| other != Some(set)) else {
         return Ok(Vec::new());
     };
-    if other == Some(definition) {
-        return Ok(Vec::new());
-    }
 
-    let mut changed = definition.clone();
+    let mut changed = set.clone();
     if let Some(other) = other {
         changed
             .elements
             .retain(|key, data| other.elements.get(key) != Some(data));
     }
+    encode_elements(&changed)
+}
 
-    encode_elements(&changed).map_err(|source| PlanError::Set {
+fn set_error(table: &TableKey, set: &str, source: CompileError) -> PlanError {
+    PlanError::Set {
         table: table.clone(),
         set: set.to_owned(),
         source,
-    })
+    }
 }
 
 /// The operations of all tables by stage. References are removed before their targets and added
@@ -196,6 +218,34 @@ struct Stages {
 }
 
 impl Stages {
+    /// Plans the difference between two versions of a set's elements.
+    fn update_elements(
+        &mut self,
+        table: &TableKey,
+        name: &str,
+        from: Option<&Set>,
+        to: Option<&Set>,
+    ) -> Result<(), CompileError> {
+        let current = changed_elements(from, to)?
+            .into_iter()
+            .map(|element| (element.key, element.data))
+            .collect();
+        let mut elements = changed_elements(to, from)?;
+        let keys = difference(&current, &mut elements);
+
+        if !keys.is_empty() {
+            let set = name.to_owned();
+            let action = Action::DeleteElements { set, keys };
+            self.remove_references.push(Op::new(table, action));
+        }
+        if !elements.is_empty() {
+            let set = name.to_owned();
+            let action = Action::AddElements { set, elements };
+            self.add_elements.push(Op::new(table, action));
+        }
+        Ok(())
+    }
+
     fn in_order(self) -> Vec<Op> {
         let Self {
             tables,
@@ -215,7 +265,9 @@ impl Stages {
             add_rules,
             activate,
         ]
-        .concat()
+        .into_iter()
+        .flatten()
+        .collect()
     }
 }
 
@@ -223,6 +275,8 @@ struct TablePlan<'a> {
     key: &'a TableKey,
     table: &'a Table,
     current: &'a ObservedTable,
+    /// Whether `table` has every chain that a rule may call. If not, only the kernel can check that.
+    has_all_chains: bool,
     stages: &'a mut Stages,
 }
 
@@ -232,11 +286,9 @@ impl TablePlan<'_> {
         let mut replaced = BTreeSet::new();
         for (name, set) in &self.table.sets {
             check_name(name)?;
-            let is_replaced = self.plan_set(name, set).map_err(|source| PlanError::Set {
-                table: self.key.clone(),
-                set: name.clone(),
-                source,
-            })?;
+            let is_replaced = self
+                .plan_set(name, set)
+                .map_err(|source| set_error(self.key, name, source))?;
             if is_replaced {
                 replaced.insert(name.clone());
             }
@@ -264,13 +316,54 @@ impl TablePlan<'_> {
         Ok(())
     }
 
-    /// Replaces the chains that differ from those in the kernel.
-    fn update_chains(&mut self, present: &BTreeMap<String, Chain>) -> Result<(), PlanError> {
+    /// Creates, deletes and recreates sets. Returns the names of those that the kernel does not keep.
+    fn update_sets(
+        &mut self,
+        present: &BTreeMap<String, Set>,
+    ) -> Result<BTreeSet<String>, PlanError> {
+        let desired = &self.table.sets;
+
+        let mut deleted = BTreeSet::new();
+        for (name, set) in present {
+            if !desired
+                .get(name)
+                .is_some_and(|wanted| wanted.has_same_definition(set))
+            {
+                let op = self.op(Action::DeleteSet { set: name.clone() });
+                self.stages.delete.push(op);
+                deleted.insert(name.clone());
+            }
+        }
+
+        for (name, set) in desired {
+            let kept = present.get(name).filter(|_| !deleted.contains(name));
+            let planned = match kept {
+                Some(kept) => self
+                    .stages
+                    .update_elements(self.key, name, Some(kept), Some(set)),
+                None => {
+                    check_name(name)?;
+                    self.plan_set(name, set).map(drop)
+                }
+            };
+            planned.map_err(|source| set_error(self.key, name, source))?;
+        }
+        Ok(deleted)
+    }
+
+    /// Replaces the chains that differ from those in the kernel, or that use one of the deleted sets.
+    fn update_chains(
+        &mut self,
+        present: &BTreeMap<String, Chain>,
+        deleted_sets: &BTreeSet<String>,
+    ) -> Result<(), PlanError> {
         let desired = &self.table.chains;
 
+        let mut unchanged = BTreeSet::new();
         for (name, chain) in present {
             let wanted = desired.get(name);
-            if wanted == Some(chain) {
+            if wanted == Some(chain) && !self.uses_any(name, deleted_sets)? {
+                unchanged.insert(name);
                 continue;
             }
 
@@ -289,7 +382,7 @@ impl TablePlan<'_> {
 
         for (name, chain) in desired {
             let existing = present.get(name);
-            if existing == Some(chain) {
+            if unchanged.contains(name) {
                 continue;
             }
 
@@ -305,6 +398,16 @@ impl TablePlan<'_> {
         }
 
         Ok(())
+    }
+
+    fn uses_any(&self, chain: &str, sets: &BTreeSet<String>) -> Result<bool, PlanError> {
+        if sets.is_empty() {
+            return Ok(false);
+        }
+        let programs = self.compile_chain(chain)?;
+        Ok(programs
+            .iter()
+            .any(|program| !program.named_sets.is_disjoint(sets)))
     }
 
     /// Plans one set. Returns whether it is recreated, in which case the rules that use it must be too.
@@ -362,7 +465,7 @@ impl TablePlan<'_> {
     fn check_chain(&self, verdict: &Verdict) -> Result<(), CompileError> {
         match verdict {
             Verdict::Jump(chain) | Verdict::Goto(chain)
-                if !self.table.chains.contains_key(chain) =>
+                if self.has_all_chains && !self.table.chains.contains_key(chain) =>
             {
                 Err(CompileError::NoChain {
                     chain: chain.clone(),

@@ -152,6 +152,14 @@ impl Table {
         self.sets.insert(name.into(), set);
         self
     }
+
+    /// Adds a set or map, or only its elements if the table has one of that name.
+    pub fn extend_set(&mut self, name: impl Into<String>, mut set: Set) -> &mut Self {
+        let mut elements = std::mem::take(&mut set.elements);
+        let present = self.sets.entry(name.into()).or_insert(set);
+        present.elements.append(&mut elements);
+        self
+    }
 }
 
 /// A list of rules, evaluated in order.
@@ -368,8 +376,7 @@ impl Set {
     /// Sets the [`size`](Self::size) to a power of two with room for the current elements. The kernel then
     /// uses a hash table that cannot grow, which is faster.
     ///
-    /// A set whose size changes has to be recreated, which resets its counters and takes
-    /// [`Nft::reconcile`](super::Nft::reconcile).
+    /// A set whose size changes has to be recreated, which resets its counters.
     #[must_use]
     pub fn with_fixed_size(mut self) -> Self {
         let size = self.elements.len().next_power_of_two().max(256);
@@ -398,6 +405,15 @@ impl Set {
         self.elements
             .insert(key.into(), ElementData::Verdict(verdict));
         self
+    }
+
+    /// Whether the two differ at most in their elements.
+    pub(super) fn has_same_definition(&self, other: &Self) -> bool {
+        self.key == other.key
+            && self.data == other.data
+            && self.size == other.size
+            && self.has_counters == other.has_counters
+            && self.timeout == other.timeout
     }
 
     fn new(key: Vec<Type>, data: SetData) -> Self {

@@ -1,6 +1,7 @@
 //! Rulesets in the kernel, compared with the output of `nft list ruleset`.
 
 mod changes;
+mod fragments;
 mod listing;
 mod other_programs;
 mod rulesets;
