@@ -4,7 +4,11 @@
 mod departures;
 mod ledger;
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
 
 use overlay_linux::nft::{Nft, NftError};
 
@@ -37,13 +41,12 @@ impl ConnectionMap {
     /// The counters are read at least this often, so that none expires unseen.
     pub(crate) const READ_INTERVAL: Duration = Duration::from_secs(tally::TIMEOUT.as_secs() / 3);
 
-    /// Reads the counters of the host and of all workloads. Blocks the calling thread.
-    pub(crate) fn read(&mut self, topology: &Topology) -> Vec<Increase> {
+    /// Reads the counters of the host and of the namespaces with these inodes. Blocks the calling thread.
+    pub(crate) fn read(&mut self, topology: &Topology, inodes: &BTreeSet<u64>) -> Vec<Increase> {
         let host = &topology.host_netns;
-        let workloads = topology
-            .namespaces
-            .values()
-            .map(|namespace| &namespace.netns);
+        let workloads = inodes
+            .iter()
+            .filter_map(|inode| Some(&topology.namespaces.get(inode)?.netns));
 
         // Drop the readings of namespaces that are gone, because the kernel reuses their inode numbers.
         self.counted
@@ -66,12 +69,13 @@ impl ConnectionMap {
         increases
     }
 
-    /// Notes the addresses that a pass releases. Returns whether it gives one to another peer, in which
-    /// case the counters must be read first, because they only know the address.
-    pub(crate) fn note_owners(&mut self, before: &Tables, after: &Tables) -> bool {
-        let mut is_reused = false;
+    /// Notes the addresses that a pass releases. Returns the networks in which it gives one to another peer.
+    /// Their counters must be read first, because they only know the address.
+    pub(crate) fn note_owners(&mut self, before: &Tables, after: &Tables) -> BTreeSet<NetworkId> {
+        let mut with_reuse = BTreeSet::new();
         let none = Members::default();
-        for (network, old) in &before.members {
+        for network in before.members.changed_keys(&after.members) {
+            let old = before.members.get(network).unwrap_or(&none);
             let new = after.members.get(network).unwrap_or(&none);
             let changed = old.changed_keys(new);
 
@@ -84,17 +88,18 @@ impl ConnectionMap {
             for key in &changed {
                 if let Some(member) = new.get(key)
                     && let Some(former) = self.released.get(&(network.clone(), key.0))
+                    && *former != member.peer
                 {
-                    is_reused |= *former != member.peer;
+                    with_reuse.insert(network.clone());
                 }
             }
         }
-        is_reused
+        with_reuse
     }
 
     /// Call this once a [`read`](Self::read) has been recorded, since former owners then have their due.
-    pub(crate) fn forget_released(&mut self) {
-        self.released.clear();
+    pub(crate) fn forget_released(&mut self, was_read: impl Fn(&NetworkId) -> bool) {
+        self.released.retain(|(network, _), _| !was_read(network));
     }
 
     /// Takes a final reading of the host's counters, and deletes those of departed ports and workloads.
@@ -298,19 +303,21 @@ mod tests {
                 peer: Peer::Service(id.into()),
                 service_name: None,
             });
-            let mut tables = Tables::default();
-            let members = tables.members.entry("net".into()).or_default();
+            let mut members = Members::default();
             members.set(([10, 0, 0, 5].into(), MacAddr::ZERO), member.map(Arc::new));
-            tables
+            Tables {
+                members: [("net".into(), members)].into(),
+                ..Tables::default()
+            }
         });
 
         let mut map = ConnectionMap::default();
-        assert!(!map.note_owners(&job, &free));
-        assert!(!map.note_owners(&free, &job));
-        assert!(map.note_owners(&free, &idle));
+        assert_eq!(map.note_owners(&job, &free).len(), 0);
+        assert_eq!(map.note_owners(&free, &job).len(), 0);
+        assert_eq!(map.note_owners(&free, &idle).len(), 1);
 
-        map.forget_released();
-        assert!(!map.note_owners(&free, &idle));
-        assert!(map.note_owners(&idle, &job));
+        map.forget_released(|_| true);
+        assert_eq!(map.note_owners(&free, &idle).len(), 0);
+        assert_eq!(map.note_owners(&idle, &job).len(), 1);
     }
 }

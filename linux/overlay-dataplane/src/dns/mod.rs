@@ -26,6 +26,7 @@ mod upstream;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -100,6 +101,17 @@ struct RunningServer {
 }
 
 impl ServerId {
+    const fn all_in(namespace: u64) -> RangeInclusive<Self> {
+        let [first, last] = [Ipv4Addr::UNSPECIFIED, Ipv4Addr::BROADCAST];
+        Self {
+            namespace,
+            addr: first,
+        }..=Self {
+            namespace,
+            addr: last,
+        }
+    }
+
     /// The name under which the keeper holds one of this server's sockets. The inode is a safe key
     /// because a held socket keeps its namespace alive, so the number cannot be reused.
     fn socket_name(self, kind: &str) -> String {
@@ -123,10 +135,11 @@ impl DnsServers {
         host::follow(self.host_servers.clone(), pace.rounds(Pace::LONG_ROUND))
     }
 
-    /// Runs a server in `tasks` for each of these clients, and stops all others. A server that has
-    /// panicked is started again.
+    /// Runs a server in `tasks` for each of a namespace's clients, and stops its other servers. A
+    /// server that has panicked is started again.
     pub(crate) fn update(
         &mut self,
+        namespace: u64,
         clients: BTreeMap<ServerId, DnsClient>,
         config: &Config,
         tasks: &mut JoinSet<()>,
@@ -134,7 +147,10 @@ impl DnsServers {
         resolver: impl Fn(ServerId) -> Arc<server::Resolver>,
     ) {
         self.running
-            .retain(|id, server| clients.contains_key(id) && !server.task.is_finished());
+            .extract_if(ServerId::all_in(namespace), |id, server| {
+                !clients.contains_key(id) || server.task.is_finished()
+            })
+            .for_each(drop);
 
         for (id, client) in clients {
             if let Some(server) = self.running.get_mut(&id) {
@@ -168,8 +184,7 @@ impl DnsServers {
 
     /// A namespace can have several servers, but they do not multiply its limits.
     fn limits_of(&self, namespace: u64) -> Arc<Limits> {
-        let mut servers = self.running.iter();
-        match servers.find(|(id, _)| id.namespace == namespace) {
+        match self.running.range(ServerId::all_in(namespace)).next() {
             Some((_, server)) => Arc::clone(&server.limits),
             None => Arc::new(Limits::new(&self.dedicated_ports)),
         }

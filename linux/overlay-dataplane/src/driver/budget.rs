@@ -26,7 +26,7 @@ impl Budget {
         balanced: None,
     };
 
-    /// For updates that no caller waits for: 10 % of the time. The delay is short, because such an
+    /// For news of other hosts that no caller waits for: 10 % of the time. The delay is short, because such an
     /// update may take a failed host out of the load balancers.
     pub(crate) const UPDATES: Self = Self {
         divisor: 10,

@@ -3,7 +3,7 @@
 //!
 //! | cause | the pass reads |
 //! |---|---|
-//! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass |
+//! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass, and is skipped if there are none |
 //! | the kernel announces a change by another program | the links, and the rules if they have changed |
 //! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; without changes [mostly nothing](crate::driver::check_schedule) |
 
@@ -19,12 +19,14 @@ pub(crate) mod lock;
 mod passes;
 mod probes;
 pub(crate) mod reconciler;
+mod reports;
 mod sampling;
 mod tasks;
 mod twin_probing;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    mem,
     net::IpAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
@@ -44,11 +46,11 @@ use tokio::{
 use self::{
     budget::Budget, check_schedule::CheckSchedule, kept_sockets::KeeperFailure,
     kernel_changes::KernelChanges, lock::NamespaceLock, passes::Passes, reconciler::Reconciler,
-    tasks::Tasks,
+    reports::Reports, tasks::Tasks,
 };
 use crate::{
     Config, Connections, DataPlaneFailure, FailedObject, HostId, Report, State, Tunnel,
-    connections::{ConnectionMap, Departures},
+    connections::{ConnectionMap, Departures, Increase},
     dns::DnsServers,
     health::{
         echo::EchoRequest, host::HostProblems, samples::PeerStatus, stats::Counters,
@@ -57,6 +59,7 @@ use crate::{
     kernel::{fast_path::Accelerator, stale_flows::StaleFlows, tunnel_traffic::TunnelTraffic},
     model::topology::{DesiredState, Topology},
     pace::Pace,
+    state::Versions,
     user_plane::{UserPlaneHandle, seal_session::SealSession},
 };
 
@@ -162,61 +165,74 @@ impl Shared {
 
     /// Reads the kernel's connection counters and returns the totals. Blocks.
     pub(crate) fn read_connections(&self) -> Vec<Connections> {
-        let mut map = self
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut map = self.connections();
         let topology = self.topology.borrow().clone();
 
         if let Some(topology) = topology {
-            let increases = map.read(&topology);
-
-            // Take the state lock in short batches, because it holds up updates and the DNS queries
-            // queued behind them.
+            let increases = map.read(&topology, &topology.namespaces.keys().copied().collect());
             map.expire();
-            for batch in increases.chunks(CONNECTIONS_PER_LOCK) {
-                map.record(batch, &self.read_state(), &topology);
-            }
+            self.record_connections(&mut map, &increases, &topology);
         }
-        map.forget_released();
+        map.forget_released(|_| true);
         map.totals()
+    }
+
+    fn connections(&self) -> MutexGuard<'_, ConnectionMap> {
+        self.connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record_connections(
+        &self,
+        map: &mut ConnectionMap,
+        increases: &[Increase],
+        topology: &Topology,
+    ) {
+        // Take the state lock in short batches, because it holds up updates and the DNS queries
+        // queued behind them.
+        for batch in increases.chunks(CONNECTIONS_PER_LOCK) {
+            map.record(batch, &self.read_state(), topology);
+        }
     }
 
     /// Credits the owners of addresses with their connections, before a pass gives the addresses to others.
     fn settle_counters(&self, before: &DesiredState, after: &DesiredState) {
         // A namespace takes its counters with it, and an audit must not miss a short job.
-        let loses_audit = before.topology.workloads.iter().any(|(id, workload)| {
-            !workload.audited_access.is_open() && !after.topology.workloads.contains_key(id)
-        });
+        let topology = &before.topology;
+        let mut inodes: BTreeSet<u64> = after
+            .topology
+            .removed_workloads(topology)
+            .filter(|workload| !workload.audited_access.is_open())
+            .map(|workload| workload.netns.inode())
+            .collect();
 
         // Most passes need not wait for a reading that is in progress.
-        if !loses_audit && before.tables.members == after.tables.members {
+        if inodes.is_empty() && before.tables.members == after.tables.members {
             return;
         }
 
-        let is_reused = self
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .note_owners(&before.tables, &after.tables);
-        if is_reused || loses_audit {
-            self.read_connections();
+        let mut map = self.connections();
+        let with_reuse = map.note_owners(&before.tables, &after.tables);
+        inodes.extend(
+            with_reuse
+                .iter()
+                .flat_map(|network| topology.namespaces_in(network)),
+        );
+        if !inodes.is_empty() {
+            let increases = map.read(topology, &inodes);
+            self.record_connections(&mut map, &increases, topology);
+        }
+        if !with_reuse.is_empty() {
+            map.forget_released(|network| with_reuse.contains(network));
         }
     }
 
     /// Moves the counts of removed ports and workloads from the kernel to the totals.
     fn retire_counters(&self, nft: &mut Nft, departures: &Departures, topology: &Topology) {
-        let mut map = self
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-
+        let mut map = self.connections();
         match map.retire(nft, departures, topology) {
-            Ok(increases) => {
-                for batch in increases.chunks(CONNECTIONS_PER_LOCK) {
-                    map.record(batch, &self.read_state(), topology);
-                }
-            }
+            Ok(increases) => self.record_connections(&mut map, &increases, topology),
             Err(error) => tracing::debug!(%error, "leaving stale connection counters to expire"),
         }
     }
@@ -249,7 +265,7 @@ pub(crate) async fn run(
 ) {
     let mut driver = Driver {
         requests,
-        reports,
+        reports: Reports::new(reports),
         lock,
         tasks: Tasks::default(),
         waiting: Vec::new(),
@@ -265,7 +281,7 @@ pub(crate) async fn run(
         schedule: CheckSchedule::new(),
         clock_checks: shared.pace.rounds(Pace::ROUND / 2),
         dns_servers: DnsServers::new(&shared.keeper, Arc::<Shared>::clone(&shared)),
-        dns_version: 0,
+        dns_versions: Versions::default(),
         passes: None,
         shared,
     };
@@ -277,7 +293,7 @@ pub(crate) async fn run(
 struct Driver<'a> {
     shared: Arc<Shared>,
     requests: mpsc::UnboundedReceiver<Request>,
-    reports: &'a watch::Sender<Arc<Report>>,
+    reports: Reports<'a>,
     lock: &'a NamespaceLock,
     tasks: Tasks,
     /// Callers of `sync` that are waiting for the next pass.
@@ -292,8 +308,8 @@ struct Driver<'a> {
     /// A host that was restored from a snapshot reuses nonces until it notices that its clock has jumped.
     clock_checks: Interval,
     dns_servers: DnsServers,
-    /// The topology version that `dns_servers` reflects.
-    dns_version: u64,
+    /// The description that `dns_servers` reflects.
+    dns_versions: Versions,
     /// `None` before the first pass, and after a panic in one.
     passes: Option<Passes>,
 }
@@ -347,7 +363,7 @@ impl Driver<'_> {
             if cause == Cause::Timer && self.tasks.take_panics() {
                 self.start_tasks();
                 // The task that panicked may have been a DNS server, so have those checked too.
-                self.dns_version = 0;
+                self.dns_versions.forget();
             } else if cause == Cause::Timer && self.can_skip_check().await {
                 self.next_check = Instant::now()
                     + self.shared.config.check_interval * self.shared.pace.slowdown();
@@ -359,10 +375,11 @@ impl Driver<'_> {
             self.update_dns_servers();
 
             if self.stage == Stage::Running {
-                let report = Arc::new(self.pass(cause).await);
+                let report = self.pass(cause).await;
                 for reply in self.waiting.drain(..) {
                     let _ = reply.send(Arc::clone(&report)); // fails if the caller was cancelled
                 }
+                self.close_released_sockets();
             } else if is_described && let Err(error) = self.run_in_background(Passes::forward).await
             {
                 tracing::warn!(%error, "cannot forward while the data plane is paused");
@@ -463,39 +480,43 @@ impl Driver<'_> {
     }
 
     fn has_new_seal_session(&self) -> bool {
-        let built = self
-            .passes
-            .as_ref()
-            .and_then(|passes| passes.built.as_ref());
-        built.is_some_and(|built| built.topology.seal_session != self.shared.seal_session())
+        let passes = self.passes.as_ref();
+        let built = passes.and_then(|passes| passes.topologies.last());
+        built.is_some_and(|built| built.seal_session != self.shared.seal_session())
     }
 
     fn update_dns_servers(&mut self) {
         let state = self.shared.read_state();
-        if state.topology_version() == self.dns_version {
-            return;
-        }
-        self.dns_version = state.topology_version();
+        let earlier = mem::replace(&mut self.dns_versions, state.versions().clone());
 
-        let config = &self.shared.config;
-        let counters = &self.shared.counters.dns;
-        self.dns_servers.update(
-            state.dns_clients(),
-            config,
-            self.tasks.set(),
-            counters,
-            |server| {
-                let shared = Arc::clone(&self.shared);
-                Arc::new(move |question| shared.read_state().resolve(server, question))
-            },
-        );
+        for &namespace in state.versions().namespaces_since(&earlier) {
+            self.dns_servers.update(
+                namespace,
+                state.dns_clients(namespace),
+                &self.shared.config,
+                self.tasks.set(),
+                &self.shared.counters.dns,
+                |server| {
+                    let shared = Arc::clone(&self.shared);
+                    Arc::new(move |question| shared.read_state().resolve(server, question))
+                },
+            );
+        }
     }
 
     /// Runs one pass, publishes its report, and plans the next check.
-    async fn pass(&mut self, mut cause: Cause) -> Report {
+    async fn pass(&mut self, mut cause: Cause) -> Arc<Report> {
         if !self.shared.is_described.load(Ordering::SeqCst) {
             let reason = "nothing is described yet; call update first";
-            return Report::aborted(DataPlaneFailure::of_host(reason));
+            return Arc::new(Report::aborted(DataPlaneFailure::of_host(reason)));
+        }
+        if cause == Cause::Update
+            && let Some(report) = self
+                .passes
+                .as_ref()
+                .and_then(|passes| passes.report_if_current(&self.shared))
+        {
+            return self.publish(report);
         }
 
         // Any pass other than an update reads the kernel, which covers all notifications so far.
@@ -510,16 +531,23 @@ impl Driver<'_> {
         }
 
         self.schedule.note_foreign_changes();
+        self.kernel.mute();
         let start = Instant::now();
         let pass = self.run_in_background(move |passes, shared| passes.run(shared, cause));
-        let mut report = pass.await.unwrap_or_else(|error| {
+        let report = pass.await.unwrap_or_else(|error| {
             let reason = format!("the pass ended early: {error}");
             Report::aborted(DataPlaneFailure::of_host(reason))
         });
         let elapsed = start.elapsed();
 
+        let links = self.passes.as_ref().map(|passes| passes.reconciler.links());
+        self.kernel.unmute(links.and_then(|links| links.netlink()));
+        if cause != Cause::Update {
+            self.shared.fast_path.distrust_host();
+        }
+
         match cause {
-            Cause::Update => self.updates.spend(Instant::now().into_std(), elapsed),
+            Cause::Update => self.charge_update(elapsed),
             Cause::Notification | Cause::ForeignRules => self.kernel.spend(elapsed),
             Cause::Timer => {
                 // Back off when checks are slow, so that they do not add to the load of a
@@ -556,19 +584,41 @@ impl Driver<'_> {
             );
         }
 
-        self.add_other_failures(&mut report);
-        self.publish(&report);
-        report
+        self.publish(report)
     }
 
-    /// Adds the failures that a pass neither causes nor repairs.
-    fn add_other_failures(&self, report: &mut Report) {
+    /// The budget protects the host from churn elsewhere in the cluster. Charging it for the host's own workloads,
+    /// or for passes that someone has asked for, would only delay the news of other hosts.
+    fn charge_update(&mut self, elapsed: Duration) {
+        let is_own = self
+            .passes
+            .as_ref()
+            .is_some_and(|passes| passes.has_changed_own_objects);
+        if !is_own && self.waiting.is_empty() {
+            self.updates.spend(Instant::now().into_std(), elapsed);
+        }
+    }
+
+    /// Closing them waits for the kernel, which neither the callers of `sync` nor the next pass should do.
+    fn close_released_sockets(&mut self) {
+        let passes = self.passes.as_mut();
+        if let Some(released) = passes.and_then(|passes| passes.reconciler.take_released()) {
+            self.tasks.set().spawn_blocking(move || drop(released));
+        }
+    }
+
+    /// Adds the failures that a pass neither causes nor repairs, and publishes its report.
+    fn publish(&mut self, mut report: Report) -> Arc<Report> {
         report.failures.extend_from_slice(self.tasks.panics());
 
         let state = self.shared.read_state();
         for contradiction in state.contradictions().take(MAX_REPORTED_CONTRADICTIONS) {
             report.add_failure(FailedObject::Description, contradiction);
         }
+        drop(state);
+
+        let topology = self.shared.topology.borrow().clone();
+        self.reports.publish(report, topology)
     }
 
     async fn can_skip_check(&mut self) -> bool {
@@ -578,7 +628,7 @@ impl Driver<'_> {
 
         let answer = self.run_in_background(|passes, shared| {
             passes.release_memory();
-            passes.reconciler.can_skip_check(&shared.pace)
+            passes.can_skip_check(shared)
         });
         answer.await.unwrap_or(false)
     }
@@ -604,46 +654,12 @@ impl Driver<'_> {
         self.passes = Some(passes);
         Ok(outcome)
     }
-
-    /// Logs new failures and notifies the report's subscribers.
-    fn publish(&self, report: &Report) {
-        let previous = Arc::clone(&self.reports.borrow());
-        if previous.has_same_findings(report) {
-            return;
-        }
-
-        for failure in &report.failures {
-            if !previous.failures.contains(failure) {
-                log_failure(failure);
-            }
-        }
-        if report.failures.is_empty() && !previous.failures.is_empty() {
-            tracing::info!("data plane failures repaired");
-        }
-
-        self.reports.send_replace(Arc::new(report.clone()));
-    }
 }
 
 /// Hands the sockets over before the fields' destructors close them, even after a panic.
 impl Drop for Driver<'_> {
     fn drop(&mut self) {
         self.shared.keeper.hand_over();
-    }
-}
-
-fn log_failure(failure: &DataPlaneFailure) {
-    let error = &failure.reason;
-    match &failure.object {
-        FailedObject::Host | FailedObject::OtherProgram => {
-            tracing::warn!(error = failure.to_string(), "data plane failure");
-        }
-        // Most of these last only until the next update.
-        FailedObject::Description => tracing::info!(error, "the description contradicts itself"),
-        FailedObject::Network(network) => tracing::warn!(%network, error, "data plane failure"),
-        FailedObject::Workload(workload) | FailedObject::Policy(workload) => {
-            tracing::warn!(%workload, error, "data plane failure")
-        }
     }
 }
 

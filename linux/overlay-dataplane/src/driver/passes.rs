@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{Cause, Shared, reconciler::Reconciler};
 use crate::{
-    DataPlaneFailure, FailedObject, Report,
+    DataPlaneFailure, FailedObject, NetworkId, Report,
     connections::Departures,
     health::path_mtu,
     kernel::{
@@ -16,10 +16,10 @@ use crate::{
         underlay::KernelFeatures,
     },
     model::{
-        topology::{DesiredState, Topology},
+        topology::{DesiredState, LocalWorkload, Topology},
         underlay::Underlay,
     },
-    state::check_bypass,
+    state::{TopologyBuilder, check_bypass},
 };
 
 /// State carried from one pass to the next.
@@ -28,16 +28,14 @@ pub(super) struct Passes {
     routers: Routers,
     kernel: KernelFeatures,
     /// `None` if the host's interfaces have to be read.
-    pub(super) built: Option<BuiltTopology>,
+    underlay: Option<Underlay>,
+    pub(super) topologies: TopologyBuilder,
+    /// The report of the last pass, if another one for the same description would have nothing to retry.
+    settled: Option<Report>,
+    /// Whether the last pass has changed a workload or network of this host.
+    pub(super) has_changed_own_objects: bool,
     /// Whether a pass has left much free memory behind.
     has_memory_to_release: bool,
-}
-
-/// The last topology, with the inputs from which it was built.
-pub(super) struct BuiltTopology {
-    pub(super) topology: Arc<Topology>,
-    underlay: Underlay,
-    version: u64,
 }
 
 impl Passes {
@@ -50,19 +48,36 @@ impl Passes {
             ),
             routers: Routers::new(Pins::new(&shared.config.state_dir)),
             kernel: KernelFeatures::probe(),
-            built: None,
+            underlay: None,
+            topologies: TopologyBuilder::default(),
+            settled: None,
+            has_changed_own_objects: false,
             has_memory_to_release: false,
         }
     }
 
+    /// The report of a pass that can be skipped, because the kernel already matches the description.
+    pub(super) fn report_if_current(&self, shared: &Shared) -> Option<Report> {
+        let (report, applied) = self.settled.as_ref().zip(self.reconciler.applied())?;
+        let has_same_session = applied.topology.seal_session == shared.seal_session();
+
+        let state = shared.read_state();
+        let is_current = has_same_session
+            && self.topologies.is_current(&state)
+            && state.tables() == applied.tables;
+        is_current.then(|| report.without_changes())
+    }
+
     #[expect(clippy::disallowed_methods, reason = "the closure takes no lock")]
     pub(super) fn run(&mut self, shared: &Shared, cause: Cause) -> Report {
+        self.settled = None;
         match cause {
             Cause::Update => {}
             Cause::ForeignRules => self.reconciler.distrust_rules(),
             Cause::Notification => self.reconciler.forget_links(),
             Cause::Timer => {
                 self.reconciler.start_check();
+                self.topologies.forget();
                 shared
                     .write_state()
                     .expire_probes(Instant::now().into_std());
@@ -72,7 +87,7 @@ impl Passes {
         // Another program may also have changed the host's addresses or MTU, from which the
         // topology is built.
         if cause != Cause::Update {
-            self.built = None;
+            self.underlay = None;
         }
         if matches!(cause, Cause::Notification | Cause::Timer) {
             self.routers.forget();
@@ -83,19 +98,18 @@ impl Passes {
             Err(failure) => return Report::aborted(failure),
         };
         let topology = Arc::clone(&desired.topology);
-        self.has_memory_to_release |= topology.overlays.len() >= MANY_NETWORKS;
+        self.has_memory_to_release |=
+            cause != Cause::Update && topology.overlays.len() >= MANY_NETWORKS;
 
         // Work out what is leaving now, because `sync` replaces the applied state.
         let departures = Departures::between(self.reconciler.applied(), &desired);
         if let Some(applied) = self.reconciler.applied() {
             shared.settle_counters(applied, &desired);
+            let changes = topology.changes_since(&applied.topology);
+            self.has_changed_own_objects =
+                !changes.namespaces.is_empty() || !changes.overlays.is_empty();
 
-            // Peers do not count, or every host of a large cluster would be busy whenever one comes or goes.
-            let before = &applied.topology;
-            if before.underlay != topology.underlay
-                || before.seal_session != topology.seal_session
-                || !before.workloads.keys().eq(topology.workloads.keys())
-            {
+            if calls_for_probes(&applied.topology, &topology) {
                 shared.pace.hurry();
             }
         }
@@ -106,7 +120,9 @@ impl Passes {
 
         self.routers.release_unused(&topology);
         let mut report = self.reconciler.sync(desired.clone());
-        shared.fast_path.sync(&desired);
+        shared
+            .fast_path
+            .sync(&desired, self.reconciler.links().indexes());
         if let Some(departures) = departures
             && let Some(nft) = self.reconciler.host_socket()
         {
@@ -123,10 +139,26 @@ impl Passes {
         shared.topology.send_if_modified(|published| {
             published.replace(Arc::clone(&topology)) != Some(topology)
         });
+        self.settled = report.is_complete().then(|| report.clone());
         report
     }
 
-    /// Call this now and then. With many networks, a pass briefly takes more memory for their rules
+    /// See [`Reconciler::can_skip_check`]. If some namespaces have changed, this asks for a pass that reads only those.
+    pub(super) fn can_skip_check(&mut self, shared: &Shared) -> bool {
+        if !self.reconciler.can_skip_check(&shared.pace) {
+            return false;
+        }
+
+        let changed = self.reconciler.namespaces().pending();
+        if !changed.is_empty() {
+            self.routers.forget_in(changed);
+            self.settled = None;
+            shared.changed.notify_one();
+        }
+        true
+    }
+
+    /// Call this now and then. With many networks, a whole comparison briefly takes more memory for their rules
     /// than the data plane needs otherwise.
     pub(super) fn release_memory(&mut self) {
         if std::mem::take(&mut self.has_memory_to_release) {
@@ -165,38 +197,55 @@ impl Passes {
         }
     }
 
-    /// Takes a snapshot of the description, rebuilding the topology only if its inputs may have
-    /// changed.
+    /// Takes a snapshot of the description.
     fn desired_state(&mut self, shared: &Shared) -> Result<DesiredState, DataPlaneFailure> {
-        let underlay = match &self.built {
-            Some(built) => built.underlay.clone(),
+        let underlay = match self.underlay.take() {
+            Some(underlay) => underlay,
             None => Underlay {
                 gro_port: shared.config.gro_port,
                 ..Underlay::read(shared.config.addr, self.kernel)
                     .map_err(DataPlaneFailure::of_host)?
             },
         };
+        self.underlay = Some(underlay.clone());
         let session = shared.seal_session();
 
         let state = shared.read_state();
-        let version = state.topology_version();
-        let topology = match self.built.take() {
-            Some(built) if built.version == version && built.topology.seal_session == session => {
-                built.topology
-            }
-            Some(_) | None => Arc::new(state.topology(underlay.clone(), session)),
-        };
-
-        self.built = Some(BuiltTopology {
-            topology: Arc::clone(&topology),
-            underlay,
-            version,
-        });
         Ok(DesiredState {
-            topology,
+            topology: self.topologies.build(&state, underlay, session),
             tables: state.tables(),
         })
     }
+}
+
+/// Whether a change gives the checks something new to probe. Peers do not count, or every host of a large cluster
+/// would be busy whenever one comes or goes. Neither does a workload that no other machine can reach.
+fn calls_for_probes(before: &Topology, after: &Topology) -> bool {
+    let is_reachable = |topology: &Topology, workload: &LocalWorkload| {
+        workload.has_published_ports()
+            || topology
+                .interfaces(workload)
+                .any(|link| link.network.has_tunnel)
+    };
+    let has_tunnel = |topology: &Topology, id: &NetworkId| {
+        topology
+            .overlays
+            .get(id)
+            .is_some_and(|network| network.has_tunnel)
+    };
+    let changed_networks = after.overlays.changed_keys(&before.overlays);
+
+    before.underlay != after.underlay
+        || before.seal_session != after.seal_session
+        || after
+            .removed_workloads(before)
+            .any(|workload| is_reachable(before, workload))
+        || before
+            .removed_workloads(after)
+            .any(|workload| is_reachable(after, workload))
+        || changed_networks
+            .into_iter()
+            .any(|id| has_tunnel(after, id) && !has_tunnel(before, id))
 }
 
 /// A pass takes about 0.1 MB for each.

@@ -1,7 +1,7 @@
 //! A single reconciliation pass, which brings the kernel in line with the desired state.
 //!
-//! Each part (links, the host's rules, each workload's rules) caches what it last applied and sends
-//! only the differences. Without a valid cache (at startup, after a failure, or after a `forget_`
+//! Each part (links, the host's rules, each workload's rules) caches what it last applied, and rebuilds and
+//! sends only what has changed. Without a valid cache (at startup, after a failure, or after a `forget_`
 //! call) it reads the kernel instead. Lost updates, foreign changes and restarts are thus all
 //! repaired by the same code.
 
@@ -22,7 +22,7 @@ use crate::{
         ip_forwarding,
         link_indexes::LinkIndexes,
         links::{HostLinks, LinkSync},
-        namespace_sync::Namespaces,
+        namespace_sync::{Namespaces, Released},
         netlink,
         port_history::PortHistory,
         reserved_ports::ReservedPorts,
@@ -45,6 +45,8 @@ pub(crate) struct Reconciler {
     stale_neighbours: StaleNeighbours,
     reserved_ports: ReservedPorts,
     last: Option<LastPass>,
+    /// What failed when the links were last synced.
+    link_failures: Vec<DataPlaneFailure>,
     stale_flows: Arc<StaleFlows>,
 }
 
@@ -72,6 +74,7 @@ impl Reconciler {
             stale_neighbours: StaleNeighbours::default(),
             reserved_ports: ReservedPorts::new(ports),
             last: None,
+            link_failures: Vec::new(),
             stale_flows,
         }
     }
@@ -104,15 +107,12 @@ impl Reconciler {
     /// Whether a periodic check can be skipped because neither the host's rules nor any workload's
     /// namespace appear to have changed. At a quick pace, only expensive checks are skipped.
     pub(crate) fn can_skip_check(&mut self, pace: &Pace) -> bool {
-        let Some(netlink) = self.links.netlink() else {
+        let Some((netlink, last)) = self.links.netlink().zip(self.last.as_ref()) else {
             return false;
         };
 
-        let peers = self
-            .last
-            .as_ref()
-            .map_or(0, |last| last.desired.topology.peers.len());
-        let is_cheap = self.namespaces.are_few() && peers <= FEW_PEERS;
+        let topology = &last.desired.topology;
+        let is_cheap = self.namespaces.are_few() && topology.peers.len() <= FEW_PEERS;
         if is_cheap && pace.is_quick() {
             return false;
         }
@@ -120,7 +120,7 @@ impl Reconciler {
         !self.rules.has_firewall_failure()
             && !self.reserved_ports.awaits_program()
             && self.rules.are_unchanged()
-            && self.namespaces.are_unchanged(netlink)
+            && self.namespaces.are_intact(netlink, topology)
     }
 
     /// Whether no other program has changed the host's rules since the last pass.
@@ -133,8 +133,17 @@ impl Reconciler {
         self.last.as_ref().map(|last| &last.desired)
     }
 
+    pub(crate) const fn links(&self) -> &HostLinks {
+        &self.links
+    }
+
     pub(crate) const fn namespaces(&self) -> &Namespaces {
         &self.namespaces
+    }
+
+    /// See [`Namespaces::take_released`].
+    pub(crate) fn take_released(&mut self) -> Option<Released> {
+        self.namespaces.take_released()
     }
 
     /// See [`HostRules::socket`].
@@ -145,13 +154,7 @@ impl Reconciler {
     /// Changes what differs from the desired state.
     pub(crate) fn sync(&mut self, desired: DesiredState) -> Report {
         let last = self.last.take();
-        let trusted = last.as_ref().filter(|last| last.is_trusted);
-
-        let only_tables = trusted.and_then(|last| self.sync_tables(last, &desired));
-        let outcome = match only_tables {
-            Some(report) => Ok(report),
-            None => self.sync_everything(last.as_ref(), &desired),
-        };
+        let outcome = self.apply(last.as_ref(), &desired);
         let mut report = match outcome {
             Ok(report) => report,
             Err(error) => {
@@ -163,7 +166,6 @@ impl Reconciler {
         };
 
         report.profile = Some(desired.topology.underlay.profile());
-        report.gateway_addresses = desired.topology.gateway_addresses();
         report.find_incomplete_workloads(&desired.topology);
 
         // While a change was failing, the outdated rules may have created flows that we are not
@@ -198,93 +200,89 @@ impl Reconciler {
             .sync(desired, &indexes, &mut Report::default());
     }
 
-    /// The shortcut for the common case that only endpoints changed, which avoids rebuilding the
-    /// host's chains. Returns `None` if a full pass is needed.
-    fn sync_tables(&mut self, last: &LastPass, desired: &DesiredState) -> Option<Report> {
-        if desired.topology != last.desired.topology {
-            return None;
-        }
-        let before = &last.desired.tables;
-
-        // Start from the previous report, because its port conflicts still apply.
-        let mut report = last.report.clone();
-        report.changes = 0;
-
-        // Only a full pass reserves and releases ports, and knows what to do with those that nobody serves.
-        let changed_ports = before.ports.changed_keys(&desired.tables.ports);
-        let changes_only_backends = changed_ports.iter().all(|&&port| {
-            self.reserved_ports.is_settled(port)
-                && desired.topology.service_ports.contains(&port)
-                && before.is_served(port) == desired.tables.is_served(port)
-        });
-        if !changes_only_backends {
-            return None;
-        }
-
-        // The neighbour entry of a workload must exist before connections are sent to it.
-        if before.remote != desired.tables.remote {
-            let sync = self.sync_links(desired, &mut report).ok()?;
-            if sync == LinkSync::Repaired {
-                return None;
-            }
-        }
-
-        report.changes += self.rules.update_elements(&changed_ports, desired)?;
-
-        if before.vips != desired.tables.vips || before.members != desired.tables.members {
-            self.namespaces.sync(desired, &mut report);
-        }
-
-        Some(report)
-    }
-
-    fn sync_everything(
+    fn apply(
         &mut self,
         last: Option<&LastPass>,
         desired: &DesiredState,
     ) -> Result<Report, LinkError> {
         let mut report = Report::default();
+        self.namespaces
+            .mark_changes(last.map(|last| &last.desired), desired);
 
-        // Rules can only refer to existing links, so links normally come first. But deleting a link
-        // is slow, so when no link is being added, update the rules first to stop traffic to
-        // removed workloads sooner.
-        let rules_first = last.is_some_and(|last| {
-            last.is_trusted && desired.topology.needs_no_new_links(&last.desired.topology)
-        });
+        let mut trusted = last
+            .filter(|last| last.is_trusted)
+            .map(|last| &last.desired);
+        let has_same_topology = trusted.is_some_and(|before| before.topology == desired.topology);
+
+        // Rules can only refer to existing links, and a remote workload needs its neighbour entry before it gets
+        // connections, so links normally come first. But deleting a link is slow, so when none is being added,
+        // update the rules first to stop traffic to removed workloads sooner.
+        let rules_first = !has_same_topology
+            && trusted.is_some_and(|before| desired.topology.needs_no_new_links(&before.topology));
         if rules_first {
-            self.sync_rules(desired, &mut report);
+            self.sync_rules(trusted, desired, &mut report);
         }
 
-        // Held until the end of the pass, because closing these sockets now would wait for the kernel.
-        let _released = self.namespaces.release(&desired.topology, &mut report);
-        if let Some(last) = last.filter(|last| last.is_trusted) {
-            let before = &last.desired.topology;
-            self.namespaces.sync_shrunk(before, desired, &mut report);
+        self.namespaces.release(&desired.topology, &mut report);
+        if let Some(before) = trusted {
+            self.namespaces
+                .sync_shrunk(&before.topology, desired, &mut report);
         }
 
         // Install access policies before the links, so that a workload is never reachable without them.
         self.namespaces.protect(desired);
-        self.sync_links(desired, &mut report)?;
-        if !rules_first {
-            self.sync_rules(desired, &mut report);
+        if has_same_topology
+            && trusted.is_some_and(|before| before.tables.remote == desired.tables.remote)
+        {
+            report.failures.extend_from_slice(&self.link_failures);
+        } else {
+            // Another program may have replaced a link with one that looks the same.
+            let indexes = trusted.is_none().then(|| self.links.indexes().clone());
+            let known_failures = report.failures.len();
+            if self.sync_links(desired, &mut report)? == LinkSync::Repaired {
+                trusted = None;
+            }
+            if indexes.is_some_and(|indexes| self.links.indexes().has_replaced_links(&indexes)) {
+                self.rules.forget();
+            }
+            self.link_failures = report
+                .failures
+                .iter()
+                .skip(known_failures)
+                .cloned()
+                .collect();
         }
 
+        if !rules_first || trusted.is_none() {
+            self.sync_rules(trusted, desired, &mut report);
+        }
         self.namespaces.sync(desired, &mut report);
         host_access::report_overlaps(&desired.topology, &mut report);
 
         Ok(report)
     }
 
-    /// Reserves the published ports, and applies the rules of the host's namespace.
-    fn sync_rules(&mut self, desired: &DesiredState, report: &mut Report) {
-        let conflicts = match self
-            .reserved_ports
-            .reserve(Instant::now().into_std(), desired)
+    /// Reserves the published ports, and applies the rules of the host's namespace. `trusted` is the state that
+    /// the kernel has, unless another program may have changed it.
+    fn sync_rules(
+        &mut self,
+        trusted: Option<&DesiredState>,
+        desired: &DesiredState,
+        report: &mut Report,
+    ) {
+        if !trusted.is_some_and(|before| self.reserved_ports.are_unaffected(before, desired))
+            && let Err(error) = self
+                .reserved_ports
+                .reserve(Instant::now().into_std(), desired)
         {
-            Ok(conflicts) => conflicts,
-            Err(error) => return report.add_failure(FailedObject::Host, error),
-        };
+            return report.add_failure(FailedObject::Host, error);
+        }
+        let conflicts = self.reserved_ports.conflicts();
         conflicts.add_to(report);
+
+        if trusted.is_none() {
+            self.rules.distrust();
+        }
         if !self
             .rules
             .sync(&conflicts.apply(desired), self.links.indexes(), report)
@@ -294,9 +292,11 @@ impl Reconciler {
 
         // Enable forwarding only once the boundary is in place, or the host would briefly route for
         // anyone.
-        match ip_forwarding::enable(&desired.topology) {
-            Ok(changes) => report.changes += changes,
-            Err(error) => report.add_failure(FailedObject::Host, error),
+        if trusted.is_none_or(|before| desired.topology.changes_since(&before.topology).host_wide) {
+            match ip_forwarding::enable(&desired.topology) {
+                Ok(changes) => report.changes += changes,
+                Err(error) => report.add_failure(FailedObject::Host, error),
+            }
         }
     }
 

@@ -43,15 +43,27 @@ pub(crate) struct HostRoute<'t> {
 pub(crate) fn routes(topology: &Topology) -> BTreeMap<IpNet, HostRoute<'_>> {
     let mut routes = BTreeMap::new();
     for namespace in topology.namespaces.values() {
-        for workload in &namespace.workloads {
-            for link in topology.interfaces(workload) {
-                let is_router = workload.host_access == HostAccess::Networks;
-                let mtu = is_router.then(|| link.network.tunnel_mtu(&topology.underlay));
+        for (dest, route) in wanted_routes(topology, namespace) {
+            routes.entry(dest).or_insert(route);
+        }
+    }
+    routes
+}
 
-                for dest in destinations(topology, workload, link.interface) {
-                    if hidden_network(topology, dest).is_none() {
-                        routes.entry(dest).or_insert(HostRoute { namespace, mtu });
-                    }
+/// The routes that would lead to a namespace. Each destination goes to the first namespace that wants it.
+pub(crate) fn wanted_routes<'t>(
+    topology: &Topology,
+    namespace: &'t LocalNamespace,
+) -> BTreeMap<IpNet, HostRoute<'t>> {
+    let mut routes = BTreeMap::new();
+    for workload in &namespace.workloads {
+        for link in topology.interfaces(workload) {
+            let is_router = workload.host_access == HostAccess::Networks;
+            let mtu = is_router.then(|| link.network.tunnel_mtu(&topology.underlay));
+
+            for dest in destinations(topology, workload, link.interface) {
+                if hidden_network(topology, dest).is_none() {
+                    routes.entry(dest).or_insert(HostRoute { namespace, mtu });
                 }
             }
         }
@@ -59,29 +71,38 @@ pub(crate) fn routes(topology: &Topology) -> BTreeMap<IpNet, HostRoute<'_>> {
     routes
 }
 
-/// Adds the routes to the host's namespace.
-pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology) {
-    for (dest, HostRoute { namespace, mtu }) in routes(topology) {
-        let version = IpVersion::of(dest.addr());
-        let next_hop = topology.gateway.interface(namespace.bridge_addr, version);
-        let device = gateway_link_name(&namespace.netns);
+/// Adds a route to the host's namespace.
+pub(crate) fn add_route(
+    desired: &mut Desired,
+    topology: &Topology,
+    dest: IpNet,
+    route: HostRoute<'_>,
+) {
+    let version = IpVersion::of(dest.addr());
+    let next_hop = topology
+        .gateway
+        .interface(route.namespace.bridge_addr, version);
+    let device = gateway_link_name(&route.namespace.netns);
 
-        // Use the bridge's address as the source, because the namespace replies to it through our
-        // interface whatever its default route is. The MTU is clamped because IPv6 does not work
-        // below its minimum.
-        desired.routes.insert(Route {
-            src: Some(topology.gateway.own(version).addr()),
-            mtu: mtu.map(|mtu| match version {
-                IpVersion::V4 => mtu.into(),
-                IpVersion::V6 => mtu.max(overlay_core::mtu::MIN_IPV6).into(),
-            }),
-            ..Route::via(dest, next_hop.addr()).onlink(device)
-        });
-    }
+    // Use the bridge's address as the source, because the namespace replies to it through our
+    // interface whatever its default route is. The MTU is clamped because IPv6 does not work
+    // below its minimum.
+    desired.routes.insert(Route {
+        src: Some(topology.gateway.own(version).addr()),
+        mtu: route.mtu.map(|mtu| match version {
+            IpVersion::V4 => mtu.into(),
+            IpVersion::V6 => mtu.max(overlay_core::mtu::MIN_IPV6).into(),
+        }),
+        ..Route::via(dest, next_hop.addr()).onlink(device)
+    });
 }
 
 /// Reports the routers that lack a route because the host uses the same addresses elsewhere.
 pub(crate) fn report_overlaps(topology: &Topology, report: &mut Report) {
+    if topology.census.with_host_access == 0 {
+        return;
+    }
+
     for router in topology
         .workloads
         .values()

@@ -1,34 +1,36 @@
 //! The nf_tables rules in the host's namespace, updated incrementally where possible.
 
-use std::collections::BTreeSet;
-
 use overlay_linux::{
     firewall::Firewall,
-    nft::{self, Nft, NftError, Ruleset, TableKey},
+    nft::{self, Nft, NftError},
 };
 
 use crate::{
-    DataPlaneFailure, FailedObject, PortKey, Report,
+    DataPlaneFailure, FailedObject, Report,
     kernel::{
-        boundary::{self, Finisher, RemoteAddresses, SourceGuards},
-        echo_device, firewalld,
+        firewalld,
         link_indexes::LinkIndexes,
-        masquerade,
         routing_mesh::{
-            self, Destinations, forward_chains,
+            self, forward_chains,
             input_rules::{self, Admission},
         },
-        steering, switch, tunnel_traffic,
+        rule_fragments::RuleFragments,
     },
-    model::{gateway::GatewayBridge, tables::Ports, topology::DesiredState},
+    model::topology::DesiredState,
 };
 
 /// Applies the host's rules and caches what was applied.
 #[derive(Debug, Default)]
 pub(crate) struct HostRules {
     nft: Option<Nft>,
-    /// `None` if the rules in the kernel have to be read.
-    applied: Option<Rules>,
+    fragments: RuleFragments,
+    /// The state whose rules the kernel has. `None` if they have to be read.
+    applied: Option<DesiredState>,
+    /// Whether another program may have changed the ruleset.
+    is_distrusted: bool,
+    /// How often all rules were compared with the kernel.
+    #[cfg(test)]
+    pub(crate) comparisons: usize,
     /// The host's firewall, as it was last read.
     firewall: Option<Firewall>,
     /// Why the host's firewall could not be read, or opened for the traffic of workloads.
@@ -38,26 +40,20 @@ pub(crate) struct HostRules {
     has_repaired_ports: bool,
 }
 
-/// The rules of a desired state. The parts that grow with the cluster are kept as data, and are
-/// turned into rules and elements only where they have changed.
-#[derive(Debug)]
-struct Rules {
-    /// The rules that are not generated from the fields below.
-    tables: Ruleset,
-    gateway: GatewayBridge,
-    indexes: LinkIndexes,
-    guards: SourceGuards,
-    remote_addresses: RemoteAddresses,
-    ports: Ports,
-    /// The DNAT targets for each IP version.
-    destinations: Vec<Destinations>,
-    finisher_failure: Option<DataPlaneFailure>,
-}
-
 impl HostRules {
     /// Makes the next [`sync`](Self::sync) compare all rules with the kernel.
     pub(crate) fn forget(&mut self) {
         self.applied = None;
+    }
+
+    /// Makes the next [`sync`](Self::sync) do that if another program has changed any rule.
+    pub(crate) const fn distrust(&mut self) {
+        self.is_distrusted = true;
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn built_fragments(&self) -> usize {
+        self.fragments.built
     }
 
     /// Whether the rules of published ports had to be repaired since the last call.
@@ -91,114 +87,70 @@ impl HostRules {
         indexes: &LinkIndexes,
         report: &mut Report,
     ) -> bool {
-        let mut desired = Rules::new(state, indexes.clone());
-        let outcome = match self.update(&desired) {
+        let mut is_complete = true;
+        let outcome = match self.update(state, indexes) {
             Some(changes) => Ok(changes),
             None => {
                 // If another program has just deleted a link, its chain would fail the whole transaction.
                 let indexes = LinkIndexes::read(&state.topology);
-                if indexes != desired.indexes {
-                    desired = Rules::new(state, indexes);
+                if let Err(error) = self.fragments.rebuild(state, &indexes) {
+                    let part =
+                        "cannot finish the checksums of workloads, so their frames are dropped";
+                    report
+                        .failures
+                        .push(DataPlaneFailure::of_host(error).in_part(part));
+                    is_complete = false;
                 }
-                self.reconcile(&desired)
+                self.reconcile(state)
             }
         };
-        report.failures.extend(desired.finisher_failure.take());
 
         match outcome {
             Ok(changes) => {
                 report.changes += changes;
                 report.failures.extend(self.firewall_failure.clone());
-                self.applied = Some(desired);
+                self.applied = is_complete.then(|| state.clone());
+                true
             }
-            Err(error) => report.add_failure(FailedObject::Host, error),
+            Err(error) => {
+                report.add_failure(FailedObject::Host, error);
+                false
+            }
         }
-        self.applied.is_some()
-    }
-
-    /// Updates only the set elements derived from endpoints: the `changed` ports and the remote
-    /// addresses. Returns the number of changes, or `None` if a full comparison is needed instead.
-    pub(crate) fn update_elements(
-        &mut self,
-        changed: &BTreeSet<&PortKey>,
-        state: &DesiredState,
-    ) -> Option<usize> {
-        let applied = self.applied.as_mut()?;
-        let ports = &state.tables.ports;
-        let addresses = RemoteAddresses::new(&state.topology, &state.tables);
-
-        let mut from = Ruleset::default();
-        let mut to = Ruleset::default();
-        for port in changed {
-            add_port(&mut from, &applied.destinations, &applied.ports, port);
-            add_port(&mut to, &applied.destinations, ports, port);
-        }
-        applied
-            .remote_addresses
-            .add_elements(&mut from, Some(&addresses));
-        addresses.add_elements(&mut to, Some(&applied.remote_addresses));
-
-        let mut changes = 0;
-        if from != to {
-            changes = try_update(self.nft.as_mut()?, &from, &to)?;
-        }
-
-        applied.remote_addresses = addresses;
-        for &&port in changed {
-            applied.ports.set(port, ports.get(&port).cloned());
-        }
-        Some(changes)
     }
 
     /// Applies the difference from the cached rules. Returns the number of changes, or `None` if a
     /// full comparison is needed instead.
-    fn update(&mut self, desired: &Rules) -> Option<usize> {
+    fn update(&mut self, state: &DesiredState, indexes: &LinkIndexes) -> Option<usize> {
+        let is_distrusted = std::mem::take(&mut self.is_distrusted);
         let applied = self.applied.take()?;
 
-        // An incremental update cannot create or delete tables and sets, or resize a set.
-        if !set_sizes(&applied.tables).eq(set_sizes(&desired.tables)) {
-            return None;
-        }
-        if desired.indexes.has_replaced_links(&applied.indexes) {
+        // The chains that follow the host's firewall exist for each IP version, and are in no fragment.
+        if applied.topology.gateway != state.topology.gateway {
             return None;
         }
 
-        // The elements of a port also change if one of its hosts or local workloads comes or goes.
-        let mut changed = applied.ports.changed_keys(&desired.ports);
-        for (port, backends) in desired.ports.iter() {
-            if !applied
-                .destinations
-                .iter()
-                .zip(&desired.destinations)
-                .all(|(old, new)| old.has_same_targets(new, backends))
-            {
-                changed.insert(port);
+        let (from, to) = self.fragments.update(&applied, state, indexes);
+        if from == to && !is_distrusted {
+            return Some(0);
+        }
+        match self.nft.as_mut()?.update_tables(&from, &to) {
+            Ok(report) => Some(report.ops.len()),
+            Err(error) => {
+                tracing::debug!(%error, "all rules have to be compared");
+                None
             }
         }
-
-        // Build partial rulesets that contain only the ports, guards and addresses that differ.
-        let mut from = applied.tables;
-        let mut to = desired.tables.clone();
-        for port in changed {
-            add_port(&mut from, &applied.destinations, &applied.ports, port);
-            add_port(&mut to, &desired.destinations, &desired.ports, port);
-        }
-
-        applied.guards.add_chains(&mut from, Some(&desired.guards));
-        desired.guards.add_chains(&mut to, Some(&applied.guards));
-        applied
-            .remote_addresses
-            .add_elements(&mut from, Some(&desired.remote_addresses));
-        desired
-            .remote_addresses
-            .add_elements(&mut to, Some(&applied.remote_addresses));
-
-        try_update(self.nft.as_mut()?, &from, &to)
     }
 
     /// Compares all our rules with the kernel, including those in the host's firewall, and returns
     /// the number of changes made.
-    fn reconcile(&mut self, desired: &Rules) -> Result<usize, NftError> {
+    fn reconcile(&mut self, desired: &DesiredState) -> Result<usize, NftError> {
+        #[cfg(test)]
+        {
+            self.comparisons += 1;
+        }
+
         let mut nft = match self.nft.take() {
             Some(nft) => nft,
             None => Nft::open()?.with_protection(),
@@ -244,16 +196,17 @@ impl HostRules {
     fn apply(
         &mut self,
         nft: &mut Nft,
-        desired: &Rules,
+        desired: &DesiredState,
         admission: Admission,
     ) -> Result<nft::Report, NftError> {
         nft.reconcile_with(|| {
             self.firewall_failure = self.read_firewall().err();
             let firewall = self.firewall.as_ref();
 
-            let mut ruleset = desired.to_ruleset();
-            input_rules::add_chains(&mut ruleset, firewall, desired.gateway, admission);
-            forward_chains::add_base_chains(&mut ruleset, firewall, desired.gateway);
+            let mut ruleset = self.fragments.to_ruleset(desired);
+            let gateway = desired.topology.gateway;
+            input_rules::add_chains(&mut ruleset, firewall, gateway, admission);
+            forward_chains::add_base_chains(&mut ruleset, firewall, gateway);
             ruleset
         })
     }
@@ -269,78 +222,4 @@ impl HostRules {
         self.firewall = Some(firewall);
         Ok(())
     }
-}
-
-impl Rules {
-    fn new(state: &DesiredState, indexes: LinkIndexes) -> Self {
-        let finisher = Finisher::prepare(&indexes);
-        let guards = SourceGuards::new(&state.topology, &indexes, finisher.as_ref().ok().copied());
-
-        let part = "cannot finish the checksums of workloads, so their frames are dropped";
-        Self {
-            tables: tables(state, &indexes, &guards),
-            gateway: state.topology.gateway,
-            guards,
-            indexes,
-            remote_addresses: RemoteAddresses::new(&state.topology, &state.tables),
-            ports: state.tables.ports.clone(),
-            destinations: routing_mesh::destinations(&state.topology),
-            finisher_failure: finisher
-                .err()
-                .map(|error| DataPlaneFailure::of_host(error).in_part(part)),
-        }
-    }
-
-    fn to_ruleset(&self) -> Ruleset {
-        let mut ruleset = self.tables.clone();
-        for port in self.ports.keys() {
-            add_port(&mut ruleset, &self.destinations, &self.ports, port);
-        }
-        self.guards.add_chains(&mut ruleset, None);
-        self.remote_addresses.add_elements(&mut ruleset, None);
-        ruleset
-    }
-}
-
-fn tables(state: &DesiredState, indexes: &LinkIndexes, guards: &SourceGuards) -> Ruleset {
-    let topology = &*state.topology;
-    let mut ruleset = Ruleset::default();
-    boundary::add_tables(&mut ruleset, topology, indexes);
-    guards.add_dispatch(&mut ruleset, indexes);
-    switch::add_chains(&mut ruleset, topology, indexes);
-    masquerade::add_tables(&mut ruleset, topology);
-    routing_mesh::add_tables(&mut ruleset, topology, indexes);
-    routing_mesh::unserved::add_chains(&mut ruleset, state);
-    echo_device::add_chain(&mut ruleset, topology, indexes);
-    tunnel_traffic::add_tables(&mut ruleset, topology);
-    steering::add_table(&mut ruleset, topology);
-    ruleset
-}
-
-/// Adds the elements of a port, if it is one of `ports`.
-fn add_port(ruleset: &mut Ruleset, destinations: &[Destinations], ports: &Ports, port: &PortKey) {
-    let Some(backends) = ports.get(port) else {
-        return;
-    };
-    for version in destinations {
-        version.add_port(ruleset, *port, backends);
-    }
-}
-
-/// Returns the number of changes; `None` if nothing was changed because of an error.
-fn try_update(nft: &mut Nft, from: &Ruleset, to: &Ruleset) -> Option<usize> {
-    match nft.update(from, to) {
-        Ok(report) => Some(report.ops.len()),
-        Err(error) => {
-            tracing::debug!(%error, "all rules have to be compared");
-            None
-        }
-    }
-}
-
-fn set_sizes(ruleset: &Ruleset) -> impl Iterator<Item = (&TableKey, Vec<(&String, Option<u32>)>)> {
-    ruleset.tables.iter().map(|(key, table)| {
-        let sizes = table.sets.iter().map(|(name, set)| (name, set.size));
-        (key, sizes.collect())
-    })
 }

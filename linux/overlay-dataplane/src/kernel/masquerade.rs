@@ -6,10 +6,13 @@
 
 use overlay_linux::{
     link::IpVersion,
-    nft::{BaseChain, Chain, Expression, Field, Hook, NatTarget, Rule, Ruleset, Statement},
+    nft::{
+        BaseChain, Chain, Expression, Field, Hook, NatTarget, Rule, Ruleset, Set, Statement, Type,
+    },
 };
 
 use crate::{
+    PortKey,
     kernel::routing_mesh::{LOOPBACK_CLIENT, host_addr, port_key},
     model::{
         ip_fields::IpFields,
@@ -78,21 +81,30 @@ fn local_clients(topology: &Topology, ip: IpFields) -> Chain {
 
 /// The workload's host checks `publish_from` again, and would not know that we have exempted a process.
 fn processes_at_restricted_ports(topology: &Topology) -> Option<Rule> {
-    let restricted: Vec<_> = topology
-        .port_access
-        .iter()
-        .filter(|(_, access)| access.outside.is_some())
-        .map(|(port, _)| port_key(*port))
-        .collect();
-    if restricted.is_empty() {
-        return None;
-    }
-
-    let port = Expression::concat([Field::CtProtocol, Field::CtDestinationPort]);
-    let from_process = Rule::new().when(Field::Iif, 0_u32);
-    Some(from_process.when_in(port, restricted))
+    let mut ports = topology.port_access.values();
+    ports.any(|access| access.outside.is_some()).then(|| {
+        let port = Expression::concat([Field::CtProtocol, Field::CtDestinationPort]);
+        Rule::new()
+            .when(Field::Iif, 0_u32)
+            .when_in_set(port, RESTRICTED)
+    })
 }
 
+/// Adds a port to the set of those with a `publish_from`, if it has one.
+pub(crate) fn add_port(ruleset: &mut Ruleset, topology: &Topology, port: PortKey) {
+    if topology
+        .port_access
+        .get(&port)
+        .is_some_and(|access| access.outside.is_some())
+    {
+        for ip in topology.gateway.ip_versions() {
+            let restricted = Set::keys([Type::Protocol, Type::Port]).member(port_key(port));
+            ruleset.table(ip.table(TABLE)).set(RESTRICTED, restricted);
+        }
+    }
+}
+
+const RESTRICTED: &str = "restricted";
 const TABLE: &str = "swarm-gateway";
 /// The priority of the SNAT rules of iptables.
 const STANDARD_PRIORITY: i32 = 100;

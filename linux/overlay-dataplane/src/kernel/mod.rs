@@ -5,6 +5,7 @@
 //! differs. When that happens is decided by the [`driver`](crate::driver).
 
 pub(crate) mod boundary;
+pub(crate) mod disconnect;
 mod echo_device;
 pub(crate) mod fast_path;
 pub(crate) mod firewalld;
@@ -27,6 +28,7 @@ pub(crate) mod probe_rules;
 mod reply_sources;
 pub(crate) mod reserved_ports;
 pub(crate) mod routing_mesh;
+mod rule_fragments;
 pub(crate) mod stale_flows;
 pub(crate) mod stale_neighbours;
 pub(crate) mod steering;

@@ -13,7 +13,7 @@ use overlay_linux::{
 use crate::{
     DataPlaneFailure, FailedObject, NetNs, Report, WorkloadId,
     kernel::{
-        namespace::CROWDED, other_networks::OtherNetworks, reply_sources::ReplySources,
+        links, namespace::CROWDED, other_networks::OtherNetworks, reply_sources::ReplySources,
         workload_routes, workload_rules::WorkloadRules,
     },
     model::{
@@ -27,16 +27,17 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Namespaces {
     applied: BTreeMap<u64, AppliedNamespace>,
+    /// The only ones that the next pass looks at: those that may have changed, and those with a failure.
+    pending: BTreeSet<u64>,
+    released: Released,
     /// The inode at which the round-robin check left off.
     last_turn: u64,
 }
 
 /// The sockets of namespaces whose last workload is gone. Closing them blocks until the kernel has
-/// freed the deleted rules, so drop this as late as possible.
-#[derive(Debug)]
-pub(crate) struct Released {
-    _sockets: Vec<Nft>,
-}
+/// freed the deleted rules, so drop this where nobody waits for it.
+#[derive(Debug, Default)]
+pub(crate) struct Released(Vec<Nft>);
 
 #[derive(Debug)]
 struct AppliedNamespace {
@@ -60,6 +61,33 @@ struct Inputs {
 }
 
 impl Namespaces {
+    /// Marks the namespaces that a change concerns. Without a previous state, that is all of them.
+    pub(crate) fn mark_changes(&mut self, before: Option<&DesiredState>, after: &DesiredState) {
+        let topology = &after.topology;
+        let changes = before.map(|before| (before, topology.changes_since(&before.topology)));
+        let Some((before, changes)) = changes.filter(|(_, changes)| !changes.host_wide) else {
+            self.pending
+                .extend(self.applied.keys().chain(topology.namespaces.keys()));
+            return;
+        };
+        self.pending.extend(changes.namespaces);
+
+        for network in before.tables.vips.changed_keys(&after.tables.vips) {
+            self.pending.extend(topology.namespaces_in(network));
+        }
+
+        // Only the rules of policies list the members of a network.
+        for network in before.tables.members.changed_keys(&after.tables.members) {
+            self.pending
+                .extend(topology.namespaces_in(network).filter(|inode| {
+                    topology.namespaces.get(inode).is_some_and(|namespace| {
+                        namespace.protected_interfaces().next().is_some()
+                            || namespace.confined_interfaces().next().is_some()
+                    })
+                }));
+        }
+    }
+
     /// Makes the next pass read the routes and rules that may have changed, or have failed.
     /// `netlink` is the socket that watches the namespaces.
     pub(crate) fn start_check(&mut self, netlink: Option<&Netlink>) {
@@ -68,6 +96,7 @@ impl Namespaces {
             self.forget_next_in_turn(netlink);
         }
 
+        self.pending.extend(self.applied.keys());
         for applied in self.applied.values_mut() {
             let version =
                 netlink.and_then(|netlink| netlink.version_of(&applied.inputs.namespace.netns));
@@ -83,10 +112,13 @@ impl Namespaces {
         }
     }
 
-    /// Each namespace with the other networks that it had when its routes were last read.
+    /// The namespaces in which other networks mattered when its routes were last read.
     pub(crate) fn other_networks(&self) -> impl Iterator<Item = (&LocalNamespace, &OtherNetworks)> {
         self.applied
             .values()
+            .filter(|applied| {
+                applied.other_networks.has_docker_dns || applied.other_networks.bypass.is_some()
+            })
             .map(|applied| (&applied.inputs.namespace, &applied.other_networks))
     }
 
@@ -95,17 +127,39 @@ impl Namespaces {
         self.applied.len() <= MIN_NAMESPACES_PER_CHECK
     }
 
-    /// Whether every namespace still has its rules and has seen no change notification since the
-    /// last check. Costs two system calls per namespace.
-    pub(crate) fn are_unchanged(&mut self, netlink: &Netlink) -> bool {
+    /// Whether every namespace still has its rules and its links. Those with a change notification since the last
+    /// check, which includes all new ones, are marked so that the next pass reads their routes. The others cost
+    /// two system calls each.
+    pub(crate) fn are_intact(&mut self, netlink: &Netlink, topology: &Topology) -> bool {
         netlink.refresh_versions();
-        self.applied.values_mut().all(|applied| {
-            let version = netlink.version_of(&applied.inputs.namespace.netns);
-            let rules = applied.rules.as_mut();
-            version.is_some()
-                && version == applied.checked
-                && rules.is_some_and(WorkloadRules::are_unchanged)
+        self.applied.iter_mut().all(|(inode, applied)| {
+            let namespace = &applied.inputs.namespace;
+            let version = netlink.version_of(&namespace.netns);
+            if version.is_none()
+                || !applied
+                    .rules
+                    .as_mut()
+                    .is_some_and(WorkloadRules::are_unchanged)
+            {
+                return false;
+            }
+            if version == applied.checked {
+                return true;
+            }
+
+            if !links::are_in_place(netlink, topology, namespace) {
+                return false;
+            }
+            applied.checked = version;
+            applied.routes = None;
+            self.pending.insert(*inode);
+            true
         })
+    }
+
+    /// The namespaces that the next pass looks at, even if the description stays the same.
+    pub(crate) const fn pending(&self) -> &BTreeSet<u64> {
+        &self.pending
     }
 
     /// Marks the next few namespaces for reading, round-robin. This catches changes to neighbours
@@ -123,6 +177,7 @@ impl Namespaces {
 
     /// Invalidates the routes and chains that the kernel deletes along with a link.
     pub(crate) fn forget_links(&mut self) {
+        self.pending.extend(self.applied.keys());
         for applied in self.applied.values_mut() {
             applied.routes = None;
 
@@ -134,14 +189,12 @@ impl Namespaces {
     }
 
     /// Deletes our routes and rules from namespaces that no longer have a workload.
-    pub(crate) fn release(&mut self, topology: &Topology, report: &mut Report) -> Released {
-        let mut sockets = Vec::new();
-        for (inode, applied) in mem::take(&mut self.applied) {
-            if topology.namespaces.contains_key(&inode) {
-                self.applied.insert(inode, applied);
-                continue;
-            }
-
+    pub(crate) fn release(&mut self, topology: &Topology, report: &mut Report) {
+        let gone = self
+            .pending
+            .iter()
+            .filter(|inode| !topology.namespaces.contains_key(inode));
+        for applied in gone.filter_map(|inode| self.applied.remove(inode)) {
             let netns = applied.inputs.namespace.netns;
             report.changes += 1;
 
@@ -150,12 +203,24 @@ impl Namespaces {
             let nft = applied.rules.and_then(|mut rules| rules.take_socket());
             let was_open = nft.is_some();
             match clear(&netns, nft) {
-                Ok(nft) if was_open => sockets.push(nft),
+                Ok(nft) if was_open => self.released.0.push(nft),
                 Ok(_) => {}
                 Err(error) => tracing::warn!(?netns, %error, "cannot clear a network namespace"),
             }
         }
-        Released { _sockets: sockets }
+    }
+
+    /// The sockets that [`release`](Self::release) has left open. `None` if there are none.
+    pub(crate) fn take_released(&mut self) -> Option<Released> {
+        (!self.released.0.is_empty()).then(|| mem::take(&mut self.released))
+    }
+
+    /// The marked namespaces that exist.
+    fn pending_in<'t>(&self, topology: &'t Topology) -> Vec<&'t LocalNamespace> {
+        let pending = self.pending.iter();
+        pending
+            .filter_map(|inode| Some(&**topology.namespaces.get(inode)?))
+            .collect()
     }
 
     /// Updates the namespaces whose only change since `before` is the loss of workloads. This moves
@@ -167,8 +232,11 @@ impl Namespaces {
         desired: &DesiredState,
         report: &mut Report,
     ) {
-        for (inode, namespace) in &desired.topology.namespaces {
-            if before.namespaces.get(inode) != Some(namespace) && namespace.is_part_of(before) {
+        for namespace in self.pending_in(&desired.topology) {
+            let earlier = before.namespaces.get(&namespace.netns.inode());
+            if earlier.is_some_and(|earlier| **earlier != *namespace)
+                && namespace.is_part_of(before)
+            {
                 self.sync_one(namespace, desired, report);
             }
         }
@@ -177,7 +245,7 @@ impl Namespaces {
     /// Applies the rules of the namespaces that are about to get a protected interface.
     pub(crate) fn protect(&mut self, desired: &DesiredState) {
         let topology = &desired.topology;
-        for namespace in topology.namespaces.values() {
+        for namespace in self.pending_in(topology) {
             if namespace.protected_interfaces().next().is_none() {
                 continue;
             }
@@ -195,7 +263,7 @@ impl Namespaces {
         }
     }
 
-    /// Brings all namespaces up to date. `report` must already contain their link failures.
+    /// Brings the marked namespaces up to date. `report` must already contain their link failures.
     pub(crate) fn sync(&mut self, desired: &DesiredState, report: &mut Report) {
         let failed: BTreeSet<_> = report
             .failures
@@ -203,21 +271,43 @@ impl Namespaces {
             .filter_map(|failure| failure.workload().cloned())
             .collect();
 
-        let kept_sockets = room_for_sockets(&desired.topology);
-        let mut closing = Vec::new();
+        let topology = &desired.topology;
+        let pending = self.pending_in(topology);
+        self.pending.clear();
+        if pending.is_empty() {
+            return;
+        }
 
-        for (position, (inode, namespace)) in desired.topology.namespaces.iter().enumerate() {
+        // Near the open-file limit, only the first namespaces keep their sockets. The others
+        // are closed in small batches, which bounds both the open descriptors and the waiting.
+        let room = room_for_sockets(topology);
+        let mut closing = Vec::new();
+        let mut first_without = None;
+        if room < topology.namespaces.len() {
+            first_without = topology.namespaces.keys().nth(room).copied();
+        }
+        if let Some(first) = first_without {
+            for (_, applied) in self.applied.range_mut(first..) {
+                closing.extend(applied.take_socket());
+            }
+            closing.clear();
+        }
+
+        for namespace in pending {
+            let inode = namespace.netns.inode();
+            let known_failures = report.failures.len();
             let usable = self.without_failed_newcomers(namespace, &failed);
             self.sync_one(usable.as_ref().unwrap_or(namespace), desired, report);
 
-            // Near the open-file limit, only the first namespaces keep their sockets. The others
-            // are closed in small batches, which bounds both the open descriptors and the waiting.
-            if position >= kept_sockets {
-                let rules = self
-                    .applied
-                    .get_mut(inode)
-                    .and_then(|applied| applied.rules.as_mut());
-                closing.extend(rules.and_then(WorkloadRules::take_socket));
+            if usable.is_some() || report.failures.len() > known_failures {
+                self.pending.insert(inode);
+            }
+            if first_without.is_some_and(|first| inode >= first) {
+                closing.extend(
+                    self.applied
+                        .get_mut(&inode)
+                        .and_then(AppliedNamespace::take_socket),
+                );
             }
             if closing.len() == SOCKETS_CLOSED_TOGETHER {
                 closing.clear();
@@ -295,6 +385,10 @@ impl Namespaces {
 }
 
 impl AppliedNamespace {
+    fn take_socket(&mut self) -> Option<Nft> {
+        self.rules.as_mut()?.take_socket()
+    }
+
     fn forget_rules(&mut self) {
         if let Some(rules) = &mut self.rules {
             rules.forget();
@@ -396,10 +490,7 @@ fn room_for_sockets(topology: &Topology) -> usize {
     // Each namespace has a descriptor of its own, and two sockets for DNS.
     let mut needed = RESERVED_DESCRIPTORS + 3 * topology.namespaces.len();
     needed += DESCRIPTORS_PER_TUNNEL * topology.user_space_networks().count();
-    for workload in topology.workloads.values() {
-        needed += workload.tap.iter().filter(|tap| tap.jail.is_some()).count();
-        needed += workload.host_ports.len();
-    }
+    needed += topology.census.descriptors;
     OpenFileLimit::current().limit.saturating_sub(needed)
 }
 

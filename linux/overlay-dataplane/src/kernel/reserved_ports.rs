@@ -75,11 +75,7 @@ impl ReservedPorts {
     }
 
     /// Reserves the ports that `state` publishes and releases the rest.
-    pub(crate) fn reserve(
-        &mut self,
-        now: Instant,
-        state: &DesiredState,
-    ) -> Result<&PortConflicts, NftError> {
+    pub(crate) fn reserve(&mut self, now: Instant, state: &DesiredState) -> Result<(), NftError> {
         let topology = &state.topology;
         let mut served = match self.served.take() {
             Some(served) => served,
@@ -144,7 +140,7 @@ impl ReservedPorts {
             ports: &published - everywhere,
             kept: at_addresses.clone(),
         });
-        Ok(&self.conflicts)
+        Ok(())
     }
 
     /// Holds placeholders for exactly these ports. Returns those that other programs have bound.
@@ -180,9 +176,25 @@ impl ReservedPorts {
         &self.conflicts
     }
 
-    /// Whether the port is known, and no other program uses it.
-    pub(crate) fn is_settled(&self, port: PortKey) -> bool {
-        self.free.contains_key(&port)
+    /// Whether [`reserve`](Self::reserve) has nothing to do for a change. Ports that other programs hold are
+    /// tried again whenever the topology changes.
+    pub(crate) fn are_unaffected(&self, before: &DesiredState, after: &DesiredState) -> bool {
+        let (old, new) = (&before.topology, &after.topology);
+        let changed_ports = before.tables.ports.changed_keys(&after.tables.ports);
+        let changes_only_backends = changed_ports
+            .iter()
+            .all(|port| self.free.contains_key(port) && new.service_ports.contains(port));
+
+        let has_same_ports = || {
+            self.conflicts.is_empty()
+                && !self.awaits_program()
+                && old.service_ports == new.service_ports
+                && !new.changes_since(old).host_wide
+                && new
+                    .changed_workloads(old)
+                    .all(|workload| workload.host_ports.is_empty())
+        };
+        changes_only_backends && (old == new || has_same_ports())
     }
 
     /// Whether a program may come back to its port, which only a pass would notice.
@@ -192,6 +204,10 @@ impl ReservedPorts {
 }
 
 impl PortConflicts {
+    fn is_empty(&self) -> bool {
+        self.everywhere.is_empty() && self.at_addresses.is_empty() && self.contested.is_empty()
+    }
+
     /// Decides who gets a port that other processes have bound at these addresses.
     fn add(&mut self, port: PortKey, addresses: &[IpAddr], served: &ServedPorts) {
         if served.ports.contains(&port) {
@@ -220,7 +236,7 @@ impl PortConflicts {
     /// Returns `state` without the ports that other processes hold.
     pub(crate) fn apply(&self, state: &DesiredState) -> DesiredState {
         let mut state = state.clone();
-        if self.everywhere.is_empty() && self.at_addresses.is_empty() && self.contested.is_empty() {
+        if self.is_empty() {
             return state;
         }
 
@@ -232,12 +248,16 @@ impl PortConflicts {
         topology.kept_ports.clone_from(&self.at_addresses);
         topology.contested_ports.clone_from(&self.contested);
         topology.service_ports = &topology.service_ports - &self.everywhere;
-        for workload in topology.workloads.values_mut() {
-            Arc::make_mut(workload).host_ports.retain(|port| {
-                !self
-                    .everywhere
-                    .contains(&PortKey::new(port.protocol, port.published))
-            });
+
+        let is_taken = |port: &PublishedPort| self.everywhere.contains(&port.key());
+        for (id, workload) in &topology.workloads.clone() {
+            if workload.host_ports.iter().any(is_taken) {
+                let mut workload = Arc::clone(workload);
+                Arc::make_mut(&mut workload)
+                    .host_ports
+                    .retain(|port| !is_taken(port));
+                topology.workloads.set(id.clone(), Some(workload));
+            }
         }
         state
     }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, Rule, Ruleset, Set, Statement, Table, Type, Verdict,
+    BaseChain, Chain, Expression, Field, Hook, Rule, Ruleset, Set, Statement, Type, Verdict,
 };
 
 use crate::{
@@ -21,7 +21,10 @@ use crate::{
         gro_port_rules,
         probe_rules::{self, presence},
     },
-    model::{ip_fields::IpFields, topology::Topology},
+    model::{
+        ip_fields::IpFields,
+        topology::{OverlayNetwork, Topology},
+    },
 };
 
 pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
@@ -31,7 +34,7 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     gro_port_rules::add_admission(table, topology);
 
     let mut chain = Chain::base(BaseChain::filter(Hook::Prerouting, BEFORE_DNAT));
-    chain.rules = steering_rules(table, topology);
+    chain.rules = steering_rules(topology);
 
     // On a bridge, `br_netfilter` runs the prerouting hook early. The IP layer then discards the assigned
     // socket, and skips all chains except those ahead of the module's own, so we assign it again there.
@@ -63,7 +66,7 @@ pub(super) fn bridge_netfilter() -> Option<u64> {
     is_present.then(|| fs::metadata("/sys/module/br_netfilter").map_or(0, |dir| dir.ino()))
 }
 
-fn steering_rules(table: &mut Table, topology: &Topology) -> Vec<Rule> {
+fn steering_rules(topology: &Topology) -> Vec<Rule> {
     let addr = topology.underlay.addr;
     let steer = |rule: Rule, socket: Expression| {
         rule.when(IpFields::of(addr).destination, addr)
@@ -84,7 +87,7 @@ fn steering_rules(table: &mut Table, topology: &Topology) -> Vec<Rule> {
     }
     rules.extend(probe_rules::echo::leave_to_device(topology));
 
-    let at_vxlan_port = user_space_networks(table, topology);
+    let at_vxlan_port = user_space_networks(topology);
     let at_gro_port = gro_port_rules::encrypted_datagrams(topology);
     for datagrams in at_vxlan_port.into_iter().chain(at_gro_port) {
         let socket = Expression::from(Field::VxlanVni).lookup(SOCKETS);
@@ -104,16 +107,20 @@ pub(crate) fn socket_of(topology: &Topology, vni: Vni) -> SocketAddr {
     SocketAddr::new(addr, topology.socket_port())
 }
 
-/// Matches the tunnel packets that may be for the user-space data plane, and adds the map of its sockets.
-fn user_space_networks(table: &mut Table, topology: &Topology) -> Option<Rule> {
+/// Steers the datagrams of a network to its socket, if it has one.
+pub(crate) fn add_network(ruleset: &mut Ruleset, topology: &Topology, network: &OverlayNetwork) {
+    if network.has_user_space_tunnel() {
+        let ip = IpFields::of(topology.underlay.addr);
+        let socket = socket_of(topology, network.vni).ip();
+        let sockets = Set::map([Type::Vni], [ip.address_type]).entry(network.vni, socket);
+        ruleset.table(ip.table(TABLE)).extend_set(SOCKETS, sockets);
+    }
+}
+
+/// Matches the tunnel packets that may be for the user-space data plane.
+fn user_space_networks(topology: &Topology) -> Option<Rule> {
     let underlay = &topology.underlay;
     topology.user_space_networks().next()?;
-
-    let mut sockets = Set::map([Type::Vni], [IpFields::of(underlay.addr).address_type]);
-    for (_, network) in topology.user_space_networks() {
-        sockets = sockets.entry(network.vni, socket_of(topology, network.vni).ip());
-    }
-    table.set(SOCKETS, sockets);
 
     let rule = Rule::new()
         .when(Field::UdpDestination, topology.vxlan_port)

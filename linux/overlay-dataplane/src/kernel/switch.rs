@@ -22,7 +22,7 @@ use crate::{
     model::{
         ip_fields::IpFields,
         link_names::{overlay_link_name, tunnel_name},
-        topology::Topology,
+        topology::{LocalNamespace, OverlayNetwork, Topology},
     },
 };
 
@@ -66,60 +66,81 @@ fn drop_if_local(vni: Vni, request: Rule, target: Field, ip: IpFields) -> Rule {
         .verdict(Verdict::Drop)
 }
 
-pub(crate) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
-    let table = ruleset.table(table());
+/// Whether a network is switched. Its chains cannot be created if its tunnel has failed.
+pub(crate) fn has_chains(network: &OverlayNetwork, indexes: &LinkIndexes) -> bool {
+    !network.has_tunnel || indexes.of(&tunnel_name(network.vni)).is_some()
+}
 
-    for network in topology.overlays.values() {
-        let vni = network.vni;
-        let Some(tunnel) = indexes.of(&tunnel_name(vni)) else {
+pub(crate) fn add_network(ruleset: &mut Ruleset, network: &OverlayNetwork, indexes: &LinkIndexes) {
+    if !has_chains(network, indexes) {
+        return;
+    }
+    let vni = network.vni;
+    let mut send = Chain::regular()
+        .rule(Rule::new().then(deliver(vni)))
+        .rule(flood(vni));
+
+    if let Some(tunnel) = indexes.of(&tunnel_name(vni)) {
+        let solicitation = multicast().when(Field::Icmp6Type, NEIGHBOUR_SOLICITATION);
+        send.rules.extend([
+            drop_if_local(vni, multicast(), Field::ArpTargetIp, IpFields::V4),
+            drop_if_local(vni, solicitation, Field::NeighbourTarget, IpFields::V6),
+            Rule::new().then(Statement::Transmit(tunnel.into())),
+        ]);
+    } else {
+        send.rules.push(Rule::new().verdict(Verdict::Drop));
+    }
+
+    ruleset
+        .table(table())
+        .set(PORTS, ports())
+        .chain(send_chain_name(vni), send)
+        .chain(flood_chain_name(vni), Chain::regular());
+}
+
+/// Connects the interfaces of a namespace to their networks.
+pub(crate) fn add_namespace(
+    ruleset: &mut Ruleset,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    indexes: &LinkIndexes,
+) {
+    let table = ruleset.table(table());
+    let links = namespace
+        .workloads
+        .iter()
+        .flat_map(|workload| topology.interfaces(workload));
+
+    for link in links.filter(|link| has_chains(link.network, indexes)) {
+        let Some(index) = indexes.of(&overlay_link_name(&namespace.netns, link.interface)) else {
             continue;
         };
+        let vni = link.network.vni;
+        let mac = link.interface.mac;
+        table.extend_set(
+            PORTS,
+            ports().entry(Value::concat([vni.into(), mac.into()]), index),
+        );
 
-        let solicitation = multicast().when(Field::Icmp6Type, NEIGHBOUR_SOLICITATION);
-        let send = Chain::regular()
-            .rule(Rule::new().then(deliver(vni)))
-            .rule(flood(vni))
-            .rule(drop_if_local(
-                vni,
-                multicast(),
-                Field::ArpTargetIp,
-                IpFields::V4,
-            ))
-            .rule(drop_if_local(
-                vni,
-                solicitation,
-                Field::NeighbourTarget,
-                IpFields::V6,
-            ))
-            .rule(Rule::new().then(Statement::Transmit(tunnel.into())));
+        // Flooding copies the frame to every local workload except its sender. The rules of all fragments add up
+        // in these chains, and a changed chain is written anew, so we spread the workloads over several.
+        let [.., last] = mac.octets();
+        let group = format!("{}-{}", flood_chain_name(vni), last % FLOOD_GROUPS);
+        let copy = Rule::new()
+            .unless(Field::EtherSource, mac)
+            .then(Statement::Duplicate(index.into()));
         table
-            .chain(send_chain_name(vni), send)
-            .chain(flood_chain_name(vni), Chain::regular());
+            .chain(
+                flood_chain_name(vni),
+                Chain::regular().rule(Rule::new().jump(&group)),
+            )
+            .chain(group, Chain::regular().rule(copy));
     }
+}
 
-    let mut ports = Set::map([VNI_TYPE, Type::Ether], [Type::Device]);
-    for workload in topology.workloads.values() {
-        for link in topology.interfaces(workload) {
-            let vni = link.network.vni;
-            let Some(flood) = table.chains.get_mut(&flood_chain_name(vni)) else {
-                continue;
-            };
-            let Some(index) = indexes.of(&overlay_link_name(&workload.netns, link.interface))
-            else {
-                continue;
-            };
-
-            let mac = link.interface.mac;
-            ports = ports.entry(Value::concat([vni.into(), mac.into()]), index);
-
-            // Flooding copies the frame to every local workload except its sender.
-            let from_other = Rule::new().unless(Field::EtherSource, mac);
-            flood
-                .rules
-                .push(from_other.then(Statement::Duplicate(index.into())));
-        }
-    }
-    table.set(PORTS, ports.with_fixed_size());
+/// The link of each local workload, by network and MAC address.
+fn ports() -> Set {
+    Set::map([VNI_TYPE, Type::Ether], [Type::Device]).with_fixed_size()
 }
 
 fn send_chain_name(vni: Vni) -> String {
@@ -133,4 +154,6 @@ fn flood_chain_name(vni: Vni) -> String {
 /// The sets with the addresses of local workloads, by network.
 pub(crate) const LOCAL: &str = "local";
 const PORTS: &str = "ports";
+/// About the square root of the number of workloads that a host can have.
+const FLOOD_GROUPS: u8 = 32;
 pub(crate) const NEIGHBOUR_SOLICITATION: u8 = 135;

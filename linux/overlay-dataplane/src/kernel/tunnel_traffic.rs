@@ -24,7 +24,7 @@ use overlay_linux::nft::{
 };
 
 use crate::{
-    HostId, NetworkId,
+    HostId,
     kernel::{
         fast_path::Accelerator,
         gro_port_rules,
@@ -146,11 +146,19 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
         .table(ip.table(TABLE))
         .set(SENT, counters.clone())
         .set(RECEIVED, counters)
-        .set(VNIS, vnis(topology.networks()))
-        .set(USER_SPACE_VNIS, vnis(topology.user_space_networks()))
+        .set(VNIS, vnis())
+        .set(USER_SPACE_VNIS, vnis())
         .chain("outgoing", outgoing(topology, ip));
     if topology.user_space_networks().next().is_some() {
         table.chain("incoming", incoming(topology, ip));
+    }
+}
+
+pub(crate) fn add_network(ruleset: &mut Ruleset, topology: &Topology, network: &OverlayNetwork) {
+    let table = ruleset.table(IpFields::of(topology.underlay.addr).table(TABLE));
+    table.extend_set(VNIS, vnis().member(network.vni));
+    if network.has_user_space_tunnel() {
+        table.extend_set(USER_SPACE_VNIS, vnis().member(network.vni));
     }
 }
 
@@ -200,12 +208,8 @@ fn incoming(topology: &Topology, ip: IpFields) -> Chain {
     chain
 }
 
-fn vnis<'a>(networks: impl Iterator<Item = (&'a NetworkId, &'a OverlayNetwork)>) -> Set {
-    let mut vnis = Set::keys([Type::Vni]);
-    for (_, network) in networks {
-        vnis = vnis.member(network.vni);
-    }
-    vnis.with_fixed_size()
+fn vnis() -> Set {
+    Set::keys([Type::Vni]).with_fixed_size()
 }
 
 const TABLE: &str = "swarm-tunnels";

@@ -3,6 +3,7 @@
 //! [`State`](crate::State) derives these values from the description, and the modules that program
 //! the kernel read them. Nothing here changes the kernel.
 
+pub(crate) mod changes;
 pub(crate) mod fast_path;
 pub(crate) mod gateway;
 pub(crate) mod ip_fields;
@@ -13,4 +14,5 @@ pub(crate) mod report;
 pub(crate) mod shared_map;
 pub(crate) mod tables;
 pub(crate) mod topology;
+pub(crate) mod touched;
 pub(crate) mod underlay;

@@ -150,6 +150,14 @@ impl Report {
         }
     }
 
+    /// The report for a pass that finds everything as this one has left it.
+    pub(crate) fn without_changes(&self) -> Self {
+        Self {
+            changes: 0,
+            ..self.clone()
+        }
+    }
+
     pub(crate) fn add_failure(
         &mut self,
         object: FailedObject,
@@ -214,11 +222,43 @@ impl Report {
         }
     }
 
-    /// Compares two reports, ignoring the number of changes.
+    /// Turns the gateway addresses of `earlier` into those of `topology`. Returns whether any differ.
+    pub(crate) fn update_gateway_addresses(
+        &mut self,
+        earlier: Option<&Topology>,
+        topology: &Topology,
+    ) -> bool {
+        let mut ids = BTreeSet::new();
+        match earlier {
+            Some(earlier) => {
+                for inode in topology.namespaces.changed_keys(&earlier.namespaces) {
+                    let versions = [earlier, topology].map(|version| version.namespaces.get(inode));
+                    let workloads = versions
+                        .into_iter()
+                        .flatten()
+                        .flat_map(|namespace| &namespace.workloads);
+                    ids.extend(workloads.map(|workload| &workload.id));
+                }
+            }
+            None => ids.extend(topology.workloads.keys()),
+        }
+
+        let mut has_changed = false;
+        for id in ids {
+            let workload = topology.workloads.get(id);
+            let addresses = workload.and_then(|workload| topology.gateway_addresses(workload));
+            has_changed |= self.gateway_addresses.remove(id) != addresses;
+            self.gateway_addresses
+                .extend(addresses.map(|addresses| (id.clone(), addresses)));
+        }
+        has_changed
+    }
+
+    /// Compares two reports, ignoring the number of changes and the gateway addresses.
     pub(crate) fn has_same_findings(&self, other: &Self) -> bool {
         self.failures == other.failures
             && self.profile == other.profile
-            && self.gateway_addresses == other.gateway_addresses
+            && self.is_aborted == other.is_aborted
             && self.incomplete_workloads == other.incomplete_workloads
     }
 }

@@ -1,6 +1,6 @@
 //! A copy-on-write ordered map.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{borrow::Borrow, collections::BTreeSet, iter, ops::Index, slice, sync::Arc};
 
 /// An ordered map for large tables that exist in several versions at a time: the current one, a
 /// pass's snapshot, and the one last applied.
@@ -13,21 +13,43 @@ pub(crate) struct SharedMap<K, V>(Arc<Vec<Chunk<K, V>>>);
 /// Sorted entries; never empty.
 type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
+type Iter<'m, K, V> = iter::Map<
+    iter::FlatMap<
+        slice::Iter<'m, Chunk<K, V>>,
+        slice::Iter<'m, (K, V)>,
+        fn(&'m Chunk<K, V>) -> slice::Iter<'m, (K, V)>,
+    >,
+    fn(&'m (K, V)) -> (&'m K, &'m V),
+>;
+
 impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
-        self.0
-            .iter()
-            .flat_map(|chunk| chunk.iter())
-            .map(|(key, value)| (key, value))
+    pub(crate) fn len(&self) -> usize {
+        self.0.iter().map(|chunk| chunk.len()).sum()
+    }
+
+    pub(crate) fn iter(&self) -> Iter<'_, K, V> {
+        self.into_iter()
+    }
+
+    pub(crate) fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
+        self.iter().map(|(_, value)| value)
     }
 
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
         self.iter().map(|(key, _)| key)
     }
 
-    pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        let (found, value) = self.iter_from(key).next()?;
-        (found == key).then_some(value)
+    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        let chunk = self.0.get(self.chunk_of(key))?;
+        let position = chunk.binary_search_by(|(other, _)| other.borrow().cmp(key));
+        Some(&chunk.get(position.ok()?)?.1)
+    }
+
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
+        self.get(key).is_some()
     }
 
     /// The entries with this key and all greater ones.
@@ -77,41 +99,45 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
     /// The keys that only one of the maps has, or whose values differ.
     pub(crate) fn changed_keys<'m>(&'m self, other: &'m Self) -> BTreeSet<&'m K> {
         let mut keys = BTreeSet::new();
-        if !Arc::ptr_eq(&self.0, &other.0) {
-            self.add_keys_not_in(other, &mut keys);
-            other.add_keys_not_in(self, &mut keys);
+        if Arc::ptr_eq(&self.0, &other.0) {
+            return keys;
         }
+
+        // Both lists are sorted, so we advance whichever is behind.
+        let mut others = other.entries_not_shared_with(self).peekable();
+        for (key, value) in self.entries_not_shared_with(other) {
+            while let Some((only_there, _)) = others.next_if(|(next, _)| next < key) {
+                keys.insert(only_there);
+            }
+            let counterpart = others.next_if(|(next, _)| next == key);
+            if counterpart.is_none_or(|(_, other)| other != value) {
+                keys.insert(key);
+            }
+        }
+        keys.extend(others.map(|(key, _)| key));
         keys
     }
 
-    fn add_keys_not_in<'m>(&'m self, other: &Self, keys: &mut BTreeSet<&'m K>) {
+    fn entries_not_shared_with<'m>(&'m self, other: &'m Self) -> impl Iterator<Item = &'m (K, V)> {
         let mut others = other.0.iter().peekable();
-
-        for chunk in self.0.iter() {
-            // Both lists are sorted, so skip ahead to the only chunk that could be shared with this
-            // one.
+        let own = self.0.iter().filter(move |chunk| {
+            // Skip ahead to the only chunk that could be shared with this one.
             while others
-                .peek()
-                .is_some_and(|next| last_key(next) < last_key(chunk))
-            {
-                others.next();
-            }
-            if others.peek().is_some_and(|next| Arc::ptr_eq(next, chunk)) {
-                continue;
-            }
-
-            for (key, value) in chunk.iter() {
-                if other.get(key) != Some(value) {
-                    keys.insert(key);
-                }
-            }
-        }
+                .next_if(|next| last_key(next) < last_key(chunk))
+                .is_some()
+            {}
+            others.next_if(|next| Arc::ptr_eq(next, chunk)).is_none()
+        });
+        own.flat_map(|chunk| chunk.iter())
     }
 
     /// The index of the chunk to which a key belongs.
-    fn chunk_of(&self, key: &K) -> usize {
+    fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> usize
+    where
+        K: Borrow<Q>,
+    {
         self.0
-            .partition_point(|chunk| last_key(chunk) < Some(key))
+            .partition_point(|chunk| last_key(chunk).map(K::borrow) < Some(key))
             .min(self.0.len().saturating_sub(1))
     }
 }
@@ -140,11 +166,38 @@ impl<K: Clone + Ord, V: Clone + PartialEq> FromIterator<(K, V)> for SharedMap<K,
     }
 }
 
+impl<K: Clone + Ord, V: Clone + PartialEq, const N: usize> From<[(K, V); N]> for SharedMap<K, V> {
+    fn from(entries: [(K, V); N]) -> Self {
+        Self::from_iter(entries)
+    }
+}
+
+impl<'m, K, V> IntoIterator for &'m SharedMap<K, V> {
+    type Item = (&'m K, &'m V);
+    type IntoIter = Iter<'m, K, V>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        let entries: fn(&'m Chunk<K, V>) -> slice::Iter<'m, (K, V)> = |chunk| chunk.iter();
+        let chunks = self.0.iter();
+        chunks.flat_map(entries).map(|(key, value)| (key, value))
+    }
+}
+
+impl<K: Borrow<Q> + Clone + Ord, V: Clone + PartialEq, Q: Ord + ?Sized> Index<&Q>
+    for SharedMap<K, V>
+{
+    type Output = V;
+
+    fn index(&self, key: &Q) -> &V {
+        self.get(key).expect("the map has this key")
+    }
+}
+
 fn last_key<K, V>(chunk: &[(K, V)]) -> Option<&K> {
     chunk.last().map(|(key, _)| key)
 }
 
-const MAX_CHUNK_LEN: usize = 128;
+const MAX_CHUNK_LEN: usize = 64;
 
 #[cfg(test)]
 mod tests {

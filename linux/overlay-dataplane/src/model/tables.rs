@@ -1,7 +1,6 @@
 //! The part of the desired state that is derived from endpoints. It is large and changes often.
 
 use std::{
-    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
@@ -38,12 +37,12 @@ pub(crate) type Ports = SharedMap<PortKey, Arc<PortTable>>;
 pub(crate) struct Tables {
     pub(crate) ports: Ports,
     /// Excludes the ingress network.
-    pub(crate) vips: BTreeMap<NetworkId, VirtualIps>,
-    pub(crate) remote: BTreeMap<NetworkId, RemoteEndpoints>,
+    pub(crate) vips: SharedMap<NetworkId, VirtualIps>,
+    pub(crate) remote: SharedMap<NetworkId, RemoteEndpoints>,
     /// Excludes the ingress network. Changes only when `remote` does.
-    pub(crate) flood_lists: BTreeMap<NetworkId, FloodList>,
+    pub(crate) flood_lists: SharedMap<NetworkId, FloodList>,
     /// Excludes the ingress network.
-    pub(crate) members: BTreeMap<NetworkId, Members>,
+    pub(crate) members: SharedMap<NetworkId, Members>,
 }
 
 impl Tables {

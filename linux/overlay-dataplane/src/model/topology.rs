@@ -17,6 +17,8 @@ use crate::{
     model::{
         gateway::{GatewayBridge, GatewayIpv6},
         ip_fields::IpFields,
+        link_names::{gateway_link_name, overlay_link_name},
+        shared_map::SharedMap,
         tables::{Members, Tables, VirtualIps},
         underlay::Underlay,
     },
@@ -29,8 +31,8 @@ pub(crate) struct DesiredState {
     pub(crate) tables: Tables,
 }
 
-/// The part of the desired state that decides which devices, routes and chains exist. It is small
-/// and changes rarely.
+/// The part of the desired state that decides which devices, routes and chains exist. Versions share
+/// their unchanged networks and workloads, so [comparing](Self::changes_since) them is cheap.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Topology {
     pub(crate) host: HostId,
@@ -45,10 +47,13 @@ pub(crate) struct Topology {
     pub(crate) peers: BTreeMap<HostId, Host>,
     pub(crate) ingress: Option<IngressNetwork>,
     /// All other networks.
-    pub(crate) overlays: BTreeMap<NetworkId, OverlayNetwork>,
-    pub(crate) workloads: BTreeMap<WorkloadId, Arc<LocalWorkload>>,
+    pub(crate) overlays: SharedMap<NetworkId, OverlayNetwork>,
+    pub(crate) workloads: SharedMap<WorkloadId, Arc<LocalWorkload>>,
     /// The same workloads, by the inode of their namespace.
-    pub(crate) namespaces: BTreeMap<u64, LocalNamespace>,
+    pub(crate) namespaces: SharedMap<u64, Arc<LocalNamespace>>,
+    /// Each overlay network with the inodes of the namespaces that have an interface in it.
+    pub(crate) memberships: SharedMap<(NetworkId, u64), ()>,
+    pub(crate) census: Census,
     /// Published ports that are open at some of the host's addresses only.
     pub(crate) publish_on: BTreeMap<PortKey, PublishOn>,
     /// Published ports that some clients may not use.
@@ -66,6 +71,60 @@ pub(crate) struct Topology {
     pub(crate) gateway: GatewayBridge,
     /// The nonce session, without which nothing can be encrypted.
     pub(crate) seal_session: Option<Session>,
+}
+
+/// How many workloads have each of the features that affect the whole host. It spares a pass from looking at all of them.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Census {
+    /// Virtual machines whose TAP device is in the host's namespace.
+    pub(crate) host_taps: usize,
+    /// Workloads to or through which the host has routes.
+    pub(crate) with_host_access: usize,
+    /// The file descriptors that we hold for jails and host ports.
+    pub(crate) descriptors: usize,
+    confined: usize,
+    audited: usize,
+}
+
+impl Census {
+    /// Counts a workload, or takes it out of the count.
+    pub(crate) fn update(&mut self, workload: &LocalWorkload, is_present: bool) {
+        let is_jailed = workload.tap.as_ref().map(|tap| tap.jail.is_some());
+        let counts = [
+            (&mut self.host_taps, usize::from(is_jailed == Some(false))),
+            (
+                &mut self.with_host_access,
+                usize::from(workload.has_host_access()),
+            ),
+            (
+                &mut self.descriptors,
+                usize::from(is_jailed == Some(true)) + workload.host_ports.len(),
+            ),
+            (
+                &mut self.confined,
+                usize::from(workload.access.allow_to.is_some()),
+            ),
+            (
+                &mut self.audited,
+                usize::from(workload.audited_access.allow_to.is_some()),
+            ),
+        ];
+        for (count, own) in counts {
+            *count = if is_present {
+                *count + own
+            } else {
+                *count - own
+            };
+        }
+    }
+
+    /// Whether any workload has an `allow_to` in this mode.
+    pub(crate) const fn has_allow_to(&self, mode: Mode) -> bool {
+        match mode {
+            Mode::Enforce => self.confined > 0,
+            Mode::Audit => self.audited > 0,
+        }
+    }
 }
 
 /// Which part of the access policies a set of rules is built from.
@@ -134,6 +193,9 @@ pub(crate) struct OverlayNetwork {
     pub(crate) max_mtu: Option<u16>,
     /// Whether the network has an IPv6 subnet and the kernel supports IPv6.
     pub(crate) has_ipv6: bool,
+    /// Whether it has a tunnel device. An overlay network gets one with its first endpoint on another host, and
+    /// keeps it, so that workloads that come and go there do not create and delete it each time.
+    pub(crate) has_tunnel: bool,
 }
 
 /// Where a network's frames are forwarded.
@@ -286,8 +348,10 @@ impl Topology {
         self.vxlan_port.wrapping_add(1)
     }
 
+    /// Whether there is one with a tunnel.
     pub(crate) fn has_encrypted_network(&self) -> bool {
-        self.networks().any(|(_, network)| network.is_encrypted())
+        self.user_space_networks()
+            .any(|(_, network)| network.is_encrypted())
     }
 
     /// The configured GRO port, unless it collides with our other ports.
@@ -322,17 +386,19 @@ impl Topology {
             && self.ingress == earlier.ingress
             && self.gateway == earlier.gateway;
 
-        let has_known_networks = self
+        let changes = self.changes_since(earlier);
+        let has_known_networks = !changes
             .overlays
             .iter()
-            .all(|(id, network)| earlier.overlays.get(id) == Some(network));
-
-        let has_known_workloads = self
+            .any(|id| self.overlays.contains_key(id));
+        let mut namespaces = changes
             .namespaces
-            .values()
-            .all(|namespace| namespace.is_part_of(earlier));
+            .iter()
+            .filter_map(|inode| self.namespaces.get(inode));
 
-        has_same_devices && has_known_networks && has_known_workloads
+        has_same_devices
+            && has_known_networks
+            && namespaces.all(|namespace| namespace.is_part_of(earlier))
     }
 
     /// The addresses of all peers, and this host's public one, which is not local behind NAT.
@@ -346,16 +412,14 @@ impl Topology {
         addresses
     }
 
-    /// The addresses on the gateway bridge of the namespaces that contain a matching workload.
-    pub(crate) fn bridge_addresses_of(
+    /// A namespace's addresses of one IP version on the gateway bridge.
+    pub(crate) fn addresses_on_bridge(
         &self,
-        matches: impl Fn(&LocalWorkload) -> bool,
-    ) -> BTreeSet<Ipv4Addr> {
-        self.namespaces
-            .values()
-            .filter(|namespace| namespace.workloads.iter().any(|workload| matches(workload)))
-            .flat_map(|namespace| namespace.bridge_addresses())
-            .collect()
+        namespace: &LocalNamespace,
+        version: IpVersion,
+    ) -> impl Iterator<Item = IpAddr> {
+        let addresses = namespace.bridge_addresses().into_iter();
+        addresses.map(move |addr| self.gateway.interface(addr, version).addr())
     }
 
     pub(crate) const fn restricted_ports(&self, mode: Mode) -> &BTreeMap<PortKey, PortAccess> {
@@ -400,9 +464,9 @@ impl Topology {
 
     /// The other hosts that take part in the routing mesh with an IP version.
     pub(crate) fn mesh_peers(&self, version: IpVersion) -> impl Iterator<Item = (&HostId, &Host)> {
-        self.peers.iter().filter(move |(_, peer)| {
-            peer.ingress_addr.is_some() && (version == IpVersion::V4 || peer.profile.ipv6)
-        })
+        self.peers
+            .iter()
+            .filter(move |(_, peer)| takes_part_in_mesh(peer, version))
     }
 
     /// A workload's address on the gateway bridge.
@@ -410,23 +474,14 @@ impl Topology {
         self.gateway.interface(workload.bridge_addr, version).addr()
     }
 
-    /// The addresses of the workloads that have an interface on the gateway bridge.
-    pub(crate) fn gateway_addresses(&self) -> BTreeMap<WorkloadId, Vec<IpAddr>> {
-        let mut all = BTreeMap::new();
-        for namespace in self
-            .namespaces
-            .values()
-            .filter(|namespace| namespace.is_on_gateway_bridge())
-        {
-            for workload in &namespace.workloads {
-                let addresses = namespace
-                    .ip_versions()
-                    .iter()
-                    .map(|ip| self.gateway_addr(workload, ip.version));
-                all.insert(workload.id.clone(), addresses.collect());
-            }
-        }
-        all
+    /// A workload's addresses on the gateway bridge. `None` if it has no interface there.
+    pub(crate) fn gateway_addresses(&self, workload: &LocalWorkload) -> Option<Vec<IpAddr>> {
+        let namespace = self.namespaces.get(&workload.netns.inode())?;
+        let versions = namespace.ip_versions().iter();
+        let addresses = versions.map(|ip| self.gateway_addr(workload, ip.version));
+        namespace
+            .is_on_gateway_bridge()
+            .then(|| addresses.collect())
     }
 
     /// A workload's first address of the given IP version, in interface order. Connections to its
@@ -448,28 +503,35 @@ impl Topology {
     /// A workload's settings, or `None` if it does not exist.
     pub(crate) fn settings(&self, id: &WorkloadId) -> Option<WorkloadSettings> {
         let workload = self.workloads.get(id)?;
+        let namespace = self.namespaces.get(&workload.netns.inode())?;
         let first = self.interfaces(workload).next();
-        if let Some(tap) = &workload.tap {
-            return first.map(|link| tap.settings(link.interface, self.mtu_of(link.network)));
-        }
 
-        let mut gateways = Vec::new();
-        if !workload.is_internal {
-            let namespace = self.namespaces.get(&workload.netns.inode())?;
-            gateways.extend(
-                namespace
-                    .ip_versions()
-                    .iter()
-                    .filter(|ip| namespace.has_default_route(ip.version))
-                    .map(|ip| self.gateway.own(ip.version).addr()),
-            );
-        }
-
-        Some(WorkloadSettings {
+        let mut settings = WorkloadSettings {
             mtu: first.map_or(self.underlay.mtu, |link| self.mtu_of(link.network)),
-            gateways,
+            gateways: Vec::new(),
             dns_server: workload.dns_addr.into(),
-        })
+            gateway_addresses: Vec::new(),
+            host_link: first.map(|link| overlay_link_name(&workload.netns, link.interface)),
+            host_gateway_link: None,
+        };
+        if namespace.is_on_gateway_bridge() {
+            settings.host_gateway_link = Some(gateway_link_name(&workload.netns));
+            for ip in namespace.ip_versions() {
+                let addresses = [namespace.bridge_addr, workload.bridge_addr]
+                    .map(|addr| self.gateway.interface(addr, ip.version).addr());
+                settings.gateway_addresses.extend(addresses);
+                settings.gateway_addresses.dedup();
+
+                if !workload.is_internal && namespace.has_default_route(ip.version) {
+                    settings.gateways.push(self.gateway.own(ip.version).addr());
+                }
+            }
+        }
+
+        match &workload.tap {
+            Some(tap) => first.map(|link| tap.settings(link.interface, settings)),
+            None => Some(settings),
+        }
     }
 
     /// The overlay interfaces of a workload.
@@ -485,6 +547,40 @@ impl Topology {
         })
     }
 
+    /// The inodes of the namespaces that have an interface in a network.
+    pub(crate) fn namespaces_in(&self, network: &NetworkId) -> impl Iterator<Item = u64> {
+        let following = self.memberships.iter_from(&(network.clone(), 0));
+        following.map_while(move |((other, inode), ())| (other == network).then_some(*inode))
+    }
+
+    /// The local interfaces in an overlay network, each with its workload.
+    pub(crate) fn interfaces_in<'s>(
+        &'s self,
+        network: &'s NetworkId,
+    ) -> impl Iterator<Item = (&'s LocalWorkload, &'s LocalInterface)> {
+        self.namespaces_in(network)
+            .filter_map(|inode| self.namespaces.get(&inode))
+            .flat_map(|namespace| &namespace.workloads)
+            .filter_map(move |workload| {
+                let mut interfaces = workload.interfaces.iter();
+                Some((
+                    &**workload,
+                    interfaces.find(|link| link.network == *network)?,
+                ))
+            })
+    }
+
+    /// An overlay network, or the ingress network.
+    pub(crate) fn network(&self, id: &NetworkId) -> Option<&OverlayNetwork> {
+        let ingress = self.ingress_named(id).map(|ingress| &ingress.network);
+        self.overlays.get(id).or(ingress)
+    }
+
+    /// The ingress network, if it has this id.
+    pub(crate) fn ingress_named(&self, id: &NetworkId) -> Option<&IngressNetwork> {
+        self.ingress.as_ref().filter(|ingress| ingress.id == *id)
+    }
+
     /// All networks, including the ingress network.
     pub(crate) fn networks(&self) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork)> {
         let ingress = self
@@ -494,12 +590,12 @@ impl Topology {
         self.overlays.iter().chain(ingress)
     }
 
-    /// The networks that this process forwards.
+    /// The networks whose tunnel this process runs.
     pub(crate) fn user_space_networks(
         &self,
     ) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork)> {
         self.networks()
-            .filter(|(_, network)| network.is_in_user_space())
+            .filter(|(_, network)| network.has_user_space_tunnel())
     }
 }
 
@@ -516,6 +612,10 @@ impl OverlayNetwork {
 
     pub(crate) const fn is_in_user_space(&self) -> bool {
         matches!(self.data_plane, DataPlaneKind::User(_))
+    }
+
+    pub(crate) const fn has_user_space_tunnel(&self) -> bool {
+        self.has_tunnel && self.is_in_user_space()
     }
 
     pub(crate) const fn is_encrypted(&self) -> bool {
@@ -708,9 +808,17 @@ impl LocalWorkload {
         !self.is_guarded && !self.is_confined()
     }
 
+    pub(crate) fn has_host_access(&self) -> bool {
+        self.host_access != HostAccess::GatewayOnly
+    }
+
     pub(crate) fn has_published_ports(&self) -> bool {
         self.ingress.is_some() || !self.host_ports.is_empty()
     }
+}
+
+pub(crate) fn takes_part_in_mesh(host: &Host, version: IpVersion) -> bool {
+    host.ingress_addr.is_some() && (version == IpVersion::V4 || host.profile.ipv6)
 }
 
 fn first_of<'a>(

@@ -202,6 +202,9 @@ impl State {
         port: &PublishedPort,
     ) -> BTreeSet<Ipv4Addr> {
         let mut addresses = BTreeSet::new();
+        if clients.entries().is_empty() {
+            return addresses;
+        }
         for attached in self.workloads.values() {
             let client = self
                 .service_of(&attached.workload)

@@ -16,7 +16,8 @@ use super::{
     error::{Refusal, Resource, UpdateError},
 };
 use crate::{
-    Endpoint, Host, Interface, Network, NetworkId, ObjectId, PublishedPort, Service, Workload,
+    Endpoint, Host, Interface, MacAddr, Network, NetworkId, ObjectId, PublishedPort, Service,
+    Workload, WorkloadId,
 };
 
 /// An index from each resource to the objects that claim it.
@@ -29,10 +30,15 @@ pub(super) struct Claims {
     /// Resources whose entry in `contradicted` is out of date until the end of the update.
     changed: Vec<Resource>,
     contradicted: BTreeSet<Resource>,
+    /// Likewise for `disagreeing`.
+    changed_workloads: BTreeSet<WorkloadId>,
+    /// The local workloads that disagree with their own endpoints.
+    disagreeing: BTreeSet<WorkloadId>,
 }
 
 impl Claims {
     pub(super) fn add(&mut self, owner: &ObjectId, resources: Vec<Resource>) {
+        self.note_owner(owner);
         for resource in resources {
             let entry = self.owners.entry(resource.clone());
             let owners = entry.or_insert_with(|| Vec::with_capacity(1));
@@ -42,6 +48,7 @@ impl Claims {
     }
 
     pub(super) fn remove(&mut self, owner: &ObjectId, resources: Vec<Resource>) {
+        self.note_owner(owner);
         for resource in resources {
             let Some(owners) = self.owners.get_mut(&resource) else {
                 continue;
@@ -54,6 +61,35 @@ impl Claims {
             }
             self.changed.push(resource);
         }
+    }
+
+    fn note_owner(&mut self, owner: &ObjectId) {
+        if let ObjectId::Workload(id) | ObjectId::Endpoint(id) = owner {
+            self.changed_workloads.insert(id.clone());
+        }
+    }
+
+    /// The ingress network as of the last update.
+    pub(super) const fn ingress(&self) -> Option<&NetworkId> {
+        self.ingress.as_ref()
+    }
+
+    /// The local workloads with an interface in a network.
+    pub(super) fn workloads_in(&self, id: &NetworkId) -> Vec<WorkloadId> {
+        let [first, last] =
+            [[0; 6], [0xff; 6]].map(|mac| Resource::Mac(id.clone(), MacAddr::new(mac)));
+
+        let mut workloads = Vec::new();
+        for owner in self
+            .owners
+            .range(first..=last)
+            .flat_map(|(_, owners)| owners)
+        {
+            if let ObjectId::Workload(id) = owner {
+                workloads.push(id.clone());
+            }
+        }
+        workloads
     }
 
     pub(super) fn owners(&self, resource: &Resource) -> &[ObjectId] {
@@ -121,50 +157,51 @@ fn ports(ports: &[PublishedPort]) -> impl Iterator<Item = Resource> {
 impl State {
     /// The contradictions in the description, as of the end of the last update.
     pub(crate) fn contradictions(&self) -> impl Iterator<Item = Refusal> {
+        let workloads = self.claims.disagreeing.iter();
         self.claims
             .contradicted
             .iter()
             .filter_map(|resource| self.examine(resource))
-            .chain(self.endpoint_mismatches())
-            .chain(self.members_without_policy())
+            .chain(
+                workloads
+                    .clone()
+                    .filter_map(|id| self.endpoint_mismatch(id)),
+            )
+            .chain(workloads.filter_map(|id| self.escaped_policy(id)))
     }
 
-    /// The local workloads that would escape a service's policy, because only their endpoints name the service.
-    fn members_without_policy(&self) -> impl Iterator<Item = Refusal> {
-        let inheriting = self
-            .workloads()
-            .filter(|(_, workload)| workload.access.is_none());
-        inheriting.filter_map(|(id, workload)| {
-            let service = workload
-                .interfaces
-                .iter()
-                .filter_map(|interface| self.endpoint(id, &interface.network)?.service.as_ref())
-                .filter(|service| workload.service.as_ref() != Some(service))
-                .find(|service| {
-                    self.services
-                        .get(*service)
-                        .is_some_and(|state| !state.service.access.is_open())
-                })?;
-
-            let error = UpdateError::ServiceMismatch {
-                service: service.clone(),
-            };
-            Some(Refusal::new(ObjectId::Workload(id.clone()), error))
-        })
-    }
-
-    /// The local workloads that disagree with their own endpoints.
-    fn endpoint_mismatches(&self) -> impl Iterator<Item = Refusal> {
-        self.workloads().filter_map(|(id, workload)| {
-            let interface = workload.interfaces.iter().find(|interface| {
-                self.endpoint(id, &interface.network)
-                    .is_some_and(|endpoint| self.contradicts(endpoint, interface))
+    /// Objects to a local workload that would escape a service's policy, because only its endpoints name the service.
+    fn escaped_policy(&self, id: &WorkloadId) -> Option<Refusal> {
+        let workload = self
+            .workload(id)
+            .filter(|workload| workload.access.is_none())?;
+        let service = workload
+            .interfaces
+            .iter()
+            .filter_map(|interface| self.endpoint(id, &interface.network)?.service.as_ref())
+            .filter(|service| workload.service.as_ref() != Some(service))
+            .find(|service| {
+                self.services
+                    .get(*service)
+                    .is_some_and(|state| !state.service.access.is_open())
             })?;
 
-            let network = interface.network.clone();
-            let error = UpdateError::EndpointMismatch { network };
-            Some(Refusal::new(ObjectId::Workload(id.clone()), error))
-        })
+        let error = UpdateError::ServiceMismatch {
+            service: service.clone(),
+        };
+        Some(Refusal::new(ObjectId::Workload(id.clone()), error))
+    }
+
+    /// Objects to a local workload whose endpoint has another host or other addresses.
+    fn endpoint_mismatch(&self, id: &WorkloadId) -> Option<Refusal> {
+        let interface = self.workload(id)?.interfaces.iter().find(|interface| {
+            self.endpoint(id, &interface.network)
+                .is_some_and(|endpoint| self.contradicts(endpoint, interface))
+        })?;
+
+        let network = interface.network.clone();
+        let error = UpdateError::EndpointMismatch { network };
+        Some(Refusal::new(ObjectId::Workload(id.clone()), error))
     }
 
     /// Whether an endpoint disagrees with the corresponding interface of its local workload.
@@ -187,6 +224,14 @@ impl State {
                 self.claims.contradicted.insert(resource);
             } else {
                 self.claims.contradicted.remove(&resource);
+            }
+        }
+
+        for id in mem::take(&mut self.claims.changed_workloads) {
+            if self.endpoint_mismatch(&id).is_some() || self.escaped_policy(&id).is_some() {
+                self.claims.disagreeing.insert(id);
+            } else {
+                self.claims.disagreeing.remove(&id);
             }
         }
     }

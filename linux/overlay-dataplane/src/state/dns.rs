@@ -15,21 +15,19 @@ use crate::{
 };
 
 impl State {
-    /// The configuration of each DNS server. If workloads share a server, the first one's settings
-    /// apply.
-    pub(crate) fn dns_clients(&self) -> BTreeMap<ServerId, DnsClient> {
+    /// The configuration of each DNS server in a namespace. If workloads share a server, the first
+    /// one's settings apply.
+    pub(crate) fn dns_clients(&self, namespace: u64) -> BTreeMap<ServerId, DnsClient> {
         let mut clients = BTreeMap::new();
-        for &namespace in self.namespaces.keys() {
-            for (_, attached) in self.members(namespace) {
-                let addr = attached.workload.dns_addr;
-                let entry = clients.entry(ServerId { namespace, addr });
-                entry.or_insert_with(|| DnsClient {
-                    netns: Arc::clone(&attached.netns),
-                    upstream_servers: self.upstream_servers(attached),
-                    namespace_servers: self.namespace_dns_servers(attached),
-                    own_addresses: self.own_addresses(namespace),
-                });
-            }
+        for (_, attached) in self.members(namespace) {
+            let addr = attached.workload.dns_addr;
+            let entry = clients.entry(ServerId { namespace, addr });
+            entry.or_insert_with(|| DnsClient {
+                netns: Arc::clone(&attached.netns),
+                upstream_servers: self.upstream_servers(attached),
+                namespace_servers: self.namespace_dns_servers(attached),
+                own_addresses: self.own_addresses(namespace),
+            });
         }
         clients
     }
@@ -51,7 +49,7 @@ impl State {
         match self.namespaces.get_mut(&netns.inode()) {
             Some(shared) if !shared.has_docker_dns => {
                 shared.has_docker_dns = true;
-                self.topology_version += 1;
+                self.versions.change_namespace(netns.inode(), true);
                 true
             }
             Some(_) | None => false,

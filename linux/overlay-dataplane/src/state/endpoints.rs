@@ -149,6 +149,7 @@ impl State {
     fn take_endpoint(&mut self, key: &EndpointKey) -> Option<Endpoint> {
         let network = self.networks.get_mut(&key.network)?;
         let endpoint = network.endpoints.remove(&key.workload)?;
+        self.changed_networks.insert(key.network.clone());
 
         // Only note the affected ports and VIPs here. `finish_update` recomputes each of them once,
         // however many endpoints the update has changed.
@@ -199,6 +200,8 @@ impl State {
             }
         }
 
+        self.changed_networks
+            .insert(endpoint.interface.network.clone());
         self.changed_ports.extend(port_keys(&backend));
         network.changed_vips.extend(&backend.vips);
 
@@ -217,6 +220,11 @@ impl State {
         let Some(network) = self.networks.get_mut(&endpoint.interface.network) else {
             return;
         };
+
+        if !mem::replace(&mut network.needs_tunnel, true) {
+            self.versions
+                .change_network(&endpoint.interface.network, true);
+        }
 
         let Interface { addresses, mac, .. } = &endpoint.interface;
         let mac = if network.network.is_ingress() {
@@ -281,44 +289,58 @@ impl State {
     /// Recomputes the table entries that an update has invalidated, once each however often they
     /// changed.
     pub(crate) fn finish_update(&mut self) {
-        for network in self.networks.values_mut() {
-            if !self.has_ipv6 {
-                network.changed_vips.retain(IpAddr::is_ipv4);
+        let mut ingress = self.claims.ingress().cloned();
+        for id in mem::take(&mut self.changed_networks) {
+            if let Some(state) = self.networks.get_mut(&id) {
+                if !self.has_ipv6 {
+                    state.changed_vips.retain(IpAddr::is_ipv4);
+                }
+                state.update_vips();
             }
-            network.update_vips();
+            self.update_tables_of(&id);
+
+            let is_ingress = self
+                .networks
+                .get(&id)
+                .is_some_and(|state| state.network.is_ingress());
+            if is_ingress || ingress.as_ref() == Some(&id) {
+                let mut networks = self.networks();
+                ingress =
+                    networks.find_map(|(id, network)| network.is_ingress().then(|| id.clone()));
+            }
         }
 
-        let ingress = self
-            .networks
-            .iter()
-            .find(|(_, state)| state.network.is_ingress());
+        let state = ingress.as_ref().and_then(|id| self.networks.get(id));
         for port in mem::take(&mut self.changed_ports) {
-            let table = ingress.and_then(|(_, state)| state.view.port_table(port));
-            self.ports.set(port, table.map(Arc::new));
+            let table = state.and_then(|state| state.view.port_table(port));
+            self.tables.ports.set(port, table.map(Arc::new));
         }
 
-        self.find_contradictions(ingress.map(|(id, _)| id.clone()));
+        self.find_contradictions(ingress);
     }
 
-    /// Takes a snapshot of the tables, which is cheap because they are copy-on-write.
-    pub(crate) fn tables(&self) -> Tables {
-        let mut tables = Tables {
-            ports: self.ports.clone(),
-            ..Tables::default()
-        };
+    fn update_tables_of(&mut self, id: &NetworkId) {
+        let state = self.networks.get(id);
+        let overlay = state.filter(|state| !state.network.is_ingress());
 
-        for (id, state) in &self.networks {
-            tables.remote.insert(id.clone(), state.remote.clone());
-
-            if !state.network.is_ingress() {
-                tables.vips.insert(id.clone(), state.vips.clone());
-                tables.members.insert(id.clone(), state.members.clone());
-                tables
-                    .flood_lists
-                    .insert(id.clone(), state.flood_list.clone());
-            }
-        }
+        let tables = &mut self.tables;
         tables
+            .remote
+            .set(id.clone(), state.map(|state| state.remote.clone()));
+        tables
+            .vips
+            .set(id.clone(), overlay.map(|state| state.vips.clone()));
+        tables
+            .members
+            .set(id.clone(), overlay.map(|state| state.members.clone()));
+        tables
+            .flood_lists
+            .set(id.clone(), overlay.map(|state| state.flood_list.clone()));
+    }
+
+    /// A snapshot of the tables as of the last update. It is cheap, because they are copy-on-write.
+    pub(crate) fn tables(&self) -> Tables {
+        self.tables.clone()
     }
 }
 

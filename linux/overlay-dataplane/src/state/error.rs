@@ -134,6 +134,12 @@ pub enum UpdateError {
     /// Remove workloads, or start with a larger [`Config::gateway`](crate::Config::gateway).
     #[error("the gateway bridge has no free address in {subnet}")]
     GatewayExhausted { subnet: Ipv4Net },
+    /// A Linux bridge has a fixed number of ports. Each namespace and virtual machine takes one, unless it has
+    /// only internal networks and publishes no port.
+    #[error(
+        "the host is full: its gateway bridge has ports for {limit} network namespaces and virtual machines"
+    )]
+    HostFull { limit: usize },
 }
 
 /// A value that only one object may have.

@@ -1,7 +1,7 @@
 //! The validated description of the cluster, and the tables derived from it.
 //!
 //! ```text
-//!   hosts, networks, workloads ───────────────────────▶ Topology   built again after a change
+//!   hosts, networks, workloads ───────────────────────▶ Topology   changed by network and namespace
 //!   endpoints + their host and service ─▶ View ─▶ VIPs, ports ─▶ Tables   changed entry by entry
 //!                                           └───▶ DNS answers
 //! ```
@@ -19,11 +19,12 @@ mod probes;
 mod replace;
 mod taps;
 mod topology;
+mod versions;
 mod workloads;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
@@ -34,13 +35,15 @@ pub use error::{Refusal, ReplaceError, Resource, UpdateError};
 use namespaces::SharedNamespace;
 use network_state::NetworkState;
 use probes::Announcements;
+pub(crate) use topology::TopologyBuilder;
+pub(crate) use versions::Versions;
 use workloads::AttachedWorkload;
 
 use crate::{
     Description, Host, HostId, NetNs, Network, NetworkId, ObjectId, Peer, PortKey, Service,
     ServiceId, WorkloadId,
     kernel::{routing_mesh, tap::Pins},
-    model::{gateway::GatewayAddresses, tables::Ports, underlay::ProbeResults},
+    model::{gateway::GatewayAddresses, tables::Tables, underlay::ProbeResults},
 };
 
 /// This host's view of the cluster, which you edit through
@@ -48,7 +51,7 @@ use crate::{
 ///
 /// Each `set_` method adds or replaces one object. Setting an unchanged object or removing an
 /// unknown one is a no-op. Changing an endpoint or a service costs time in proportion to the size
-/// of that service, not of the cluster.
+/// of that service, not of the cluster. Adding a workload or a network leaves the others alone.
 ///
 /// An object that is invalid on its own is rejected. Conflicts between objects are accepted,
 /// because the next update may resolve them, and are [reported](crate::FailedObject::Description)
@@ -78,16 +81,19 @@ pub struct State {
     /// The last owners and targets of host ports that have been closed.
     former_host_ports: BTreeMap<PortKey, (Peer, u16)>,
     gateway: GatewayAddresses,
+    /// The addresses of all namespaces and workloads on the gateway bridge.
+    bridge_addresses: BTreeSet<Ipv4Addr>,
     host_netns: Arc<NetNs>,
     /// Where an earlier data plane may have left the routers of virtual machines.
     pub(crate) pins: Option<Pins>,
-    /// The backends of the published ports.
-    ports: Ports,
-    /// Ports whose entry in `ports` is out of date until the end of the update.
+    tables: Tables,
+    /// Ports whose entry in `tables` is out of date until the end of the update.
     changed_ports: BTreeSet<PortKey>,
+    /// Likewise for networks.
+    changed_networks: BTreeSet<NetworkId>,
     probes: Announcements,
-    /// Increases with each change that can affect the topology.
-    topology_version: u64,
+    /// Records each change that can affect the topology or a DNS server.
+    versions: Versions,
 }
 
 /// A service with its members.
@@ -125,12 +131,14 @@ impl State {
             former_peers: BTreeMap::new(),
             former_host_ports: BTreeMap::new(),
             gateway,
+            bridge_addresses: BTreeSet::new(),
             host_netns: Arc::new(host_netns),
             pins: None,
-            ports: Ports::default(),
+            tables: Tables::default(),
+            changed_networks: BTreeSet::new(),
             changed_ports: BTreeSet::new(),
             probes: Announcements::default(),
-            topology_version: 0,
+            versions: Versions::default(),
         }
     }
 
@@ -139,7 +147,7 @@ impl State {
     pub fn set_vxlan_port(&mut self, port: u16) {
         if self.vxlan_port != port {
             self.vxlan_port = port;
-            self.topology_version += 1;
+            self.versions.change_host();
         }
     }
 
@@ -149,7 +157,7 @@ impl State {
         let ports = ports.into_iter().collect();
         if self.control_ports != ports {
             self.control_ports = ports;
-            self.topology_version += 1;
+            self.versions.change_host();
         }
     }
 
@@ -174,7 +182,7 @@ impl State {
             self.claims.remove(&owner, self.claims.of_host(&previous));
         }
         self.insert_endpoints(moved);
-        self.topology_version += 1;
+        self.versions.change_host();
     }
 
     /// Removes a host and its endpoints.
@@ -185,7 +193,7 @@ impl State {
                 .remove(&ObjectId::Host(id.clone()), self.claims.of_host(host));
             self.take_endpoints(self.endpoints_of_host(&id));
             self.hosts.remove(&id);
-            self.topology_version += 1;
+            self.versions.change_host();
         }
     }
 
@@ -194,7 +202,8 @@ impl State {
         self.hosts.iter()
     }
 
-    /// Adds or replaces a network. Its devices are created even if it has no local workloads.
+    /// Adds or replaces a network. Its tunnel device is created with its first endpoint on another host, in
+    /// any phase and even if it has no local workloads, and stays until the network is removed.
     ///
     /// # Errors
     ///
@@ -229,6 +238,7 @@ impl State {
         // Ingress endpoints carry published ports while the others carry VIPs, so a change of kind
         // means reinserting them.
         let has_other_kind = present.is_some_and(|present| present.kind != network.kind);
+        self.note_network_change(&id);
         let mut changed = Vec::new();
         if has_other_kind {
             changed = self.take_endpoints(self.endpoints_of_network(&id));
@@ -241,7 +251,7 @@ impl State {
                 for (service_id, service) in self.services() {
                     state.add_service(&id, service_id, service);
                 }
-                self.networks.insert(id, state);
+                self.networks.insert(id.clone(), state);
             }
         }
 
@@ -249,7 +259,37 @@ impl State {
             self.name_interfaces_again();
         }
         self.insert_endpoints(changed);
-        self.topology_version += 1;
+        self.note_network_change(&id);
+    }
+
+    /// Records what depends on a network. Call this both before and after changing it.
+    fn note_network_change(&mut self, id: &NetworkId) {
+        let network = self.networks.get(id).map(|state| &state.network);
+        self.changed_networks.insert(id.clone());
+        self.versions.change_network(id, network.is_some());
+        let Some(network) = network else {
+            return;
+        };
+
+        // Probes and upstream DNS servers are treated differently if their address is in an overlay network.
+        if network.is_ingress() || !self.probes.is_empty() {
+            self.versions.change_host();
+        }
+        for AttachedWorkload {
+            workload, netns, ..
+        } in self.workloads.values()
+        {
+            let mut servers = workload.dns_servers.iter();
+            if servers.any(|addr| network.with_prefix_len(*addr).is_some()) {
+                self.versions.change_namespace(netns.inode(), true);
+            }
+        }
+
+        for workload in self.claims.workloads_in(id) {
+            if let Some(attached) = self.workloads.get(&workload) {
+                self.versions.change_namespace(attached.netns.inode(), true);
+            }
+        }
     }
 
     fn check_vni(&self, id: &NetworkId, network: &Network) -> Result<(), UpdateError> {
@@ -295,8 +335,12 @@ impl State {
         );
         self.claims.note_changed_subnets(&id);
 
+        self.note_network_change(&id);
         self.take_endpoints(self.endpoints_of_network(&id));
-        for (workload, attached) in &mut self.workloads {
+        for workload in self.claims.workloads_in(&id) {
+            let Some(attached) = self.workloads.get_mut(&workload) else {
+                continue;
+            };
             let interfaces = &mut attached.workload.interfaces;
             for lost in interfaces.extract_if(.., |interface| interface.network == id) {
                 self.claims.remove(
@@ -308,7 +352,7 @@ impl State {
         }
 
         self.networks.remove(&id);
-        self.topology_version += 1;
+        self.note_network_change(&id);
     }
 
     /// The described networks.
@@ -380,6 +424,10 @@ impl State {
 
     /// Records what a service affects besides its members, when it is added or removed.
     fn note_service_change(&mut self, id: &ServiceId, service: &Service) {
+        for network in service.networks() {
+            self.changed_networks.insert(network.clone());
+        }
+
         // The name of a local workload's service decides which published ports it may use.
         let is_local = self
             .workloads()
@@ -389,7 +437,7 @@ impl State {
             || is_local
             || self.is_in_listed_group(service)
         {
-            self.topology_version += 1;
+            self.versions.change_host();
         }
     }
 
@@ -400,13 +448,12 @@ impl State {
         }
 
         self.path = path;
-        self.topology_version += 1;
+        self.versions.change_host();
         true
     }
 
-    /// A counter that changes whenever the result of [`topology`](Self::topology) may have.
-    pub(crate) const fn topology_version(&self) -> u64 {
-        self.topology_version
+    pub(crate) const fn versions(&self) -> &Versions {
+        &self.versions
     }
 }
 

@@ -1,10 +1,6 @@
 //! What the workloads of one network namespace share, and how they keep out of each other's way.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-    net::Ipv4Addr,
-};
+use std::{collections::BTreeMap, mem, net::Ipv4Addr};
 
 use super::{
     State, UpdateError,
@@ -139,31 +135,22 @@ impl State {
             return Ok(present.bridge_addr);
         }
 
-        let mut used = self.bridge_addresses_outside(inode);
-        used.extend(self.members(inode).map(|(_, member)| member.bridge_addr));
+        // The namespace's source address may go to a new member if its first owner has left.
+        let shared = self.namespaces.get(&inode).map(|shared| shared.bridge_addr);
+        let vacant = shared.filter(|addr| {
+            self.members(inode)
+                .all(|(_, member)| member.bridge_addr != *addr)
+        });
+        if let Some(addr) = vacant {
+            self.bridge_addresses.remove(&addr);
+        }
+
         let present = inventory.bridge_addresses(devices.first().map(|device| &device.name));
+        let allocated = self.gateway.allocate(&self.bridge_addresses, &present);
+        self.bridge_addresses.extend(vacant);
 
         let subnet = self.gateway.subnet();
-        self.gateway
-            .allocate(&used, &present)
-            .ok_or(UpdateError::GatewayExhausted { subnet })
-    }
-
-    /// The gateway addresses in use by all other namespaces.
-    fn bridge_addresses_outside(&self, inode: u64) -> BTreeSet<Ipv4Addr> {
-        let of_workloads = self
-            .workloads
-            .values()
-            .filter(|workload| workload.netns.inode() != inode)
-            .map(|workload| workload.bridge_addr);
-
-        let of_namespaces = self
-            .namespaces
-            .iter()
-            .filter(|(other, _)| **other != inode)
-            .map(|(_, namespace)| namespace.bridge_addr);
-
-        of_workloads.chain(of_namespaces).collect()
+        allocated.ok_or(UpdateError::GatewayExhausted { subnet })
     }
 
     /// Adds or replaces a workload that has passed all checks.
@@ -181,8 +168,7 @@ impl State {
                 // Keep the source address that a previous data plane gave the namespace, so that
                 // its outbound connections survive, unless another namespace has it now.
                 let inherited = inventory.source_addr;
-                let free =
-                    inherited.filter(|addr| !self.bridge_addresses_outside(inode).contains(addr));
+                let free = inherited.filter(|addr| !self.bridge_addresses.contains(addr));
                 (free.unwrap_or(attached.bridge_addr), Vec::new())
             }
         };
@@ -192,10 +178,13 @@ impl State {
         }
 
         // The workload may have moved here from another namespace.
-        if let Some(former) = self.workloads.insert(id.clone(), attached)
-            && former.netns.inode() != inode
-        {
-            self.leave_namespace(&id, &former.netns);
+        let former = self.workloads.insert(id.clone(), attached);
+        if let Some(former) = &former {
+            if former.netns.inode() == inode {
+                self.bridge_addresses.remove(&former.bridge_addr);
+            } else {
+                self.leave_namespace(&id, former);
+            }
         }
 
         if !workloads.contains(&id) {
@@ -210,6 +199,7 @@ impl State {
             workloads,
         };
         self.namespaces.insert(inode, namespace);
+        self.note_namespace_change(inode);
     }
 
     /// The sort key for precedence: internal workloads last, then by interface name with `eth2`
@@ -224,15 +214,29 @@ impl State {
         ))
     }
 
-    pub(super) fn leave_namespace(&mut self, id: &WorkloadId, netns: &NetNs) {
-        let Some(namespace) = self.namespaces.get_mut(&netns.inode()) else {
+    pub(super) fn leave_namespace(&mut self, id: &WorkloadId, left: &AttachedWorkload) {
+        let inode = left.netns.inode();
+        let Some(namespace) = self.namespaces.get_mut(&inode) else {
             return;
         };
 
+        self.bridge_addresses.remove(&left.bridge_addr);
         namespace.workloads.retain(|other| other != id);
         if namespace.workloads.is_empty() {
-            self.namespaces.remove(&netns.inode());
+            self.bridge_addresses.remove(&namespace.bridge_addr);
+            self.namespaces.remove(&inode);
         }
+        self.note_namespace_change(inode);
+    }
+
+    /// Also marks all its addresses as used, because one that a workload has released may be shared.
+    fn note_namespace_change(&mut self, inode: u64) {
+        let shared = self.namespaces.get(&inode).map(|shared| shared.bridge_addr);
+        let of_members = self.members(inode).map(|(_, member)| member.bridge_addr);
+        let addresses: Vec<_> = of_members.chain(shared).collect();
+
+        self.bridge_addresses.extend(addresses);
+        self.versions.change_namespace(inode, shared.is_some());
     }
 }
 

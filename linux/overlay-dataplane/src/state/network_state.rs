@@ -25,6 +25,8 @@ pub(super) struct NetworkState {
     /// The FDB and neighbour entries for the endpoints of other hosts.
     pub(super) remote: RemoteEndpoints,
     pub(super) flood_list: FloodList,
+    /// Whether it has ever had an endpoint on another host.
+    pub(super) needs_tunnel: bool,
     /// Empty in the ingress network.
     pub(super) members: Members,
     /// The number of entries in `remote` for each VTEP of the flood list.
@@ -45,6 +47,7 @@ impl NetworkState {
             endpoints: BTreeMap::new(),
             remote: RemoteEndpoints::default(),
             flood_list: FloodList::default(),
+            needs_tunnel: false,
             entries_per_vtep: BTreeMap::new(),
             vips: VirtualIps::default(),
             changed_vips: BTreeSet::new(),

@@ -112,7 +112,7 @@ impl State {
 
     /// The server behind a published port or host port, and its target port.
     pub(crate) fn peer_at_port(&self, port: PortKey) -> Option<(Peer, u16)> {
-        if let Some(table) = self.ports.get(&port) {
+        if let Some(table) = self.tables.ports.get(&port) {
             let (id, state) = self.services.get_key_value(table.service.as_str())?;
             let published = state
                 .service

@@ -27,10 +27,18 @@ struct Announcement {
     ended: Option<Instant>,
 }
 
+impl Announcements {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+}
+
 impl State {
     /// Returns the id of the announcement.
     pub(crate) fn announce_probes(&mut self, flows: ProbeFlows) -> u64 {
-        self.topology_version += u64::from(can_be_counted(&flows));
+        if can_be_counted(&flows) {
+            self.versions.change_host();
+        }
 
         let announcement = Announcement {
             flows: Arc::new(flows),
@@ -47,7 +55,7 @@ impl State {
         {
             announcement.ended = Some(now);
             self.probes.by_id.insert(id, announcement);
-            self.topology_version += 1;
+            self.versions.change_host();
             self.expire_probes(now);
         }
     }
@@ -65,7 +73,9 @@ impl State {
             surplus = surplus.saturating_sub(is_over.into());
             !is_over
         });
-        self.topology_version += u64::from(all.len() < count);
+        if all.len() < count {
+            self.versions.change_host();
+        }
     }
 
     /// The workload from whose namespace a probe has sent a datagram with this source, if any has.

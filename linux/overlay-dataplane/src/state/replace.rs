@@ -70,7 +70,10 @@ impl State {
             gateway: self.gateway.clone(),
             host_netns: Arc::clone(&self.host_netns),
             pins: self.pins.clone(),
-            ports: self.ports.clone(),
+            tables: self.tables.clone(),
+            changed_networks: self.changed_networks.clone(),
+            versions: self.versions.clone(),
+            bridge_addresses: self.bridge_addresses.clone(),
             changed_ports: self.changed_ports.clone(),
             probes: self.probes.clone(),
             ..*self

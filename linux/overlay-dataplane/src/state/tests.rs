@@ -1,7 +1,8 @@
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::*;
-use crate::{Endpoint, Interface, Phase, Protocol, Vni, model::gateway::GatewayBridge};
+use crate::{Endpoint, Interface, Phase, Protocol, Vni, Workload, model::gateway::GatewayBridge};
 
 /// The tables are changed entry by entry. They must not depend on the order of the changes.
 #[test(slow)]
@@ -41,7 +42,7 @@ fn the_tables_after_random_changes_are_those_of_a_new_state() {
                 "seed {seed}, step {step}"
             );
         }
-        assert!(state.topology_version() > 0);
+        assert!(state.versions().latest() > 0);
     }
 }
 
@@ -60,14 +61,14 @@ fn a_change_of_an_endpoint_changes_neither_the_topology_nor_other_services() {
     }
     state.finish_update();
     let before = state.tables();
-    let version = state.topology_version();
+    let version = state.versions().latest();
 
     state.remove_endpoint("7", "0");
     assert_eq!(state.changed_ports.len(), 1);
     state.finish_update();
 
     assert_eq!(before.ports.changed_keys(&state.tables().ports).len(), 1);
-    assert_eq!(state.topology_version(), version);
+    assert_eq!(state.versions().latest(), version);
 }
 
 #[test]
@@ -95,6 +96,45 @@ fn a_service_without_members_keeps_its_names_from_hostnames() {
     assert_eq!(resolved(&state), [true, true]);
     state.set_service("s", service);
     assert_eq!(resolved(&state), [false, false]);
+}
+
+#[test(slow, namespaces)]
+fn a_full_gateway_bridge_refuses_only_the_workloads_that_need_another_port() {
+    let mut state = empty_state();
+    let mut internal = network(1, false);
+    internal.kind = crate::NetworkKind::Internal;
+    state.set_network("internal", internal).unwrap();
+    let new_netns = || Arc::new(NetNs::create().unwrap());
+
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
+    for number in 0..GatewayBridge::MAX_NAMESPACES {
+        state
+            .set_workload(number.to_string(), Workload::new(new_netns(), []))
+            .unwrap();
+    }
+    let refused = state.set_workload("late", Workload::new(new_netns(), []));
+    assert!(matches!(
+        refused,
+        Err(UpdateError::HostFull { limit: 1021 })
+    ));
+
+    let shared = Arc::clone(state.workload("0").unwrap().netns().unwrap());
+    state
+        .set_workload("sidecar", Workload::new(shared, []))
+        .unwrap();
+    state
+        .set_workload("1", Workload::new(new_netns(), []))
+        .unwrap();
+
+    let interface = Interface::new("internal", [10, 0, 1, 5].into());
+    let mut isolated = Workload::new(new_netns(), [interface]);
+    state.set_workload("isolated", isolated.clone()).unwrap();
+    isolated.host_ports = vec![crate::PublishedPort::new(Protocol::Tcp, 8080, 80)];
+    assert!(state.set_workload("isolated", isolated.clone()).is_err());
+
+    state.remove_workload("2");
+    state.set_workload("isolated", isolated).unwrap();
 }
 
 fn contradictions(state: &State) -> Vec<String> {

@@ -8,25 +8,120 @@ use std::{
 use ipnet::IpNet;
 use overlay_core::{mtu, seal::Session};
 
-use super::{State, workloads::AttachedWorkload};
+use super::{State, Versions, workloads::AttachedWorkload};
 use crate::{
     Forwarding, HostAccess, Network, NetworkKind, Peer, PortKey, Protocol, PublishOn,
     PublishedPort, WorkloadId,
     kernel::routing_mesh,
     model::{
         gateway::{GatewayBridge, GatewayIpv6},
+        shared_map::SharedMap,
         topology::{
-            DataPlaneKind, IngressEndpoint, IngressNetwork, LocalInterface, LocalNamespace,
+            Census, DataPlaneKind, IngressEndpoint, IngressNetwork, LocalInterface, LocalNamespace,
             LocalWorkload, Mode, OverlayNetwork, Topology,
         },
         underlay::{HostIpv6, Underlay},
     },
 };
 
+/// Keeps a topology up to date, by rebuilding the networks and namespaces whose description has changed.
+#[derive(Debug, Default)]
+pub(crate) struct TopologyBuilder {
+    last: Option<Arc<Topology>>,
+    /// The description that `last` reflects.
+    versions: Versions,
+}
+
+impl TopologyBuilder {
+    pub(crate) const fn last(&self) -> Option<&Arc<Topology>> {
+        self.last.as_ref()
+    }
+
+    /// Makes the next [`build`](Self::build) rebuild everything.
+    pub(crate) const fn forget(&mut self) {
+        self.versions.forget();
+    }
+
+    /// Whether the last topology reflects this description.
+    pub(crate) const fn is_current(&self, state: &State) -> bool {
+        self.last.is_some() && self.versions.latest() == state.versions.latest()
+    }
+
+    /// Returns the same `Arc` for as long as the topology is the same.
+    pub(crate) fn build(
+        &mut self,
+        state: &State,
+        underlay: Underlay,
+        session: Option<Session>,
+    ) -> Arc<Topology> {
+        let mut topology = state.host_topology(underlay, session);
+        if let Some(last) = &self.last {
+            topology.overlays = last.overlays.clone();
+            topology.workloads = last.workloads.clone();
+            topology.namespaces = last.namespaces.clone();
+            topology.memberships = last.memberships.clone();
+            topology.census = last.census;
+            if topology.underlay != last.underlay {
+                self.versions.forget();
+            }
+        }
+
+        for id in state.versions.networks_since(&self.versions) {
+            let network = state
+                .networks
+                .get(id)
+                .filter(|state| !state.network.is_ingress());
+            let overlay = network.map(|network| OverlayNetwork {
+                has_tunnel: network.needs_tunnel,
+                ..state.overlay_network(&network.network, &topology.underlay)
+            });
+            topology.overlays.set(id.clone(), overlay);
+        }
+
+        let changed = state.versions.namespaces_since(&self.versions);
+        state.update_namespaces(&mut topology, &changed);
+        if self.may_limit_ports(state, &changed) {
+            topology.publish_on = state.limited_ports();
+            topology.port_access = state.port_access(Mode::Enforce);
+            topology.audited_port_access = state.port_access(Mode::Audit);
+        }
+
+        self.versions = state.versions.clone();
+        let unchanged = self.last.take().filter(|last| **last == topology);
+        Arc::clone(
+            self.last
+                .insert(unchanged.unwrap_or_else(|| Arc::new(topology))),
+        )
+    }
+
+    /// Finding the limits of published ports takes a look at every workload, which we avoid if there were none
+    /// and the change cannot add any.
+    fn may_limit_ports(&self, state: &State, changed: &BTreeSet<&u64>) -> bool {
+        let had_none = self.last.as_ref().is_some_and(|last| {
+            last.publish_on.is_empty()
+                && Mode::BOTH
+                    .iter()
+                    .all(|mode| last.restricted_ports(*mode).is_empty())
+        });
+        let mut members = changed.iter().flat_map(|inode| state.members(**inode));
+
+        !had_none
+            || !state.versions.has_same_host(&self.versions)
+            || members.any(|(_, AttachedWorkload { workload, .. })| {
+                !workload.host_ports.is_empty() || !workload.publish_on.is_empty()
+            })
+    }
+}
+
 impl State {
-    /// Builds the desired state apart from the tables. The cost depends on the number of hosts,
-    /// services and local workloads, but not on the number of endpoints.
-    pub(crate) fn topology(&self, mut underlay: Underlay, session: Option<Session>) -> Topology {
+    /// Builds the whole desired state apart from the tables.
+    pub(crate) fn topology(&self, underlay: Underlay, session: Option<Session>) -> Topology {
+        let topology = TopologyBuilder::default().build(self, underlay, session);
+        Arc::unwrap_or_clone(topology)
+    }
+
+    /// The topology without overlay networks, workloads and the limits of ports.
+    fn host_topology(&self, mut underlay: Underlay, session: Option<Session>) -> Topology {
         underlay.path = self.path.clone();
         let ingress = self.ingress_network(&underlay);
 
@@ -37,16 +132,6 @@ impl State {
         };
         if underlay.ipv6.is_enabled() && ingress_mtu < mtu::MIN_IPV6 {
             underlay.ipv6 = HostIpv6::MtuTooSmall;
-        }
-
-        let mut overlays = BTreeMap::new();
-        for (id, network) in self.networks().filter(|(_, network)| !network.is_ingress()) {
-            overlays.insert(id.clone(), self.overlay_network(network, &underlay));
-        }
-
-        let mut workloads = BTreeMap::new();
-        for (id, attached) in &self.workloads {
-            workloads.insert(id.clone(), Arc::new(self.local_workload(id, attached)));
         }
 
         let mut peers = self.hosts.clone();
@@ -60,17 +145,19 @@ impl State {
                 address: self.gateway.address(),
                 ipv6: self.serves_ipv6(&underlay),
             },
-            namespaces: self.local_namespaces(&workloads, &underlay),
             underlay,
             vxlan_port: self.vxlan_port,
             control_ports: self.control_ports.clone(),
             peers,
             ingress,
-            overlays,
-            workloads,
-            publish_on: self.limited_ports(),
-            port_access: self.port_access(Mode::Enforce),
-            audited_port_access: self.port_access(Mode::Audit),
+            overlays: SharedMap::default(),
+            workloads: SharedMap::default(),
+            namespaces: SharedMap::default(),
+            memberships: SharedMap::default(),
+            census: Census::default(),
+            publish_on: BTreeMap::new(),
+            port_access: BTreeMap::new(),
+            audited_port_access: BTreeMap::new(),
             kept_ports: BTreeSet::new(),
             service_ports: self
                 .services()
@@ -80,6 +167,30 @@ impl State {
             contested_ports: BTreeSet::new(),
             probes: self.probes_at_host(),
             seal_session: session,
+        }
+    }
+
+    /// Rebuilds these namespaces with their workloads. Those that come out the same stay shared.
+    fn update_namespaces(&self, topology: &mut Topology, inodes: &BTreeSet<&u64>) {
+        let mut rebuilt = Vec::new();
+        for &&inode in inodes {
+            let new = self.local_namespace(inode, &topology.underlay);
+            if topology.namespaces.get(&inode).map(Arc::as_ref) != new.as_ref() {
+                rebuilt.push((inode, new.map(Arc::new)));
+            }
+        }
+
+        // Remove before adding, because a workload may have moved between two of them.
+        for (inode, _) in &rebuilt {
+            if let Some(old) = topology.namespaces.get(inode).cloned() {
+                index_namespace(topology, &old, false);
+            }
+        }
+        for (inode, namespace) in rebuilt {
+            if let Some(new) = &namespace {
+                index_namespace(topology, new, true);
+            }
+            topology.namespaces.set(inode, namespace);
         }
     }
 
@@ -126,37 +237,28 @@ impl State {
             data_plane,
             max_mtu: network.path_mtu,
             has_ipv6: has_ipv6_subnet && self.has_ipv6 && !network.is_ingress(),
+            has_tunnel: true,
         }
     }
 
-    fn local_namespaces(
-        &self,
-        all: &BTreeMap<WorkloadId, Arc<LocalWorkload>>,
-        underlay: &Underlay,
-    ) -> BTreeMap<u64, LocalNamespace> {
-        let mut namespaces = BTreeMap::new();
-        for (&inode, shared) in &self.namespaces {
-            let members = self.members(inode).filter_map(|(id, _)| all.get(id));
-            let workloads: Vec<_> = members.cloned().collect();
-            let Some(first) = workloads.first() else {
-                continue;
-            };
+    fn local_namespace(&self, inode: u64, underlay: &Underlay) -> Option<LocalNamespace> {
+        let shared = self.namespaces.get(&inode)?;
+        let workloads: Vec<_> = self
+            .members(inode)
+            .map(|(id, attached)| Arc::new(self.local_workload(id, attached)))
+            .collect();
 
-            let ipv6 = workloads
-                .iter()
-                .map(|workload| self.needed_ipv6(workload, underlay))
-                .max();
-            let namespace = LocalNamespace {
-                netns: Arc::clone(&first.netns),
-                gateway_interface: shared.gateway_interface.clone(),
-                bridge_addr: shared.bridge_addr,
-                ipv6: ipv6.unwrap_or(GatewayIpv6::Off),
-                workloads,
-                probes: self.probes_in(inode),
-            };
-            namespaces.insert(inode, namespace);
-        }
-        namespaces
+        let ipv6 = workloads
+            .iter()
+            .map(|workload| self.needed_ipv6(workload, underlay));
+        Some(LocalNamespace {
+            netns: Arc::clone(&workloads.first()?.netns),
+            gateway_interface: shared.gateway_interface.clone(),
+            bridge_addr: shared.bridge_addr,
+            ipv6: ipv6.max()?,
+            workloads,
+            probes: self.probes_in(inode),
+        })
     }
 
     fn needed_ipv6(&self, workload: &LocalWorkload, underlay: &Underlay) -> GatewayIpv6 {
@@ -288,6 +390,19 @@ impl State {
             limits.extend(workload.publish_on.clone());
         }
         limits
+    }
+}
+
+/// Adds or removes the entries through which a namespace's workloads and networks are found.
+fn index_namespace(topology: &mut Topology, namespace: &LocalNamespace, is_present: bool) {
+    for workload in &namespace.workloads {
+        let entry = is_present.then(|| Arc::clone(workload));
+        topology.workloads.set(workload.id.clone(), entry);
+        topology.census.update(workload, is_present);
+    }
+    for interface in namespace.interfaces() {
+        let key = (interface.network.clone(), namespace.netns.inode());
+        topology.memberships.set(key, is_present.then_some(()));
     }
 }
 

@@ -9,10 +9,11 @@ use std::{
 
 use super::{State, UpdateError, check_bypass, claims};
 use crate::{
-    LinkName, NetNs, NetworkId, NetworkKind, ObjectId, PublishedPort, Workload, WorkloadId,
-    WorkloadKind,
+    HostAccess, LinkName, NetNs, NetworkId, NetworkKind, ObjectId, PublishedPort, Workload,
+    WorkloadId, WorkloadKind,
     kernel::namespace::{self, Inventory},
     model::{
+        gateway::GatewayBridge,
         link_names::{MAX_INTERFACES, interface_name},
         topology::LocalTap,
     },
@@ -55,7 +56,7 @@ impl State {
     /// - the namespace is the host's, or cannot be configured
     /// - the workload is new, and its namespace has more than about 1,000 links or 13,000 addresses
     /// - the workload is new, and its policy [cannot be enforced](crate::check_policy)
-    /// - the gateway bridge has no free address
+    /// - the gateway bridge has no free address or port
     /// - a TAP device is missing, in use or unsuitable
     /// - the process is close to its open-file limit
     pub fn set_workload(
@@ -98,6 +99,7 @@ impl State {
         // The namespace may not be empty: a previous data plane may have connected it, or another
         // program may have links in it. Names and addresses are chosen to fit what is there.
         let inode = netns.inode();
+        self.check_bridge_ports(&id, inode, &workload)?;
         let devices = self.devices(&workload);
         let inventory = self.inventory(&netns, &workload, &devices)?;
         let gateway_interface = self.gateway_interface(&id, inode, &workload, &devices, &inventory);
@@ -138,7 +140,6 @@ impl State {
             devices,
         };
         self.join_namespace(id, attached, gateway_interface, &inventory);
-        self.topology_version += 1;
         Ok(())
     }
 
@@ -151,6 +152,43 @@ impl State {
             .collect::<io::Result<Vec<NetNs>>>()
             .map(drop)
             .map_err(UpdateError::namespace)
+    }
+
+    /// Rejects a workload whose namespace would find no port on the gateway bridge.
+    fn check_bridge_ports(
+        &self,
+        id: &WorkloadId,
+        inode: u64,
+        workload: &Workload,
+    ) -> Result<(), UpdateError> {
+        let limit = GatewayBridge::MAX_NAMESPACES;
+        if self.namespaces.len() < limit || !self.needs_bridge_port(workload) {
+            return Ok(());
+        }
+
+        let others: BTreeSet<u64> = self
+            .workloads
+            .iter()
+            .filter(|(other, attached)| *other != id && self.needs_bridge_port(&attached.workload))
+            .map(|(_, attached)| attached.netns.inode())
+            .collect();
+        if others.len() >= limit && !others.contains(&inode) {
+            return Err(UpdateError::HostFull { limit });
+        }
+        Ok(())
+    }
+
+    /// Whether the workload gives its namespace a gateway interface.
+    fn needs_bridge_port(&self, workload: &Workload) -> bool {
+        let is_in_mesh = workload.interfaces.iter().any(|interface| {
+            let state = self.networks.get(&interface.network);
+            state.is_some_and(|state| state.network.is_ingress())
+        });
+
+        !self.is_internal(workload)
+            || is_in_mesh
+            || !workload.host_ports.is_empty()
+            || workload.host_access == HostAccess::Networks
     }
 
     fn check_workload(&self, workload: &Workload) -> Result<(), UpdateError> {
@@ -180,6 +218,9 @@ impl State {
     }
 
     fn check_host_ports(&self, id: &WorkloadId, workload: &Workload) -> Result<(), UpdateError> {
+        if workload.host_ports.is_empty() {
+            return Ok(());
+        }
         let ports: BTreeMap<_, _> = workload
             .host_ports
             .iter()
@@ -225,6 +266,7 @@ impl State {
             attached.devices = self.devices(&attached.workload);
         }
         self.workloads = workloads;
+        self.versions.change_host();
     }
 
     /// Removes a workload's devices and stops its DNS server. Remove its endpoints first, so that
@@ -235,13 +277,12 @@ impl State {
     pub fn remove_workload(&mut self, id: impl Into<WorkloadId>) {
         let id = id.into();
         if let Some(removed) = self.workloads.remove(&id) {
-            self.leave_namespace(&id, &removed.netns);
+            self.leave_namespace(&id, &removed);
             self.remember_workload(&id, &removed);
             self.claims.remove(
                 &ObjectId::Workload(id),
                 claims::of_workload(&removed.workload),
             );
-            self.topology_version += 1;
         }
     }
 

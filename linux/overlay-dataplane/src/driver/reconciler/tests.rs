@@ -1,5 +1,7 @@
 //! Passes in the real kernel, for the example host of [`check`](crate::driver::check).
 
+mod incremental;
+
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -18,6 +20,7 @@ use crate::{
     Endpoint, Host, Interface, Phase, State, Workload,
     driver::check::{create_netns, create_uplink, example_interfaces, example_state, host_addr},
     model::{link_names::gateway_link_name, underlay::Underlay},
+    state::TopologyBuilder,
 };
 
 /// That a pass reads nothing shows in a deleted route, which it does not restore. A complete pass
@@ -49,10 +52,9 @@ fn a_draining_endpoint_changes_only_elements_and_leaves_nothing_to_do() {
             host.state.set_endpoint("web-2", endpoint).unwrap();
         }
 
-        let last = host.reconciler.last.take().unwrap();
-        let desired = host.desired();
-        let report = host.reconciler.sync_tables(&last, &desired).unwrap();
-        assert!(report.changes > 0, "{phase:?}");
+        let comparisons = host.reconciler.rules.comparisons;
+        assert!(host.sync().changes > 0, "{phase:?}");
+        assert_eq!(host.reconciler.rules.comparisons, comparisons, "{phase:?}");
         assert_eq!(host.compare().changes, 0, "{phase:?}");
     }
 }
@@ -326,6 +328,7 @@ fn change(state: &mut State, step: u8) {
 /// The example host in the namespace of the calling thread, with nothing left to do.
 struct TestHost {
     state: State,
+    topologies: TopologyBuilder,
     reconciler: Reconciler,
     _neighbour: Arc<crate::NetNs>,
 }
@@ -339,6 +342,7 @@ impl TestHost {
 
         let mut host = Self {
             state: example_state(create_netns().unwrap()).unwrap(),
+            topologies: TopologyBuilder::default(),
             reconciler: Reconciler::new(
                 UserPlaneHandle::default(),
                 Arc::default(),
@@ -358,8 +362,12 @@ impl TestHost {
         underlay.addresses = [(host_addr(1), "eth1".to_owned())].into();
 
         let session = Session::at(Duration::from_secs(1), 1);
+        let topology = self
+            .topologies
+            .build(&self.state, underlay.clone(), Some(session));
+        assert_eq!(*topology, self.state.topology(underlay, Some(session)));
         DesiredState {
-            topology: Arc::new(self.state.topology(underlay, Some(session))),
+            topology,
             tables: self.state.tables(),
         }
     }

@@ -70,7 +70,11 @@ impl WorkloadTables {
         let Some(max) = conntrack_max() else {
             return BTreeMap::new();
         };
-        let selected = self.select(&topology.namespaces);
+        let namespaces = topology.namespaces.iter();
+        let namespaces = namespaces
+            .map(|(inode, namespace)| (*inode, namespace))
+            .collect();
+        let selected = self.select(&namespaces);
         let counts = conntrack_counts(
             selected
                 .iter()

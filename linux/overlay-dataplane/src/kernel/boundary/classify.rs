@@ -3,8 +3,6 @@
 //! Each function returns alternatives: a packet matches if any one rule does. The conditions are not
 //! exclusive, so a checkpoint tries them in a fixed order.
 
-use std::net::IpAddr;
-
 use overlay_linux::nft::{Expression, Field, Rule, Set, Table, Type};
 
 use super::policy::{Destination, Source};
@@ -20,7 +18,7 @@ use crate::{
     model::{
         ip_fields::IpFields,
         link_names::{GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE, TUNNEL_LINKS},
-        topology::Topology,
+        topology::{LocalNamespace, OverlayNetwork, Topology},
         underlay::Bridge,
     },
 };
@@ -184,13 +182,7 @@ fn to_tunnel_ports(topology: &Topology) -> Option<Rule> {
 /// Matches the TAP devices of virtual machines, which belong to other programs. `None` if there is
 /// none.
 pub(super) fn tap_devices(topology: &Topology, device: Field) -> Option<Rule> {
-    let taps = topology
-        .workloads
-        .values()
-        .filter_map(|workload| workload.tap.as_ref());
-    let of_host = taps.filter(|tap| tap.jail.is_none());
-    let names: Vec<&str> = of_host.map(|tap| tap.device.as_str()).collect();
-    (!names.is_empty()).then(|| Rule::new().when_in(device, names))
+    (topology.census.host_taps > 0).then(|| Rule::new().when_in_set(device, TAPS))
 }
 
 /// The kernel's socket receives at every address of the host, including broadcast addresses. The
@@ -285,11 +277,12 @@ fn group() -> u32 {
 
 /// Adds the sets that the conditions refer to.
 pub(super) fn add_sets(table: &mut Table, topology: &Topology) {
-    let mut vnis = Set::keys([Type::Vni]);
-    for (_, network) in topology.networks() {
-        vnis = vnis.member(network.vni);
+    table
+        .set(VNIS, vnis())
+        .set(TAPS, Set::keys([Type::DeviceName]));
+    if let Some(ingress) = &topology.ingress {
+        add_network(table, &ingress.network);
     }
-    table.set(VNIS, vnis.with_fixed_size());
 
     // A host that has been replaced may still be listed with the address that this one has now.
     let vteps = topology
@@ -319,27 +312,43 @@ pub(super) fn add_sets(table: &mut Table, topology: &Topology) {
 
     for ip in IpFields::BOTH {
         table.set(ip.name(HOSTS), ip.set_of(topology.host_addresses()));
-        table.set(
-            ip.name(WORKLOADS),
-            ip.set_of(addresses_with_way_out(topology, ip)),
-        );
+        table.set(ip.name(WORKLOADS), ip.set_of([]));
     }
 }
 
-/// The gateway addresses of the namespaces that are not internal.
-fn addresses_with_way_out(topology: &Topology, ip: IpFields) -> impl Iterator<Item = IpAddr> {
-    let namespaces = topology
-        .namespaces
-        .values()
-        .filter(|namespace| !namespace.is_internal());
-    namespaces
-        .flat_map(|namespace| namespace.bridge_addresses())
-        .map(move |addr| topology.gateway.interface(addr, ip.version).addr())
+pub(super) fn add_network(table: &mut Table, network: &OverlayNetwork) {
+    table.extend_set(VNIS, vnis().member(network.vni));
+}
+
+/// Adds a namespace's TAP devices, and its gateway addresses unless it is internal.
+pub(super) fn add_namespace(table: &mut Table, topology: &Topology, namespace: &LocalNamespace) {
+    let taps = namespace
+        .workloads
+        .iter()
+        .filter_map(|workload| workload.tap.as_ref());
+    for tap in taps.filter(|tap| tap.jail.is_none()) {
+        table.extend_set(
+            TAPS,
+            Set::keys([Type::DeviceName]).member(tap.device.as_str()),
+        );
+    }
+
+    if !namespace.is_internal() {
+        for ip in IpFields::BOTH {
+            let addresses = topology.addresses_on_bridge(namespace, ip.version);
+            table.set(ip.name(WORKLOADS), ip.set_of(addresses));
+        }
+    }
+}
+
+fn vnis() -> Set {
+    Set::keys([Type::Vni]).with_fixed_size()
 }
 
 pub(super) const VNIS: &str = "vnis";
 const VTEPS: &str = "vteps";
 const TAGS: &str = "tags";
+const TAPS: &str = "taps";
 const CLUSTER_PORTS: &str = "cluster-ports";
 pub(super) const HOSTS: &str = "hosts";
 const WORKLOADS: &str = "workloads";

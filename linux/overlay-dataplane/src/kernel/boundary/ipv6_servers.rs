@@ -7,18 +7,15 @@ use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Reject, Rule, Statement,
 
 use super::classify::HOSTS;
 use crate::model::{
-    gateway::GatewayIpv6, ip_fields::IpFields, link_names::GATEWAY_BRIDGE, topology::Topology,
+    gateway::GatewayIpv6,
+    ip_fields::IpFields,
+    link_names::GATEWAY_BRIDGE,
+    topology::{LocalNamespace, Topology},
 };
 
-pub(super) fn add_chain(table: &mut Table, topology: &Topology) {
+pub(super) fn add_chain(table: &mut Table) {
     let ip = IpFields::V6;
-    let servers = topology
-        .namespaces
-        .values()
-        .filter(|namespace| matches!(namespace.ipv6, GatewayIpv6::Inbound | GatewayIpv6::Replies))
-        .flat_map(|namespace| namespace.bridge_addresses())
-        .map(|addr| topology.gateway.interface(addr, ip.version).addr());
-    table.set(SERVERS, ip.set_of(servers));
+    table.set(SERVERS, ip.set_of([]));
 
     // The cluster's own hosts, and with them the published ports, stay within reach.
     let to_outside = Rule::new()
@@ -32,6 +29,16 @@ pub(super) fn add_chain(table: &mut Table, topology: &Topology) {
         .rule(to_outside.clone().then(Statement::Reject(Reject::TcpReset)))
         .rule(to_outside.then(Statement::Reject(Reject::Prohibited)));
     table.chain("ipv6-servers", chain);
+}
+
+pub(super) fn add_namespace(table: &mut Table, topology: &Topology, namespace: &LocalNamespace) {
+    if matches!(namespace.ipv6, GatewayIpv6::Inbound | GatewayIpv6::Replies) {
+        let ip = IpFields::V6;
+        table.set(
+            SERVERS,
+            ip.set_of(topology.addresses_on_bridge(namespace, ip.version)),
+        );
+    }
 }
 
 const SERVERS: &str = "ipv6-servers";

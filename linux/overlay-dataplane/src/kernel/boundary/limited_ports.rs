@@ -10,40 +10,40 @@ use overlay_linux::nft::{
 };
 
 use super::{
+    chain_names,
     checkpoints::deny,
     classify,
     policy::{self, Access, Destination, Source},
 };
 use crate::{
-    PublishOn,
+    PortKey, PublishOn,
     kernel::routing_mesh,
     model::{ip_fields::IpFields, topology::Topology},
 };
 
 pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
-    // Ports with the same limit share one chain, which is named after the first of them.
-    let mut limited = Set::verdicts([Type::Protocol, Type::Port]);
-    let mut chains: Vec<(&PublishOn, String)> = Vec::new();
-    for (port, publish_on) in &topology.publish_on {
-        let name = match chains.iter().find(|(other, _)| *other == publish_on) {
-            Some((_, name)) => name.clone(),
-            None => {
-                let name = format!("limit-{}-{}", port.protocol, port.port);
-                table.chain(name.clone(), limit_chain(publish_on, topology));
-                chains.push((publish_on, name.clone()));
-                name
-            }
-        };
-        limited = limited.verdict(routing_mesh::port_key(*port), Verdict::Goto(name));
-    }
-    table.set(LIMITED, limited);
+    table.set(LIMITED, Set::verdicts([Type::Protocol, Type::Port]));
     for ip in IpFields::BOTH {
         table.set(ip.name(KEPT), routing_mesh::kept_ports(topology, ip));
     }
 
-    if !chains.is_empty() {
+    if !topology.publish_on.is_empty() {
         table.chain("limited-ports", base_chain());
     }
+}
+
+/// Ports with the same limit share one chain.
+pub(super) fn add_port(table: &mut Table, topology: &Topology, port: PortKey) {
+    let Some(publish_on) = topology.publish_on.get(&port) else {
+        return;
+    };
+
+    let name = chain_names::by_content("limit", publish_on);
+    let limited = Set::verdicts([Type::Protocol, Type::Port])
+        .verdict(routing_mesh::port_key(port), Verdict::Goto(name.clone()));
+    table
+        .set(LIMITED, limited)
+        .chain(name, limit_chain(publish_on, topology));
 }
 
 fn base_chain() -> Chain {

@@ -27,6 +27,7 @@
 //! | `multi_homed` | keeps apart the networks of a workload that is in several |
 
 mod access;
+mod chain_names;
 mod checkpoints;
 mod classify;
 mod disguised_tunnels;
@@ -40,26 +41,56 @@ mod source_guard;
 use overlay_linux::nft::{Ruleset, TableKey};
 
 pub(crate) use self::{
-    access::{add_client_elements, add_neighbour_elements, tally},
+    access::{add_client_elements, add_neighbour_elements, add_policies, tally},
     finisher::Finisher,
-    source_guard::{RemoteAddresses, SourceGuards},
+    source_guard::{add_guards, add_remote_addresses},
 };
 use crate::{
+    PortKey,
     kernel::link_indexes::LinkIndexes,
-    model::topology::{LocalNamespace, Topology},
+    model::topology::{LocalNamespace, OverlayNetwork, Topology},
 };
 
-/// Adds the host's tables, without the parts of [`SourceGuards`] and [`RemoteAddresses`].
-pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
+/// Adds the part of the host's tables that belongs to no network, port or workload, apart from [`add_policies`].
+pub(crate) fn add_tables(
+    ruleset: &mut Ruleset,
+    topology: &Topology,
+    indexes: &LinkIndexes,
+    finisher: Option<Finisher>,
+) {
     let table = ruleset.table(TableKey::inet(TABLE));
     classify::add_sets(table, topology);
     checkpoints::add_chains(table, topology);
     disguised_tunnels::add_chain(table, topology);
     limited_ports::add_chains(table, topology);
-    ipv6_servers::add_chain(table, topology);
+    ipv6_servers::add_chain(table);
 
-    access::add_host_table(ruleset, topology);
-    source_guard::add_shared_chains(ruleset, topology, indexes);
+    source_guard::add_shared_chains(ruleset, topology, indexes, finisher);
+}
+
+/// Adds an overlay network to the host's tables.
+pub(crate) fn add_network(ruleset: &mut Ruleset, network: &OverlayNetwork, indexes: &LinkIndexes) {
+    classify::add_network(ruleset.table(TableKey::inet(TABLE)), network);
+    source_guard::add_network(ruleset, network, indexes);
+}
+
+/// Adds the limits of a published port to the host's tables.
+pub(crate) fn add_port(ruleset: &mut Ruleset, topology: &Topology, port: PortKey) {
+    limited_ports::add_port(ruleset.table(TableKey::inet(TABLE)), topology, port);
+    access::add_port(ruleset, topology, port);
+}
+
+/// Adds a namespace to the host's tables, apart from [`add_guards`].
+pub(crate) fn add_namespace(
+    ruleset: &mut Ruleset,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+) {
+    let table = ruleset.table(TableKey::inet(TABLE));
+    classify::add_namespace(table, topology, namespace);
+    ipv6_servers::add_namespace(table, topology, namespace);
+
+    access::add_namespace(ruleset, topology, namespace);
 }
 
 /// Adds the tables for the namespace of a workload, without the part of [`add_client_elements`].

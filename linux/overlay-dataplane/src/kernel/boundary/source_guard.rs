@@ -11,14 +11,11 @@
 //!
 //! The MAC address must always be the workload's own.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr},
-};
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use overlay_linux::{
-    link::IpVersion,
+    link::{IpVersion, RemoteEndpoint},
     nft::{
         BaseChain, Chain, ElementData, Expression, Field, Hook, Rule, Ruleset, Set, Statement,
         Table, Type, Value, Verdict, VerdictMapRef, WritableField,
@@ -31,9 +28,8 @@ use super::{
     finisher::Finisher,
 };
 use crate::{
-    LinkName, MacAddr, Vni,
+    LinkName, MacAddr, NetworkId, Vni,
     kernel::{
-        host_access,
         link_indexes::LinkIndexes,
         multicast,
         probe_rules::echo,
@@ -45,20 +41,14 @@ use crate::{
         ip_fields::IpFields,
         link_names::{
             CHECKSUM_LANE, GSO_LANE, INGRESS_DEVICE, gateway_link_name, name, overlay_link_name,
-            port_name, tunnel_name, user_space_tunnels,
+            port_name, tunnel_name,
         },
-        tables::{self, RemoteEndpoints, Tables},
-        topology::{LocalNamespace, Topology},
+        tables,
+        topology::{DesiredState, LocalNamespace, OverlayNetwork, Topology},
     },
 };
 
-/// The guards of all devices that exist. They are kept as data, so that a change builds only the
-/// chains that differ.
-#[derive(Debug)]
-pub(crate) struct SourceGuards(BTreeMap<LinkName, Option<Guard>>);
-
 /// What may enter through one device. A device without a guard passes nothing to the kernel.
-#[derive(Debug, Eq, PartialEq)]
 struct Guard {
     finisher: Finisher,
     /// The index of the device.
@@ -78,117 +68,113 @@ struct Guard {
     host_replies: Vec<Rule>,
 }
 
-impl SourceGuards {
-    /// Without a finisher, all devices stay closed.
-    pub(crate) fn new(
-        topology: &Topology,
-        indexes: &LinkIndexes,
-        finisher: Option<Finisher>,
-    ) -> Self {
-        // Only the user-space data plane reads these.
-        let mut guards: BTreeMap<_, _> = user_space_tunnels(topology)
-            .map(|(_, _, device)| (port_name(&device), None))
-            .collect();
+/// Adds the guards of a namespace's devices, and its addresses. `host_routes` are the destinations that the host
+/// routes through it. Without a finisher, all devices stay closed.
+pub(crate) fn add_guards(
+    ruleset: &mut Ruleset,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    indexes: &LinkIndexes,
+    finisher: Option<Finisher>,
+    host_routes: &[IpNet],
+) {
+    let table = ruleset.table(switch::table());
 
-        for workload in topology.workloads.values() {
-            for overlay in topology.interfaces(workload) {
-                let device = overlay_link_name(&workload.netns, overlay.interface);
-                let vni = overlay.network.vni;
-                let mac = overlay.interface.mac;
-
-                let link = indexes.of(&tunnel_name(vni)).and(indexes.of(&device));
-                let guard = finisher.zip(link).map(|(finisher, link)| Guard {
-                    finisher,
-                    link,
-                    mtu: topology.mtu_of(overlay.network),
-                    mac,
-                    addresses: overlay
-                        .interface
-                        .ips()
-                        .chain([mac.link_local().into()])
-                        .collect(),
-                    pass: switch::send(vni),
-                    may_route_in: workload.may_route().then_some(vni),
-                    confined_to: workload.is_confined().then_some(vni),
-                    mesh_replies: Vec::new(),
-                    host_replies: Vec::new(),
-                });
-                guards.insert(device, guard);
+    for workload in &namespace.workloads {
+        for overlay in topology.interfaces(workload) {
+            let vni = overlay.network.vni;
+            let mac = overlay.interface.mac;
+            for addr in multicast::with_link_local(overlay.interface.ips(), mac) {
+                add_address(table, LOCAL, vni, addr);
             }
-        }
 
-        for namespace in topology.namespaces.values() {
-            let device = gateway_link_name(&namespace.netns);
-            let guard = finisher.zip(indexes.of(&device)).map(|(finisher, link)| {
-                Guard::on_gateway_bridge(topology, namespace, finisher, link)
-            });
-            guards.insert(device, guard);
-        }
-
-        // The host can have routes into an overlay network through a workload, so replies from that
-        // network arrive on the gateway link with overlay sources. This opens no way into the host:
-        // the checkpoints do not know these sources as workloads, and accept only replies from
-        // them.
-        for (dest, route) in host_access::routes(topology) {
-            let ip = IpFields::of(dest.addr());
-            let reply = Rule::new()
-                .when_in_network(ip.source, dest)
-                .when(ip.destination, topology.gateway.own(ip.version).addr());
-            if let Some(Some(guard)) = guards.get_mut(&gateway_link_name(&route.namespace.netns)) {
-                guard.host_replies.push(reply);
-            }
-        }
-
-        // A chain on a missing device would make the kernel reject the host's entire ruleset.
-        guards.retain(|device, _| indexes.of(device).is_some());
-        Self(guards)
-    }
-
-    /// Adds the chains, except for those that `except` has too.
-    pub(crate) fn add_chains(&self, ruleset: &mut Ruleset, except: Option<&Self>) {
-        let table = ruleset.table(switch::table());
-        for (device, guard) in &self.0 {
-            if except.is_some_and(|except| except.0.get(device) == Some(guard)) {
+            // A chain on a missing device would make the kernel reject the host's entire ruleset.
+            let device = overlay_link_name(&workload.netns, overlay.interface);
+            let Some(link) = indexes.of(&device) else {
                 continue;
-            }
+            };
 
-            let mut chain = ingress_chain(device);
-            if let Some(guard) = guard {
-                chain.rules = guard.finisher.rules(guard.link, guard.mtu);
-
-                let rules = guard.rules();
-                table.chain(guard_chain_name(device), Chain { base: None, rules });
-            }
-            table.chain(format!("from-{device}"), chain);
+            let finisher = finisher.filter(|_| switch::has_chains(overlay.network, indexes));
+            let guard = finisher.map(|finisher| Guard {
+                finisher,
+                link,
+                mtu: topology.mtu_of(overlay.network),
+                mac,
+                addresses: overlay
+                    .interface
+                    .ips()
+                    .chain([mac.link_local().into()])
+                    .collect(),
+                pass: switch::send(vni),
+                may_route_in: workload.may_route().then_some(vni),
+                confined_to: workload.is_confined().then_some(vni),
+                mesh_replies: Vec::new(),
+                host_replies: Vec::new(),
+            });
+            add_device(table, &device, guard);
         }
     }
 
-    /// Adds the chains that take each frame from the finisher to the guard of its device.
-    pub(crate) fn add_dispatch(&self, ruleset: &mut Ruleset, indexes: &LinkIndexes) {
-        let mut by_link = Set::verdicts([Type::Mark]);
-        for (device, guard) in &self.0 {
-            if let Some(guard) = guard {
-                by_link = by_link.verdict(guard.link, Verdict::Goto(guard_chain_name(device)));
-            }
-        }
-        let table = ruleset.table(switch::table());
-        table.set(GUARDS, by_link.with_fixed_size());
+    let device = gateway_link_name(&namespace.netns);
+    if let Some(link) = indexes.of(&device) {
+        let mac = MacAddr::from_ipv4(namespace.bridge_addr);
+        table.set(GATEWAY_LINKS, gateway_links().entry(mac, link));
 
-        let to_guard = Rule::new().then(Statement::VerdictMap {
-            key: Field::Mark.into(),
-            map: VerdictMapRef::Named(GUARDS.to_owned()),
+        let guard = finisher.map(|finisher| Guard {
+            host_replies: host_replies(topology, host_routes),
+            ..Guard::on_gateway_bridge(topology, namespace, finisher, link)
         });
-        let finisher = self.0.values().flatten().next().map(|guard| guard.finisher);
-        for (lane, first_rule) in [
-            (CHECKSUM_LANE, None),
-            (GSO_LANE, finisher.map(Finisher::finish_segments)),
-        ] {
-            let exit = name(lane.exit);
-            if indexes.of(&exit).is_some() {
-                let mut chain = ingress_chain(&exit);
-                chain.rules.extend(first_rule);
-                table.chain(format!("from-{exit}"), chain.rule(to_guard.clone()));
-            }
+        add_device(table, &device, guard);
+    }
+}
+
+/// The host can have routes into an overlay network through a workload, so replies from that network arrive on
+/// the gateway link with overlay sources. This opens no way into the host: the checkpoints do not know these
+/// sources as workloads, and accept only replies from them.
+fn host_replies(topology: &Topology, host_routes: &[IpNet]) -> Vec<Rule> {
+    let replies = host_routes.iter().map(|dest| {
+        let ip = IpFields::of(dest.addr());
+        Rule::new()
+            .when_in_network(ip.source, *dest)
+            .when(ip.destination, topology.gateway.own(ip.version).addr())
+    });
+    replies.collect()
+}
+
+fn add_device(table: &mut Table, device: &LinkName, guard: Option<Guard>) {
+    let mut chain = ingress_chain(device);
+    if let Some(guard) = guard {
+        chain.rules = guard.finisher.rules(guard.link, guard.mtu);
+
+        let name = format!("guard-{device}");
+        let rules = guard.rules();
+        table
+            .extend_set(
+                GUARDS,
+                guards().verdict(guard.link, Verdict::Goto(name.clone())),
+            )
+            .chain(name, Chain { base: None, rules });
+    }
+    table.chain(format!("from-{device}"), chain);
+}
+
+/// Adds the chains that take each frame from the finisher to the guard of its device.
+fn add_dispatch(table: &mut Table, indexes: &LinkIndexes, finisher: Option<Finisher>) {
+    table.set(GUARDS, guards());
+
+    let to_guard = Rule::new().then(Statement::VerdictMap {
+        key: Field::Mark.into(),
+        map: VerdictMapRef::Named(GUARDS.to_owned()),
+    });
+    for (lane, first_rule) in [
+        (CHECKSUM_LANE, None),
+        (GSO_LANE, finisher.map(Finisher::finish_segments)),
+    ] {
+        let exit = name(lane.exit);
+        if indexes.of(&exit).is_some() {
+            let mut chain = ingress_chain(&exit);
+            chain.rules.extend(first_rule);
+            table.chain(format!("from-{exit}"), chain.rule(to_guard.clone()));
         }
     }
 }
@@ -314,107 +300,103 @@ impl Guard {
     }
 }
 
-/// The addresses of the endpoints on other hosts, for each network. They
-/// change often, so they are applied element by element.
-#[derive(Debug)]
-pub(crate) struct RemoteAddresses(BTreeMap<Vni, RemoteEndpoints>);
+/// Adds the addresses of a network's endpoints on other hosts, except for those that `except` has too. They
+/// change often, so they belong to no fragment, and the cost depends on the difference between the two states.
+pub(crate) fn add_remote_addresses(
+    ruleset: &mut Ruleset,
+    id: &NetworkId,
+    state: &DesiredState,
+    except: Option<&DesiredState>,
+) {
+    let vni_in = |state: &DesiredState| Some(state.topology.overlays.get(id)?.vni);
+    let Some(vni) = vni_in(state) else {
+        return;
+    };
+    let endpoints = state.tables.remote_of(id);
+    let known = except
+        .filter(|except| vni_in(except) == Some(vni))
+        .map(|except| except.tables.remote_of(id))
+        .unwrap_or_default();
 
-impl RemoteAddresses {
-    pub(crate) fn new(topology: &Topology, tables: &Tables) -> Self {
-        let networks = topology.overlays.iter();
-        Self(
-            networks
-                .map(|(id, network)| (network.vni, tables.remote_of(id)))
-                .collect(),
-        )
-    }
-
-    /// Adds the elements, except for those that `except` has too. The cost depends on the
-    /// difference between the two.
-    pub(crate) fn add_elements(&self, ruleset: &mut Ruleset, except: Option<&Self>) {
-        let none = RemoteEndpoints::default();
-        for (vni, endpoints) in &self.0 {
-            let known = except.and_then(|except| except.0.get(vni)).unwrap_or(&none);
-
-            // Two endpoints have the same address while one replaces the other, so keep an element
-            // for as long as any endpoint has its address.
-            for addr in endpoints
-                .changed_keys(known)
-                .into_iter()
-                .map(|key| key.ip)
-                .collect::<BTreeSet<_>>()
-            {
-                if tables::remote_with_ip(endpoints, addr).next().is_some() {
-                    add_address(ruleset.table(switch::table()), REMOTE, *vni, addr);
-                }
-            }
+    // Two endpoints have the same address while one replaces the other, so keep an element for as long as any
+    // endpoint has its address.
+    for RemoteEndpoint { ip, .. } in endpoints.changed_keys(&known) {
+        if tables::remote_with_ip(&endpoints, *ip).next().is_some() {
+            add_address(ruleset.table(switch::table()), REMOTE, vni, *ip);
         }
     }
 }
 
-/// Adds what the chains of single devices refer to, and the chains of the tunnel devices.
-pub(super) fn add_shared_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
+/// Adds the chains of a network's tunnel, and those that the guards of its workloads call.
+pub(super) fn add_network(ruleset: &mut Ruleset, network: &OverlayNetwork, indexes: &LinkIndexes) {
+    if !switch::has_chains(network, indexes) {
+        return;
+    }
+    let vni = network.vni;
+    let table = ruleset.table(switch::table());
+    table
+        .chain(routed_chain_name(vni), routed(vni))
+        .chain(targets_chain_name(vni), advertised_targets(vni));
+
+    let device = tunnel_name(vni);
+    if indexes.of(&device).is_some() {
+        // The first rule decides a peer's unicast frames. Answers to ARP and frames from user space have no tag.
+        let deliver = switch::deliver(vni);
+        let from_tunnel = ingress_chain(&device)
+            .rule(count_decapsulated().then(deliver.clone()))
+            .rule(deny_unverified())
+            .rule(Rule::new().then(deliver))
+            .rule(switch::flood(vni));
+        table.chain(format!("from-{device}"), from_tunnel);
+        close_port(table, &device, indexes);
+    }
+}
+
+/// Only the user-space data plane reads the other end of its tunnel devices.
+fn close_port(table: &mut Table, device: &LinkName, indexes: &LinkIndexes) {
+    let port = port_name(device);
+    if indexes.of(&port).is_some() {
+        add_device(table, &port, None);
+    }
+}
+
+fn deny_unverified() -> Rule {
+    deny(Rule::new().when(Field::Priority, UNVERIFIED))
+}
+
+/// Adds what the chains of networks and workloads refer to, and the chains of the host's own devices.
+pub(super) fn add_shared_chains(
+    ruleset: &mut Ruleset,
+    topology: &Topology,
+    indexes: &LinkIndexes,
+    finisher: Option<Finisher>,
+) {
     let table = ruleset.table(switch::table());
     for ip in IpFields::BOTH {
         table.set(ip.name(LOCAL), address_set(ip));
         table.set(ip.name(REMOTE), address_set(ip));
     }
-    for workload in topology.workloads.values() {
-        for link in topology.interfaces(workload) {
-            for addr in multicast::with_link_local(link.interface.ips(), link.interface.mac) {
-                add_address(table, LOCAL, link.network.vni, addr);
-            }
-        }
-    }
-
-    return_resets(table, topology, indexes);
-
-    let unverified = deny(Rule::new().when(Field::Priority, UNVERIFIED));
-    for network in topology.overlays.values() {
-        let device = tunnel_name(network.vni);
-        if indexes.of(&device).is_none() {
-            continue;
-        }
-
-        // The first rule decides a peer's unicast frames. Answers to ARP and frames from user space have no tag.
-        let deliver = switch::deliver(network.vni);
-        let from_tunnel = ingress_chain(&device)
-            .rule(count_decapsulated().then(deliver.clone()))
-            .rule(unverified.clone())
-            .rule(Rule::new().then(deliver))
-            .rule(switch::flood(network.vni));
-        table
-            .chain(format!("from-{device}"), from_tunnel)
-            .chain(routed_chain_name(network.vni), routed(network.vni))
-            .chain(
-                targets_chain_name(network.vni),
-                advertised_targets(network.vni),
-            );
-    }
+    add_dispatch(table, indexes, finisher);
+    return_resets(table, indexes);
 
     // What is neither an echo nor a request for a workload goes to the checkpoints.
     let ingress = name(INGRESS_DEVICE);
     if let Some(index) = indexes.of(&ingress) {
         let mut from_tunnel = ingress_chain(&ingress)
-            .rule(unverified)
+            .rule(deny_unverified())
             .rule(count_decapsulated());
         from_tunnel.rules.extend(echo::reflect(topology, index));
         from_tunnel.rules.extend(forwarding::from_tunnel());
         from_tunnel.rules.push(Rule::new().verdict(Verdict::Accept));
         table.chain(format!("from-{ingress}"), from_tunnel);
+        close_port(table, &ingress, indexes);
     }
 }
 
 /// With `br_netfilter`, the kernel does not route the reset for a rejected connection, but sends it out of
 /// the bridge port that the packet came from. That is a lane of the finisher, which is otherwise one-way.
-fn return_resets(table: &mut Table, topology: &Topology, indexes: &LinkIndexes) {
-    let mut links = Set::map([Type::Ether], [Type::Device]);
-    for namespace in topology.namespaces.values() {
-        if let Some(index) = indexes.of(&gateway_link_name(&namespace.netns)) {
-            links = links.entry(MacAddr::from_ipv4(namespace.bridge_addr), index);
-        }
-    }
-    table.set(GATEWAY_LINKS, links);
+fn return_resets(table: &mut Table, indexes: &LinkIndexes) {
+    table.set(GATEWAY_LINKS, gateway_links());
 
     let link = Expression::from(Field::EtherDestination).lookup(GATEWAY_LINKS);
     let reset = Rule::new()
@@ -511,8 +493,13 @@ fn ingress_chain(device: &LinkName) -> Chain {
     ))
 }
 
-fn guard_chain_name(device: &LinkName) -> String {
-    format!("guard-{device}")
+/// The guard of each link, by the index that the finisher has put into the mark.
+fn guards() -> Set {
+    Set::verdicts([Type::Mark]).with_fixed_size()
+}
+
+fn gateway_links() -> Set {
+    Set::map([Type::Ether], [Type::Device])
 }
 
 fn routed_chain_name(vni: Vni) -> String {

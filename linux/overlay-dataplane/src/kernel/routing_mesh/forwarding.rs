@@ -44,45 +44,51 @@ pub(crate) fn from_namespace(namespace: &LocalNamespace) -> Verdict {
     }
 }
 
-/// Adds the chains, skipping missing devices, whose failure has already been reported.
-pub(super) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
+/// Adds the empty map that [`from_tunnel`] uses.
+pub(super) fn add_map(ruleset: &mut Ruleset) {
+    ruleset
+        .table(switch::table())
+        .set(WORKLOADS, Set::verdicts([Type::Ether]));
+}
+
+/// Adds the chains of a namespace, skipping missing devices, whose failure has already been reported.
+pub(super) fn add_chains(
+    ruleset: &mut Ruleset,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    indexes: &LinkIndexes,
+) {
+    let Some(link_index) = indexes.of(&gateway_link_name(&namespace.netns)) else {
+        return;
+    };
     let ingress_device = indexes.of(&name(INGRESS_DEVICE));
     let table = ruleset.table(switch::table());
-    let mut by_mac = Set::verdicts([Type::Ether]);
 
-    for namespace in topology
-        .namespaces
-        .values()
-        .filter(|namespace| namespace.has_published_ports())
-    {
-        let link = gateway_link_name(&namespace.netns);
-        let Some(link_index) = indexes.of(&link) else {
+    // Each endpoint needs both directions: a chain that requests for its MAC address jump to,
+    // and rules on the workload's link that send its replies back into the tunnel.
+    let mut from_workload = Chain::regular();
+    for workload in &namespace.workloads {
+        let (Some(endpoint), Some(ingress_device)) = (workload.ingress, ingress_device) else {
             continue;
         };
 
-        // Each endpoint needs both directions: a chain that requests for its MAC address jump to,
-        // and rules on the workload's link that send its replies back into the tunnel.
-        let mut from_workload = Chain::regular();
-        for workload in &namespace.workloads {
-            let (Some(endpoint), Some(ingress_device)) = (workload.ingress, ingress_device) else {
-                continue;
-            };
-
-            let name = format!("mesh-to-{}", endpoint.address);
-            table.chain(
-                name.clone(),
+        let name = format!("mesh-to-{}", endpoint.address);
+        let by_mac =
+            Set::verdicts([Type::Ether]).verdict(endpoint.request_mac, Verdict::Goto(name.clone()));
+        table
+            .chain(
+                name,
                 requests(topology, endpoint, &workload.access, link_index),
-            );
-            by_mac = by_mac.verdict(endpoint.request_mac, Verdict::Goto(name));
-            let rules = replies(topology, endpoint, ingress_device);
-            from_workload.rules.extend(rules);
-        }
-        let to_host = Rule::new().verdict(Verdict::Accept);
-        from_workload.rules.extend([reply_to_loopback(), to_host]);
-        table.chain(replies_chain_name(namespace), from_workload);
+            )
+            .extend_set(WORKLOADS, by_mac);
+        from_workload
+            .rules
+            .extend(replies(topology, endpoint, ingress_device));
     }
 
-    table.set(WORKLOADS, by_mac);
+    let to_host = Rule::new().verdict(Verdict::Accept);
+    from_workload.rules.extend([reply_to_loopback(), to_host]);
+    table.chain(replies_chain_name(namespace), from_workload);
 }
 
 fn replies_chain_name(namespace: &LocalNamespace) -> String {

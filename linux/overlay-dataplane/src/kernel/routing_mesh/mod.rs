@@ -61,30 +61,51 @@ pub(crate) use self::{
     port_maps::{Destinations, key as port_key},
     served_ports::ServedPorts,
 };
-use crate::{kernel::link_indexes::LinkIndexes, model::topology::Topology};
+use crate::{
+    kernel::link_indexes::LinkIndexes,
+    model::topology::{DesiredState, LocalNamespace, Topology},
+};
 
-/// Adds the host's tables, except for the per-port elements that [`Destinations::add_port`] adds.
-/// The links must already exist.
-pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
+/// Adds the host's tables, except for what [`add_namespace`] and [`Destinations::add_port`] add.
+pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
     for &ip in topology.gateway.ip_versions() {
         let table = ruleset.table(ip.table(TABLE));
-        port_maps::add_maps(table, topology, ip);
+        port_maps::add_maps(table, ip);
         entry::add_chains(table, topology, ip);
         forward_chains::add_rewrites(table, topology, ip);
         uplinks::add_chains(table, topology);
     }
 
-    forwarding::add_chains(ruleset, topology, indexes);
+    forwarding::add_map(ruleset);
+}
+
+/// Adds the published ports of a namespace to the host's tables. Its links must already exist.
+pub(crate) fn add_namespace(
+    ruleset: &mut Ruleset,
+    state: &DesiredState,
+    namespace: &LocalNamespace,
+    indexes: &LinkIndexes,
+) {
+    if namespace.has_published_ports() {
+        port_maps::add_host_ports(ruleset, state, namespace);
+        forwarding::add_chains(ruleset, &state.topology, namespace, indexes);
+    }
 }
 
 /// The DNAT targets for each IP version.
-pub(crate) fn destinations(topology: &Topology) -> Vec<Destinations> {
-    topology
-        .gateway
-        .ip_versions()
-        .iter()
-        .map(|ip| Destinations::new(topology, *ip))
-        .collect()
+pub(crate) fn destinations(topology: &Topology) -> impl Iterator<Item = Destinations<'_>> {
+    let versions = topology.gateway.ip_versions().iter();
+    versions.map(|ip| Destinations::new(topology, *ip))
+}
+
+/// Whether the [`destinations`] of two topologies may differ for some workload.
+pub(crate) fn may_have_other_targets(before: &Topology, after: &Topology) -> bool {
+    before.peers != after.peers
+        || before.ingress != after.ingress
+        || before.gateway != after.gateway
+        || after
+            .changed_workloads(before)
+            .any(|workload| workload.ingress.is_some())
 }
 
 /// The name of the tables.

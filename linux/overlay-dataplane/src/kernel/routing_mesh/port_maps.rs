@@ -9,10 +9,7 @@
 //!
 //! `overlay-lb` decides which workload is in which slot, by the [`ServicePolicy`] of the service.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-};
+use std::net::SocketAddr;
 
 use overlay_lb::swarm::{PortTable, ServicePolicy, ServingTask};
 use overlay_linux::{
@@ -25,42 +22,23 @@ use overlay_linux::{
 
 use super::{TABLE, ipv4_of, mesh_addr};
 use crate::{
-    HostId, PortKey, WorkloadId,
-    model::{ip_fields::IpFields, topology::Topology},
+    PortKey,
+    model::{
+        ip_fields::IpFields,
+        topology::{DesiredState, LocalNamespace, Topology, takes_part_in_mesh},
+    },
 };
 
 /// Finds the DNAT target of each workload, for one IP version.
-#[derive(Clone, Debug)]
-pub(crate) struct Destinations {
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Destinations<'t> {
+    topology: &'t Topology,
     ip: IpFields,
-    this_host: HostId,
-    /// This host's address in the ingress network.
-    ingress_addr: Option<Ipv4Addr>,
-    /// The other hosts that accept this IP version.
-    peers: BTreeSet<HostId>,
-    /// The addresses of the local workloads on the gateway bridge.
-    local: BTreeMap<WorkloadId, IpAddr>,
 }
 
-impl Destinations {
-    pub(super) fn new(topology: &Topology, ip: IpFields) -> Self {
-        let mut local = BTreeMap::new();
-        for (id, workload) in &topology.workloads {
-            if workload.ingress.is_some() {
-                local.insert(id.clone(), topology.gateway_addr(workload, ip.version));
-            }
-        }
-
-        Self {
-            ip,
-            this_host: topology.host.clone(),
-            ingress_addr: topology.ingress.as_ref().map(|ingress| ingress.address),
-            peers: topology
-                .mesh_peers(ip.version)
-                .map(|(id, _)| id.clone())
-                .collect(),
-            local,
-        }
+impl<'t> Destinations<'t> {
+    pub(super) const fn new(topology: &'t Topology, ip: IpFields) -> Self {
+        Self { topology, ip }
     }
 
     pub(crate) const fn version(&self) -> IpVersion {
@@ -76,16 +54,19 @@ impl Destinations {
 
     /// `None` if this host cannot reach the workload with this IP version.
     pub(crate) fn target(&self, workload: &ServingTask) -> Option<SocketAddr> {
-        let addr = if workload.node == self.this_host.as_str() {
-            *self.local.get(workload.id.as_str())?
-        } else if self.peers.contains(workload.node.as_str()) {
-            mesh_addr(
-                self.ingress_addr?,
-                ipv4_of(&workload.addresses)?,
-                self.ip.version,
-            )
+        let Self { topology, ip } = self;
+        let addr = if workload.node == topology.host.as_str() {
+            let local = topology.workloads.get(workload.id.as_str())?;
+            local
+                .ingress
+                .map(|_| topology.gateway_addr(local, ip.version))?
         } else {
-            return None;
+            let peer = topology.peers.get(workload.node.as_str())?;
+            let ingress = topology
+                .ingress
+                .as_ref()
+                .filter(|_| takes_part_in_mesh(peer, ip.version))?;
+            mesh_addr(ingress.address, ipv4_of(&workload.addresses)?, ip.version)
         };
 
         Some(SocketAddr::new(addr, workload.port))
@@ -99,23 +80,41 @@ impl Destinations {
     }
 }
 
-/// Adds the maps with the host ports of the local workloads, and the chains that use them.
-pub(super) fn add_maps(table: &mut Table, topology: &Topology, ip: IpFields) {
+/// Adds the empty maps, and the chains that use them.
+pub(super) fn add_maps(table: &mut Table, ip: IpFields) {
     // The rules refer to this set, so it must exist even if no port is published.
     ports(table);
     balancer(ip).add_chains(table, ServicePolicy::CLIENT_ADDRESS_LENS);
+}
 
-    for workload in topology.workloads.values() {
-        let addr = topology.gateway_addr(workload, ip.version);
-        for port in &workload.host_ports {
-            let target = Value::from(SocketAddr::new(addr, port.target));
-            add_elements(
-                table,
-                ip,
-                port.key(),
-                ServicePolicy::PerConnection,
-                &[target],
-            );
+/// Adds the elements for the host ports of a namespace, except for those that a service has too.
+pub(super) fn add_host_ports(
+    ruleset: &mut Ruleset,
+    state: &DesiredState,
+    namespace: &LocalNamespace,
+) {
+    let topology = &state.topology;
+
+    // Only these copies of the workloads lack the ports that other programs hold.
+    let members = namespace.workloads.iter();
+    for workload in members.filter_map(|member| topology.workloads.get(&member.id)) {
+        for port in workload
+            .host_ports
+            .iter()
+            .filter(|port| !state.tables.ports.contains_key(&port.key()))
+        {
+            for &ip in topology.gateway.ip_versions() {
+                let target =
+                    SocketAddr::new(topology.gateway_addr(workload, ip.version), port.target);
+                let table = ruleset.table(ip.table(TABLE));
+                add_elements(
+                    table,
+                    ip,
+                    port.key(),
+                    ServicePolicy::PerConnection,
+                    &[target.into()],
+                );
+            }
         }
     }
 }

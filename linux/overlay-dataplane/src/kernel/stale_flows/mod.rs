@@ -28,7 +28,10 @@ use tokio::{
 };
 
 pub(crate) use self::search::delete_all;
-use self::{search::Search, suspects::Suspects};
+use self::{
+    search::Search,
+    suspects::{NetworksWithVips, Suspects},
+};
 use crate::{model::topology::DesiredState, pace::Pace};
 
 /// Hands suspects from the reconciler to the search, which runs in the background because a busy
@@ -44,6 +47,7 @@ struct Pending {
     /// What the kernel contains; `None` before the first pass.
     state: Option<DesiredState>,
     suspects: Suspects,
+    with_vips: NetworksWithVips,
     last_error: Option<String>,
 }
 
@@ -52,7 +56,10 @@ impl StaleFlows {
     /// published ports were not as we had left them, so any connection may have missed its DNAT.
     pub(crate) fn record(&self, state: DesiredState, has_repaired_ports: bool) {
         let pending = &mut *self.pending();
-        pending.suspects.add_change(pending.state.as_ref(), &state);
+        pending.with_vips.update(pending.state.as_ref(), &state);
+        pending
+            .suspects
+            .add_change(pending.state.as_ref(), &state, &pending.with_vips);
         if has_repaired_ports {
             pending.suspects.add_published_ports(&state);
         }
@@ -129,6 +136,11 @@ impl StaleFlows {
             if !search.awaits_replies() {
                 again = fresh;
             }
+
+            // A namespace without any entry had no traffic during the change. That is the usual case for a new one.
+            again
+                .namespaces
+                .retain(|inode| !search.has_found_empty(*inode));
 
             // Search less often when a large table or an overloaded host makes it slow.
             sleep((start.elapsed() * 4).clamp(SEARCH_INTERVAL, MAX_SEARCH_INTERVAL)).await;

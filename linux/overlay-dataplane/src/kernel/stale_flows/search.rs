@@ -34,7 +34,7 @@ pub(super) fn delete_expired(topology: &Topology) -> Result<(), ConntrackError> 
     let host = Conntrack::open()?;
 
     let mut namespaces = topology.namespaces.values();
-    let is_quiet = namespaces.len() <= MAX_COUNTED_NAMESPACES
+    let is_quiet = topology.namespaces.len() <= MAX_COUNTED_NAMESPACES
         && has_few_entries(&host)
         && namespaces.all(|namespace| {
             Conntrack::open_in(&namespace.netns).is_ok_and(|table| has_few_entries(&table))
@@ -54,6 +54,8 @@ pub(super) struct Search {
     unanswered: HashSet<Entry>,
     /// The connections that were already unanswered in the previous search.
     overdue: HashSet<Entry>,
+    /// The namespaces that had no entry at all in the last search, or were gone.
+    empty: HashSet<u64>,
 }
 
 impl Search {
@@ -64,6 +66,7 @@ impl Search {
         suspects: &Suspects,
     ) -> Vec<String> {
         self.overdue = mem::take(&mut self.unanswered);
+        self.empty.clear();
         let ended = EndedTargets::new(state);
 
         let mut errors = Vec::new();
@@ -73,6 +76,7 @@ impl Search {
 
         for inode in &suspects.namespaces {
             let Some(namespace) = state.topology.namespaces.get(inode) else {
+                self.empty.insert(*inode);
                 continue;
             };
             let deleted = self.delete_in_namespace(state, namespace, &ended);
@@ -86,6 +90,10 @@ impl Search {
     /// Whether connections were spared, so that the search has to be repeated.
     pub(super) fn awaits_replies(&self) -> bool {
         !self.unanswered.is_empty()
+    }
+
+    pub(super) fn has_found_empty(&self, namespace: u64) -> bool {
+        self.empty.contains(&namespace)
     }
 
     fn delete_in_host(
@@ -129,6 +137,7 @@ impl Search {
         // A search walks the entries of all namespaces, but counting those of one is cheap.
         let table = Conntrack::open_in(&namespace.netns)?;
         if table.count().is_ok_and(|count| count == 0) {
+            self.empty.insert(namespace.netns.inode());
             return Ok(());
         }
 

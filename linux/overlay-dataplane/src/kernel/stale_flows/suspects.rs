@@ -16,7 +16,11 @@ use overlay_linux::link::IpVersion;
 use super::targets::{PortTargets, endpoints_on_down_hosts};
 use crate::{
     NetworkId, PortKey,
-    model::{tables::VirtualIps, topology::DesiredState},
+    kernel::routing_mesh,
+    model::{
+        tables::VirtualIps,
+        topology::{DesiredState, LocalWorkload},
+    },
 };
 
 /// The places that may have stale entries.
@@ -27,6 +31,24 @@ pub(super) struct Suspects {
     pub(super) ports: BTreeSet<(PortKey, IpVersion)>,
     /// The namespaces of workloads, by inode.
     pub(super) namespaces: BTreeSet<u64>,
+}
+
+/// The networks that have or once had a VIP. In the others, no connection of a workload has a DNAT.
+#[derive(Debug, Default)]
+pub(super) struct NetworksWithVips(BTreeSet<NetworkId>);
+
+impl NetworksWithVips {
+    pub(super) fn update(&mut self, before: Option<&DesiredState>, after: &DesiredState) {
+        let known = before
+            .map(|before| before.tables.vips.clone())
+            .unwrap_or_default();
+        for network in after.tables.vips.changed_keys(&known) {
+            match after.tables.vips.get(network) {
+                Some(vips) => self.0.extend(vips.keys().next().map(|_| network.clone())),
+                None => drop(self.0.remove(network)),
+            }
+        }
+    }
 }
 
 impl Suspects {
@@ -42,12 +64,17 @@ impl Suspects {
 
     /// Adds the suspects that result from a change. If the previous state is unknown, everything is
     /// suspect.
-    pub(super) fn add_change(&mut self, before: Option<&DesiredState>, after: &DesiredState) {
+    pub(super) fn add_change(
+        &mut self,
+        before: Option<&DesiredState>,
+        after: &DesiredState,
+        with_vips: &NetworksWithVips,
+    ) {
         match before {
             Some(before) if !has_lost_endpoints(before, after) => {
                 self.add_changed_ports(before, after);
                 self.add_changed_namespaces(before, after);
-                self.add_ended_workloads(before, after);
+                self.add_ended_workloads(before, after, with_vips);
             }
             Some(_) | None => {
                 self.any_port = true;
@@ -74,14 +101,19 @@ impl Suspects {
         }
 
         let mut ports = before.tables.ports.changed_keys(&after.tables.ports);
-        if old == new && ports.is_empty() {
+
+        // Targets also depend on the hosts and on the local workloads.
+        let may_affect_all = routing_mesh::may_have_other_targets(old, new)
+            || new
+                .changed_workloads(old)
+                .any(LocalWorkload::has_published_ports);
+        if !may_affect_all && ports.is_empty() {
             return;
         }
 
-        // Targets also depend on the hosts and on the local workloads.
         let old_targets = PortTargets::new(before);
         let new_targets = PortTargets::new(after);
-        if old != new {
+        if may_affect_all {
             ports.extend(old_targets.ports().chain(new_targets.ports()));
         }
 
@@ -99,9 +131,15 @@ impl Suspects {
 
     /// A draining workload has left the tables of ports and VIPs long before it ends, so they do not tell
     /// which entries lead to it.
-    fn add_ended_workloads(&mut self, before: &DesiredState, after: &DesiredState) {
+    fn add_ended_workloads(
+        &mut self,
+        before: &DesiredState,
+        after: &DesiredState,
+        with_vips: &NetworksWithVips,
+    ) {
         let mut networks = BTreeSet::new();
-        for (network, old) in &before.tables.remote {
+        for network in before.tables.remote.changed_keys(&after.tables.remote) {
+            let old = before.tables.remote_of(network);
             let new = after.tables.remote_of(network);
             let changed = old.changed_keys(&new);
             if changed.into_iter().any(|key| new.get(key).is_none()) {
@@ -109,48 +147,43 @@ impl Suspects {
             }
         }
 
-        if before.topology != after.topology {
-            for (id, workload) in &before.topology.workloads {
-                if !after.topology.workloads.contains_key(id) {
-                    self.any_port |= workload.has_published_ports();
-                    let interfaces = workload.interfaces.iter();
-                    networks.extend(interfaces.map(|interface| &interface.network));
-                }
-            }
-        }
-        if networks.is_empty() {
-            return;
+        for workload in after.topology.removed_workloads(&before.topology) {
+            self.any_port |= workload.has_published_ports();
+            networks.extend(
+                workload
+                    .interfaces
+                    .iter()
+                    .map(|interface| &interface.network),
+            );
         }
 
         let ingress = after.topology.ingress.as_ref();
         self.any_port |= ingress.is_some_and(|ingress| networks.contains(&ingress.id));
-        for (inode, namespace) in &after.topology.namespaces {
-            let mut interfaces = namespace.interfaces();
-            if interfaces.any(|interface| networks.contains(&interface.network)) {
-                self.namespaces.insert(*inode);
+
+        for network in networks {
+            if with_vips.0.contains(network) {
+                self.namespaces
+                    .extend(after.topology.namespaces_in(network));
             }
         }
     }
 
     fn add_changed_namespaces(&mut self, before: &DesiredState, after: &DesiredState) {
-        let changed: BTreeSet<_> = after
-            .tables
-            .vips
-            .keys()
-            .filter(|network| has_stale_vips(before, after, network))
-            .collect();
-
-        for (inode, namespace) in &after.topology.namespaces {
-            // A namespace may have connections that predate its current networks.
-            let is_new = before.topology.namespaces.get(inode) != Some(namespace);
-            if is_new
-                || namespace
-                    .interfaces()
-                    .any(|interface| changed.contains(&interface.network))
-            {
-                self.namespaces.insert(*inode);
+        for network in before.tables.vips.changed_keys(&after.tables.vips) {
+            if has_stale_vips(before, after, network) {
+                self.namespaces
+                    .extend(after.topology.namespaces_in(network));
             }
         }
+
+        // A namespace may have connections that predate its current networks.
+        let namespaces = &after.topology.namespaces;
+        let changed = namespaces.changed_keys(&before.topology.namespaces);
+        self.namespaces.extend(
+            changed
+                .into_iter()
+                .filter(|inode| namespaces.contains_key(inode)),
+        );
     }
 }
 
@@ -179,7 +212,7 @@ fn backends(vips: &VirtualIps, addr: &IpAddr) -> BTreeSet<IpAddr> {
 
 /// Whether a host with endpoints has gone down.
 fn has_lost_endpoints(before: &DesiredState, after: &DesiredState) -> bool {
-    if before.topology == after.topology {
+    if before.topology.peers == after.topology.peers {
         return false;
     }
 

@@ -1,6 +1,7 @@
 //! Computes the DNAT targets that are valid in a given state.
 
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
@@ -19,7 +20,7 @@ use crate::{
 /// The DNAT targets of the published ports.
 pub(super) struct PortTargets<'s> {
     of_services: &'s Ports,
-    destinations: Vec<Destinations>,
+    destinations: Vec<Destinations<'s>>,
     host_ports: BTreeMap<PortKey, Vec<SocketAddr>>,
 }
 
@@ -40,7 +41,7 @@ impl<'s> PortTargets<'s> {
 
         Self {
             of_services: &state.tables.ports,
-            destinations: routing_mesh::destinations(topology),
+            destinations: routing_mesh::destinations(topology).collect(),
             host_ports,
         }
     }
@@ -75,28 +76,34 @@ impl<'s> PortTargets<'s> {
 /// Tells which DNAT targets have ended, so that nobody is left to close their connections.
 pub(super) struct EndedTargets<'s> {
     state: &'s DesiredState,
-    on_down_hosts: BTreeSet<IpAddr>,
-    /// The gateway addresses of the local workloads, and their addresses in overlay networks.
-    local: BTreeSet<IpAddr>,
+    // Most searches find no entry with DNAT, so these are only collected on demand.
+    on_down_hosts: OnceCell<BTreeSet<IpAddr>>,
+    local: OnceCell<BTreeSet<IpAddr>>,
 }
 
 impl<'s> EndedTargets<'s> {
-    pub(super) fn new(state: &'s DesiredState) -> Self {
-        let topology = &state.topology;
-
-        let mut local = BTreeSet::new();
-        for workload in topology.workloads.values() {
-            for version in [IpVersion::V4, IpVersion::V6] {
-                local.insert(topology.gateway_addr(workload, version));
-            }
-            local.extend(workload.interfaces.iter().flat_map(LocalInterface::ips));
-        }
-
+    pub(super) const fn new(state: &'s DesiredState) -> Self {
         Self {
             state,
-            on_down_hosts: endpoints_on_down_hosts(state, state.tables.remote.values()),
-            local,
+            on_down_hosts: OnceCell::new(),
+            local: OnceCell::new(),
         }
+    }
+
+    /// Whether a local workload has this address, on the gateway bridge or in an overlay network.
+    fn is_local(&self, addr: IpAddr) -> bool {
+        let topology = &self.state.topology;
+        let local = self.local.get_or_init(|| {
+            let mut local = BTreeSet::new();
+            for workload in topology.workloads.values() {
+                for version in [IpVersion::V4, IpVersion::V6] {
+                    local.insert(topology.gateway_addr(workload, version));
+                }
+                local.extend(workload.interfaces.iter().flat_map(LocalInterface::ips));
+            }
+            local
+        });
+        local.contains(&addr)
     }
 
     /// Whether `target` is a gateway address or a mesh address whose workload has ended.
@@ -112,7 +119,7 @@ impl<'s> EndedTargets<'s> {
                     .networks
                     .iter()
                     .any(|net| net.contains(&target));
-            return !is_foreign && !self.local.contains(&target);
+            return !is_foreign && !self.is_local(target);
         }
 
         topology.ingress.as_ref().is_some_and(|ingress| {
@@ -136,8 +143,8 @@ impl<'s> EndedTargets<'s> {
             .peekable();
 
         networks.peek().is_some()
-            && !self.local.contains(&vip)
-            && !self.local.contains(&target)
+            && !self.is_local(vip)
+            && !self.is_local(target)
             && networks.all(|network| !self.is_remote(network, target))
     }
 
@@ -145,7 +152,12 @@ impl<'s> EndedTargets<'s> {
     fn is_remote(&self, network: &NetworkId, addr: IpAddr) -> bool {
         let remote = self.state.tables.remote.get(network);
         remote.is_some_and(|remote| tables::remote_with_ip(remote, addr).next().is_some())
-            && !self.on_down_hosts.contains(&addr)
+            && !self
+                .on_down_hosts
+                .get_or_init(|| {
+                    endpoints_on_down_hosts(self.state, self.state.tables.remote.values())
+                })
+                .contains(&addr)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Access policies and the counting of connections.
 
 mod audit;
+mod in_place;
 mod model;
 mod probes;
 mod smuggling;

@@ -28,7 +28,7 @@ pub(super) fn add_in_mode(table: &mut Table, mode: Mode, build: impl FnOnce(&mut
         table.chain(name, chain);
     }
 
-    // Only verdict maps depend on the policy. Other sets are shared, so the counters outlive the audit.
+    // Verdict maps depend on the policy. Other sets keep their names, so the counters outlive the audit.
     for (mut name, mut set) in enforcing.sets {
         if set.data == SetData::Verdicts {
             rename(&mut name);
@@ -39,14 +39,17 @@ pub(super) fn add_in_mode(table: &mut Table, mode: Mode, build: impl FnOnce(&mut
             }
         }
 
-        let elements = std::mem::take(&mut set.elements);
-        table
-            .sets
-            .entry(name)
-            .or_insert(set)
-            .elements
-            .extend(elements);
+        table.extend_set(name, set);
     }
+}
+
+/// The name for a plain set whose elements depend on the policy, and which the modes therefore cannot share.
+pub(super) fn set_name(name: &str, mode: Mode) -> String {
+    let mut name = name.to_owned();
+    if mode == Mode::Audit {
+        rename(&mut name);
+    }
+    name
 }
 
 #[expect(

@@ -17,13 +17,13 @@ use std::{
 };
 
 use overlay_linux::nft::{
-    BaseChain, Chain, ElementData, Expression, Field, Hook, Rule, Ruleset, Set, Statement, Table,
-    TableKey, Type, Value, Verdict, VerdictMapRef,
+    BaseChain, Chain, ElementData, Expression, Field, Hook, Rule, Ruleset, Set, Table, TableKey,
+    Type, Value, Verdict,
 };
 
 use super::{
     audit,
-    matches::{accept_ports, from_own_addresses, replies, request_filter},
+    matches::{accept_ports, dispatch, from_own_addresses, replies, request_filter},
     refusal,
     tally::{Path, TABLE},
 };
@@ -122,8 +122,8 @@ fn add_interface(table: &mut Table, protected: ProtectedInterface<'_>) {
     for ip in IpFields::BOTH {
         let [senders, clients] = add_maps(table, name, ip);
         let sender = Expression::concat([Field::EtherSource, ip.source]);
-        from.rules.push(look_up(sender, senders));
-        to.rules.push(look_up(ip.client.into(), clients));
+        from.rules.push(dispatch(Rule::new(), sender, senders));
+        to.rules.push(dispatch(Rule::new(), ip.client, clients));
     }
 
     // The workload's own multicast loops back without a MAC address. Unlike a forgery, it has been
@@ -259,13 +259,6 @@ fn insert(table: &mut Table, map: &str, key: Value, verdict: &Verdict) {
         map.elements
             .insert(key, ElementData::Verdict(verdict.clone()));
     }
-}
-
-fn look_up(key: Expression, map: String) -> Rule {
-    Rule::new().then(Statement::VerdictMap {
-        key,
-        map: VerdictMapRef::Named(map),
-    })
 }
 
 const ARRIVING_REPLIES: &str = "arriving-replies";

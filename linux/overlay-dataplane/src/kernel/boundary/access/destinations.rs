@@ -1,28 +1,38 @@
 //! Enforces `allow_to`, which limits where a workload may connect through the gateway bridge.
+//!
+//! ```text
+//!   destinations   address on the bridge → the chain of its namespace → the chain of its list
+//! ```
+//!
+//! Namespaces with equal lists share a chain. Each still has one of its own in between, so that a new list
+//! replaces a rule instead of an element. A lookup can miss an element while it is replaced, and would let the
+//! packet pass.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
-
-use overlay_linux::nft::{BaseChain, Chain, Expression, Field, Hook, Rule, Table, Value, Verdict};
+use overlay_linux::nft::{
+    BaseChain, Chain, Expression, Field, Hook, Rule, Set, Table, Value, Verdict,
+};
 
 use super::{
-    matches::{accept_subnets, all_replies, at_bridge_addresses, before_dnat, both, dispatch},
+    audit,
+    matches::{accept_subnets, all_replies, before_dnat, both, dispatch},
     refusal,
     tally::Path,
 };
 use crate::{
-    kernel::boundary::{classify, policy::Destination},
+    kernel::boundary::{chain_names, classify, policy::Destination},
     model::{
         ip_fields::IpFields,
         link_names::GATEWAY_BRIDGE,
-        topology::{Mode, Topology},
+        topology::{LocalNamespace, Mode, Topology},
     },
 };
 
+/// Adds the chains that all namespaces share, if any has a list.
 pub(super) fn add_chains(table: &mut Table, topology: &Topology, mode: Mode) {
-    let chains = add_namespace_chains(table, topology, mode);
-    if chains.is_empty() {
+    if !topology.census.has_allow_to(mode) {
         return;
     }
+    refusal::rule(table, Path::Outgoing, mode);
 
     // Neighbour discovery may reach the host, but is checked like any packet if the host would route it.
     let discovery = classify::destination(Destination::NeighbourDiscovery, topology);
@@ -36,19 +46,12 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, mode: Mode) {
         requests.rules.push(rule.clone().verdict(Verdict::Accept));
     }
 
-    // The host's own processes are the only outside servers that can reach a workload without conntrack.
-    let confined =
-        topology.bridge_addresses_of(|workload| workload.policy(mode).allow_to.is_some());
-    for to_workload in at_bridge_addresses(topology, &confined, |ip| ip.destination) {
-        of_host.rules.push(refusal::reset_forgotten(&to_workload));
-    }
+    for &ip in topology.gateway.ip_versions() {
+        let by_address = ip.name(DESTINATIONS);
 
-    for ip in topology.gateway.ip_versions() {
-        let by_address = chains.iter().map(|(addr, chain)| {
-            let addr = topology.gateway.interface(*addr, ip.version).addr();
-            (Value::from(addr), Verdict::Goto(chain.clone()))
-        });
-        let by_address: BTreeMap<_, _> = by_address.collect();
+        // The host's own processes are the only outside servers that can reach a workload without conntrack.
+        let to_confined = Rule::new().when_in_set(ip.destination, confined(ip, mode));
+        of_host.rules.push(refusal::reset_forgotten(&to_confined));
 
         // Dispatch on the packet's source rather than on its conntrack entry, so that untracked and
         // invalid packets are checked too.
@@ -57,21 +60,17 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, mode: Mode) {
             let routed = both(&from_bridge, rule);
             forwarded
                 .rules
-                .extend(dispatch(routed, ip.source, by_address.clone()));
+                .push(dispatch(routed, ip.source, &by_address));
         }
         requests
             .rules
-            .extend(dispatch(from_bridge, ip.source, by_address.clone()));
+            .push(dispatch(from_bridge, ip.source, &by_address));
 
         // Both ends may be hostile here, so TCP replies are checked too.
         for to_workload in classify::destination(Destination::Workload, topology) {
-            let reply = dispatch(
-                both(&all_replies(), &to_workload),
-                ip.client,
-                by_address.clone(),
-            );
-            forwarded.rules.extend(reply.clone());
-            of_host.rules.extend(reply);
+            let reply = dispatch(both(&all_replies(), &to_workload), ip.client, &by_address);
+            forwarded.rules.push(reply.clone());
+            of_host.rules.push(reply);
         }
     }
 
@@ -91,55 +90,62 @@ fn icmp_errors(topology: &Topology, mode: Mode) -> Chain {
     let as_client = Rule::new().when(Field::CtDirection, Field::ORIGINAL);
     let mut chain = Chain::regular().rule(as_client.verdict(Verdict::Return));
 
-    let confined =
-        topology.bridge_addresses_of(|workload| workload.policy(mode).allow_to.is_some());
-    if !confined.is_empty() {
-        for ip in topology.gateway.ip_versions() {
-            let addresses = confined
-                .iter()
-                .map(|addr| topology.gateway.interface(*addr, ip.version).addr());
-            let pairs = addresses
-                .clone()
-                .map(|addr| Value::concat([addr.into(), addr.into()]));
-
-            let own = Rule::new().when_in(Expression::concat([ip.source, ip.backend]), pairs);
-            let foreign = Rule::new().when_in(ip.source, addresses);
-            chain
-                .rules
-                .extend([own.verdict(Verdict::Accept), foreign.verdict(Verdict::Drop)]);
-        }
+    for &ip in topology.gateway.ip_versions() {
+        let sender_and_server = Expression::concat([ip.source, ip.backend]);
+        let own = Rule::new().when_in_set(sender_and_server, own_errors(ip, mode));
+        let foreign = Rule::new().when_in_set(ip.source, confined(ip, mode));
+        chain
+            .rules
+            .extend([own.verdict(Verdict::Accept), foreign.verdict(Verdict::Drop)]);
     }
     chain.rule(Rule::new().verdict(Verdict::Accept))
 }
 
-/// Adds one chain per distinct list, and returns the chain's name for each restricted bridge address.
-fn add_namespace_chains(
+/// Adds a namespace's list, and its addresses to the sets of the shared chains.
+pub(super) fn add_namespace(
     table: &mut Table,
     topology: &Topology,
+    namespace: &LocalNamespace,
     mode: Mode,
-) -> BTreeMap<Ipv4Addr, String> {
-    let mut names = BTreeMap::new();
-    let mut by_address = BTreeMap::new();
+) {
+    let Some(list) = namespace.allowed_destinations(mode) else {
+        return;
+    };
 
-    for namespace in topology.namespaces.values() {
-        let Some(limit) = namespace.allowed_destinations(mode) else {
-            continue;
-        };
+    let mut rules = accept_subnets(&list, |ip: IpFields| ip.server);
+    rules.push(Rule::new().verdict(refusal::verdict(Path::Outgoing)));
+    let of_list = chain_names::by_content("list", &list);
+    let of_namespace = format!("destinations-{}", namespace.bridge_addr);
+    table
+        .chain(
+            &of_namespace,
+            Chain::regular().rule(Rule::new().goto(&of_list)),
+        )
+        .chain(of_list, Chain { base: None, rules });
 
-        let name = names.entry(limit).or_insert_with_key(|list| {
-            let mut rules = accept_subnets(list, |ip: IpFields| ip.server);
-            rules.push(refusal::rule(table, Path::Outgoing, mode));
-
-            let name = format!("destinations-{}", namespace.bridge_addr);
-            table.chain(name.clone(), Chain { base: None, rules });
-            name
-        });
-
-        for addr in namespace.bridge_addresses() {
-            by_address.insert(addr, name.clone());
+    for &ip in topology.gateway.ip_versions() {
+        for addr in topology.addresses_on_bridge(namespace, ip.version) {
+            let to_chain =
+                Set::verdicts([ip.address_type]).verdict(addr, Verdict::Goto(of_namespace.clone()));
+            let twice =
+                Set::keys([ip.address_type; 2]).member(Value::concat([addr.into(), addr.into()]));
+            table
+                .extend_set(ip.name(DESTINATIONS), to_chain)
+                .extend_set(confined(ip, mode), ip.set_of([addr]))
+                .extend_set(own_errors(ip, mode), twice);
         }
     }
-    by_address
 }
 
+/// The set of the addresses that have a list.
+fn confined(ip: IpFields, mode: Mode) -> String {
+    audit::set_name(&ip.name("confined"), mode)
+}
+
+/// The set that pairs each of those addresses with itself, because a rule cannot compare two fields.
+fn own_errors(ip: IpFields, mode: Mode) -> String {
+    audit::set_name(&ip.name("own-errors"), mode)
+}
+
+const DESTINATIONS: &str = "destinations";
 const ERRORS: &str = "allow-to-errors";

@@ -7,7 +7,7 @@ use std::{
 
 use ipnet::IpNet;
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, Rule, Statement, Value, Verdict, VerdictMapRef,
+    BaseChain, Chain, Expression, Field, Hook, Rule, Statement, Verdict, VerdictMapRef,
 };
 
 use crate::{
@@ -118,17 +118,11 @@ pub(super) fn accept_subnets(list: &AllowList<IpNet>, address: fn(IpFields) -> F
     rules.collect()
 }
 
-/// Appends a verdict map lookup to the rule. Returns `None` if the map would be empty.
-pub(super) fn dispatch(
-    rule: Rule,
-    key: impl Into<Expression>,
-    verdicts: BTreeMap<Value, Verdict>,
-) -> Option<Rule> {
-    (!verdicts.is_empty()).then(|| {
-        rule.then(Statement::VerdictMap {
-            key: key.into(),
-            map: VerdictMapRef::Anonymous(verdicts),
-        })
+/// Appends a lookup in a verdict map to the rule.
+pub(super) fn dispatch(rule: Rule, key: impl Into<Expression>, map: impl Into<String>) -> Rule {
+    rule.then(Statement::VerdictMap {
+        key: key.into(),
+        map: VerdictMapRef::Named(map.into()),
     })
 }
 

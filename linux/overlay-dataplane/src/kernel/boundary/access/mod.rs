@@ -28,13 +28,16 @@ use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, TableKey}
 use self::tally::{Outcome, Path, TABLE};
 pub(crate) use self::{clients::add_client_elements, routed::add_neighbour_elements};
 use super::{classify, policy::Destination};
-use crate::model::{
-    link_names::GATEWAY_BRIDGE,
-    topology::{LocalNamespace, Mode, Topology},
+use crate::{
+    PortKey,
+    model::{
+        link_names::GATEWAY_BRIDGE,
+        topology::{LocalNamespace, Mode, Topology},
+    },
 };
 
-/// Adds the host's table.
-pub(super) fn add_host_table(ruleset: &mut Ruleset, topology: &Topology) {
+/// Adds the part of the host's table that belongs to no single port or workload.
+pub(crate) fn add_policies(ruleset: &mut Ruleset, topology: &Topology) {
     let table = ruleset.table(TableKey::inet(TABLE));
     let from_workload = Rule::new().when(Field::IifName, GATEWAY_BRIDGE);
 
@@ -63,6 +66,31 @@ pub(super) fn add_host_table(ruleset: &mut Ruleset, topology: &Topology) {
         });
     }
     probes::add_exceptions(table, &topology.probes);
+}
+
+/// Adds the policy of a published port to the host's table.
+pub(super) fn add_port(ruleset: &mut Ruleset, topology: &Topology, port: PortKey) {
+    let table = ruleset.table(TableKey::inet(TABLE));
+    for mode in Mode::BOTH {
+        audit::add_in_mode(table, mode, |table| {
+            published::add_port(table, topology, port, mode)
+        });
+    }
+}
+
+/// Adds the policies of a namespace's workloads to the host's table.
+pub(super) fn add_namespace(
+    ruleset: &mut Ruleset,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+) {
+    let table = ruleset.table(TableKey::inet(TABLE));
+    for mode in Mode::BOTH {
+        audit::add_in_mode(table, mode, |table| {
+            destinations::add_namespace(table, topology, namespace, mode);
+            published::add_namespace(table, topology, namespace, mode);
+        });
+    }
 }
 
 /// Adds the table for a workload's namespace. Its maps are filled by [`add_client_elements`].

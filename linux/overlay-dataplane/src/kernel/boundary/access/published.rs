@@ -5,13 +5,12 @@
 //!
 //! A host's own processes count as outside clients, unless the host runs a workload behind the port.
 
-use std::collections::BTreeMap;
-
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, Rule, Table, Value, Verdict, WritableField,
+    BaseChain, Chain, Expression, Field, Hook, Rule, Set, Table, Type, Verdict, WritableField,
 };
 
 use super::{
+    audit,
     matches::{
         BETWEEN_CONNTRACK_AND_DNAT, accept_subnets, at_bridge_addresses, both, dispatch, replies,
         request_filter,
@@ -20,24 +19,19 @@ use super::{
     tally::Path,
 };
 use crate::{
+    PortKey,
     kernel::{
-        boundary::{classify, policy::Destination},
+        boundary::{chain_names, classify, policy::Destination},
         routing_mesh::{kept_ports, port_key},
     },
     model::{
         ip_fields::IpFields,
         link_names::GATEWAY_BRIDGE,
-        topology::{Mode, PortAccess, Topology},
+        topology::{LocalNamespace, Mode, PortAccess, Topology},
     },
 };
 
-/// Maps each restricted port to its chain, once for local workloads and once for outside clients.
-#[derive(Default)]
-struct PortChains {
-    for_workloads: BTreeMap<Value, Verdict>,
-    for_outside: BTreeMap<Value, Verdict>,
-}
-
+/// Adds the chains that all ports share, if any has a policy.
 pub(super) fn add_chains(table: &mut Table, topology: &Topology, mode: Mode) {
     if topology.restricted_ports(mode).is_empty() {
         return;
@@ -47,27 +41,27 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, mode: Mode) {
         table.set(ip.name(KEPT), kept_ports(topology, ip));
     }
 
-    let chains = PortChains::add(table, topology, mode);
-    let is_restricted = Rule::new().when_in(port(), chains.for_outside.keys().cloned());
+    for path in [Path::WorkloadToPort, Path::Published] {
+        refusal::rule(table, path, mode);
+    }
+    let is_restricted = Rule::new().when_in_set(port(), audit::set_name(RESTRICTED, mode));
 
     let from_workload = [Rule::new().when(Field::IifName, GATEWAY_BRIDGE)];
     let to_this_host = Rule::new().when(Field::RouteOfDestination, Field::LOCAL);
 
     let mut requests = request_filter(Verdict::Accept);
-    let servers = topology.bridge_addresses_of(|workload| {
-        workload.has_published_ports() && workload.policy(mode).restricts_published_ports()
-    });
-    for of_server in at_bridge_addresses(topology, &servers, |ip| ip.source) {
+    for &ip in topology.gateway.ip_versions() {
+        table.set(servers(ip, mode), ip.set_of([]));
+        let of_server = Rule::new().when_in_set(ip.source, servers(ip, mode));
         requests.rules.push(refusal::reset_forgotten(&of_server));
     }
     requests
         .rules
         .push(is_restricted.clone().goto("port-requests"));
 
-    table.chain("published-ports", requests).chain(
-        "port-requests",
-        chains.select(&from_workload, &to_this_host),
-    );
+    table
+        .chain("published-ports", requests)
+        .chain("port-requests", select(&from_workload, &to_this_host));
 
     // Replies are checked in the forward hook. Their destination is the client by then, so a connection to this host is
     // recognised by its DNAT instead.
@@ -79,10 +73,7 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, mode: Mode) {
             "published-replies",
             Chain::base(BaseChain::filter(Hook::Forward, 0)).rule(reply),
         )
-        .chain(
-            "port-replies",
-            chains.select(&to_workload, &was_to_this_host),
-        );
+        .chain("port-replies", select(&to_workload, &was_to_this_host));
 
     add_process_chains(table, topology, mode);
 }
@@ -145,82 +136,96 @@ fn add_process_chains(table: &mut Table, topology: &Topology, mode: Mode) {
         .chain("process-replies", input);
 }
 
-impl PortChains {
-    /// Ports with equal access share their chains, which are named after the first of them.
-    fn add(table: &mut Table, topology: &Topology, mode: Mode) -> Self {
-        let mut names: BTreeMap<&PortAccess, [String; 2]> = BTreeMap::new();
-        let mut chains = Self::default();
+/// Adds the policy of one port. Ports with equal access share their chains.
+pub(super) fn add_port(table: &mut Table, topology: &Topology, port: PortKey, mode: Mode) {
+    let Some(access) = topology.restricted_ports(mode).get(&port) else {
+        return;
+    };
+    let key = port_key(port);
+    let restricted = Set::keys([Type::Protocol, Type::Port]).member(key.clone());
+    table.set(audit::set_name(RESTRICTED, mode), restricted);
 
-        for (port, access) in topology.restricted_ports(mode) {
-            let [workloads, outside] = names.entry(access).or_insert_with(|| {
-                let name = |kind| format!("{kind}-{}-{}", port.protocol, port.port);
-                let workloads = workloads_chain(table, topology, access, mode);
-                let outside = outside_chain(table, access, mode);
-
-                table
-                    .chain(name("workloads"), workloads)
-                    .chain(name("outside"), outside);
-                [name("workloads"), name("outside")]
-            });
-
-            let key = port_key(*port);
-            chains
-                .for_workloads
-                .insert(key.clone(), Verdict::Goto(workloads.clone()));
-            chains
-                .for_outside
-                .insert(key, Verdict::Goto(outside.clone()));
-        }
-        chains
-    }
-
-    /// Builds the chain that checks whether a connection is really for the published port, and sends it
-    /// to the rules for its kind of client. The matches for a local workload and for an address of this
-    /// host are parameters, because they differ between requests and replies.
-    fn select(&self, of_workload: &[Rule], for_this_host: &Rule) -> Chain {
-        let mut for_any_host = vec![for_this_host.clone()];
-        let mut chain = Chain::regular();
-
-        for ip in IpFields::BOTH {
-            let socket =
-                Expression::concat([ip.server, Field::CtProtocol, Field::CtDestinationPort]);
-            let for_other_program = Rule::new().when_in_set(socket, ip.name(KEPT));
-            chain.rules.push(for_other_program.verdict(Verdict::Accept));
-
-            for_any_host.push(Rule::new().when_in_set(ip.server, ip.name(HOSTS)));
-        }
-
-        // Workloads come first, because the last rule treats every remaining client as an outside one.
-        for client in of_workload {
-            for server in &for_any_host {
-                let rule = dispatch(both(client, server), port(), self.for_workloads.clone());
-                chain.rules.extend(rule);
-            }
-        }
-        chain.rules.extend(dispatch(
-            for_this_host.clone(),
-            port(),
-            self.for_outside.clone(),
-        ));
-        chain
+    for (map, chain) in [
+        (FOR_WORKLOADS, workloads_chain(topology, access)),
+        (FOR_OUTSIDE, outside_chain(access)),
+    ] {
+        let name = chain_names::by_content(map, &chain);
+        let to_chain = Set::verdicts([Type::Protocol, Type::Port])
+            .verdict(key.clone(), Verdict::Goto(name.clone()));
+        table.set(map, to_chain).chain(name, chain);
     }
 }
 
-fn workloads_chain(
+/// Adds the addresses of a namespace that serves a port with a policy.
+pub(super) fn add_namespace(
     table: &mut Table,
     topology: &Topology,
-    access: &PortAccess,
+    namespace: &LocalNamespace,
     mode: Mode,
-) -> Chain {
+) {
+    let is_server = namespace.workloads.iter().any(|workload| {
+        workload.has_published_ports() && workload.policy(mode).restricts_published_ports()
+    });
+    if is_server {
+        for &ip in topology.gateway.ip_versions() {
+            table.set(
+                servers(ip, mode),
+                ip.set_of(topology.addresses_on_bridge(namespace, ip.version)),
+            );
+        }
+    }
+}
+
+fn servers(ip: IpFields, mode: Mode) -> String {
+    audit::set_name(&ip.name("servers"), mode)
+}
+
+/// Builds the chain that checks whether a connection is really for the published port, and sends it
+/// to the rules for its kind of client. The matches for a local workload and for an address of this
+/// host are parameters, because they differ between requests and replies.
+fn select(of_workload: &[Rule], for_this_host: &Rule) -> Chain {
+    let mut for_any_host = vec![for_this_host.clone()];
+    let mut chain = Chain::regular();
+
+    for ip in IpFields::BOTH {
+        let socket = Expression::concat([ip.server, Field::CtProtocol, Field::CtDestinationPort]);
+        let for_other_program = Rule::new().when_in_set(socket, ip.name(KEPT));
+        chain.rules.push(for_other_program.verdict(Verdict::Accept));
+
+        for_any_host.push(Rule::new().when_in_set(ip.server, ip.name(HOSTS)));
+    }
+
+    // Workloads come first, because the last rule treats every remaining client as an outside one.
+    let mut kinds = Vec::new();
+    for client in of_workload {
+        kinds.extend(
+            for_any_host
+                .iter()
+                .map(|server| (both(client, server), FOR_WORKLOADS)),
+        );
+    }
+    kinds.push((for_this_host.clone(), FOR_OUTSIDE));
+
+    // Both maps have every port that gets here, but a lookup can miss an element while it is replaced.
+    for (kind, map) in kinds {
+        chain.rules.extend([
+            dispatch(kind.clone(), port(), map),
+            kind.verdict(Verdict::Drop),
+        ]);
+    }
+    chain
+}
+
+fn workloads_chain(topology: &Topology, access: &PortAccess) -> Chain {
     let mut chain = Chain::regular();
     for allowed in at_bridge_addresses(topology, &access.workloads, |ip| ip.client) {
         chain.rules.push(allowed.verdict(Verdict::Accept));
     }
-    chain.rule(refusal::rule(table, Path::WorkloadToPort, mode))
+    chain.rule(Rule::new().verdict(refusal::verdict(Path::WorkloadToPort)))
 }
 
-fn outside_chain(table: &mut Table, access: &PortAccess, mode: Mode) -> Chain {
-    let refuse = refusal::rule(table, Path::Published, mode);
+fn outside_chain(access: &PortAccess) -> Chain {
+    let refuse = Rule::new().verdict(refusal::verdict(Path::Published));
 
     let mut chain = Chain::regular();
     if access.refuses_hosts {
@@ -244,5 +249,9 @@ pub(super) fn port() -> Expression {
 /// The conntrack mark of connections from transparent sockets.
 const STAND_IN_MARK: u32 = 0x5c00_0000;
 const EXEMPT_PROCESSES: &str = "exempt-processes";
+/// The set of the ports that have a policy, and the maps to their chains for each kind of client.
+const RESTRICTED: &str = "restricted";
+const FOR_WORKLOADS: &str = "workloads";
+const FOR_OUTSIDE: &str = "outside";
 const HOSTS: &str = "hosts";
 const KEPT: &str = "kept";
