@@ -18,7 +18,7 @@
 //! Nine benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
 //! `nodes` how costs grow with the swarm, `churn` whether anything grows with time,
 //! `faults` what faults of managers cost, `restart` what a replaced daemon costs,
-//! `attach` the CNI plugin, `idle` what an idle node costs, and `containers` services with
+//! `attach` a job's network, `idle` what an idle node costs, and `containers` services with
 //! images. This program contains their daemon (daemon). `store` embeds nodes instead.
 #![forbid(unsafe_code)]
 

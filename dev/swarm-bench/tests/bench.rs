@@ -169,13 +169,23 @@ fn no_request_fails_while_a_daemon_is_replaced() {
     );
 }
 
-#[test(slow, root, programs("iptables"))]
-fn the_cni_plugin_is_measured_beside_the_reference_plugins() {
+#[test(slow, root, programs("iptables", "nft", "ip"))]
+fn jobs_and_the_cni_plugin_are_measured_beside_the_reference_plugins() {
     let reference = runtime_layer("base").join("usr/lib/cni");
     let report = report(&format!(
-        "attach --rounds 1 --calls 1 --at-once 3 --present 3 --cni-plugins {}",
+        "attach --only burst,workloads,tap,worker,plugin --rounds 1 --calls 1 --at-once 3 --present 3 --cni-plugins {}",
         reference.display()
     ));
+
+    for name in [
+        "burst/first_packet/vs_bridge",
+        "workloads/cpu/vs_alone",
+        "tap/cpu/vs_bridge",
+        "worker/cpu/vs_ip",
+    ] {
+        let row = row(&report, &format!("job/{name}"));
+        assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
+    }
 
     for situation in ["first", "alone", "at_once", "present"] {
         for operation in ["add", "del"] {

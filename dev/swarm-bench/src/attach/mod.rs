@@ -1,35 +1,49 @@
-//! `swarm-bench attach`: the CNI plugin beside the reference plugins.
+//! `swarm-bench attach`: an embedded node and our CNI plugin, beside the reference plugins.
 //!
 //! ```text
+//!   a whole job, through the library, the reference plugins or `ip` (jobs, sides)
+//!
 //!   ADD, DEL ─▶ overlay ─▶ daemon of a worker ─▶ manager        ┐ called as a runtime calls them,
 //!   ADD, DEL ─▶ bridge ──▶ host-local, iptables                 ┘ on a host each (testbed, plugin)
 //!
 //!   a container on the manager resolves the name of a new container, and connects to it (names)
 //! ```
 
+mod jobs;
 mod names;
 mod plugin;
+mod sides;
 mod testbed;
 
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use swarm_client::out;
+use swarm_client::system_error::Context as _;
 
 use self::plugin::{Container, Operation, Plugin};
 use self::testbed::{Testbed, find_reference_plugins};
+use crate::daemon::other_executable;
 use crate::error::BenchError;
 use crate::rows::{RATIO, Row, Summary};
 use crate::swarms::{SwarmReport, run_with_swarms};
 
-/// Measures how fast the CNI plugin attaches and detaches containers; needs root
+/// Measures what a job's network costs in an embedded node, and how fast the CNI plugin is; needs root
 ///
-/// Starts a manager and a worker in network namespaces of this computer. A third host has the CNI
-/// plugins `bridge` and `host-local` with `ipMasq`, which need iptables.
+/// A job creates an encrypted network, attaches a workload, connects to a server, detaches and removes
+/// the network. Another host does the same with the CNI plugins `bridge` and `host-local`, and with `ip`.
+/// The hosts are network namespaces of this computer. Needs nft and iptables.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
-Rows:
+Rows of jobs:
+  job/SHAPE/cpu            CPU time of the nodes for one job
+  job/SHAPE/first_packet   from the start of the job until it is connected
+  …/vs_bridge, …/vs_ip     divided by the result of the reference plugins, or of ip, in the same round
+  …/vs_alone               divided by that of a node without other workloads
+
+Rows of the shape plugin:
   add/…, del/…        time of a call of the plugin, with the start of its process
   …/first             the only container of the host, which also creates and removes the network there
   …/alone             one call at a time, beside one other container
@@ -41,26 +55,56 @@ Rows:
   attach/memory       memory of the worker's daemon that each of the --present containers has added
 
 Examples:
-  swarm-bench attach                                  takes about 5 minutes
-  swarm-bench attach --cni-plugins /opt/cni/bin --json
+  swarm-bench attach                                  takes about 15 minutes
+  swarm-bench attach --only alone,burst --cni-plugins /opt/cni/bin --json
   swarm-bench attach --rounds 1 --calls 2 --at-once 5 --present 10")]
 pub(crate) struct AttachArgs {
+    /// Measures only these shapes
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "SHAPE,…")]
+    only: Vec<Shape>,
     /// Number of rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Number of single calls of each kind in a round; the round's result is their median
+    /// Number of single jobs or calls of each kind in a round; the round's result is their median
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1000))]
     calls: u16,
-    /// Number of calls at the same time; 0 omits this measurement
+    /// Number of jobs or calls at the same time; 0 omits this measurement
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(0..=500))]
     at_once: u16,
-    /// Number of containers on a full host; 0 omits this measurement
+    /// Number of other workloads on a busy host; 0 omits this measurement
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(0..=1000))]
     present: u16,
-    /// Directory with `bridge` and `host-local` [default: /opt/cni/bin, /usr/lib/cni or
-    /// /usr/libexec/cni]
+    /// Number of other networks in the shape `networks`
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    networks: u16,
+    /// Number of other workloads in the shape `full`
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    full: u16,
+    /// Directory with `bridge` and `host-local` [default: /opt/cni/bin, /usr/lib/cni,
+    /// /usr/libexec/cni, or that of dev/scripts/runtimes]
     #[arg(long, value_name = "DIR")]
     cni_plugins: Option<PathBuf>,
+}
+
+/// A situation that is measured.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
+enum Shape {
+    /// One job at a time on an empty host
+    Alone,
+    /// --at-once jobs at the same time
+    Burst,
+    /// Beside --present workloads in one network
+    Workloads,
+    /// Beside --networks networks with a workload each
+    Networks,
+    /// Beside --full workloads in one network
+    Full,
+    /// Our jobs are VMs behind TAP devices
+    Tap,
+    /// Our jobs run on a worker
+    Worker,
+    /// ADD and DEL of our CNI plugin, through a daemon
+    Plugin,
 }
 
 /// The results of all rounds, in the order of their first measurement.
@@ -82,6 +126,12 @@ struct Times {
     del: Vec<f64>,
 }
 
+impl Shape {
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
 impl AttachArgs {
     /// Runs the benchmark and prints the report.
     ///
@@ -90,13 +140,16 @@ impl AttachArgs {
     /// The reference plugins are absent, the swarm did not start, or a call failed.
     pub(crate) fn run(self, dir: &Path, json: bool) -> Result<(), BenchError> {
         let reference = find_reference_plugins(self.cni_plugins.as_deref())?;
-        let results = run_with_swarms(dir, self.measure(dir, &reference))?;
+        let shapes = self.shapes()?;
+        let results = run_with_swarms(dir, self.measure(&shapes, dir, &reference))?;
 
         let parameters = vec![
             ("rounds", self.rounds.into()),
             ("calls", self.calls.into()),
             ("at_once", self.at_once.into()),
             ("present", self.present.into()),
+            ("networks", self.networks.into()),
+            ("full", self.full.into()),
             ("cni_plugins", reference.display().to_string().into()),
         ];
         let report = SwarmReport {
@@ -108,13 +161,58 @@ impl AttachArgs {
         Ok(())
     }
 
-    async fn measure(&self, dir: &Path, reference: &Path) -> Result<Results, BenchError> {
-        let mut results = Results::default();
+    fn shapes(&self) -> Result<Vec<Shape>, BenchError> {
+        // Jobs go through the library that is linked into this program.
+        if other_executable().is_some() {
+            if self.only.iter().any(|shape| *shape != Shape::Plugin) {
+                return Err(BenchError::NoDaemon);
+            }
+            return Ok(vec![Shape::Plugin]);
+        }
 
+        let mut shapes = <Shape as clap::ValueEnum>::value_variants().to_vec();
+        shapes.retain(|shape| {
+            let is_empty = (*shape == Shape::Burst && self.at_once == 0)
+                || (*shape == Shape::Workloads && self.present == 0);
+            !is_empty && (self.only.is_empty() || self.only.contains(shape))
+        });
+        Ok(shapes)
+    }
+
+    async fn measure(
+        &self,
+        shapes: &[Shape],
+        dir: &Path,
+        reference: &Path,
+    ) -> Result<Results, BenchError> {
+        // This process holds every workload's namespace, and an embedded node does not raise the limit itself.
+        let raised = getrlimit(Resource::RLIMIT_NOFILE)
+            .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+        raised
+            .map_err(std::io::Error::from)
+            .context("raise the limit on open files")?;
+
+        let mut results = Results::default();
+        for &shape in shapes {
+            if shape == Shape::Plugin {
+                self.measure_plugin(dir, reference, &mut results).await?;
+            } else {
+                jobs::measure(self, shape, dir, reference, &mut results).await?;
+            }
+        }
+        Ok(results)
+    }
+
+    async fn measure_plugin(
+        &self,
+        dir: &Path,
+        reference: &Path,
+        results: &mut Results,
+    ) -> Result<(), BenchError> {
         let testbed = Testbed::start(&dir.join("empty"), reference).await?;
         for round in 1..=self.rounds {
             out::stderr_line(format_args!("empty hosts: round {round}"));
-            self.measure_empty_hosts(&testbed, round, &mut results)?;
+            self.measure_empty_hosts(&testbed, round, results)?;
         }
         drop(testbed);
 
@@ -123,12 +221,13 @@ impl AttachArgs {
                 out::stderr_line(format_args!("full hosts: round {round}"));
 
                 // A daemon that has had containers before would reuse their memory.
-                let testbed = Testbed::start(&dir.join(format!("full{round}")), reference).await?;
-                self.measure_full_hosts(&testbed, &mut results)?;
+                let testbed =
+                    Testbed::start(&dir.join(format!("present{round}")), reference).await?;
+                self.measure_full_hosts(&testbed, results)?;
             }
         }
 
-        Ok(results)
+        Ok(())
     }
 
     fn measure_empty_hosts(

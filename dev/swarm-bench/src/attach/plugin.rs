@@ -26,7 +26,7 @@ pub(super) struct Plugin {
 pub(super) struct Container {
     pub(super) name: String,
     pub(super) netns: NetNs,
-    path: PathBuf,
+    pub(super) path: PathBuf,
 }
 
 #[derive(Clone, Copy)]

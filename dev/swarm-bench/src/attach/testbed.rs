@@ -11,6 +11,7 @@ use swarm_client::system_error::Context as _;
 use swarm_demo::DemoError;
 
 use super::plugin::{Container, Operation, Plugin};
+use crate::containers::machine::default_runtimes;
 use crate::daemon::{PLUGIN_NAME, other_executable};
 use crate::error::BenchError;
 use crate::managers::host::{ManagerHost, api_error};
@@ -100,9 +101,14 @@ impl Testbed {
 ///
 /// [`BenchError::Absent`].
 pub(super) fn find_reference_plugins(chosen: Option<&Path>) -> Result<PathBuf, BenchError> {
+    let of_runtimes = default_runtimes().join("base/usr/lib/cni");
     let candidates = match chosen {
         Some(dir) => vec![dir],
-        None => USUAL_DIRS.iter().map(Path::new).collect(),
+        None => USUAL_DIRS
+            .iter()
+            .map(Path::new)
+            .chain([of_runtimes.as_path()])
+            .collect(),
     };
 
     candidates

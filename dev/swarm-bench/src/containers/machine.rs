@@ -126,16 +126,21 @@ impl Machine {
     }
 }
 
+/// Where `dev/scripts/runtimes` puts its output by default.
+pub(crate) fn default_runtimes() -> PathBuf {
+    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let cache = cache.unwrap_or_else(|| env::home_dir().unwrap_or_default().join(".cache"));
+    let chosen = env::var_os("OVERLAY_RUNTIMES").map(PathBuf::from);
+    chosen.unwrap_or_else(|| cache.join("overlay-runtimes"))
+}
+
 /// Returns the folder of `dev/scripts/runtimes`: the chosen one, or its default.
 ///
 /// # Errors
 ///
 /// [`BenchError::Absent`].
 pub(crate) fn find_runtimes(chosen: Option<&Path>) -> Result<PathBuf, BenchError> {
-    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.unwrap_or_else(|| env::home_dir().unwrap_or_default().join(".cache"));
-    let default = env::var_os("OVERLAY_RUNTIMES").map(PathBuf::from);
-    let default = default.unwrap_or_else(|| cache.join("overlay-runtimes"));
+    let default = default_runtimes();
     let dir = chosen.unwrap_or(&default);
 
     for layer in ["base", "docker", "docker-stable", "images"] {

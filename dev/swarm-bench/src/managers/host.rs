@@ -6,6 +6,8 @@ use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::time::Duration;
 
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 use overlay_lab::Lab;
 use serde_json::json;
 use swarm_client::api::{ApiError, Client};
@@ -105,18 +107,10 @@ impl ManagerHost {
 
     /// The CPU time that the daemon has used, in seconds.
     pub(crate) fn cpu_seconds(&self) -> f64 {
-        // The name may contain spaces. After it, user and system time are the 12th and 13th fields.
-        let stat = self.read_proc("stat");
-        let fields = stat
-            .rsplit(')')
-            .next()
-            .unwrap_or_default()
-            .split_whitespace();
-        let ticks = fields
-            .skip(11)
-            .take(2)
-            .filter_map(|field| field.parse::<f64>().ok());
-        ticks.sum::<f64>() / 100.0
+        // The times in `stat` have steps of 10 ms, which is more than a job takes.
+        let pid = self.daemon_pid().ok().map(u32::cast_signed);
+        let time = pid.and_then(|pid| clock_getcpuclockid(Pid::from_raw(pid)).ok()?.now().ok());
+        time.map_or(0.0, |time| Duration::from(time).as_secs_f64())
     }
 
     /// The bytes that the host has received and sent on its uplink.

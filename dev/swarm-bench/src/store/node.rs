@@ -36,6 +36,15 @@ pub(crate) enum Order {
     Join(String),
     /// Attaches a namespace as a ready member of a service, and returns its address.
     Attach(Box<AttachOptions>),
+    /// Creates an encrypted network.
+    CreateNetwork(String),
+    /// Attaches a workload just as given, and returns its status.
+    AttachJob(Box<AttachOptions>),
+    Detach {
+        owner: String,
+        network: String,
+    },
+    RemoveNetwork(String),
     /// Fails unless the fast path has sent this many packets.
     CheckFastPath(u64),
     /// Follows the events from now on, and answers once it has seen this many workloads.
@@ -138,6 +147,14 @@ impl Program {
             }
             Order::Join(ticket) => self.node.join(&ticket.parse()?).await?,
             Order::Attach(options) => return Ok(json!(attach(&self.node, *options).await?)),
+            Order::CreateNetwork(name) => {
+                self.node
+                    .ensure_network(NetworkOptions::new(name).encrypted())
+                    .await?;
+            }
+            Order::AttachJob(options) => return Ok(json!(*self.node.attach(*options).await?)),
+            Order::Detach { owner, network } => self.node.detach(&owner, &network).await?,
+            Order::RemoveNetwork(name) => self.node.remove_network(&name).await?,
             Order::CheckFastPath(packets) => {
                 let status = self.node.fast_path().ok_or("the node is not active")?;
                 if status.sent_packets < packets {
