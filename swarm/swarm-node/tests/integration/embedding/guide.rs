@@ -1,6 +1,7 @@
 //! The code of the embedding guide works.
 
 use std::{
+    cell::RefCell,
     fs, io,
     net::{TcpListener, TcpStream},
     path::Path,
@@ -9,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use nix::net::if_::if_nametoindex;
 use overlay_lab::{Guest, Lab};
 use overlay_linux::{mount, netns::NetNs};
 use swarm_node::store::{Batch, Change, Store, inbox_prefix, outbox_prefix};
@@ -165,6 +167,50 @@ fn each_tenant_has_its_own_redis_and_reaches_only_the_internet() {
         .unwrap();
 }
 
+#[test(slow, namespaces)]
+fn a_job_loses_the_internet_between_its_steps_and_leaves_nothing_behind() {
+    let mut lab = Lab::new().unwrap();
+    let [host, mirror] = [("host", "192.0.2.1/24"), ("mirror", "192.0.2.2/24")]
+        .map(|(name, address)| lab.add_host(name, &[address.parse().unwrap()]).unwrap());
+    let _server = mirror.run(|| TcpListener::bind("0.0.0.0:80").unwrap());
+    host.netns().enter().unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
+    let sandbox = NetNs::create().unwrap();
+    let netns = dir.path().join("netns");
+    sandbox.pin(&netns).unwrap();
+
+    let steps = RefCell::new(Vec::new());
+    let run_step = async |step: &str, attachment: &Attachment| {
+        assert!(!attachment.gateway_addresses.is_empty());
+        let indexes = [&attachment.host_link, &attachment.host_gateway_link]
+            .map(|link| if_nametoindex(link.as_deref().unwrap()).unwrap());
+
+        let connected = sandbox.run(|| TcpStream::connect("192.0.2.2:80")).unwrap();
+        assert_eq!(connected.is_ok(), step == "fetch", "{step}");
+        steps.borrow_mut().push(indexes);
+    };
+
+    Runtime::new().unwrap().block_on(async {
+        let node = start(&dir.path().join("data"), None).await.unwrap();
+        assert_eq!(run_job(&node, "job", &netns, &run_step).await, Ok(true));
+
+        // This subnet has no address left beside those of the gateway and the node.
+        let full = NetworkOptions::new("full").encrypted();
+        let full = full.subnet("10.9.0.0/30".parse().unwrap());
+        node.ensure_network(full).await.unwrap();
+        assert_eq!(run_job(&node, "full", &netns, &run_step).await, Ok(false));
+
+        assert!(node.attachments().is_empty());
+        assert!(node.networks().await.unwrap().is_empty());
+        node.leave(LeaveOptions::default().force()).await.unwrap();
+    });
+
+    let [fetch, build] = steps.take().try_into().unwrap();
+    assert_eq!(fetch, build, "the links were created again");
+    NetNs::unpin(&netns).unwrap();
+}
+
 /// A job passes through the scheduler to a host, which reports back.
 async fn place_a_job(node: &Node) {
     let store = node.store();
@@ -255,6 +301,42 @@ async fn connect_vm(node: &Node) -> Result<String, Error> {
     }
     script += &format!("echo nameserver {} > /etc/resolv.conf\n", vm.dns_server);
     Ok(script)
+}
+
+async fn run_job(
+    node: &Node,
+    job: &str,
+    netns: &Path,
+    run_step: impl AsyncFn(&str, &Attachment),
+) -> Result<bool, Error> {
+    let network = NetworkOptions::new(job).encrypted();
+    let network = node.ensure_network(network).await?;
+
+    let allowing = |list: &str| {
+        let policy = AccessPolicy::default().allow_to(list.parse().expect("a valid list"));
+        let options = AttachOptions::namespace(job, netns, &network);
+        options.guarded(true).access(policy)
+    };
+    let steps = async {
+        let sandbox = node.attach(allowing("internet")).await?;
+        println!("egress proxies see {:?}", sandbox.gateway_addresses);
+        println!("{:?}, {:?}", sandbox.host_link, sandbox.host_gateway_link);
+        run_step("fetch", &sandbox).await;
+
+        // Only the policy changes. The interfaces stay, with their counters and qdiscs.
+        let sandbox = node.attach(allowing("none")).await?;
+        run_step("build", &sandbox).await;
+        Ok::<_, Error>(())
+    };
+    let result = steps.await;
+
+    node.detach(job, &network.name).await?;
+    node.remove_network(&network.name).await?;
+    match result {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::ResourceExhausted => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 async fn add_tenant(node: &Node, tenant: &str, tap: &str) -> Result<Attachment, Error> {
