@@ -129,15 +129,37 @@ impl Grants {
         self.spare_users.insert(id, name.to_owned());
     }
 
-    /// The changes that bring the assignment in line with the node's workloads. Call it only while
+    /// The changes that bring the assignment in line with all of the node's workloads. Call it only while
     /// there is a leader to send them to, because it declares grants void.
     pub fn plan(
         &mut self,
         now: Instant,
         assignment: &Assignment,
-        workloads: &[AttachRequest],
+        workloads: &[&AttachRequest],
+        is_in_use: impl Fn(TaskId) -> bool,
     ) -> Vec<GrantChange> {
-        let mut changes = self.plan_idle(now, assignment, workloads);
+        let mut changes = self.plan_for(now, assignment, workloads, |grant| !is_in_use(grant.id));
+        changes.extend(self.plan_spares(assignment, &is_in_use));
+
+        let grant = |id: &TaskId| assignment.attachment(*id);
+        self.void.forget_oldest(assignment);
+        self.spare_users
+            .retain(|id, _| grant(id).is_some_and(|grant| is_spare(grant)));
+        self.idle_since
+            .retain(|(id, version), _| grant(id).is_some_and(|it| it.meta.version == *version));
+        changes
+    }
+
+    /// Like [`plan`](Self::plan), but only for some workloads and some idle grants, which must include those of
+    /// their owners. It leaves the spares as they are.
+    pub fn plan_for(
+        &mut self,
+        now: Instant,
+        assignment: &Assignment,
+        workloads: &[&AttachRequest],
+        is_idle: impl Fn(&AttachmentGrant) -> bool,
+    ) -> Vec<GrantChange> {
+        let mut changes = self.plan_idle(now, assignment, workloads, is_idle);
         let replaced: BTreeSet<TaskId> = workloads
             .iter()
             .filter_map(|workload| workload.replaces)
@@ -161,16 +183,9 @@ impl Grants {
 
             changes.push(GrantChange::Attach(Box::new(AttachRequest {
                 is_running: request.is_running && grant.is_some(),
-                ..request.clone()
+                ..AttachRequest::clone(request)
             })));
         }
-
-        self.void.forget_oldest(assignment);
-        self.spare_users.retain(|id, _| {
-            assignment
-                .attachment(*id)
-                .is_some_and(|grant| is_spare(grant))
-        });
         changes
     }
 
@@ -178,87 +193,96 @@ impl Grants {
         &mut self,
         now: Instant,
         assignment: &Assignment,
-        workloads: &[AttachRequest],
+        workloads: &[&AttachRequest],
+        is_idle: impl Fn(&AttachmentGrant) -> bool,
     ) -> Vec<GrantChange> {
-        let in_use: BTreeSet<TaskId> = workloads.iter().map(|workload| workload.id).collect();
         let own = assignment.own_attachments().map(|attachment| &**attachment);
-        let mut idle: Vec<&AttachmentGrant> =
-            own.filter(|grant| !in_use.contains(&grant.id)).collect();
+        let mut idle: Vec<_> = own
+            .filter(|grant| !is_spare(grant) && is_idle(grant))
+            .collect();
+        if idle.is_empty() {
+            return Vec::new();
+        }
 
-        // Sort by what is most worth keeping: recently stopped workloads first, and spares last.
-        idle.sort_by_key(|grant| {
-            (
-                is_spare(grant),
-                !grant.is_active(),
-                Reverse(grant.meta.version),
-            )
-        });
+        // Sort by what is most worth keeping: recently stopped workloads first.
+        idle.sort_by_key(|grant| (!grant.is_active(), Reverse(grant.meta.version)));
 
+        let owners: BTreeSet<&str> = idle.iter().map(|grant| grant.owner.as_str()).collect();
         let running: BTreeSet<(NetworkId, &str)> = workloads
             .iter()
+            .filter(|workload| owners.contains(workload.owner.as_str()))
             .filter_map(|workload| {
                 Some((network_of(assignment, workload)?, workload.owner.as_str()))
             })
             .collect();
-        let mut spares: BTreeMap<NetworkId, usize> =
-            running.iter().map(|(network, _)| (*network, 0)).collect();
 
-        let idle_since = std::mem::take(&mut self.idle_since);
         let mut dormant = 0;
         let mut namesakes: BTreeMap<(NetworkId, &str), usize> = BTreeMap::new();
         let mut changes = Vec::new();
         for grant in idle {
             let network = grant.interface.network_id;
-            let is_wanted = match grant.reservation {
-                Some(Reservation::Recalled) => false,
-                Some(Reservation::Spare) => spares.contains_key(&network),
-                Some(Reservation::Dormant) | None => {
-                    let key = (grant.id, grant.meta.version);
-                    let since = idle_since.get(&key).copied().unwrap_or(now);
-                    self.idle_since.insert(key, since);
+            let key = (grant.id, grant.meta.version);
+            let since = *self.idle_since.entry(key).or_insert(now);
 
-                    let namesakes = namesakes.entry((network, &grant.name)).or_default();
-                    *namesakes += 1;
+            let is_recalled = grant.reservation == Some(Reservation::Recalled);
+            let namesakes = namesakes.entry((network, &grant.name)).or_default();
+            *namesakes += usize::from(!is_recalled);
 
-                    dormant < MAX_DORMANT
-                        && *namesakes <= MAX_DORMANT_PER_NAME
-                        && (grant.is_active() || now < since + DORMANT_TIME)
-                        && !running.contains(&(network, grant.owner.as_str()))
-                }
-            };
-
+            let is_wanted = !is_recalled
+                && dormant < MAX_DORMANT
+                && *namesakes <= MAX_DORMANT_PER_NAME
+                && (grant.is_active() || now < since + DORMANT_TIME)
+                && !running.contains(&(network, grant.owner.as_str()));
             if !is_wanted || self.is_leaving || self.void.contains(grant) {
-                // A released grant can never be used again, so every future version of it is void too.
-                self.void.insert(grant.id, u64::MAX);
-                changes.push(GrantChange::Release(grant.id));
+                changes.push(self.release(grant.id));
                 continue;
             }
 
-            let spare_count = spares.entry(network).or_default();
-            if is_spare(grant) {
-                *spare_count += 1;
-            } else {
-                dormant += 1;
-            }
+            dormant += 1;
             if grant.is_active() {
                 changes.push(GrantChange::Keep(grant.id));
             }
         }
+        changes
+    }
 
-        // Top up the spares, but only in networks where the node already holds a grant. The managers would
-        // not give it any elsewhere.
-        for (network, count) in spares {
-            let missing = Reservation::SPARES_PER_NETWORK.saturating_sub(count);
-            if !self.is_leaving
-                && missing > 0
-                && assignment
-                    .own_attachments()
-                    .any(|grant| grant.interface.network_id == network)
-            {
-                changes.push(GrantChange::Spares(network, missing));
+    /// Keeps the spares complete in each network in which the node has a workload, running or dormant, and
+    /// releases the others.
+    fn plan_spares(
+        &mut self,
+        assignment: &Assignment,
+        is_in_use: impl Fn(TaskId) -> bool,
+    ) -> Vec<GrantChange> {
+        let (spares, others): (Vec<_>, Vec<_>) = assignment
+            .own_attachments()
+            .partition(|grant| is_spare(grant) && !is_in_use(grant.id));
+
+        let void: BTreeMap<TaskId, u64> = self.void.0.iter().copied().collect();
+        let is_void = |grant: &AttachmentGrant| void.get(&grant.id) >= Some(&grant.meta.version);
+        let mut missing: BTreeMap<NetworkId, usize> = others
+            .iter()
+            .filter(|grant| !self.is_leaving && (is_in_use(grant.id) || !is_void(grant)))
+            .map(|grant| (grant.interface.network_id, Reservation::SPARES_PER_NETWORK))
+            .collect();
+
+        let mut changes = Vec::new();
+        for spare in spares {
+            match missing.get_mut(&spare.interface.network_id) {
+                Some(count) if !is_void(spare) => *count = count.saturating_sub(1),
+                Some(_) | None => changes.push(self.release(spare.id)),
             }
         }
+
+        missing.retain(|_, count| *count > 0);
+        let missing = missing.into_iter();
+        changes.extend(missing.map(|(network, count)| GrantChange::Spares(network, count)));
         changes
+    }
+
+    fn release(&mut self, id: TaskId) -> GrantChange {
+        // A released grant can never be used again, so every future version of it is void too.
+        self.void.insert(id, u64::MAX);
+        GrantChange::Release(id)
     }
 
     /// The idle grants whose addresses the request could use.

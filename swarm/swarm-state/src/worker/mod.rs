@@ -5,12 +5,14 @@
 //! | [`WorkerSession`] | which manager to contact, when to reconnect, and what to report |
 //! | [`LocalTasks`] | which tasks get a supervisor, and when an ended task is forgotten |
 //! | [`TaskSupervisor`] | when a task is started, adopted, drained and stopped |
+//! | [`AttachmentSupervisor`](attachments::AttachmentSupervisor) | when an attachment is saved, connected, replaced and removed |
 //! | [`EndpointSupervisor`] | when a task or an attachment receives connections |
 //! | [`Grants`] | which addresses an attachment gets without a leader, and which ones the node keeps |
 //! | [`SocketReadiness`] | whether a member without a health check listens on the ports of its service |
 //! | [`Liveness`] | which other nodes have failed |
 //! | [`RoleChange`] | the next step of a promotion or demotion |
 
+pub mod attachments;
 mod batching;
 mod endpoint_supervisor;
 mod grants;

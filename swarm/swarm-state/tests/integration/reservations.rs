@@ -1,7 +1,5 @@
 //! The addresses that nodes hold for workloads that start without a leader.
 
-mod simulation;
-
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -141,7 +139,7 @@ fn reservations_end_with_their_node_their_network_or_their_time() {
             for hours in [0, 23, 25] {
                 assert_eq!(world.state.reservations().len(), 5);
                 let now = Instant::now() + Duration::from_secs(hours * 3600);
-                for change in grants.plan(now, &known(world, 1), &[]) {
+                for change in grants.plan(now, &known(world, 1), &[], |_| false) {
                     send(world, 1, change);
                 }
             }
@@ -248,7 +246,9 @@ fn known(world: &World, node: usize) -> Assignment {
 
 /// Carries out what a node with these workloads asks for.
 fn sync(world: &mut World, node: usize, workloads: &[AttachRequest]) {
-    for change in Grants::default().plan(Instant::now(), &known(world, node), workloads) {
+    let is_in_use = |id| workloads.iter().any(|workload| workload.id == id);
+    let (known, workloads) = (known(world, node), Vec::from_iter(workloads));
+    for change in Grants::default().plan(Instant::now(), &known, &workloads, is_in_use) {
         send(world, node, change);
     }
 }
