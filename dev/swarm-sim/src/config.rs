@@ -131,6 +131,14 @@ pub enum Mutation {
     RecoveriesObeyed,
     /// The leader gives the session of a node to the host that has asked last.
     ClonesAdmitted,
+    /// Calls for attachments get no answer while the data plane is paused.
+    PausedCallsHang,
+    /// A node that restarts has forgotten which grants it has released.
+    VoidGrantsNotSaved,
+    /// The record of an attachment is erased when that of its replacement is written.
+    PredecessorErasedEarly,
+    /// `detach` succeeds although the record cannot be erased.
+    FailedErasureIgnored,
 }
 
 impl Config {

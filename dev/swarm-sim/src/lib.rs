@@ -15,7 +15,7 @@
 //! ```
 //!
 //! The state machines of `overlay-gossip`, `overlay-raft` and `swarm-state` are the real ones,
-//! including the decisions of the leader and of the task supervisors. This crate simulates what
+//! including the decisions of the leader and of the supervisors of tasks and attachments. This crate simulates what
 //! `swarm-node` does with sockets, disks and processes: sessions end when a message is lost, disks
 //! lose unfinished writes in a power failure, and processes take time and can fail.
 //!
@@ -42,6 +42,7 @@ mod node;
 mod node_index;
 mod partial_partition;
 mod request_id;
+mod sandbox;
 mod slow_link;
 mod trace;
 mod worker;
@@ -55,6 +56,7 @@ pub use manager::DiskSpeed;
 pub use manager_faults::half_fail_managers;
 pub use node_index::NodeIndex;
 pub use request_id::RequestId;
+pub use sandbox::{Flaw, Sandbox};
 pub use sim_network::Link;
 pub use trace::Trace;
 pub use world::{Failure, StoreAnswer, World};

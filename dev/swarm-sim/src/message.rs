@@ -7,7 +7,7 @@ use bytes::Bytes;
 use overlay_gossip::{DialError, DialId};
 use swarm_state::leader::{AssignmentUpdate, Claim};
 use swarm_state::worker::HostCheck;
-use swarm_state::{NodeId, TaskStatusUpdate};
+use swarm_state::{NodeId, Operation, RequestError, TaskId, TaskStatusUpdate};
 
 use crate::NodeIndex;
 
@@ -27,6 +27,8 @@ pub(crate) enum WorkerMessage {
     Statuses(Vec<TaskStatusUpdate>),
     /// The node no longer uses any address that was released up to this release sequence.
     Released(u64),
+    /// A change of the node's grants, which is answered by [`LeaderMessage::Response`].
+    Request(Box<Operation>),
     /// The daemon stops and will start again; its tasks keep running.
     Restarting,
     /// The daemon has ended, so its host closes the connection.
@@ -38,6 +40,8 @@ pub(crate) enum WorkerMessage {
 pub(crate) enum LeaderMessage {
     Assignment(AssignmentUpdate),
     Heartbeat,
+    /// The attachments that the managers have rejected. `None` if the request has failed as a whole.
+    Response(Option<Vec<(TaskId, RequestError)>>),
     /// This manager does not lead. Without a sequence number.
     Redirect(Option<SocketAddr>),
     /// The session has ended. Without a sequence number.

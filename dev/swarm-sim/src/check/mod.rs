@@ -1,6 +1,7 @@
 //! Invariants, which always hold, and the desired state, which the cluster reaches some time after
 //! the last fault.
 
+mod attachments;
 mod handover;
 mod settled;
 mod state;
@@ -13,8 +14,9 @@ use overlay_gossip::Phase;
 use swarm_state::object::TaskState;
 use swarm_state::{ConfigId, NetworkId, TaskId};
 
-use crate::NodeIndex;
+use crate::{NodeIndex, Sandbox};
 
+pub(crate) use attachments::AttachmentCheck;
 pub use settled::Unsettled;
 pub(crate) use settled::find_unsettled;
 pub(crate) use state::{Applied, StateCheck};
@@ -135,6 +137,16 @@ pub enum Violation {
     CloneAdmitted { node: NodeIndex },
     #[error("{node} is refused as a clone, although it is the original")]
     OriginalRefused { node: NodeIndex },
+    #[error("{node} has not answered a call for {owner} in time")]
+    CallUnanswered { node: NodeIndex, owner: String },
+    /// A failed call has had an effect, or a successful one has not lasted.
+    #[error("{owner} on {node} has {found:?}, but its calls allow only {allowed:?}")]
+    WrongAttachment {
+        node: NodeIndex,
+        owner: String,
+        found: Option<Sandbox>,
+        allowed: Vec<Option<Sandbox>>,
+    },
     /// The gossip refused a record of a worker.
     #[error("{node} cannot publish the endpoint {task}: {reason}")]
     PublishFailed {

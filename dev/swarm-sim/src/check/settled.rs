@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use overlay_gossip::{MemberState, NetworkId, Phase};
 use swarm_state::object::{TaskState, UpdateState};
 use swarm_state::spec::{NodeRole, NodeState};
+use swarm_state::worker::attachments::AttachmentSettings;
 use swarm_state::{State, TaskId};
 
-use crate::NodeIndex;
 use crate::manager::Manager;
 use crate::node::Node;
+use crate::{Flaw, NodeIndex};
 
 /// A difference from the desired state.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -58,6 +59,8 @@ pub enum Unsettled {
     NotRunning { task: TaskId, node: NodeIndex },
     #[error("task {task} runs on {node} and should not")]
     StillRunning { task: TaskId, node: NodeIndex },
+    #[error("{node} has calls pending, or its attachments, interfaces and grants differ")]
+    Attachments { node: NodeIndex },
     #[error("the table of network {network} on {node} has {rows:?}, not {expected:?}")]
     Table {
         network: String,
@@ -74,6 +77,7 @@ pub(crate) fn find_unsettled(nodes: &[Node], newest: u64) -> Option<Unsettled> {
             node_states(nodes, state)?;
             services(nodes, state)?;
             processes(nodes, state)?;
+            attachments(nodes, state)?;
             tables(nodes, state)
         })
         .err()
@@ -271,6 +275,36 @@ fn processes(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
 
 /// Checks that the endpoint table of each network contains exactly the running tasks, on all its
 /// nodes.
+/// Each attachment has its interface and an active grant with its report, and nothing else has either.
+fn attachments(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
+    for (node, worker) in nodes
+        .iter()
+        .filter_map(|node| Some((node.index, node.worker()?)))
+    {
+        let attached: BTreeMap<_, _> = worker
+            .attached()
+            .map(|one| (one.id(), one.settings))
+            .collect();
+
+        // An interrupted call may have left a sandbox that the kernel rejects.
+        let connectable = attached
+            .iter()
+            .filter(|(_, it)| it.flaw != Some(Flaw::Unconnectable));
+        let interfaces = worker.attachment_host().interfaces.iter();
+        let interfaces = interfaces.map(|(id, interface)| (id, &interface.sandbox));
+        let grants = state
+            .attachments()
+            .values()
+            .filter(|grant| grant.node_id == node.node_id());
+        let reports = attached.iter().map(|(id, sandbox)| (*id, sandbox.report()));
+
+        if !interfaces.eq(connectable) || !grants.map(|it| (it.id, it.report.clone())).eq(reports) {
+            return Err(Unsettled::Attachments { node });
+        }
+    }
+    Ok(())
+}
+
 fn tables(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
     let mut expected: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for task in state

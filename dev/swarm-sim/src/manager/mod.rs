@@ -108,6 +108,7 @@ enum Purpose {
     Leader,
     Register(NodeId, u64),
     Statuses(NodeId, u64),
+    Grants(NodeId, u64),
     User(RequestId),
     Read(ReadId),
     /// Removes the member that a node was before its request.
@@ -414,6 +415,7 @@ impl Manager {
             Purpose::UnsetManager => self
                 .leader
                 .handle_input(time.now, LeaderInput::RemovalFinished),
+            Purpose::Grants(node, session) => self.respond(node, session, result.ok()),
             Purpose::Probe => self.awaits_probe = false,
             Purpose::Barrier | Purpose::Statuses(..) | Purpose::Read(_) => {}
         }
@@ -429,6 +431,7 @@ impl Manager {
                 self.leader
                     .handle_input(time.now, LeaderInput::RemovalFinished);
             }
+            Purpose::Grants(node, session) => self.respond(node, session, None),
             Purpose::Read(_) | Purpose::Probe => {}
             Purpose::Register(node, session) | Purpose::Statuses(node, session) => {
                 self.close(time.now, node, session);

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use swarm_state::leader::{AddressHints, Admission, Claim, Input, SessionId, SessionOutput};
 use swarm_state::spec::NodeDescription;
-use swarm_state::{InstalledVersion, NodeId, Operation, Timestamp};
+use swarm_state::{InstalledVersion, NodeId, Operation, Reply, ReplyValue, Timestamp};
 
 use super::{Manager, ManagerOutput, Purpose, Time};
 use crate::message::{Frame, LeaderMessage, WorkerMessage};
@@ -89,6 +89,9 @@ impl Manager {
             WorkerMessage::Restarting => self
                 .leader
                 .handle_input(time.now, Input::Restarting(session)),
+            WorkerMessage::Request(operation) => {
+                self.propose(time, *operation, Purpose::Grants(node, number));
+            }
             WorkerMessage::Closed => self.close(time.now, node, number),
             WorkerMessage::Statuses(updates) => {
                 self.leader
@@ -110,6 +113,29 @@ impl Manager {
         if let Some(connection) = connection {
             connection.registered = true;
         }
+    }
+
+    /// Answers a request, unless its session has ended.
+    pub(super) fn respond(&mut self, node: NodeId, session: u64, reply: Option<Reply>) {
+        let connection = self.connections.get_mut(&node);
+        let Some(connection) = connection.filter(|connection| connection.number == session) else {
+            return;
+        };
+
+        let refused = reply.map(|reply| {
+            let ReplyValue::Refused(refused) = reply.value else {
+                return Vec::new();
+            };
+            refused
+        });
+        let frame = Frame {
+            session,
+            sequence: connection.next_sent,
+            body: LeaderMessage::Response(refused),
+        };
+        connection.next_sent += 1;
+        self.out
+            .push_back(ManagerOutput::Send(connection.worker, frame));
     }
 
     /// Ends a session and informs the worker.

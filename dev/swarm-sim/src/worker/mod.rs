@@ -1,6 +1,7 @@
 //! A worker: connects to the leader, runs the assigned tasks, reports their states and publishes
 //! their endpoints.
 
+mod attachments;
 mod session;
 mod tasks;
 
@@ -13,15 +14,17 @@ use overlay_gossip::Phase;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use swarm_state::object::{NetworkAttachment, TaskStatus};
-use swarm_state::{Assignment, NetworkId, TaskId};
+use swarm_state::{Assignment, NetworkId, RequestError, TaskId};
 use swarm_state::{
     leader::Move,
-    worker::{AssignmentSource, EarlierTasks, LocalTasks, WorkerSession},
+    worker::{AssignmentSource, EarlierTasks, LocalTasks, WorkerSession, attachments::CallId},
 };
 
 use crate::manager::Time;
 use crate::message::{Frame, WorkerMessage};
 use crate::{Config, Mutation, NodeIndex, Processes};
+pub(crate) use attachments::AttachmentHost;
+use attachments::Attachments;
 use session::Connection;
 pub(crate) use tasks::endpoint_value;
 use tasks::{Process, SupervisedTask};
@@ -34,6 +37,7 @@ pub(crate) struct WorkerDisk {
     exit_codes: BTreeMap<TaskId, i32>,
     /// The running processes. They continue without the daemon; a power failure ends them.
     processes: BTreeMap<TaskId, Process>,
+    pub(crate) attachments: AttachmentHost,
     /// How often the host got another address.
     pub(crate) address_changes: u8,
     /// `None`: the host has its first address.
@@ -54,9 +58,13 @@ pub(crate) struct Worker {
     /// The last assignment. A full disk has an earlier one.
     assignment: Option<Assignment>,
     is_disk_full: bool,
+    pub(crate) saves_assignments: bool,
     session: WorkerSession,
     connection: Option<Connection>,
     sessions: u64,
+    /// Whether the present session has brought an assignment.
+    is_registered: bool,
+    attachments: Attachments,
     /// Whether the node leaves the swarm. It opens no session and contacts no new peer any more.
     pub(crate) has_left: bool,
     /// The states that any leader has got, for [`Mutation::StatesNotRepeated`].
@@ -98,6 +106,8 @@ pub(crate) enum WorkerOutput {
     TaskEnded {
         task: TaskId,
     },
+    /// A call for an attachment has ended.
+    Answered(CallId, Result<(), RequestError>),
     /// The node was removed from the swarm.
     Removed,
     /// The leader takes this host for a clone.
@@ -118,6 +128,7 @@ impl WorkerDisk {
     /// Ends all processes.
     pub(crate) fn power_off(&mut self) {
         self.processes.clear();
+        self.attachments.power_off();
     }
 }
 
@@ -143,9 +154,12 @@ impl Worker {
             rng: StdRng::seed_from_u64(seed),
             assignment: None,
             is_disk_full: false,
+            saves_assignments: true,
             session,
             connection: None,
             sessions: seed << 16, // no number is used twice
+            is_registered: false,
+            attachments: Attachments::new(time.now, &disk.attachments),
             has_left: false,
             reported: BTreeMap::new(),
             tasks: LocalTasks::new(EarlierTasks::default()),
@@ -177,6 +191,7 @@ impl Worker {
     pub(crate) fn copy_disk(&self, ip: IpAddr) -> WorkerDisk {
         WorkerDisk {
             processes: BTreeMap::new(),
+            attachments: AttachmentHost::default(),
             ip: Some(ip),
             moved: Some(Move {
                 from: self.ip,
@@ -195,12 +210,14 @@ impl Worker {
         if self.has_left {
             session = None;
         }
-        session.into_iter().chain(self.next_task_event()).min()
+        let others = [self.next_task_event(), self.attachments.poll_timeout()];
+        others.into_iter().chain([session]).flatten().min()
     }
 
     pub(crate) fn handle_timeout(&mut self, time: Time) {
         self.drive_tasks(time);
         self.maintain_session(time.now);
+        self.drive_attachments(time.now);
     }
 
     pub(crate) const fn assignment(&self) -> Option<&Assignment> {

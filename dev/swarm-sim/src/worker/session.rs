@@ -45,6 +45,8 @@ impl Worker {
 
             let timeout = self.session.dial_timeout(now).unwrap_or(DIAL_TIMEOUT);
             self.sessions += 1;
+            self.is_registered = false;
+            self.drive_attachments(now);
             self.connection = Some(Connection {
                 manager,
                 number: self.sessions,
@@ -133,12 +135,16 @@ impl Worker {
             LeaderMessage::Closed | LeaderMessage::Duplicate => WorkerInput::Closed,
             LeaderMessage::Undecided => WorkerInput::Undecided,
             LeaderMessage::Removed => WorkerInput::Removed,
-            LeaderMessage::Assignment(_) | LeaderMessage::Heartbeat
+            LeaderMessage::Assignment(_)
+            | LeaderMessage::Heartbeat
+            | LeaderMessage::Response(_)
                 if frame.sequence != connection.next_received =>
             {
                 WorkerInput::Closed
             }
-            LeaderMessage::Assignment(_) | LeaderMessage::Heartbeat => WorkerInput::Received,
+            LeaderMessage::Assignment(_)
+            | LeaderMessage::Heartbeat
+            | LeaderMessage::Response(_) => WorkerInput::Received,
         };
 
         connection.next_received += 1;
@@ -150,14 +156,21 @@ impl Worker {
             self.out.push_back(WorkerOutput::Refused);
         }
 
+        if let LeaderMessage::Response(refused) = &frame.body
+            && input == WorkerInput::Received
+        {
+            self.handle_grant_response(now, refused.clone());
+        }
         if let LeaderMessage::Assignment(update) = frame.body
             && input == WorkerInput::Received
             && let Some(assignment) = update.apply(self.assignment())
         {
+            self.is_registered = true;
             self.session.set_assignment(&assignment);
             self.assign(Time { now, at }, assignment, AssignmentSource::Leader);
             self.maintain_session(now);
         }
+        self.drive_attachments(now);
     }
 
     /// Informs the leader that the daemon will start again.
@@ -197,7 +210,7 @@ impl Worker {
         }
     }
 
-    fn send(&mut self, mut body: WorkerMessage) {
+    pub(super) fn send(&mut self, mut body: WorkerMessage) {
         if self.session.manager().is_none() || self.dial_deadline().is_some() {
             return;
         }

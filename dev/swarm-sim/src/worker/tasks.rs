@@ -73,9 +73,11 @@ impl Worker {
             .keys()
             .filter_map(|id| self.task(*id))
             .flat_map(|task| &task.networks);
+        let interfaces = self.disk.attachments.interfaces.values();
 
         of_processes
             .chain(of_sandboxes)
+            .chain(interfaces.map(|interface| &interface.network))
             .filter(|attachment| attachment.network_id == network)
             .flat_map(|attachment| &attachment.addresses)
             .any(|net| net.addr() == addr)
@@ -83,7 +85,7 @@ impl Worker {
 
     /// Replaces the assignment.
     pub(super) fn assign(&mut self, time: Time, assignment: Assignment, source: AssignmentSource) {
-        if !self.is_disk_full {
+        if !self.is_disk_full && self.saves_assignments {
             self.disk.assignment = Some(assignment.clone());
         }
 
@@ -94,6 +96,7 @@ impl Worker {
         }
 
         self.assignment = Some(assignment);
+        self.assign_attachments(time.now);
         self.drive_tasks(time);
     }
 

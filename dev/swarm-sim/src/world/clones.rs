@@ -104,6 +104,7 @@ impl World {
                 | WorkerOutput::TaskStarted { .. }
                 | WorkerOutput::TaskEnded { .. }
                 | WorkerOutput::Note(_)
+                | WorkerOutput::Answered(..)
                 | WorkerOutput::SessionFailed => {}
             }
         }

@@ -51,6 +51,7 @@ impl World {
                 self.drain_outputs(node);
             }
         }
+        self.check_attachments();
         Ok(true)
     }
 
@@ -191,6 +192,7 @@ impl World {
             }
             WorkerOutput::TaskListens { task } => self.states.handovers.task_listens(task),
             WorkerOutput::TaskEnded { task } => self.states.task_ended(task),
+            WorkerOutput::Answered(call, answer) => self.handle_answer(node, call, answer),
             WorkerOutput::Removed => {
                 self.note(format!("{node} learns that it was removed from the swarm"));
                 self.forget_swarm(node);

@@ -16,6 +16,7 @@ impl World {
 
         self.lose_memory(node, Node::power_off);
         self.states.stopped(node);
+        self.attachments.powered_off(node);
     }
 
     /// Starts a node from its disks.
@@ -112,6 +113,7 @@ impl World {
             self.set_disk_speed(node, DiskSpeed::Fast);
             self.resume(node);
             self.power_on(node);
+            self.block_data_plane(node, false);
         }
         self.repeat_joins();
     }
@@ -134,6 +136,7 @@ impl World {
 
         self.lose_memory(node, Node::end_daemon);
         self.states.daemon_ended(node);
+        self.attachments.daemon_ended(node);
     }
 
     /// Ends a daemon, and tells the check of the tables what its successor cannot know.

@@ -1,6 +1,7 @@
 //! The simulated nodes, their network and the virtual clock.
 
 mod addresses;
+mod attachments;
 mod clients;
 mod clones;
 mod deliver;
@@ -25,7 +26,7 @@ use sim_network::{EventQueue, Network};
 use swarm_state::epochs::EpochChain;
 use swarm_state::{Reply, RequestError, State, Timestamp};
 
-use crate::check::{StateCheck, TableCheck, Unsettled, Violation, find_unsettled};
+use crate::check::{AttachmentCheck, StateCheck, TableCheck, Unsettled, Violation, find_unsettled};
 use crate::manager::{Manager, Request, Time};
 use crate::message::Incarnation;
 use crate::node::{Node, RunningNode};
@@ -87,6 +88,9 @@ pub struct World {
     promoted: BTreeSet<NodeIndex>,
     clients: Clients,
     store_calls: StoreCalls,
+    /// The last answer that each owner of attachments has got.
+    answers: BTreeMap<(NodeIndex, String), Result<(), RequestError>>,
+    attachments: AttachmentCheck,
     states: StateCheck,
     tables: TableCheck,
     violation: Option<Violation>,
@@ -149,6 +153,8 @@ impl World {
             promoted: BTreeSet::new(),
             clients: Clients::default(),
             store_calls: StoreCalls::default(),
+            answers: BTreeMap::new(),
+            attachments: AttachmentCheck::default(),
             states: StateCheck::default(),
             tables: TableCheck::default(),
             violation: None,
@@ -233,6 +239,12 @@ impl World {
     pub fn unsettled(&self) -> Option<Unsettled> {
         if !self.requests.is_empty() {
             return Some(Unsettled::NoLeader);
+        }
+        if let Some(node) = self
+            .nodes()
+            .find(|node| self.attachments.has_pending_calls(*node))
+        {
+            return Some(Unsettled::Attachments { node });
         }
         find_unsettled(&self.nodes, self.states.newest())
     }

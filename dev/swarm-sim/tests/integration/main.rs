@@ -10,6 +10,7 @@
 #[macro_use]
 extern crate test_harness;
 
+mod attachments;
 mod common;
 mod daemons;
 mod fixed_addresses;
