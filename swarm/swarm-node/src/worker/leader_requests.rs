@@ -1,6 +1,6 @@
 //! Sends requests to the leader over the session, one at a time.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use swarm_io::{Progress, Publisher};
 use swarm_state::RequestError;
@@ -11,10 +11,6 @@ use crate::{
     kind::kind_of,
     rpc::session::{Request, Response, WorkerMessage},
 };
-
-/// A session that follows a redirect is back within milliseconds, so a gap this short does not mean that the leader
-/// is lost.
-pub(super) const RECONNECT_TIME: Duration = Duration::from_millis(100);
 
 /// The current session's request queue.
 #[derive(Clone, Debug, Default)]
@@ -73,10 +69,11 @@ impl LeaderRequests {
     }
 
     pub(crate) fn has_session(&self) -> bool {
-        self.current
-            .get()
-            .as_ref()
-            .is_some_and(LeaderSession::is_open)
+        self.open_session().is_some()
+    }
+
+    pub(crate) fn open_session(&self) -> Option<LeaderSession> {
+        self.current.get().filter(LeaderSession::is_open)
     }
 
     /// Forwards queued requests until the session ends. Responses carry no id, so each is awaited before the

@@ -17,132 +17,113 @@ use overlay_dataplane::NetNs;
 use overlay_linux::{link::Netlink, notifications::Notifications, sockets};
 use swarm_io::blocking;
 use swarm_state::TaskId;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
-use super::{
-    entry::{Entry, EntryState},
-    owner::Attachments,
-    table::Table,
-};
+use super::{entry::Attached, owner::Attachments};
 use crate::clock;
 
 /// Runs until the worker stops.
 pub(super) async fn run(attachments: Arc<Attachments>) {
     let notifications = Notifications::open();
-    let mut tables = attachments.subscribe();
+    let mut changes = attachments.changes.subscribe();
     let mut first_seen: BTreeMap<TaskId, Instant> = BTreeMap::new();
     let mut known_servers = Vec::new();
     let mut last_change = None;
-    let mut has_unvisited_change = false;
     let mut next_full_round = clock::instant();
 
     loop {
-        tables.wait_until(|table| !table.is_empty()).await;
-        let servers = blocking(servers_of_host).await;
+        attachments.wait_for_any().await;
+        changes.mark_unchanged();
         let now = clock::instant();
         let is_recent = |time: Instant| now < time + SETUP_TIME;
 
-        // `podman network connect` creates a link on the host, and the addresses follow a little later.
-        // Without working notifications, we have to assume that the links have changed.
-        let drained = notifications
-            .as_ref()
-            .ok()
-            .and_then(|notifications| notifications.drain().ok());
-        let have_links_changed = drained.is_none_or(|changes| changes.links);
-        if have_links_changed || servers != known_servers {
-            last_change = Some(now);
-            has_unvisited_change = true;
+        // New containers are polled often, because they are about to send their first query. Removed ones are
+        // forgotten, so that a container that restarts with the same id counts as new.
+        let mut candidates = attachments.select(may_join_bridges);
+        first_seen = candidates
+            .iter()
+            .map(|one| (one.id(), first_seen.get(&one.id()).copied().unwrap_or(now)))
+            .collect();
+        candidates.retain(|one| first_seen.get(&one.id()).copied().is_some_and(is_recent));
+        let is_starting = !candidates.is_empty();
+
+        let is_full_round = now >= next_full_round;
+        if is_starting || is_full_round {
+            let servers = blocking(servers_of_host).await;
+            if servers != known_servers || have_links_changed(&notifications) {
+                last_change = Some(now);
+            }
+
+            // A full round visits every attachment, but only after a change on the host.
+            let has_servers = !(servers.is_empty() && known_servers.is_empty());
+            if is_full_round {
+                next_full_round = now + SLOW_POLL;
+                if has_servers && last_change.is_some_and(is_recent) {
+                    candidates = attachments.select(|_| true);
+                }
+            }
+            for attached in &candidates {
+                if update(attached, &servers).await {
+                    attachments.tell(|supervisor, now| supervisor.reconnect(now, attached.id()));
+                }
+            }
+            if is_full_round {
+                known_servers = servers;
+            }
         }
+        drop(candidates); // they keep namespaces alive
 
-        // Only connected attachments can be inspected. Note when each of them first appeared.
-        let mut entries = attachments.table().select(|_, state| state.is_connected());
-        for entry in &entries {
-            first_seen.entry(entry.id).or_insert(now);
-        }
-
-        // Poll new containers more often, because they are about to send their first query.
-        let is_starting = first_seen.values().copied().any(is_recent);
-
-        // A full round visits every attachment. It runs at most once per `SLOW_POLL`, and only after a change
-        // on the host. All other rounds visit just the new attachments.
-        if now >= next_full_round && (has_unvisited_change || last_change.is_some_and(is_recent)) {
-            has_unvisited_change = false;
-            next_full_round = now + SLOW_POLL;
+        let next = if is_starting {
+            now + FAST_POLL
         } else {
-            entries.retain(|entry| first_seen.get(&entry.id).copied().is_some_and(is_recent));
-        }
-
-        let mut has_changed = false;
-        for entry in &entries {
-            has_changed |= update(&attachments, entry, &servers).await;
-        }
-        known_servers = servers;
-        drop(entries); // they keep namespaces alive
-
-        // A busy data plane puts off an update that nobody waits for by up to two seconds, and the container is already running.
-        if has_changed {
-            attachments.network.data_plane.sync().await;
-        }
-
-        let pause = if is_starting { FAST_POLL } else { SLOW_POLL };
-        let _ = timeout(pause, tables.changed()).await;
-
-        // Forget removed attachments now, so that a container that restarts with the same id counts as new.
-        let present = tables.get();
-        first_seen.retain(|id, _| present.get(*id).is_some());
+            next_full_round
+        };
+        let _ = timeout_at(next.into(), changes.changed()).await;
     }
 }
 
 /// Finds the servers for adopted attachments, before the queries that queued up during the restart are answered.
-pub(super) async fn restore(adopted: &mut Table) {
+pub(super) async fn restore(adopted: &[Arc<Attached>]) {
     if adopted.is_empty() {
         return;
     }
 
     let servers = blocking(servers_of_host).await;
-    for entry in adopted.select(|_, _| true) {
-        if let Some(found) = find(&entry, &adopted.state(&entry), &servers).await {
-            adopted.set_bridge_dns_servers(&entry, found);
-        }
+    for attached in adopted {
+        update(attached, &servers).await;
     }
 }
 
-/// Passes the servers of an entry to the data plane. Returns whether they have changed.
-async fn update(attachments: &Attachments, entry: &Entry, of_host: &[IpAddr]) -> bool {
-    let Some(found) = find(entry, &attachments.state(entry), of_host).await else {
+/// Whether a container runtime may be about to connect the namespace to a bridge, or has done so. Podman, which
+/// has such servers, is the runtime that binds host ports itself.
+fn may_join_bridges(attached: &Attached) -> bool {
+    let settings = &attached.settings;
+    settings.options.runtime_holds_ports || settings.entry.state.get().has_other_links
+}
+
+/// `podman network connect` creates a link on the host, and the addresses follow a little later. Without working
+/// notifications, we have to assume that the links have changed.
+fn have_links_changed(notifications: &std::io::Result<Notifications>) -> bool {
+    let drained = notifications.as_ref().ok().and_then(|it| it.drain().ok());
+    drained.is_none_or(|changes| changes.links)
+}
+
+/// Finds the servers of an attachment, and returns whether they have changed.
+async fn update(attached: &Attached, of_host: &[IpAddr]) -> bool {
+    let entry = &attached.settings.entry;
+    let Some(netns) = entry.device.netns().cloned() else {
         return false;
     };
-    attachments.apply(|table| table.set_bridge_dns_servers(entry, found));
-
-    // Skip removed entries: a container that has restarted since then reuses the id in a new namespace.
-    let state = attachments.state(entry);
-    if !state.is_removed {
-        attachments
-            .network
-            .update(entry.id, entry.workload(&state))
-            .await;
-    }
-    true
-}
-
-/// Returns the servers of an entry, if they differ from those in its state.
-async fn find(entry: &Entry, state: &EntryState, of_host: &[IpAddr]) -> Option<Vec<IpAddr>> {
-    let netns = Arc::clone(entry.device.netns()?);
 
     // Don't enter the namespace if there is nothing to find or clear, or if the caller has listed the servers itself.
-    let has_none = of_host.is_empty() && state.bridge_dns_servers.is_empty();
-    if has_none
-        || !entry
-            .current_options(state)
-            .namespace_dns_servers
-            .is_empty()
-    {
-        return None;
+    let has_none = of_host.is_empty() && entry.state.get().bridge_dns_servers.is_empty();
+    if has_none || !attached.settings.options.namespace_dns_servers.is_empty() {
+        return false;
     }
 
     let of_host = of_host.to_vec();
-    let found = blocking(move || on_bridges(&netns, of_host)).await?;
-    (found != state.bridge_dns_servers).then_some(found)
+    let found = blocking(move || on_bridges(&netns, of_host)).await;
+    found.is_some_and(|found| entry.change(|state| state.bridge_dns_servers = found))
 }
 
 /// Returns the specific IPv4 addresses that DNS servers on the host are bound to. Blocks on netlink.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use nix::errno::Errno;
-use overlay_dataplane::{LinkName, NetNs, OpenFileLimit, host};
+use overlay_dataplane::{LinkName, NetNs, OpenFileLimit, WorkloadKind, host};
 use serde::{Deserialize, Serialize};
 use swarm_state::{RequestError, RequestErrorKind};
 
@@ -99,7 +99,7 @@ impl OpenDevice {
             if OpenFileLimit::cause_of(&error).is_some() {
                 return cannot_open(BOOT_ID, error);
             }
-            let text = format!("cannot read {BOOT_ID}: {error}");
+            let text = format!("cannot read {BOOT_ID}");
             OpenError::Inaccessible(host_problem(text).with_source(error))
         })?;
         let identity = DeviceIdentity {
@@ -155,6 +155,13 @@ impl OpenDevice {
                     .map(|namespace| Arc::clone(&namespace.netns));
                 LocalDevice::Tap(name.clone(), netns)
             }
+        }
+    }
+
+    pub(super) fn to_kind(&self) -> WorkloadKind {
+        match self.to_local() {
+            LocalDevice::Namespace(netns) => WorkloadKind::Namespace(netns),
+            LocalDevice::Tap(device, netns) => WorkloadKind::Tap { device, netns },
         }
     }
 
@@ -251,36 +258,35 @@ fn cannot_open(what: &str, error: io::Error) -> OpenError {
         return OpenError::Missing(RequestError::new(RequestErrorKind::NotFound, text));
     }
 
-    let text = match OpenFileLimit::cause_of(&error) {
-        Some(limit) => format!("cannot open {what}: {limit}"),
-        None if error.kind() == io::ErrorKind::PermissionDenied => {
-            format!("cannot open {what}: {error}; a path in /proc needs CAP_SYS_PTRACE")
-        }
-        None => format!("cannot open {what}: {error}"),
-    };
-    let errno = error.raw_os_error().map(Errno::from_raw);
-    if matches!(
-        errno,
-        Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM | Errno::ENOBUFS | Errno::EAGAIN)
-    ) {
-        let exhausted = RequestError::new(RequestErrorKind::ResourceExhausted, text);
-        return OpenError::Inaccessible(exhausted.with_source(error));
-    }
-
     // These errors prove that the path is not a namespace, or that the process it referred to has exited.
+    let errno = error.raw_os_error().map(Errno::from_raw);
     let is_no_namespace = errno.is_none() && error.kind() == io::ErrorKind::InvalidInput;
     if is_no_namespace || matches!(errno, Some(Errno::ENOTDIR | Errno::ESRCH)) {
-        return OpenError::invalid(text);
+        return OpenError::invalid(format!("cannot open {what}: {error}"));
     }
-    let kind = if matches!(
-        errno,
-        Some(Errno::EINVAL | Errno::ELOOP | Errno::ENAMETOOLONG | Errno::ENXIO)
-    ) {
-        RequestErrorKind::InvalidArgument
-    } else {
-        RequestErrorKind::Host
+
+    let kind = match errno {
+        Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM | Errno::ENOBUFS | Errno::EAGAIN) => {
+            RequestErrorKind::ResourceExhausted
+        }
+        Some(Errno::EINVAL | Errno::ELOOP | Errno::ENAMETOOLONG | Errno::ENXIO) => {
+            RequestErrorKind::InvalidArgument
+        }
+        _ => RequestErrorKind::Host,
     };
-    OpenError::Inaccessible(RequestError::new(kind, text).with_source(error))
+    let failed = RequestError::new(kind, format!("cannot open {what}"));
+
+    // The limit belongs in the message, because it is what the operator has to change.
+    OpenError::Inaccessible(match OpenFileLimit::cause_of(&error) {
+        Some(limit) => {
+            let text = format!("cannot open {what}: {limit}");
+            RequestError::new(kind, &text).summarised_as(text, &error)
+        }
+        None if error.kind() == io::ErrorKind::PermissionDenied => failed
+            .with_source(error)
+            .with_advice("a path in /proc needs CAP_SYS_PTRACE"),
+        None => failed.with_source(error),
+    })
 }
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";

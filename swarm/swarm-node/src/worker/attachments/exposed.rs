@@ -19,8 +19,10 @@ use swarm_state::{AttachRequest, NetworkId, RequestError, RequestErrorKind, Task
 use tokio::time::sleep;
 
 use super::{
-    AttachOptions, AttachmentStatus, Device, attach::attach, describe::refresh, detach::detach,
-    order::Turn, owner::Attachments,
+    AttachOptions, AttachmentStatus, Device,
+    calls::{attach, detach},
+    describe::status,
+    owner::Attachments,
 };
 use crate::{clock, errors::host_problem};
 
@@ -29,7 +31,7 @@ pub(crate) async fn expose(
     attachments: Arc<Attachments>,
     network: String,
 ) -> Result<AttachmentStatus, RequestError> {
-    let _lock = lock(&attachments).await;
+    let _lock = attachments.routers.lock().await;
     let mut list = load(data_dir(&attachments)).await?;
 
     let status = connect(&attachments, &network).await?;
@@ -39,10 +41,14 @@ pub(crate) async fn expose(
 }
 
 /// Removes the router of a network. Call [`forget`] first.
-pub(crate) async fn unexpose(attachments: Arc<Attachments>, network: String) {
-    let _lock = lock(&attachments).await;
-    detach(Arc::clone(&attachments), OWNER.to_owned(), network).await;
+pub(crate) async fn unexpose(
+    attachments: Arc<Attachments>,
+    network: String,
+) -> Result<(), RequestError> {
+    let _lock = attachments.routers.lock().await;
+    detach(Arc::clone(&attachments), OWNER.to_owned(), network).await?;
     release_unused(&attachments).await;
+    Ok(())
 }
 
 /// Removes a network from the saved list, by name or id. Works without a running worker.
@@ -76,7 +82,7 @@ pub(super) async fn restore(attachments: Arc<Attachments>) {
 }
 
 async fn restore_missing(attachments: &Arc<Attachments>) -> Result<(), RequestError> {
-    let _lock = lock(attachments).await;
+    let _lock = attachments.routers.lock().await;
     let data_dir = data_dir(attachments);
     release_unused(attachments).await;
 
@@ -100,9 +106,8 @@ async fn connect(
     attachments: &Arc<Attachments>,
     network: &str,
 ) -> Result<AttachmentStatus, RequestError> {
-    let present = attachments.table().find(OWNER, network);
-    if let Some(status) = present.and_then(|entry| attachments.status(&entry)) {
-        return Ok(refresh(attachments, status));
+    if let Some(present) = attachments.find(OWNER, network) {
+        return Ok(status(attachments, &present));
     }
 
     let dir = data_dir(attachments).join(ROUTERS);
@@ -131,8 +136,8 @@ fn create_router(dir: &Path) -> io::Result<PathBuf> {
 /// Unmounts router namespaces that no attachment uses. The caller must hold the lock.
 async fn release_unused(attachments: &Attachments) {
     let mut used = BTreeSet::new();
-    for (entry, _) in attachments.table().iter() {
-        if let Device::Namespace(path) = &entry.options.device {
+    for router in attachments.select(|attached| attached.request.owner == OWNER) {
+        if let Device::Namespace(path) = &router.settings.options.device {
             used.extend(path.file_name().map(OsStr::to_owned));
         }
     }
@@ -151,22 +156,15 @@ fn unmount_except(dir: &Path, kept: &BTreeSet<OsString>) {
     let _ = fs::remove_dir(dir); // fails unless it is empty
 }
 
-/// Serializes changes to the routers. This borrows the empty owner name, which no attachment can have,
-/// because `attach` takes the real owner's lock itself.
-async fn lock(attachments: &Attachments) -> Turn {
-    attachments.lock_owner("").await
-}
-
 /// The names of the exposed networks, by their ids.
 async fn load(data_dir: &Path) -> Result<BTreeMap<NetworkId, String>, RequestError> {
     match files::load(&data_dir.join(LIST)).await {
         Ok(list) => Ok(list.unwrap_or_default()),
-        Err(error) => {
-            let text = format!(
-                "{error}; if you have no copy of that file, delete it and expose its networks again"
-            );
-            Err(host_problem(text).with_source(error))
-        }
+        Err(error) => Err(host_problem("cannot load the list of exposed networks")
+            .with_source(error)
+            .with_advice(
+                "if you have no copy of that file, delete it and expose its networks again",
+            )),
     }
 }
 
@@ -180,8 +178,7 @@ fn data_dir(attachments: &Attachments) -> &Path {
 }
 
 fn data_dir_error(what: &str, error: io::Error) -> RequestError {
-    let text = format!("{what} in the data directory: {error}");
-    host_problem(text).with_source(error)
+    host_problem(format!("{what} in the data directory")).with_source(error)
 }
 
 const OWNER: &str = AttachRequest::HOST_OWNER;

@@ -1,114 +1,96 @@
-//! The attachments of this node.
+//! The attachments of this node: the I/O for an [`AttachmentSupervisor`], which makes all decisions.
 //!
 //! ```text
-//!   attach, detach ──▶ table ──▶ leader_sync ──▶ leader ──▶ assignment ──▶ addresses
-//!                        │ ▲                                                  │
-//!                        ▼ └── sweep: the device is gone                      ▼
-//!                      records (files)          supervisor: gossip ◀── data plane
+//!   calls, sweep ──wishes──▶ supervisor ──outputs──▶ driver ──▶ records, data plane, leader, endpoints
+//!         ▲                   │      ▲                               │
+//!         └─────answers───────┘      └────results, assignments───────┘
 //! ```
 //!
-//! The local table is the source of truth for which attachments exist. The node keeps asking the leader to
-//! make the assignment match it, so lost messages, crashes and detaching without a leader need no special
-//! handling. Every change is a transition of the [`Table`], and everyone else reads snapshots of it.
+//! | task | what is left if it is cancelled |
+//! |---|---|
+//! | a call | its wish, which still takes effect |
+//! | the driver, and one for each step or request | the records, from which the next worker continues |
+//! | one for each attachment's endpoints | its gossip record, which the next worker renews or withdraws |
+//! | the sweep, the search for bridge DNS servers, and the restoring of exposed networks | nothing |
 //!
-//! An attachment's entry in the assignment is its *grant*. So that workloads can start without a leader, the
-//! node holds on to the grants of stopped workloads (*dormant* grants) and a few *spares*.
-//! [`Grants`](swarm_state::worker::Grants) decides which to keep and use.
+//! All but the calls are cancelled only when the worker stops.
 
-mod attach;
+mod admission;
 mod bridge_dns;
+mod calls;
+mod conversion;
 mod describe;
-mod detach;
 mod device;
+mod driver;
+mod endpoints;
 mod entry;
 pub(crate) mod exposed;
-#[cfg(feature = "unstable")]
-mod gateway_only;
-mod leader_sync;
 mod options;
-mod order;
 mod owner;
-mod readiness;
 mod records;
-mod reports;
-mod reserve;
 mod slot;
 mod sockets;
 mod status;
-mod supervisor;
-mod table;
+mod steps;
+mod sweep;
 
 use std::sync::Arc;
 
 use swarm_io::TaskGroup;
-use swarm_state::Assignment;
+use swarm_state::{Assignment, worker::attachments::AttachmentSupervisor};
 
-#[cfg(feature = "unstable")]
-pub(crate) use self::readiness::drain_all;
 pub(crate) use self::{
-    attach::attach,
+    calls::{attach, check, detach, detach_all, set_ready, wait_until_drained},
     describe::statuses,
-    detach::{detach, detach_all},
-    order::CallOrder,
     owner::Attachments,
-    readiness::{check, set_ready, wait_until_drained},
     records::Records,
 };
 #[cfg(feature = "unstable")]
-pub(crate) use self::{describe::statuses_of, gateway_only::attach_gateway};
+pub(crate) use self::{
+    calls::{attach_gateway, drain_all},
+    describe::statuses_of,
+};
+pub(super) use self::{entry::Supervisor, records::AdoptError};
 pub use self::{
     options::{AttachOptions, Device},
     status::AttachmentStatus,
 };
-pub(super) use self::{records::AdoptError, table::Table};
 use super::network::{ConnectError, NodeNetwork};
+use crate::clock;
 
 /// Finds the previous daemon's attachments whose devices still exist. `saved` is its last assignment, if available.
 pub(super) async fn find(
     records: &Records,
     saved: Option<Arc<Assignment>>,
-) -> Result<Table, AdoptError> {
-    let mut table = Table::default();
-    for (status, device) in records.adopt(saved).await? {
-        table.adopt(status, device);
-    }
-    Ok(table)
+) -> Result<Supervisor, AdoptError> {
+    let grants = records.load_grants(saved.as_deref()).await;
+    let adopted = records.adopt(saved).await?;
+    Ok(AttachmentSupervisor::new(clock::instant(), grants, adopted))
 }
 
 /// Describes adopted attachments to the data plane. Must be called before its first pass, which would
 /// otherwise remove their interfaces.
 pub(super) async fn connect(
-    adopted: &mut Table,
+    adopted: &Supervisor,
     network: &Arc<NodeNetwork>,
 ) -> Result<(), ConnectError> {
-    bridge_dns::restore(adopted).await;
-    for (entry, state) in adopted.iter() {
-        network.adopt(entry.id, entry.workload(state)).await?;
+    let adopted: Vec<_> = adopted.attached().cloned().collect();
+    bridge_dns::restore(&adopted).await;
+    for attached in adopted {
+        network
+            .adopt(attached.id(), attached.settings.workload())
+            .await?;
     }
     Ok(())
 }
 
-/// Starts the tasks that keep the table, the devices and the managers consistent.
-pub(super) async fn spawn(group: &TaskGroup, attachments: &Arc<Attachments>, mut adopted: Table) {
-    let saved = attachments.cluster.assignment();
-    let grants = attachments.records.load_grants(saved.as_deref()).await;
-    adopted.set_grants(grants);
+/// Takes over the adopted attachments, and starts the tasks.
+pub(super) fn spawn(group: &TaskGroup, attachments: &Arc<Attachments>, adopted: Supervisor) {
+    attachments.tell(|supervisor, _| *supervisor = adopted);
 
-    // Fill the table before starting `leader_sync`, which gives up any attachment that is missing from it.
-    attachments.apply(|table| *table = adopted);
-    for (entry, _) in attachments.table().in_networks() {
-        supervisor::spawn(attachments, Arc::clone(entry), true);
-    }
-
-    group.spawn(
-        "exposed networks",
-        exposed::restore(Arc::clone(attachments)),
-    );
-    group.spawn_loop("bridge DNS", bridge_dns::run(Arc::clone(attachments)));
-    group.spawn_loop("attachment sync", leader_sync::run(Arc::clone(attachments)));
-    group.spawn_loop("attachment reports", reports::run(Arc::clone(attachments)));
-    group.spawn_loop(
-        "attachment sweep",
-        detach::sweep_regularly(Arc::clone(attachments)),
-    );
+    let shared = || Arc::clone(attachments);
+    group.spawn_loop("attachments", driver::run(shared(), group.spawner()));
+    group.spawn("exposed networks", exposed::restore(shared()));
+    group.spawn_loop("bridge DNS", bridge_dns::run(shared()));
+    group.spawn_loop("attachment sweep", sweep::run(shared()));
 }

@@ -1,16 +1,16 @@
 //! What to attach, and how.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
 use overlay_core::MacAddr;
-use overlay_dataplane::AccessPolicy;
+use overlay_dataplane::{AccessPolicy, PortKey};
 use serde::{Deserialize, Serialize};
 use swarm_state::{
-    AttachRequest, RequestError, RequestErrorKind, TaskId,
+    AttachRequest, RequestError, TaskId,
     spec::{Labels, parse_access, set_access},
 };
 
-use crate::model::HostPort;
+use crate::{errors::invalid_argument, model::HostPort, worker::network::port_key};
 
 /// Options for [`Node::attach`](crate::Node::attach), which connects one workload to one network.
 ///
@@ -109,7 +109,8 @@ pub struct AttachOptions {
     pub follows_sockets: bool,
 
     /// Controls who may connect to the workload and its host ports, and where it may connect to. Service
-    /// names must include their stack prefix. Members of a service use the service's policy instead.
+    /// names must include their stack prefix. Members of a service use the service's policy instead. Attaching
+    /// again with another policy changes it in place: interfaces, counters, qdiscs and permitted connections stay.
     ///
     /// Interfaces that other programs give the namespace are never covered. If one of them has a default route,
     /// as in a Docker bridge network, `attach` refuses `allow_to` and `publish_from`. A route or a service's
@@ -236,13 +237,63 @@ impl AttachOptions {
         self
     }
 
+    /// Checks what neither the managers nor the host's state have a say in.
+    pub(crate) fn check_locally(&self) -> Result<(), RequestError> {
+        self.check_access()?;
+
+        let mut seen = BTreeSet::new();
+        for port in &self.host_ports {
+            let key @ PortKey { protocol, .. } = port_key(port);
+            if port.host_port == 0 || port.target_port == 0 {
+                return Err(invalid_argument("a port must be between 1 and 65535"));
+            }
+            if !seen.insert(key) {
+                let port = port.host_port;
+                return Err(invalid_argument(format!(
+                    "host port {port}/{protocol} occurs twice"
+                )));
+            }
+        }
+
+        if self.follows_sockets && matches!(self.device, Device::Tap(_)) {
+            let text = "the sockets of a virtual machine cannot be followed; set it ready instead";
+            return Err(invalid_argument(text));
+        }
+        if self.follows_sockets && self.service.is_none() {
+            let text =
+                "follow_sockets only takes a workload out of a service; join one with member_of";
+            return Err(invalid_argument(text));
+        }
+        Ok(())
+    }
+
+    /// Whether the attachment with these options can get the `wanted` ones in place. Both must be for the same owner
+    /// and network, which they may spell differently.
+    pub(crate) fn can_become(&self, wanted: &Self) -> bool {
+        let mut changed = Self {
+            network: wanted.network.clone(),
+            owner: wanted.owner.clone(),
+            access: wanted.access.clone(),
+            // This has no effect once the aliases are granted.
+            aliases_are_optional: wanted.aliases_are_optional,
+            ..self.clone()
+        };
+        if wanted.keeps_connections {
+            changed.host_ports.clone_from(&wanted.host_ports);
+            changed.dns_servers.clone_from(&wanted.dns_servers);
+            changed
+                .namespace_dns_servers
+                .clone_from(&wanted.namespace_dns_servers);
+        }
+        changed == *wanted || !self.has_network()
+    }
+
     /// Validates the policy by round-tripping it through labels, the form in which it is saved across restarts.
-    pub(crate) fn check_access(&self) -> Result<(), RequestError> {
-        let invalid = |text: String| RequestError::new(RequestErrorKind::InvalidArgument, text);
+    fn check_access(&self) -> Result<(), RequestError> {
         if self.service.is_some() && !self.access.is_open() {
             let text =
                 "a member has the access policy of its service, and cannot have one of its own";
-            return Err(invalid(text.to_owned()));
+            return Err(invalid_argument(text));
         }
 
         if self.name == AttachRequest::HOST_NAME && !self.is_for_host() {
@@ -250,14 +301,14 @@ impl AttachOptions {
                 "the name {} stands for the host in access policies; choose another",
                 self.name
             );
-            return Err(invalid(text));
+            return Err(invalid_argument(text));
         }
 
         let mut labels = Labels::new();
         set_access(&mut labels, &self.access);
         parse_access(&labels)
             .map(drop)
-            .map_err(|error| invalid(error.to_string()))
+            .map_err(|error| invalid_argument(error.to_string()))
     }
 
     /// Extracts the options that need the managers' approval.

@@ -1,38 +1,60 @@
-//! Owns the table of attachments, and the handles through which it is made real.
+//! Owns the supervisor, and lets callers tell it things and wait for its answers.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use swarm_io::{Publisher, Spawner, Subscriber};
-use swarm_state::{Assignment, AttachRequest, RequestError, worker::GrantChange};
+use swarm_io::{Lock, Publisher};
+use swarm_state::{
+    AttachRequest, RequestError,
+    worker::{
+        Grants,
+        attachments::{CallId, Wish},
+    },
+};
+use tokio::sync::{Notify, oneshot};
+use tracing::Span;
 
 use super::{
-    AttachmentStatus,
-    entry::{Entry, EntryState},
-    order::{CallOrder, Turn},
-    records::{Record, Records},
-    table::Table,
+    entry::{Attached, Settings, Supervisor},
+    records::Records,
 };
 use crate::{
     clock,
-    errors::host_problem,
-    worker::{
-        cluster::ClusterWatch,
-        leader_requests::LeaderRequests,
-        network::{LocalWorkload, NodeNetwork},
-    },
+    worker::{cluster::ClusterWatch, leader_requests::LeaderRequests, network::NodeNetwork},
 };
+
+/// The attachment that a call has left, if any.
+pub(super) type Answer = Result<Option<Arc<Attached>>, RequestError>;
+
+/// The kernel takes a millisecond or two to delete the links of a workload, and creates no others meanwhile. So when
+/// many workloads leave together, a new one waits for only this many of them.
+const MAX_TEARDOWNS: usize = 3;
 
 /// The attachments of this node.
 pub(crate) struct Attachments {
     pub(super) cluster: ClusterWatch,
     pub(super) network: Arc<NodeNetwork>,
     pub(super) leader: LeaderRequests,
-    /// Runs the supervisor of each attachment.
-    pub(super) spawner: Spawner,
     pub(super) records: Records,
-    table: Publisher<Arc<Table>>,
-    /// Lets the calls and the sweep take turns in changing an owner's attachments.
-    turns: CallOrder,
+    /// Held while the routers of exposed networks are changed.
+    pub(super) routers: tokio::sync::Mutex<()>,
+    /// Limits how many attachments one pass of the data plane disconnects.
+    pub(super) teardowns: tokio::sync::Semaphore,
+    /// Wakes the driver after an input.
+    pub(super) input: Notify,
+    /// Changes whenever an attachment has come, gone or changed.
+    pub(super) changes: Publisher<()>,
+    inner: Lock<Inner>,
+}
+
+struct Inner {
+    supervisor: Supervisor,
+    callers: BTreeMap<CallId, Caller>,
+}
+
+struct Caller {
+    owner: String,
+    span: Span,
+    reply: oneshot::Sender<Answer>,
 }
 
 impl Attachments {
@@ -40,122 +62,106 @@ impl Attachments {
         cluster: ClusterWatch,
         network: Arc<NodeNetwork>,
         leader: LeaderRequests,
-        spawner: Spawner,
     ) -> Self {
         Self {
             records: Records::new(&network.config.node.data_dir),
             cluster,
             network,
             leader,
-            spawner,
-            table: Publisher::default(),
-            turns: CallOrder::default(),
+            routers: tokio::sync::Mutex::default(),
+            teardowns: tokio::sync::Semaphore::new(MAX_TEARDOWNS),
+            input: Notify::new(),
+            changes: Publisher::default(),
+            inner: Lock::new(Inner {
+                supervisor: Supervisor::new(clock::instant(), Grants::default(), Vec::new()),
+                callers: BTreeMap::new(),
+            }),
         }
     }
 
-    /// Returns a snapshot. Don't keep it for long, because it keeps the namespaces of removed attachments alive.
-    pub(super) fn table(&self) -> Arc<Table> {
-        self.table.get()
-    }
-
-    pub(super) fn subscribe(&self) -> Subscriber<Arc<Table>> {
-        self.table.subscribe()
-    }
-
-    /// Waits for the next change to the table. The baseline is taken at the call, not at the first poll.
+    /// Waits for the next change to the attachments. The baseline is taken at the call, not at the first poll.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
-        let mut tables = self.subscribe();
-        async move { tables.changed().await }
+        let mut changes = self.changes.subscribe();
+        async move { changes.changed().await }
     }
 
-    pub(super) fn state(&self, entry: &Entry) -> Arc<EntryState> {
-        self.table().state(entry)
+    /// Waits until there is at least one attachment.
+    pub(super) async fn wait_for_any(&self) {
+        let has_any = || self.with(|supervisor, _| supervisor.attached().next().is_some());
+        self.changes.wait_until(|()| has_any()).await;
     }
 
-    pub(super) fn status(&self, entry: &Entry) -> Option<AttachmentStatus> {
-        self.state(entry).status.clone()
-    }
-
-    pub(super) fn workload(&self, entry: &Entry) -> LocalWorkload {
-        entry.workload(&self.state(entry))
-    }
-
-    /// The requests of the attachments that have been connected.
+    /// The requests of the attachments that are in effect.
     pub(in crate::worker) fn running(&self) -> Vec<AttachRequest> {
-        self.table()
-            .iter()
-            .map(|(entry, state)| entry.request(state))
-            .filter(|request| request.is_running)
-            .collect()
+        let running = self.select(|attached| attached.placement.is_some());
+        running.iter().map(|one| one.request.clone()).collect()
     }
 
-    /// Returns the first state of the entry for which `condition` holds.
-    pub(super) async fn wait_until(
+    /// Returns attachments that are in effect. Don't keep them for long, because they keep their namespaces alive.
+    pub(super) fn select(&self, is_wanted: impl Fn(&Attached) -> bool) -> Vec<Arc<Attached>> {
+        self.with(|supervisor, _| {
+            let wanted = supervisor.attached().filter(|attached| is_wanted(attached));
+            wanted.cloned().collect()
+        })
+    }
+
+    /// The attachment of an owner in the network with this name or id.
+    pub(super) fn find(&self, owner: &str, network: &str) -> Option<Arc<Attached>> {
+        self.with(|supervisor, _| supervisor.find(owner, network).cloned())
+    }
+
+    /// Records a wish, and waits for the answer. The wish takes effect even if this future is dropped.
+    pub(super) async fn wish(&self, owner: &str, wish: Wish<Settings>) -> Answer {
+        self.ask(owner, |supervisor, now| supervisor.call(now, owner, wish))
+            .await
+    }
+
+    /// Like [`wish`](Self::wish), for any call of the supervisor.
+    pub(super) async fn ask(
         &self,
-        entry: &Entry,
-        condition: impl Fn(&Arc<EntryState>) -> bool,
-    ) -> Arc<EntryState> {
-        let table = self
-            .table
-            .wait_until(|table| condition(&table.state(entry)))
-            .await;
-        table.state(entry)
-    }
-
-    /// Publishes the result of a transition.
-    pub(super) fn apply<R>(&self, transition: impl FnOnce(&mut Table) -> R) -> R {
-        self.table.update(|table| transition(Arc::make_mut(table)))
-    }
-
-    /// Applies [`Table::plan`]. Its caller runs after each change of the table, so it must not always cause one.
-    pub(super) fn plan(&self, assignment: &Assignment) -> Vec<GrantChange> {
-        let mut changes = Vec::new();
-        self.table.update_if(|table| {
-            let before = Arc::clone(table);
-            changes = Arc::make_mut(table).plan(clock::instant(), assignment);
-            table.grants() != before.grants()
-        });
-        changes
-    }
-
-    /// Returns the assignment, unless this host may be a clone and the grants in it are not ours to use.
-    pub(super) fn own_assignment(&self) -> Option<Arc<Assignment>> {
-        let assignment = self.cluster.assignment();
-        assignment.filter(|assignment| self.network.config.owns(assignment))
-    }
-
-    /// Blocks other operations for the same owner until the result is dropped.
-    pub(super) async fn lock_owner(&self, owner: &str) -> Turn {
-        let turn = self.turns.enqueue(owner);
-        turn.wait().await;
-        turn
-    }
-
-    /// Persists the status for the next daemon, then makes it current.
-    pub(super) async fn set_status(
-        &self,
-        entry: &Entry,
-        status: AttachmentStatus,
-    ) -> Result<(), RequestError> {
-        self.save(entry, &status).await?;
-        self.apply(|table| table.set_status(entry, status));
-        Ok(())
-    }
-
-    pub(super) async fn save(
-        &self,
-        entry: &Entry,
-        status: &AttachmentStatus,
-    ) -> Result<(), RequestError> {
-        let record = Record {
-            status: status.clone(),
-            device: entry.device.identity().clone(),
+        owner: &str,
+        call: impl FnOnce(&mut Supervisor, Instant) -> CallId,
+    ) -> Answer {
+        let (reply, answer) = oneshot::channel();
+        let caller = Caller {
+            owner: owner.to_owned(),
+            span: Span::current(),
+            reply,
         };
-
-        if let Err(error) = self.records.save(record).await {
-            let text = format!("cannot save the attachment in the data directory: {error}");
-            return Err(host_problem(text).with_source(error));
+        {
+            let mut inner = self.inner.lock();
+            let id = call(&mut inner.supervisor, clock::instant());
+            inner.callers.insert(id, caller);
         }
-        Ok(())
+
+        self.input.notify_one();
+        answer
+            .await
+            .expect("a caller is only removed by its answer")
+    }
+
+    /// Gives the supervisor an input. `input` must not take a lock.
+    pub(super) fn tell(&self, input: impl FnOnce(&mut Supervisor, Instant)) {
+        self.with(input);
+        self.input.notify_one();
+    }
+
+    /// Like [`tell`](Self::tell), for a query, or for the driver itself.
+    pub(super) fn with<R>(&self, work: impl FnOnce(&mut Supervisor, Instant) -> R) -> R {
+        work(&mut self.inner.lock().supervisor, clock::instant())
+    }
+
+    pub(super) fn answer(&self, call: CallId, answer: Answer) {
+        let caller = self.inner.lock().callers.remove(&call);
+        if let Some(caller) = caller {
+            let _ = caller.reply.send(answer); // fails if the caller has given up
+        }
+    }
+
+    /// The span of the owner's call, so that the log shows what is done for it.
+    pub(super) fn span_of(&self, owner: &str) -> Span {
+        let inner = self.inner.lock();
+        let caller = inner.callers.values().find(|caller| caller.owner == owner);
+        caller.map_or_else(Span::current, |caller| caller.span.clone())
     }
 }

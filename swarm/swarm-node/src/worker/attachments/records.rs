@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use overlay_dataplane::{LinkName, host};
+use overlay_dataplane::{DataPlaneFailure, LinkName, host};
 use serde::{Deserialize, Serialize};
 use swarm_io::files::{self, LoadError};
 use swarm_state::{
@@ -22,12 +22,16 @@ use swarm_state::{
 
 use super::{
     AttachmentStatus,
+    conversion::{from_status, to_status},
     device::{DeviceIdentity, OpenDevice, OpenError},
+    entry::{Attached, Settings},
 };
+use crate::errors::{cause, host_problem};
 
 /// The on-disk locations of the records.
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
+    data_dir: PathBuf,
     dir: PathBuf,
     backup_dir: PathBuf,
     /// Unlike the records, this file matters after a power cut, so it is synced.
@@ -35,9 +39,12 @@ pub(crate) struct Records {
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) struct Record {
-    pub(super) status: AttachmentStatus,
-    pub(super) device: DeviceIdentity,
+struct Record {
+    status: AttachmentStatus,
+    device: DeviceIdentity,
+    /// Orders an owner's records, of which a replacement leaves two until it has succeeded.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    serial: u64,
 }
 
 /// We could not determine whether an attachment still exists, so it was left untouched.
@@ -72,6 +79,7 @@ impl Record {
 impl Records {
     pub(crate) fn new(data_dir: &Path) -> Self {
         Self {
+            data_dir: data_dir.to_owned(),
             dir: data_dir.join("attachments"),
             backup_dir: data_dir.join("attachments.backup"),
             void_grants: data_dir.join("void-grants.json"),
@@ -82,7 +90,7 @@ impl Records {
     pub(super) async fn adopt(
         &self,
         saved: Option<Arc<Assignment>>,
-    ) -> Result<Vec<(AttachmentStatus, OpenDevice)>, AdoptError> {
+    ) -> Result<Vec<Attached>, AdoptError> {
         self.with_all(move |records| {
             let mut adopted = Vec::new();
             for id in records.ids()? {
@@ -93,32 +101,62 @@ impl Records {
         .await
     }
 
-    pub(super) async fn save(&self, record: Record) -> io::Result<()> {
+    pub(super) async fn save(&self, attached: &Attached) -> Result<(), RequestError> {
+        let record = Record {
+            status: to_status(attached),
+            device: attached.settings.device().identity().clone(),
+            serial: attached.serial,
+        };
+
         let records = self.clone();
-        files::with(&file(&self.dir, record.status.id), move |_| {
-            records.write(&record)
+        let path = file(&self.dir, attached.id());
+        let written = files::with(&path, move |_| records.write(&record)).await;
+        written.map_err(|error| cannot_write("save", error))
+    }
+
+    /// Fails only if the next daemon would adopt the attachment.
+    pub(super) async fn erase(&self, attached: Arc<Attached>) -> Result<(), RequestError> {
+        let records = self.clone();
+        files::with(&file(&self.dir, attached.id()), move |_| {
+            match records.delete(attached.id()) {
+                Err(_) if attached.settings.device().is_gone() => Ok(()),
+                result => result,
+            }
         })
         .await
     }
 
-    pub(super) async fn remove(&self, id: TaskId) {
-        let records = self.clone();
-        files::with(&file(&self.dir, id), move |_| records.delete(id)).await;
-    }
-
-    /// Deletes the records of attachments that no running data plane has connected. The next data plane
-    /// removes their interfaces.
+    /// Detaches attachments while the node has no worker.
     pub(crate) async fn abandon(
         &self,
         is_selected: impl Fn(&AttachmentStatus) -> bool + Send + 'static,
-    ) {
-        self.with_all(move |records| records.delete_with_rules(is_selected))
-            .await;
+    ) -> Result<(), RequestError> {
+        self.with_all(move |records| records.abandon_now(is_selected))
+            .await
+    }
+
+    /// Deletes an attachment's links and rules without a data plane. If its namespace `is_shared` with another
+    /// attachment, only its own interface goes. Does blocking I/O.
+    pub(super) fn cut_off(
+        &self,
+        settings: &Settings,
+        is_shared: bool,
+    ) -> Result<(), DataPlaneFailure> {
+        let interface = settings.slot.interface.as_ref().filter(|_| is_shared);
+        overlay_dataplane::disconnect(&self.data_dir, &settings.device().to_kind(), interface)?;
+
+        // The rules include the policy, so they go only after the links.
+        match settings.device().netns() {
+            Some(netns) if !is_shared => overlay_dataplane::clear_namespace(netns),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Deletes all records. No worker may be running. Does blocking I/O.
     pub(crate) fn remove_all(&self) {
-        self.delete_with_rules(|_| true);
+        if let Err(error) = self.abandon_now(|_| true) {
+            tracing::warn!(%error, "cannot remove a former attachment");
+        }
         files::sync::discard(&self.dir);
         files::sync::discard(&self.backup_dir);
         files::sync::discard(&self.void_grants);
@@ -151,14 +189,14 @@ impl Records {
         &self,
         id: TaskId,
         saved: Option<&Assignment>,
-    ) -> Result<Option<(AttachmentStatus, OpenDevice)>, AdoptError> {
+    ) -> Result<Option<Attached>, AdoptError> {
         let record = match self.load(id) {
             Ok(Some(record)) => record,
             Ok(None) => return Ok(None),
             Err(error) if may_have_interface(id, saved) => return Err(AdoptError::Record(error)),
             Err(error) => {
                 tracing::warn!(%error, "deleting the record of an attachment that has no interface");
-                self.delete(id);
+                self.discard(id);
                 return Ok(None);
             }
         };
@@ -166,7 +204,7 @@ impl Records {
         let attachment = &record.status.options.name;
         let Some(device) = record.open_device()? else {
             tracing::info!(attachment, "removing an attachment whose device is gone");
-            self.delete(id);
+            self.discard(id);
             return Ok(None);
         };
 
@@ -174,7 +212,7 @@ impl Records {
         if let Err(error) = self.write(&record) {
             tracing::warn!(attachment, %error, "cannot rewrite the record of an attachment");
         }
-        Ok(Some((record.status, device)))
+        Ok(Some(from_status(record.status, record.serial, device)))
     }
 
     fn ids(&self) -> Result<Vec<TaskId>, LoadError> {
@@ -213,32 +251,57 @@ impl Records {
         Ok(())
     }
 
-    /// Deletes the selected records along with the rules in their namespaces, since a data plane only cleans
-    /// up namespaces that it connected itself. Rules stay if another attachment shares the namespace.
-    fn delete_with_rules(&self, is_selected: impl Fn(&AttachmentStatus) -> bool) {
+    /// Goes on after an error, and returns the last one.
+    fn abandon_now(
+        &self,
+        is_selected: impl Fn(&AttachmentStatus) -> bool,
+    ) -> Result<(), RequestError> {
         let ids = self.ids().unwrap_or_default();
         let (selected, kept): (Vec<_>, Vec<_>) = ids
             .into_iter()
             .filter_map(|id| self.load(id).ok()?)
             .partition(|record| is_selected(&record.status));
 
+        let mut outcome = Ok(());
         for record in selected {
-            if !kept.iter().any(|other| other.device == record.device)
-                && let Ok(Some(device)) = record.open_device()
-                && let Some(netns) = device.netns()
-                && let Err(failure) = overlay_dataplane::clear_namespace(netns)
-            {
-                tracing::warn!(%failure, "cannot remove the rules of a former attachment");
-            }
-            self.delete(record.status.id);
+            let is_shared = kept.iter().any(|other| other.device == record.device);
+            outcome = self.abandon_one(record, is_shared).and(outcome);
         }
+        outcome
     }
 
-    fn delete(&self, id: TaskId) {
-        for dir in [&self.dir, &self.backup_dir] {
-            if let Err(error) = files::sync::remove(&file(dir, id)) {
-                tracing::warn!(attachment = %id, %error, "cannot delete the record of an attachment");
+    fn abandon_one(&self, record: Record, is_shared: bool) -> Result<(), RequestError> {
+        let id = record.status.id;
+        let device = match record.open_device() {
+            Ok(Some(device)) => device,
+            Ok(None) => {
+                self.discard(id);
+                return Ok(());
             }
+            // The next data plane removes its interfaces.
+            Err(_) => return self.delete(id),
+        };
+
+        self.delete(id)?;
+        let attached = from_status(record.status, record.serial, device);
+        self.cut_off(&attached.settings, is_shared)
+            .map_err(|failure| {
+                let reason = cause(&failure.reason, failure.io_error_kind);
+                host_problem("cannot disconnect the attachment").with_source(reason)
+            })
+    }
+
+    /// A backup that is left over is never read, because `ids` does not list it.
+    fn delete(&self, id: TaskId) -> Result<(), RequestError> {
+        files::sync::remove(&file(&self.dir, id)).map_err(|error| cannot_write("delete", error))?;
+        files::sync::discard(&file(&self.backup_dir, id));
+        Ok(())
+    }
+
+    /// Deletes a record that no daemon could adopt.
+    fn discard(&self, id: TaskId) {
+        if let Err(error) = self.delete(id) {
+            tracing::warn!(attachment = %id, %error, "leaving the record of a former attachment");
         }
     }
 }
@@ -250,6 +313,15 @@ fn may_have_interface(id: TaskId, saved: Option<&Assignment>) -> bool {
     let has_rebooted = LinkName::new(host::GATEWAY_BRIDGE)
         .is_ok_and(|bridge| matches!(host::link_index(&bridge), Ok(None)));
     !has_rebooted && saved.is_none_or(|saved| saved.attachment(id).is_some())
+}
+
+fn cannot_write(what: &str, error: io::Error) -> RequestError {
+    let text = format!("cannot {what} the attachment's record in the data directory");
+    host_problem(text).with_source(error)
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 fn file(dir: &Path, id: TaskId) -> PathBuf {

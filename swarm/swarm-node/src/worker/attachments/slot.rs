@@ -21,6 +21,15 @@ pub(super) struct Slot {
     pub(super) dns_addr: Ipv4Addr,
 }
 
+impl Default for Slot {
+    fn default() -> Self {
+        Self {
+            interface: None,
+            dns_addr: dns::SERVER_ADDR,
+        }
+    }
+}
+
 /// Picks a slot that is free in the device's namespace. `neighbours` are the other attachments of that device,
 /// and `links` lists its existing interfaces.
 pub(super) fn select<'a>(

@@ -20,7 +20,7 @@ use swarm_state::{
     worker::{OtherMembers, SocketReadiness},
 };
 
-use super::{entry::Entry, owner::Attachments};
+use super::{entry::Attached, owner::Attachments};
 use crate::{
     clock, gossip,
     worker::{cluster::ClusterWatch, network::NodeNetwork},
@@ -40,17 +40,22 @@ pub(super) struct SocketFollower {
 
 impl SocketFollower {
     /// Returns `None` unless the attachment joins a service and derives its readiness from its sockets.
-    pub(super) fn new(attachments: &Attachments, entry: &Entry, is_adopted: bool) -> Option<Self> {
-        if !entry.options.follows_sockets || entry.options.service.is_none() {
+    pub(super) fn new(
+        attachments: &Attachments,
+        attached: &Attached,
+        is_adopted: bool,
+    ) -> Option<Self> {
+        let settings = &attached.settings;
+        if !settings.options.follows_sockets || settings.options.service.is_none() {
             return None;
         }
 
         let now = clock::instant();
         Some(Self {
-            id: entry.id,
+            id: attached.id(),
             cluster: attachments.cluster.clone(),
             network: Arc::clone(&attachments.network),
-            watcher: PortWatcher::new(Arc::clone(entry.device.netns()?)),
+            watcher: PortWatcher::new(Arc::clone(settings.device().netns()?)),
             readiness: SocketReadiness::new(now, is_adopted),
             next_poll: now,
             published: None,

@@ -35,7 +35,20 @@ pub struct AttachmentStatus {
     pub subnet_gateways: Vec<IpAddr>,
     /// The next hops of the default routes. Empty in an internal network.
     pub gateways: Vec<IpAddr>,
-    /// The interface's MTU in bytes. Just after the node restarts, this can briefly be 0 and `gateways` empty.
+    /// The workload's own addresses on the host's gateway bridge, IPv4 first. The host, and an egress proxy on it,
+    /// see its connections come from these. Empty in an internal network. Another workload may get them as soon as
+    /// this one is detached.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gateway_addresses: Vec<IpAddr>,
+    /// The name of the host's end of the interface, which receives what the workload sends. Read its counters or
+    /// give it a qdisc to bill or limit the traffic within the network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_link: Option<String>,
+    /// The same for the traffic that leaves the swarm. The attachments of one namespace share this link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_gateway_link: Option<String>,
+    /// The interface's MTU in bytes. Just after the node restarts, this can briefly be 0, and the four fields
+    /// before it empty.
     pub mtu: u16,
     /// The DNS server that resolves the swarm's names.
     pub dns_server: IpAddr,

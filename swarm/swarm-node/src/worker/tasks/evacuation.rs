@@ -29,10 +29,12 @@ use swarm_state::{
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::Tasks;
+use swarm_state::worker::attachments::deadlines::RECONNECT_TIME;
+
 use crate::{
     clock,
     config::NodeConfig,
-    worker::{Worker, attachments, leader_requests::RECONNECT_TIME},
+    worker::{Worker, attachments},
 };
 
 /// The progress of the host's shutdown.

@@ -5,11 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use overlay_linux::{link::Netlink, netns::NetNs};
 use swarm_node::HostPort;
 use test_harness::wait_until;
 
-use super::{Container, ask, set};
+use super::{Container, ask, interface_indexes, set};
 use crate::{
     cluster::{Cluster, TIMEOUT},
     specs::internal_service,
@@ -111,15 +110,6 @@ fn only_file(cluster: &Cluster, dir: &str) -> PathBuf {
         .unwrap()
         .unwrap()
         .path()
-}
-
-/// An interface that is created again has a new index.
-fn interface_indexes(netns: &NetNs) -> Vec<(String, u32)> {
-    let interfaces = Netlink::open_in(netns).unwrap().interfaces().unwrap();
-    interfaces
-        .iter()
-        .map(|interface| (interface.name.to_string(), interface.index))
-        .collect()
 }
 
 fn truncate(file: &Path) {

@@ -1,5 +1,6 @@
 //! Workloads that the embedding program runs itself.
 
+mod changes;
 mod devices;
 mod failures;
 mod files;
@@ -169,6 +170,15 @@ impl Cluster {
                 .collect()
         })
     }
+}
+
+/// An interface that is created again has a new index.
+fn interface_indexes(netns: &NetNs) -> Vec<(String, u32)> {
+    let interfaces = Netlink::open_in(netns).unwrap().interfaces().unwrap();
+    interfaces
+        .iter()
+        .map(|interface| (interface.name.to_string(), interface.index))
+        .collect()
 }
 
 fn ask(from: &NetNs, to: SocketAddr) -> io::Result<String> {
