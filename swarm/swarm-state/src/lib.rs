@@ -71,7 +71,7 @@ pub mod worker;
 
 pub use assignment::{
     AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment, AssignmentChanges,
-    ListChanges, ListItem, Rollout, ServiceTask, assignment,
+    CowList, ListChanges, ListItem, Rollout, ServiceTask, assignment,
 };
 pub use attach_request::AttachRequest;
 pub use command::{

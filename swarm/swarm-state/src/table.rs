@@ -1,6 +1,6 @@
 //! Collections of objects with a secondary index.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Index;
 use std::sync::Arc;
 
@@ -43,6 +43,10 @@ pub(crate) enum Key {
     Slot(ServiceId, u64),
     /// The node of a task or attachment.
     Node(NodeId),
+    /// The node of an attachment, and its own network.
+    NodeIn(NodeId, NetworkId),
+    /// The attachments of this node whose names exceed [`AttachmentGrant::USUAL_NAMES_SIZE`].
+    LongNames(NodeId),
     /// Tasks that should run and have no node.
     Unassigned,
 }
@@ -73,6 +77,8 @@ pub struct Table<I, T> {
     affected: BTreeSet<Affected>,
     /// The number of changes.
     version: u64,
+    /// The object of each of the latest changes, oldest first.
+    recent: VecDeque<I>,
 }
 
 /// The ids of the objects that share a key. Most keys have only one, which then needs no allocation.
@@ -135,6 +141,22 @@ impl<I: Ord, T> Table<I, T> {
         self.version
     }
 
+    /// The ids of the objects that were added, changed or removed after `version`. Returns `None` if that
+    /// was too long ago.
+    pub(crate) fn changed_since(&self, version: u64) -> Option<impl Iterator<Item = &I>> {
+        let count = usize::try_from(self.version.checked_sub(version)?).ok()?;
+        Some(self.recent.range(self.recent.len().checked_sub(count)?..))
+    }
+
+    /// The number of objects with this key.
+    pub(crate) fn count(&self, key: &Key) -> usize {
+        match self.index.get(key) {
+            None => 0,
+            Some(Ids::One(_)) => 1,
+            Some(Ids::Several(ids)) => ids.len(),
+        }
+    }
+
     /// Returns the services and nodes affected since the last call.
     pub(crate) fn take_affected(&mut self) -> BTreeSet<Affected> {
         std::mem::take(&mut self.affected)
@@ -149,6 +171,7 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
             index: BTreeMap::new(),
             affected: BTreeSet::new(),
             version: 0,
+            recent: VecDeque::new(),
         }
     }
 
@@ -224,14 +247,14 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
     pub(crate) fn insert(&mut self, id: I, object: T) {
         self.remove(&id);
         self.add_keys(id, object.keys());
-        self.changed(object.affected());
+        self.changed(id, object.affected());
         self.objects.insert(id, Arc::new(object));
     }
 
     pub(crate) fn remove(&mut self, id: &I) -> Option<Arc<T>> {
         let object = self.objects.remove(id)?;
         self.remove_keys(*id, &object.keys());
-        self.changed(object.affected());
+        self.changed(*id, object.affected());
         Some(object)
     }
 
@@ -247,12 +270,9 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
 
         // The edit may have assigned a task to a node, so record what it affected both before and
         // after.
-        self.changed(affected_before);
-        self.changed(affected_after);
-        if keys_before != keys_after {
-            self.remove_keys(*id, &keys_before);
-            self.add_keys(*id, keys_after);
-        }
+        self.changed(*id, affected_before);
+        self.changed(*id, affected_after);
+        self.replace_keys(*id, &keys_before, &keys_after);
 
         Some(result)
     }
@@ -261,7 +281,7 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
     /// leave the object's keys alone.
     pub(crate) fn get_mut(&mut self, id: &I) -> Option<&mut T> {
         let affected = self.get(id)?.affected();
-        self.changed(affected);
+        self.changed(*id, affected);
         self.objects.get_mut(id).map(Arc::make_mut)
     }
 
@@ -270,14 +290,41 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
         self.affected
             .extend(self.objects.values().map(|object| object.affected()));
         self.version += 1;
+        self.recent.clear();
         self.objects.values_mut().map(Arc::make_mut)
     }
 
-    fn changed(&mut self, affected: Affected) {
+    fn changed(&mut self, id: I, affected: Affected) {
         self.version += 1;
+        if self.recent.len() == MAX_RECENT {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(id);
+
         if affected != Affected::default() {
             self.affected.insert(affected);
         }
+    }
+
+    /// Skips the keys that both lists begin or end with, because a node has one for each of its networks.
+    fn replace_keys(&mut self, id: I, before: &[Key], after: &[Key]) {
+        let (mut lost, mut gained) = (before, after);
+        while let ([a, rest_a @ ..], [b, rest_b @ ..]) = (lost, gained)
+            && a == b
+        {
+            (lost, gained) = (rest_a, rest_b);
+        }
+        while let ([rest_a @ .., a], [rest_b @ .., b]) = (lost, gained)
+            && a == b
+        {
+            (lost, gained) = (rest_a, rest_b);
+        }
+
+        // A list may have a key twice.
+        let mut lost = lost.to_vec();
+        lost.retain(|key| !after.contains(key));
+        self.remove_keys(id, &lost);
+        self.add_keys(id, gained.to_vec());
     }
 
     fn add_keys(&mut self, id: I, keys: Vec<Key>) {
@@ -481,7 +528,13 @@ impl Indexed for Task {
 
 impl Indexed for AttachmentGrant {
     fn keys(&self) -> Vec<Key> {
-        let mut keys = vec![Key::Node(self.node_id)];
+        let mut keys = vec![
+            Key::Node(self.node_id),
+            Key::NodeIn(self.node_id, self.interface.network_id),
+        ];
+        if Self::size_of_names(&self.requested_names) > Self::USUAL_NAMES_SIZE {
+            keys.push(Key::LongNames(self.node_id));
+        }
         keys.extend(
             self.networks()
                 .map(|interface| Key::Network(interface.network_id)),
@@ -505,3 +558,6 @@ impl Indexed for Config {
         vec![Key::Name(self.spec.name.clone())]
     }
 }
+
+/// How many changes of a table [`Table::changed_since`] can look back.
+const MAX_RECENT: usize = 2048;

@@ -80,7 +80,10 @@ fn encrypted_networks_have_the_option_encrypted_and_no_keys() {
     let service = ServiceView::new(world.state.service(service).unwrap());
     let cluster = swarm_settings(world.state.cluster().unwrap());
     let assigned = assignment(&world.state, world.nodes[0]).unwrap().networks;
-    let assigned: Vec<NetworkView> = assigned.iter().map(NetworkView::assigned).collect();
+    let assigned: Vec<NetworkView> = assigned
+        .iter()
+        .map(|network| NetworkView::assigned(network))
+        .collect();
     let all = json!([view, service, cluster, assigned]).to_string();
     for shown in [all, format!("{view:?} {assigned:?}")] {
         let shown = shown.to_lowercase();

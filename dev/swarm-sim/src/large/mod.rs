@@ -293,7 +293,7 @@ impl Default for LargeSwarm {
 fn encode(update: &AssignmentUpdate) -> (Vec<u8>, &[AssignedTask]) {
     let (json, tasks) = match update {
         AssignmentUpdate::Complete(assignment) => {
-            (serde_json::to_vec(assignment), &assignment.tasks)
+            (serde_json::to_vec(assignment), &*assignment.tasks)
         }
         AssignmentUpdate::Changes(changes) => (serde_json::to_vec(changes), &changes.tasks.changed),
     };

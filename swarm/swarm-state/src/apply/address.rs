@@ -277,15 +277,12 @@ impl State {
         for task in self.tasks_on(node).filter(|task| !task.has_ended()) {
             used.extend(task.networks.iter().map(|attachment| attachment.network_id));
         }
-        for attachment in self.grants(&Key::Node(node)) {
-            used.insert(attachment.interface.network_id);
-        }
 
         let unused: Vec<NetworkId> = known
             .attachments
             .keys()
             .copied()
-            .filter(|network| !used.contains(network))
+            .filter(|network| !used.contains(network) && !self.has_grants_in(node, *network))
             .collect();
         for network in &unused {
             // Release first: the detachment records the sequence number of this release.

@@ -226,7 +226,7 @@ impl State {
             let text = format!("the id {id} is in use");
             return Err(RequestError::new(RequestErrorKind::AlreadyExists, text));
         }
-        if self.grants(&Key::Node(node)).count() >= MAX_ATTACHMENTS_PER_NODE {
+        if self.count_grants(&Key::Node(node)) >= MAX_ATTACHMENTS_PER_NODE {
             let text = format!("the node has {MAX_ATTACHMENTS_PER_NODE} attachments, the limit");
             return Err(RequestError::new(RequestErrorKind::ResourceExhausted, text));
         }
@@ -239,14 +239,23 @@ impl State {
         node: NodeId,
         request: &AttachRequest,
     ) -> Result<(), RequestError> {
+        // An upper bound usually settles it, without a look at each of the node's attachments.
+        let long_names = self
+            .grants(&Key::LongNames(node))
+            .flat_map(|grant| &grant.requested_names);
+        let upper_bound = self.count_grants(&Key::Node(node)) * AttachmentGrant::USUAL_NAMES_SIZE
+            + AttachmentGrant::size_of_names(long_names.chain(request.names()));
+        if upper_bound <= MAX_NAMES_SIZE_PER_NODE {
+            return Ok(());
+        }
+
         let kept_names = self
             .grants(&Key::Node(node))
             .filter(|grant| grant.id != request.id && Some(grant.id) != request.replaces)
             .flat_map(|grant| &grant.requested_names);
         let names = kept_names.chain(request.names());
 
-        let size: usize = names.map(|name| name.len() + NAME_OVERHEAD).sum();
-        if size > MAX_NAMES_SIZE_PER_NODE {
+        if AttachmentGrant::size_of_names(names) > MAX_NAMES_SIZE_PER_NODE {
             let text = "the names and aliases of the node's attachments exceed 2 MiB, the limit";
             return Err(RequestError::new(RequestErrorKind::ResourceExhausted, text));
         }
@@ -486,7 +495,5 @@ const MAX_ATTACHMENTS_PER_NODE: usize = 4096;
 /// Each name is stored twice, and sent to all nodes of its network. This is enough for seven names of 40 bytes on
 /// each of the node's attachments, or for 500 proxies with 64 aliases.
 const MAX_NAMES_SIZE_PER_NODE: usize = 2 << 20;
-/// About what a string takes besides its text, so that short names count too.
-const NAME_OVERHEAD: usize = 32;
 /// Four separate ranges of host ports for each of the node's attachments.
 const MAX_PORT_RANGES_PER_NODE: usize = 4 * MAX_ATTACHMENTS_PER_NODE;

@@ -44,6 +44,7 @@ pub(crate) use address::{
     network_key, node_key, node_owner, task_and_node_requests, task_owner, task_requests, vip_owner,
 };
 pub(crate) use ports::DYNAMIC_PORTS;
+pub(crate) use reservation::GrantsVersion;
 
 impl State {
     /// Applies the entry `index` of the log.
@@ -81,6 +82,7 @@ impl State {
 
         let mut changes = Vec::new();
         let release_seq_before = self.ipam.release_seq();
+        let grants_before = self.grants_version();
         let mut random = command.random.iter();
         let result = self.dispatch(&mut changes, command, &mut random);
         changes.append(&mut self.growths);
@@ -95,7 +97,7 @@ impl State {
         }
 
         // These two depend on the allocator as a whole, so they run after every successful command.
-        self.recall_where_addresses_are_scarce();
+        self.recall_where_addresses_are_scarce(&command.operation, grants_before);
         self.update_release_acks(&command.operation, release_seq_before);
 
         // The next plan and the next assignments examine only what this command has changed.

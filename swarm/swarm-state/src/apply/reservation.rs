@@ -3,6 +3,7 @@
 //! A node may be using a reservation without the managers knowing, so they can only ask for it back. It
 //! is freed when the node releases it, or when the node or the network is removed.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -12,19 +13,23 @@ use super::address::{network_attachment, network_key, request, task_owner};
 use crate::object::{AttachmentGrant, AttachmentReport, Meta, Node, Reservation, Service};
 use crate::table::Key;
 use crate::{
-    AttachRequest, Change, NetworkId, NodeId, ObjectKind, ReplyValue, RequestError,
-    RequestErrorKind, State, TaskId,
+    AttachRequest, Change, ClusterVersion, NetworkId, NodeId, ObjectKind, Operation, ReplyValue,
+    RequestError, RequestErrorKind, State, TaskId,
 };
+
+/// Marks the attachments and reservations of one moment. See [`State::grants_changed_since`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GrantsVersion {
+    attachments: u64,
+    reservations: u64,
+}
 
 impl State {
     /// Whether the node would get another spare in this network.
     pub fn has_room_for_spare(&self, node: NodeId, network: NetworkId) -> bool {
-        let grants = self.grants(&Key::Node(node));
-        let own: Vec<_> = grants
-            .filter(|grant| grant.interface.network_id == network)
-            .collect();
-        let spares = own
-            .iter()
+        let spares = self
+            .reservations
+            .find(&Key::NodeIn(node, network))
             .filter(|grant| grant.reservation == Some(Reservation::Spare));
 
         // Short-lived workloads leave dormant grants behind until the network is nearly full. Those
@@ -37,7 +42,7 @@ impl State {
         let room = recallable.count().saturating_sub(PROTECTED_DORMANT);
 
         // A node must not enter a network, and get its keys, just by asking for spares.
-        !own.is_empty()
+        self.has_grants_in(node, network)
             && self
                 .network(network)
                 .is_some_and(|network| network.spec.attachable)
@@ -52,6 +57,36 @@ impl State {
     ) -> impl Iterator<Item = &'a Arc<AttachmentGrant>> + use<'a> {
         let attachments = self.attachments.find_shared(key);
         attachments.chain(self.reservations.find_shared(key))
+    }
+
+    pub(super) fn count_grants(&self, key: &Key) -> usize {
+        self.attachments.count(key) + self.reservations.count(key)
+    }
+
+    /// Whether this is the own network of one of the node's attachments or reservations.
+    pub(crate) fn has_grants_in(&self, node: NodeId, network: NetworkId) -> bool {
+        self.count_grants(&Key::NodeIn(node, network)) > 0
+    }
+
+    /// The attachment or reservation with this id.
+    pub(crate) fn grant(&self, id: TaskId) -> Option<Arc<AttachmentGrant>> {
+        let attachment = self.attachments.share(&id);
+        attachment.or_else(|| self.reservations.share(&id))
+    }
+
+    pub(crate) const fn grants_version(&self) -> GrantsVersion {
+        GrantsVersion {
+            attachments: self.attachments.version(),
+            reservations: self.reservations.version(),
+        }
+    }
+
+    /// The attachments and reservations that were added, changed or removed since then. Returns `None` if
+    /// any of them may have been.
+    pub(crate) fn grants_changed_since(&self, version: GrantsVersion) -> Option<BTreeSet<TaskId>> {
+        let attachments = self.attachments.changed_since(version.attachments)?;
+        let reservations = self.reservations.changed_since(version.reservations)?;
+        Some(attachments.chain(reservations).copied().collect())
     }
 
     pub(super) fn reservation_of(&self, node: NodeId, id: TaskId) -> Option<&AttachmentGrant> {
@@ -322,13 +357,21 @@ impl State {
 
     /// Recalls the oldest reservations of networks that are running out of addresses, so that tasks
     /// and new attachments rarely have to wait for one.
-    pub(super) fn recall_where_addresses_are_scarce(&mut self) {
+    pub(super) fn recall_where_addresses_are_scarce(
+        &mut self,
+        operation: &Operation,
+        before: GrantsVersion,
+    ) {
         if self.reservations.is_empty() {
             return;
         }
 
+        let networks = self
+            .networks_drawn_on(operation, before)
+            .unwrap_or_else(|| self.networks.keys().copied().collect());
+
         let mut recalled = Vec::new();
-        for network in self.networks.keys() {
+        for network in &networks {
             let mut reservations = self.reservations.find(&Key::Network(*network)).peekable();
             if reservations.peek().is_none() {
                 continue;
@@ -360,8 +403,37 @@ impl State {
         }
     }
 
+    /// The networks in which an operation may have taken addresses or added reservations. Returns `None` if that
+    /// could be any.
+    fn networks_drawn_on(
+        &self,
+        operation: &Operation,
+        before: GrantsVersion,
+    ) -> Option<BTreeSet<NetworkId>> {
+        let allocates_only_for_grants = matches!(
+            operation,
+            Operation::UpdateAttachments { .. }
+                | Operation::Reserve { .. }
+                | Operation::ReportAttachments { .. }
+                | Operation::CreateNetwork { .. }
+                | Operation::RemoveNetwork { .. }
+                | Operation::AckAddresses { .. }
+        );
+        if !allocates_only_for_grants || !self.has_reached(ClusterVersion::V0_4) {
+            return None;
+        }
+
+        let mut networks = BTreeSet::new();
+        for id in self.grants_changed_since(before)? {
+            if let Some(grant) = self.grant(id) {
+                networks.extend(grant.networks().map(|interface| interface.network_id));
+            }
+        }
+        Some(networks)
+    }
+
     fn recall(&mut self, id: TaskId) {
-        // `get_mut` counts as a change of the table, which makes the leader compare all assignments, so avoid
+        // `get_mut` counts as a change of the table, which every session of the leader has to examine, so avoid
         // it if the reservation has been recalled already.
         let before = self
             .reservations

@@ -1,8 +1,9 @@
 //! Builds a complete assignment from the state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::CowList;
 use super::nodes::nodes;
 use super::shared::SharedParts;
 use super::tasks::{configs, secrets, tasks};
@@ -16,7 +17,7 @@ use crate::{NetworkId, NodeId, ServiceId, State};
 /// The assignment of a node; `None` if the node does not exist.
 pub fn assignment(state: &State, node: NodeId) -> Option<Assignment> {
     let mut assignment = without_nodes(state, node, &mut SharedParts::default())?;
-    assignment.nodes = nodes(state);
+    assignment.nodes = nodes(state).into();
     Some(assignment)
 }
 
@@ -27,22 +28,23 @@ pub(super) fn without_nodes(
 ) -> Option<Assignment> {
     let mut assignment = settings(state, node)?;
     set_releases(&mut assignment, state);
-    assignment.tasks = tasks(state, node);
+    assignment.addresses = state.node(node)?.attachments.clone();
+    assignment.tasks = tasks(state, node).into();
 
     // A node gets only the networks, keys and secrets that its own tasks and attachments need.
     let networks = network_ids(state, &assignment);
     assignment.networks = assigned_networks(state, &networks);
     assignment.services = services(state, &networks, shared);
     assignment.attachments = attachments(state, &networks);
-    assignment.secrets = secrets(state, &assignment.tasks);
-    assignment.configs = configs(state, &assignment.tasks);
+    assignment.secrets = secrets(state, &assignment.tasks).into();
+    assignment.configs = configs(state, &assignment.tasks).into();
 
     let nodes = shared.nodes(state);
     assignment.managers.clone_from(&nodes.managers);
     Some(assignment)
 }
 
-/// Builds the assignment's scalar fields. The lists are left empty for the caller to fill in.
+/// Builds the assignment's scalar fields. The lists and addresses are left empty for the caller to fill in.
 pub(super) fn settings(state: &State, node: NodeId) -> Option<Assignment> {
     let cluster = state.cluster()?;
     let target = state.node(node)?;
@@ -54,15 +56,15 @@ pub(super) fn settings(state: &State, node: NodeId) -> Option<Assignment> {
         desired_role: target.spec.role,
         role: target.role,
         availability: target.spec.availability,
-        addresses: target.attachments.clone(),
-        tasks: Vec::new(),
+        addresses: BTreeMap::new(),
+        tasks: CowList::default(),
         attachments: Vec::new(),
         networks: Vec::new(),
         services: Vec::new(),
-        secrets: Vec::new(),
-        configs: Vec::new(),
+        secrets: CowList::default(),
+        configs: CowList::default(),
         managers: Vec::new(),
-        nodes: Vec::new(),
+        nodes: CowList::default(),
         trust_root: cluster.root_ca.certificate.clone(),
         certificate_issuer: cluster.root_ca.issuer().certificate.clone(),
         gossip_keys: cluster.gossip_keys.clone(),
@@ -88,23 +90,23 @@ pub(super) fn set_releases(assignment: &mut Assignment, state: &State) {
 
 /// The networks of the node: the ingress network, and those of its tasks and attachments.
 pub(super) fn network_ids(state: &State, assignment: &Assignment) -> BTreeSet<NetworkId> {
-    let mut ids = BTreeSet::new();
+    let mut ids = networks_of_tasks(assignment);
     if let Some(ingress) = state.ingress() {
         ids.insert(ingress.id);
-    }
-    for assigned in &assignment.tasks {
-        ids.extend(
-            assigned
-                .task
-                .networks
-                .iter()
-                .map(|attachment| attachment.network_id),
-        );
     }
     for attachment in state.grants(&Key::Node(assignment.node)) {
         ids.insert(attachment.interface.network_id);
     }
     ids
+}
+
+pub(super) fn networks_of_tasks(assignment: &Assignment) -> BTreeSet<NetworkId> {
+    assignment
+        .tasks
+        .iter()
+        .flat_map(|assigned| &assigned.task.networks)
+        .map(|attachment| attachment.network_id)
+        .collect()
 }
 
 pub(super) fn attachments(
@@ -122,10 +124,7 @@ pub(super) fn attachments(
     attachments
 }
 
-pub(super) fn assigned_networks(
-    state: &State,
-    networks: &BTreeSet<NetworkId>,
-) -> Vec<AssignedNetwork> {
+fn assigned_networks(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<Arc<AssignedNetwork>> {
     networks
         .iter()
         .filter_map(|id| state.network(*id))
@@ -133,8 +132,8 @@ pub(super) fn assigned_networks(
         .collect()
 }
 
-fn assigned_network(network: &Network) -> AssignedNetwork {
-    AssignedNetwork {
+pub(super) fn assigned_network(network: &Network) -> Arc<AssignedNetwork> {
+    Arc::new(AssignedNetwork {
         id: network.id,
         name: network.spec.name.clone(),
         created_at: network.meta.created_date(),
@@ -147,7 +146,7 @@ fn assigned_network(network: &Network) -> AssignedNetwork {
         attachable: network.spec.attachable,
         data_plane: network.data_plane,
         keyring: network.keys.as_ref().map(|keys| keys.keyring.clone()),
-    }
+    })
 }
 
 pub(super) fn services(
@@ -155,22 +154,27 @@ pub(super) fn services(
     networks: &BTreeSet<NetworkId>,
     shared: &mut SharedParts,
 ) -> Vec<Arc<AssignedService>> {
-    let keys = networks
-        .iter()
-        .map(|network| Key::Network(*network))
-        .chain([Key::Published]);
-    let mut ids: BTreeSet<ServiceId> = keys
-        .flat_map(|key| state.services.find(&key))
-        .map(|service| service.id)
-        .collect();
-
-    // Tasks stay in a network for a while after their service has left it or has been removed.
-    for network in networks {
-        let key = Key::Network(*network);
-        ids.extend(state.tasks.find(&key).map(|task| task.service_id));
-    }
+    let mut ids = services_in(state, networks);
+    ids.extend(
+        state
+            .services
+            .find(&Key::Published)
+            .map(|service| service.id),
+    );
 
     ids.into_iter()
         .filter_map(|id| shared.service(state, id, networks))
         .collect()
+}
+
+pub(super) fn services_in(state: &State, networks: &BTreeSet<NetworkId>) -> BTreeSet<ServiceId> {
+    let mut ids = BTreeSet::new();
+    for network in networks {
+        let key = Key::Network(*network);
+        ids.extend(state.services.find(&key).map(|service| service.id));
+
+        // Tasks stay in a network for a while after their service has left it or has been removed.
+        ids.extend(state.tasks.find(&key).map(|task| task.service_id));
+    }
+    ids
 }

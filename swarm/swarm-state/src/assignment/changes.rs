@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::CowList;
 use super::types::{AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment};
 use crate::object::{AttachmentGrant, Config, Secret};
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
@@ -17,6 +19,10 @@ pub struct AssignmentChanges {
     /// All other fields, if any of them has changed. The lists below are left empty in here.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<Box<Assignment>>,
+    /// Changes of [`Assignment::addresses`], where `None` means that the node has left the network. Without
+    /// this field, `settings` has all addresses, as version 0.3 expects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub addresses: Option<BTreeMap<NetworkId, Option<Vec<IpNet>>>>,
     /// Changes of [`Assignment::tasks`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
     pub tasks: ListChanges<TaskId, AssignedTask>,
@@ -25,7 +31,7 @@ pub struct AssignmentChanges {
     pub attachments: ListChanges<TaskId, Arc<AttachmentGrant>>,
     /// Changes of [`Assignment::networks`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
-    pub networks: ListChanges<NetworkId, AssignedNetwork>,
+    pub networks: ListChanges<NetworkId, Arc<AssignedNetwork>>,
     /// Changes of [`Assignment::services`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
     pub services: ListChanges<ServiceId, Arc<AssignedService>>,
@@ -63,21 +69,54 @@ impl AssignmentChanges {
 }
 
 impl Assignment {
+    /// Returns what has changed since `former`, apart from the pending releases. The items that both share are
+    /// compared by address only.
+    pub fn changes_since(&self, former: &Self) -> AssignmentChanges {
+        let settings = (!self.has_same_settings(former)).then(|| {
+            let mut settings = self.clone();
+            settings.clear_lists();
+            Box::new(settings)
+        });
+
+        let addresses = address_changes(&former.addresses, &self.addresses);
+        AssignmentChanges {
+            addresses: (settings.is_some() || !addresses.is_empty()).then_some(addresses),
+            settings,
+            tasks: ListChanges::between(&former.tasks, &self.tasks),
+            attachments: ListChanges::between(&former.attachments, &self.attachments),
+            networks: ListChanges::between(&former.networks, &self.networks),
+            services: ListChanges::between(&former.services, &self.services),
+            secrets: ListChanges::between(&former.secrets, &self.secrets),
+            configs: ListChanges::between(&former.configs, &self.configs),
+            nodes: ListChanges::between(&former.nodes, &self.nodes),
+        }
+    }
+
     /// Applies changes that were computed for this assignment.
     pub fn update(&mut self, changes: AssignmentChanges) {
         // The new settings come with empty lists, so carry ours over.
         if let Some(settings) = changes.settings {
             let mut before = std::mem::replace(self, *settings);
             self.take_lists(&mut before);
+            if changes.addresses.is_some() {
+                self.addresses = before.addresses;
+            }
         }
 
-        changes.tasks.apply(&mut self.tasks);
+        for (network, addresses) in changes.addresses.into_iter().flatten() {
+            match addresses {
+                Some(addresses) => self.addresses.insert(network, addresses),
+                None => self.addresses.remove(&network),
+            };
+        }
+
+        changes.tasks.apply_shared(&mut self.tasks);
         changes.attachments.apply(&mut self.attachments);
         changes.networks.apply(&mut self.networks);
         changes.services.apply(&mut self.services);
-        changes.secrets.apply(&mut self.secrets);
-        changes.configs.apply(&mut self.configs);
-        changes.nodes.apply(&mut self.nodes);
+        changes.secrets.apply_shared(&mut self.secrets);
+        changes.configs.apply_shared(&mut self.configs);
+        changes.nodes.apply_shared(&mut self.nodes);
     }
 
     /// Moves the lists of [`AssignmentChanges`] from another assignment into this one.
@@ -90,6 +129,36 @@ impl Assignment {
         self.configs = std::mem::take(&mut from.configs);
         self.nodes = std::mem::take(&mut from.nodes);
     }
+
+    fn clear_lists(&mut self) {
+        self.addresses.clear();
+        self.tasks = CowList::default();
+        self.attachments.clear();
+        self.networks.clear();
+        self.services.clear();
+        self.secrets = CowList::default();
+        self.configs = CowList::default();
+        self.nodes = CowList::default();
+    }
+}
+
+/// The value for [`AssignmentChanges::addresses`].
+pub(super) fn address_changes(
+    former: &BTreeMap<NetworkId, Vec<IpNet>>,
+    next: &BTreeMap<NetworkId, Vec<IpNet>>,
+) -> BTreeMap<NetworkId, Option<Vec<IpNet>>> {
+    let mut changes = BTreeMap::new();
+    let mut former = former.iter().peekable();
+    for (network, addresses) in next {
+        while let Some((left, _)) = former.next_if(|(old, _)| *old < network) {
+            changes.insert(*left, None);
+        }
+        if former.next_if(|(old, _)| *old == network) != Some((network, addresses)) {
+            changes.insert(*network, Some(addresses.clone()));
+        }
+    }
+    changes.extend(former.map(|(left, _)| (*left, None)));
+    changes
 }
 
 impl<I: Copy + Ord, T: ListItem<I> + Clone + PartialEq> ListChanges<I, T> {
@@ -100,10 +169,19 @@ impl<I: Copy + Ord, T: ListItem<I> + Clone + PartialEq> ListChanges<I, T> {
 
     /// The difference between two lists.
     pub fn between(former: &[T], next: &[T]) -> Self {
-        // Both lists are sorted by id, so one pass over them finds all differences.
         let mut changes = Self::default();
+        if std::ptr::eq(former, next) {
+            return changes;
+        }
+
+        // Both lists are sorted by id, so one pass over them finds all differences.
         let mut former = former.iter().peekable();
         for item in next {
+            // Items that share an `Arc` are equal without being read, whereas their ids would be cache misses.
+            if former.next_if_eq(&item).is_some() {
+                continue;
+            }
+
             while let Some(removed) = former.next_if(|old| old.id() < item.id()) {
                 changes.removed.push(removed.id());
             }
@@ -115,21 +193,60 @@ impl<I: Copy + Ord, T: ListItem<I> + Clone + PartialEq> ListChanges<I, T> {
         changes
     }
 
-    /// Adds the difference between one item of a list and its next value.
-    pub(super) fn compare_item(&mut self, list: &[T], id: I, next: Option<T>) {
-        let present = Self::position(list, id).and_then(|at| list.get(at));
-        if present == next.as_ref() {
-            return;
+    /// The ids of the removed, new and changed items.
+    pub fn ids(&self) -> impl Iterator<Item = I> {
+        let changed = self.changed.iter().map(T::id);
+        self.removed.iter().copied().chain(changed)
+    }
+
+    /// Gives the items with these ids their `next` values, and returns the difference.
+    pub(super) fn refresh(
+        list: &mut Vec<T>,
+        ids: BTreeSet<I>,
+        mut next: impl FnMut(I) -> Option<T>,
+    ) -> Self {
+        let mut changes = Self::default();
+        for id in ids {
+            let present = Self::position(list, id).and_then(|at| list.get(at));
+            match next(id) {
+                next if present == next.as_ref() => {}
+                Some(item) => changes.changed.push(item),
+                None => changes.removed.push(id),
+            }
         }
 
-        match next {
-            Some(item) => self.changed.push(item),
-            None => self.removed.push(id),
-        }
+        changes.clone().apply(list);
+        changes
     }
 
     /// Updates the list for which these changes were computed.
     pub fn apply(self, list: &mut Vec<T>) {
+        if self.removed.len() + self.changed.len() > MAX_SINGLE_EDITS {
+            return self.apply_in_bulk(list);
+        }
+
+        for id in self.removed {
+            if let Some(at) = Self::position(list, id) {
+                list.remove(at);
+            }
+        }
+        for item in self.changed {
+            let (Ok(at) | Err(at)) = list.binary_search_by_key(&item.id(), T::id);
+            match list.get_mut(at) {
+                Some(present) if present.id() == item.id() => *present = item,
+                Some(_) | None => list.insert(at, item),
+            }
+        }
+    }
+
+    /// Like [`apply`](Self::apply), but leaves the list shared if nothing has changed.
+    fn apply_shared(self, list: &mut CowList<T>) {
+        if !self.is_empty() {
+            self.apply(list);
+        }
+    }
+
+    fn apply_in_bulk(self, list: &mut Vec<T>) {
         if !self.removed.is_empty() {
             let removed: BTreeSet<I> = self.removed.into_iter().collect();
             list.retain(|item| !removed.contains(&item.id()));
@@ -172,6 +289,9 @@ impl<I, T> Default for ListChanges<I, T> {
     }
 }
 
+/// Each single edit moves the rest of a list, so beyond this number it is faster to sort the list again.
+const MAX_SINGLE_EDITS: usize = 16;
+
 macro_rules! items {
     ($($item:ty: $id:ty = $($field:ident).+;)*) => {$(
         impl ListItem<$id> for $item {
@@ -185,7 +305,7 @@ macro_rules! items {
 items! {
     AssignedTask: TaskId = task.id;
     Arc<AttachmentGrant>: TaskId = id;
-    AssignedNetwork: NetworkId = id;
+    Arc<AssignedNetwork>: NetworkId = id;
     Arc<AssignedService>: ServiceId = id;
     Secret: SecretId = id;
     Config: ConfigId = id;

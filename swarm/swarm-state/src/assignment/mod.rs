@@ -2,6 +2,7 @@
 
 mod build;
 mod changes;
+mod cow_list;
 mod nodes;
 mod sent;
 mod services;
@@ -11,6 +12,7 @@ mod types;
 
 pub use build::assignment;
 pub use changes::{AssignmentChanges, ListChanges, ListItem};
+pub use cow_list::CowList;
 pub(crate) use sent::SentAssignment;
 pub(crate) use shared::SharedParts;
 pub use types::{

@@ -4,14 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::build::{
-    assigned_networks, attachments, network_ids, services, set_releases, settings, without_nodes,
+    assigned_network, attachments, network_ids, networks_of_tasks, services, services_in,
+    set_releases, settings, without_nodes,
 };
-use super::changes::{AssignmentChanges, ListChanges};
+use super::changes::{AssignmentChanges, ListChanges, address_changes};
 use super::shared::SharedParts;
 use super::tasks::{configs, secrets, tasks};
 use super::types::Assignment;
-use crate::table::Affected;
-use crate::{AssignedNode, AssignedService, NetworkId, NodeId, ServiceId, State};
+use crate::apply::GrantsVersion;
+use crate::object::AttachmentGrant;
+use crate::table::{Affected, Key};
+use crate::{
+    AssignedNetwork, AssignedNode, AssignedService, ClusterVersion, NetworkId, NodeId, ServiceId,
+    State, TaskId,
+};
 
 /// The assignment that a worker currently has. The cost of updating it is proportional to what has
 /// changed in the state.
@@ -20,6 +26,10 @@ pub(crate) struct SentAssignment {
     /// Everything except the node list, which sessions share.
     assignment: Assignment,
     nodes: Arc<[AssignedNode]>,
+    /// The networks of the node.
+    networks: BTreeSet<NetworkId>,
+    /// Those of them that its tasks use.
+    task_networks: BTreeSet<NetworkId>,
     /// The last log entry that the assignment reflects.
     index: u64,
     /// The last log entry that its released addresses reflect.
@@ -29,19 +39,28 @@ pub(crate) struct SentAssignment {
 
 /// The versions of the tables whose changes [`RecentChanges`](crate::recent_changes::RecentChanges)
 /// does not contain.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug)]
 struct Versions {
     networks: u64,
-    attachments: u64,
+    grants: GrantsVersion,
     secrets: u64,
     configs: u64,
+}
+
+/// The networks and grants that may differ between the assignment and the state.
+struct Candidates {
+    networks: BTreeSet<NetworkId>,
+    grants: BTreeSet<TaskId>,
 }
 
 impl SentAssignment {
     /// The first assignment of a session; `None` if the node does not exist.
     pub(crate) fn new(state: &State, node: NodeId, shared: &mut SharedParts) -> Option<Self> {
+        let assignment = without_nodes(state, node, shared)?;
         Some(Self {
-            assignment: without_nodes(state, node, shared)?,
+            networks: network_ids(state, &assignment),
+            task_networks: networks_of_tasks(&assignment),
+            assignment,
             nodes: Arc::clone(&shared.nodes(state).all),
             index: state.index,
             versions: Versions::of(state),
@@ -51,7 +70,7 @@ impl SentAssignment {
 
     pub(crate) fn to_assignment(&self) -> Assignment {
         Assignment {
-            nodes: self.nodes.to_vec(),
+            nodes: self.nodes.to_vec().into(),
             ..self.assignment.clone()
         }
     }
@@ -86,12 +105,9 @@ impl SentAssignment {
 
         let mut changes = AssignmentChanges::default();
         let next_settings = self.next_settings(state, shared, with_releases)?;
-        changes.settings = self.replace_settings(next_settings);
+        self.replace_settings(state, next_settings, &mut changes)?;
 
         let current = &mut self.assignment;
-
-        let networks_before: BTreeSet<NetworkId> =
-            current.networks.iter().map(|network| network.id).collect();
         let own_tasks_changed = affected
             .as_ref()
             .is_none_or(|affected| concerns_tasks(current, affected));
@@ -108,25 +124,33 @@ impl SentAssignment {
             changes.configs =
                 ListChanges::replace(&mut current.configs, configs(state, &current.tasks));
         }
-        let networks = network_ids(state, current);
-        if networks != networks_before || before.networks != versions.networks {
-            changes.networks =
-                ListChanges::replace(&mut current.networks, assigned_networks(state, &networks));
+
+        let recent = affected.as_ref().and_then(|_| before.candidates(state));
+        let mut candidates = recent.unwrap_or_else(|| self.all_candidates(state));
+        if !changes.tasks.is_empty() {
+            let next = networks_of_tasks(&self.assignment);
+            candidates.networks.extend(&self.task_networks ^ &next);
+            self.task_networks = next;
+        }
+        self.add_networks_of_own_grants(state, &mut candidates);
+
+        // A node sees grants and services only within its own networks, so those of a network that it has
+        // entered or left change too.
+        let crossed = self.update_membership(state, &candidates.networks);
+        for network in &crossed {
+            let grants = state.grants(&Key::Network(*network));
+            candidates.grants.extend(grants.map(|grant| grant.id));
         }
 
-        if networks != networks_before || before.attachments != versions.attachments {
-            changes.attachments =
-                ListChanges::replace(&mut current.attachments, attachments(state, &networks));
-        }
-
-        // A node sees each service only within its own networks, so if those change, any service can.
-        changes.services = match affected {
-            Some(affected) if networks == networks_before => {
-                self.update_services(state, shared, &affected, &networks)
-            }
-            Some(_) | None => {
-                ListChanges::replace(&mut current.services, services(state, &networks, shared))
-            }
+        changes.networks = self.update_networks(state, candidates.networks);
+        changes.attachments = self.update_grants(state, candidates.grants);
+        changes.services = if let Some(affected) = affected {
+            let mut ids = services_in(state, &crossed);
+            ids.extend(affected.iter().filter_map(|affected| affected.service));
+            self.update_services(state, shared, ids)
+        } else {
+            let next = services(state, &self.networks, shared);
+            ListChanges::replace(&mut self.assignment.services, next)
         };
 
         Some(changes)
@@ -171,40 +195,121 @@ impl SentAssignment {
         Some(next)
     }
 
-    /// Replaces everything except the lists. Returns the settings if they have changed.
-    fn replace_settings(&mut self, next: Assignment) -> Option<Box<Assignment>> {
+    /// Replaces everything except the lists, and adds the difference to `changes`. Returns `None` if the
+    /// node no longer exists.
+    fn replace_settings(
+        &mut self,
+        state: &State,
+        mut next: Assignment,
+        changes: &mut AssignmentChanges,
+    ) -> Option<()> {
+        let addresses = &state.node(next.node)?.attachments;
+        let changed_addresses = address_changes(&self.assignment.addresses, addresses);
+        let has_new_addresses = !changed_addresses.is_empty();
+
         let mut previous = std::mem::replace(&mut self.assignment, next.clone());
         self.assignment.take_lists(&mut previous);
+        self.assignment.addresses = std::mem::take(&mut previous.addresses);
+        if has_new_addresses {
+            self.assignment.addresses.clone_from(addresses);
+        }
 
         // Neither side has its lists at this point, so this compares only the settings.
-        if previous == next {
-            None
+        let has_new_settings = previous != next;
+        if !has_new_settings && !has_new_addresses {
+            return Some(());
+        }
+
+        if state.has_reached(ClusterVersion::V0_4) {
+            changes.addresses = Some(changed_addresses);
+            changes.settings = has_new_settings.then(|| Box::new(next));
         } else {
-            Some(Box::new(next))
+            next.addresses.clone_from(addresses);
+            changes.settings = Some(Box::new(next));
+        }
+        Some(())
+    }
+
+    /// Everything that the node has, or should have.
+    fn all_candidates(&self, state: &State) -> Candidates {
+        let networks = network_ids(state, &self.assignment);
+        let next = attachments(state, &networks);
+        let grants = self.assignment.attachments.iter().chain(&next);
+        Candidates {
+            grants: grants.map(|grant| grant.id).collect(),
+            networks: &networks | &self.networks,
         }
     }
 
-    /// Updates only the affected services, and returns their changes.
+    /// A node enters a network with its first grant there, and leaves it with its last one.
+    fn add_networks_of_own_grants(&self, state: &State, candidates: &mut Candidates) {
+        for id in &candidates.grants {
+            let former = self.assignment.attachment(*id).cloned();
+            for grant in former.into_iter().chain(state.grant(*id)) {
+                if grant.node_id == self.assignment.node {
+                    candidates.networks.insert(grant.interface.network_id);
+                }
+            }
+        }
+    }
+
+    /// Returns those of the `candidates` that the node has entered or left.
+    fn update_membership(
+        &mut self,
+        state: &State,
+        candidates: &BTreeSet<NetworkId>,
+    ) -> BTreeSet<NetworkId> {
+        let mut crossed = BTreeSet::new();
+        for &id in candidates {
+            let is_member = self.task_networks.contains(&id)
+                || state.has_grants_in(self.assignment.node, id)
+                || state.ingress().is_some_and(|ingress| ingress.id == id);
+            let has_crossed = if is_member {
+                self.networks.insert(id)
+            } else {
+                self.networks.remove(&id)
+            };
+            if has_crossed {
+                crossed.insert(id);
+            }
+        }
+        crossed
+    }
+
+    fn update_networks(
+        &mut self,
+        state: &State,
+        ids: BTreeSet<NetworkId>,
+    ) -> ListChanges<NetworkId, Arc<AssignedNetwork>> {
+        ListChanges::refresh(&mut self.assignment.networks, ids, |id| {
+            let network = state.network(id).filter(|_| self.networks.contains(&id));
+            network.map(assigned_network)
+        })
+    }
+
+    fn update_grants(
+        &mut self,
+        state: &State,
+        ids: BTreeSet<TaskId>,
+    ) -> ListChanges<TaskId, Arc<AttachmentGrant>> {
+        ListChanges::refresh(&mut self.assignment.attachments, ids, |id| {
+            state.grant(id).filter(|grant| {
+                grant
+                    .networks()
+                    .any(|interface| self.networks.contains(&interface.network_id))
+            })
+        })
+    }
+
     fn update_services(
         &mut self,
         state: &State,
         shared: &mut SharedParts,
-        affected: &BTreeSet<Affected>,
-        networks: &BTreeSet<NetworkId>,
+        ids: BTreeSet<ServiceId>,
     ) -> ListChanges<ServiceId, Arc<AssignedService>> {
-        let ids: BTreeSet<ServiceId> = affected
-            .iter()
-            .filter_map(|affected| affected.service)
-            .collect();
-
-        let mut changes = ListChanges::default();
-        for id in ids {
-            let next = shared.service(state, id, networks);
-            changes.compare_item(&self.assignment.services, id, next);
-        }
-
-        changes.clone().apply(&mut self.assignment.services);
-        changes
+        ListChanges::refresh(&mut self.assignment.services, ids, |id| {
+            shared.service(state, id, &self.networks)
+        })
     }
 }
 
@@ -212,16 +317,28 @@ impl Versions {
     fn of(state: &State) -> Self {
         Self {
             networks: state.networks.version(),
-            // Both versions only ever grow, so their sum changes whenever either does.
-            attachments: state.attachments.version() + state.reservations.version(),
+            grants: state.grants_version(),
             secrets: state.secrets.version(),
             configs: state.configs.version(),
         }
+    }
+
+    /// What has changed since these versions, or `None` if the tables do not remember.
+    fn candidates(self, state: &State) -> Option<Candidates> {
+        let networks = state.networks.changed_since(self.networks)?;
+        Some(Candidates {
+            networks: networks.copied().collect(),
+            grants: state.grants_changed_since(self.grants)?,
+        })
     }
 }
 
 /// Whether changes concern the tasks of the node, or their services.
 fn concerns_tasks(current: &Assignment, affected: &BTreeSet<Affected>) -> bool {
+    if affected.is_empty() {
+        return false;
+    }
+
     let services: BTreeSet<_> = current
         .tasks
         .iter()

@@ -10,6 +10,7 @@ use overlay_core::Vni;
 use overlay_ipam::Subnet;
 use serde::{Deserialize, Serialize};
 
+use super::{CowList, ListChanges};
 use crate::object::{
     AttachmentGrant, Config, DataPlaneMode, EngineNetwork, Epoch, GossipKey, Keyring,
     NetworkAttachment, Secret, Task, VirtualIp,
@@ -37,21 +38,21 @@ pub struct Assignment {
     /// The node's own addresses, by network.
     pub addresses: BTreeMap<NetworkId, Vec<IpNet>>,
     /// The node's tasks with their desired states, by id. Other tasks must not run.
-    pub tasks: Vec<AssignedTask>,
+    pub tasks: CowList<AssignedTask>,
     /// The attachments and reservations of all nodes in its networks, by id.
     pub attachments: Vec<Arc<AttachmentGrant>>,
-    /// The ingress network, and the networks of its own tasks and attachments.
-    pub networks: Vec<AssignedNetwork>,
+    /// The ingress network, and the networks of its own tasks and attachments, by id.
+    pub networks: Vec<Arc<AssignedNetwork>>,
     /// The services in those networks, and all services whose ports the routing mesh publishes.
     pub services: Vec<Arc<AssignedService>>,
     /// The secrets that those tasks may read.
-    pub secrets: Vec<Secret>,
+    pub secrets: CowList<Secret>,
     /// The configs that those tasks may read.
-    pub configs: Vec<Config>,
+    pub configs: CowList<Config>,
     /// The addresses of the managers.
     pub managers: Vec<(NodeId, SocketAddr)>,
     /// All nodes, this one included.
-    pub nodes: Vec<AssignedNode>,
+    pub nodes: CowList<AssignedNode>,
     /// The certificate authority that the node trusts, in PEM.
     pub trust_root: String,
     /// The certificate authority from which the node needs a certificate, in PEM. While
@@ -111,16 +112,19 @@ impl Assignment {
     /// Whether the assignment was made for a node at this address. If a saved one was not, this host may be a
     /// clone, and the original may still be using the assignment.
     pub fn is_for(&self, addr: IpAddr) -> bool {
-        let own = self.nodes.iter().find(|node| node.id == self.node);
-        own.and_then(|node| node.addr).is_none_or(|own| own == addr)
+        let own = self.own_node().and_then(|node| node.addr);
+        own.is_none_or(|own| own == addr)
     }
 
-    /// Returns a copy without task secrets and registry credentials, which is safe to write to a
-    /// worker's disk.
+    /// Returns the part that a worker keeps on its disk. Secrets, registry credentials and configs are left
+    /// out, because only the start of a task needs them, and a saved assignment starts none.
     #[must_use]
-    pub fn without_secrets(&self) -> Self {
-        let mut copy = self.clone();
-        copy.secrets.clear();
+    pub fn to_saved(&self) -> Self {
+        let mut copy = Self {
+            secrets: CowList::default(),
+            configs: CowList::default(),
+            ..self.clone()
+        };
         for task in &mut copy.tasks {
             task.registry_auth = None;
         }
@@ -143,6 +147,15 @@ impl Assignment {
             .binary_search_by_key(&id, |attachment| attachment.id)
             .ok()?;
         self.attachments.get(at)
+    }
+
+    /// Returns the network with this id, if the node is in it.
+    pub fn network(&self, id: NetworkId) -> Option<&AssignedNetwork> {
+        let at = self
+            .networks
+            .binary_search_by_key(&id, |network| network.id)
+            .ok()?;
+        self.networks.get(at).map(|network| &**network)
     }
 
     /// The attachments and reservations of this node.
@@ -168,9 +181,8 @@ impl Assignment {
 
     /// Whether this is one of the node's networks, and is closed by default.
     pub fn is_closed(&self, id: NetworkId) -> bool {
-        self.networks
-            .iter()
-            .any(|network| network.id == id && PolicyDefault::is_closed(&network.labels))
+        self.network(id)
+            .is_some_and(|network| PolicyDefault::is_closed(&network.labels))
     }
 
     /// Returns the service with this id.
@@ -182,29 +194,48 @@ impl Assignment {
         self.services.get(at).map(|service| &**service)
     }
 
-    /// Whether both are equal except for what changes most often: the services, the attachments
-    /// of other nodes, and the releases that await an acknowledgement.
-    pub fn eq_ignore_endpoints(&self, other: &Self) -> bool {
-        self.eq_ignore_other_nodes(other) && self.nodes == other.nodes
+    /// Whether both are equal except for what changes most often: the services, the other nodes and
+    /// their attachments, and the releases that await an acknowledgement.
+    pub fn eq_ignore_other_nodes(&self, other: &Self) -> bool {
+        let is_own = |assignment: &Self, id| {
+            let grant = assignment.attachment(id);
+            grant.is_some_and(|grant| grant.node_id == self.node)
+        };
+        let has_own_changes = ListChanges::between(&other.attachments, &self.attachments)
+            .ids()
+            .any(|id| is_own(self, id) || is_own(other, id));
+
+        !has_own_changes
+            && self.has_same_settings(other)
+            && self.addresses == other.addresses
+            && self.tasks == other.tasks
+            && self.networks == other.networks
+            && self.secrets == other.secrets
+            && self.configs == other.configs
+            && (self.nodes == other.nodes || self.own_node() == other.own_node())
     }
 
-    /// Like [`eq_ignore_endpoints`](Self::eq_ignore_endpoints), but also ignores the other nodes.
-    pub fn eq_ignore_other_nodes(&self, other: &Self) -> bool {
+    fn own_node(&self) -> Option<&AssignedNode> {
+        self.nodes.iter().find(|node| node.id == self.node)
+    }
+
+    /// Whether both are equal except for their lists, addresses and pending releases.
+    pub(super) fn has_same_settings(&self, other: &Self) -> bool {
         // Without `..`, so that a new field cannot be forgotten here.
         let Self {
             node,
             desired_role,
             role,
             availability,
-            addresses,
-            tasks,
+            addresses: _,
+            tasks: _,
             attachments: _,
-            networks,
+            networks: _,
             services: _,
-            secrets,
-            configs,
+            secrets: _,
+            configs: _,
             managers,
-            nodes,
+            nodes: _,
             trust_root,
             certificate_issuer,
             gossip_keys,
@@ -223,15 +254,7 @@ impl Assignment {
             && *desired_role == other.desired_role
             && *role == other.role
             && *availability == other.availability
-            && *addresses == other.addresses
-            && *tasks == other.tasks
-            && self.own_attachments().eq(other.own_attachments())
-            && *networks == other.networks
-            && *secrets == other.secrets
-            && *configs == other.configs
             && *managers == other.managers
-            && nodes.iter().find(|peer| peer.id == *node)
-                == other.nodes.iter().find(|peer| peer.id == *node)
             && *trust_root == other.trust_root
             && *certificate_issuer == other.certificate_issuer
             && *gossip_keys == other.gossip_keys

@@ -64,6 +64,14 @@ impl Reservation {
 }
 
 impl AttachmentGrant {
+    /// The [size](Self::size_of_names) that the names of few attachments exceed.
+    pub(crate) const USUAL_NAMES_SIZE: usize = 256;
+
+    /// About how much memory these names take, so that short ones count too.
+    pub(crate) fn size_of_names<'n>(names: impl IntoIterator<Item = &'n String>) -> usize {
+        names.into_iter().map(|name| name.len() + 32).sum()
+    }
+
     /// Whether a workload uses the attachment, as far as the managers know.
     pub const fn is_active(&self) -> bool {
         self.reservation.is_none()

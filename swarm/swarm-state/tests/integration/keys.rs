@@ -153,7 +153,7 @@ fn a_node_gets_the_keys_of_the_networks_of_its_tasks_only() {
         let assigned = assignment(&world.state, node).unwrap().networks;
         assigned
             .into_iter()
-            .filter_map(|network| network.keyring.map(|keyring| (network.id, keyring)))
+            .filter_map(|network| Some((network.id, network.keyring.clone()?)))
             .collect()
     };
     let all: Vec<BTreeMap<NetworkId, Keyring>> =
