@@ -26,7 +26,7 @@ mod sockets;
 mod stream;
 mod task;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -269,6 +269,13 @@ impl Agent {
     #[must_use]
     pub fn records(&self, network: &NetworkId, table: &str) -> TableSnapshot {
         self.snapshot.records(network, table)
+    }
+
+    /// Returns the networks whose [`records`](Self::records) have changed since the previous call with this
+    /// `cursor`, which starts at 0. After hundreds of changes it returns `None`, and you have to read them all.
+    #[must_use]
+    pub fn changed_networks(&self, cursor: &mut u64) -> Option<BTreeSet<NetworkId>> {
+        self.snapshot.changed_networks(cursor)
     }
 
     /// Returns the live nodes that have joined a network, possibly including this one, ordered by
