@@ -5,14 +5,18 @@
 use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use netlink_sys::Socket;
 use nix::errno::Errno;
 use nix::libc;
+use nix::net::if_::if_indextoname;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recv, recvmsg, setsockopt, sockopt::RcvBuf};
 
-use crate::netns::NetNs;
+use crate::link::{Netlink, OwnChanges, index_in_header};
+use crate::netlink::{Message, find, messages};
+use crate::netns::{NetNs, visit};
 use crate::socket_option::{set_int_option, set_receive_buffer};
 
 /// A subscription to changes of links, addresses, routes and nf_tables in one network namespace.
@@ -30,7 +34,7 @@ use crate::socket_option::{set_int_option, set_receive_buffer};
 /// }
 /// ```
 ///
-/// This process's own changes are reported too. Reconciling in response does not loop, because
+/// This process's own changes are reported too, unless they are [ignored](Self::ignoring). Reconciling in response does not loop, because
 /// [`Netlink::reconcile`](crate::link::Netlink::reconcile) and
 /// [`Nft::reconcile`](crate::nft::Nft::reconcile) change nothing once the state matches.
 #[derive(Debug)]
@@ -39,6 +43,7 @@ pub struct Notifications {
     epoll: Epoll,
     route: Socket,
     netfilter: Socket,
+    own: Option<Mutex<OwnChanges>>,
 }
 
 /// The kinds of object that have changed.
@@ -83,14 +88,13 @@ impl Notifications {
         Self::of_groups(&[libc::RTNLGRP_IPV4_IFADDR, libc::RTNLGRP_IPV6_IFADDR], &[])
     }
 
-    /// Like [`open`](Self::open), but changes of qdiscs and tc filters count as changes of links.
+    /// Like [`open`](Self::open), but only for qdiscs and tc filters, whose changes count as those of links.
     ///
     /// # Errors
     ///
     /// See [`open`](Self::open).
-    pub fn with_traffic_control() -> io::Result<Self> {
-        let groups = [ROUTE_GROUPS.as_slice(), &[libc::RTNLGRP_TC]].concat();
-        Self::of_groups(&groups, &[NFNLGRP_NFTABLES])
+    pub fn of_traffic_control() -> io::Result<Self> {
+        Self::of_groups(&[libc::RTNLGRP_TC], &[])
     }
 
     fn of_groups(route: &[u32], netfilter: &[u32]) -> io::Result<Self> {
@@ -107,7 +111,45 @@ impl Notifications {
             epoll,
             route,
             netfilter,
+            own: None,
         })
+    }
+
+    /// Leaves out what an owner does routinely: creating and deleting the links of its groups, with their
+    /// addresses and routes. Any other change to these links is still reported.
+    #[must_use]
+    pub fn ignoring(mut self, is_own_group: fn(u32) -> bool) -> Self {
+        // The details count now. If this fails, an overflow only causes a needless report.
+        let _ = set_receive_buffer(self.route.as_fd(), LARGE_BUFFER_LEN);
+        self.own = Some(Mutex::new(OwnChanges::new(is_own_group)));
+        self
+    }
+
+    /// Limits the [ignored](Self::ignoring) changes of addresses and routes to those made through `netlink`.
+    pub fn set_requester(&self, netlink: &Netlink) {
+        if let Some(mut own) = self.own_changes() {
+            own.port = netlink.port().ok();
+        }
+    }
+
+    /// Keeps the descriptor from becoming readable, while notifications still queue up. This saves a
+    /// wake-up for each one while the caller makes changes itself.
+    ///
+    /// # Errors
+    ///
+    /// See `epoll_ctl(2)`.
+    pub fn set_muted(&self, is_muted: bool) -> io::Result<()> {
+        let mut flags = EpollFlags::empty();
+        flags.set(EpollFlags::EPOLLIN, !is_muted);
+        for socket in [&self.route, &self.netfilter] {
+            self.epoll.modify(socket, &mut EpollEvent::new(flags, 0))?;
+        }
+        Ok(())
+    }
+
+    fn own_changes(&self) -> Option<MutexGuard<'_, OwnChanges>> {
+        let own = self.own.as_ref()?;
+        Some(own.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Subscribes to the changes of another network namespace.
@@ -116,7 +158,7 @@ impl Notifications {
     ///
     /// See [`open`](Self::open) and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> io::Result<Self> {
-        netns.run(Self::open)?
+        visit(netns, Self::open)?
     }
 
     /// Reads all notifications and returns what has changed since the last call. Does not block.
@@ -129,32 +171,43 @@ impl Notifications {
     /// See `recv(2)`.
     pub fn drain(&self) -> io::Result<Changes> {
         let mut changes = Changes::default();
+        let mut is_complete = true;
+        let mut own = self.own_changes();
+        let mut buffer = [0; MAX_NOTIFICATION_LEN];
 
-        while let Some(notification) = receive(&self.route)? {
-            match notification {
-                Notification::Message(
-                    libc::RTM_NEWLINK
-                    | libc::RTM_DELLINK
-                    | libc::RTM_NEWQDISC..=libc::RTM_DELTFILTER,
-                ) => {
+        while let Some(notification) = receive(&self.route, &mut buffer)? {
+            let Notification::Message(message) = notification else {
+                is_complete = false;
+                continue;
+            };
+            if own.as_mut().is_some_and(|own| own.explains(message)) {
+                continue;
+            }
+
+            match message.kind {
+                libc::RTM_NEWLINK
+                | libc::RTM_DELLINK
+                | libc::RTM_NEWQDISC..=libc::RTM_DELTFILTER => {
                     changes.links = true;
                 }
-                Notification::Message(libc::RTM_NEWADDR | libc::RTM_DELADDR) => {
-                    changes.addresses = true;
-                }
-                Notification::Message(
-                    libc::RTM_NEWROUTE | libc::RTM_DELROUTE | libc::RTM_NEWRULE | libc::RTM_DELRULE,
-                ) => changes.routes = true,
-                Notification::Message(_) => {}
-                Notification::Dropped => {
-                    changes.links = true;
-                    changes.addresses = true;
+                libc::RTM_NEWADDR | libc::RTM_DELADDR => changes.addresses = true,
+                libc::RTM_NEWROUTE | libc::RTM_DELROUTE | libc::RTM_NEWRULE | libc::RTM_DELRULE => {
                     changes.routes = true;
                 }
+                _ => {}
             }
         }
 
-        while receive(&self.netfilter)?.is_some() {
+        if !is_complete {
+            changes.links = true;
+            changes.addresses = true;
+            changes.routes = true;
+            if let Some(own) = &mut own {
+                own.forget();
+            }
+        }
+
+        while receive(&self.netfilter, &mut [])?.is_some() {
             changes.nftables = true;
         }
 
@@ -171,6 +224,101 @@ impl AsFd for Notifications {
 impl AsRawFd for Notifications {
     fn as_raw_fd(&self) -> RawFd {
         self.as_fd().as_raw_fd()
+    }
+}
+
+/// A subscription to changes of the addresses and routes that lead beyond a link.
+///
+/// It ignores what every link gets when it comes up: IPv6 link-local addresses with their routes, and the
+/// routes of the table `local`.
+#[derive(Debug)]
+pub struct RouteChanges(Socket);
+
+impl RouteChanges {
+    /// Subscribes to the calling thread's network namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the netlink socket cannot be opened.
+    pub fn open() -> io::Result<Self> {
+        let groups = [
+            libc::RTNLGRP_LINK,
+            libc::RTNLGRP_IPV4_IFADDR,
+            libc::RTNLGRP_IPV4_ROUTE,
+            libc::RTNLGRP_IPV6_IFADDR,
+            libc::RTNLGRP_IPV6_ROUTE,
+        ];
+        let socket = subscribe(libc::NETLINK_ROUTE, &groups, 0)?;
+        set_receive_buffer(socket.as_fd(), LARGE_BUFFER_LEN)?;
+        Ok(Self(socket))
+    }
+
+    /// Whether an address or a route may have changed since the last call. Does not block.
+    ///
+    /// The kernel deletes the IPv4 routes of a link that goes down without a notification, so that counts as
+    /// a change, unless `is_ignored_group` holds for the link's group.
+    #[must_use]
+    pub fn drain(&self, is_ignored_group: fn(u32) -> bool) -> bool {
+        let mut has_changed = false;
+        let mut buffer = [0; 512];
+        for _ in 0..MAX_DRAINED {
+            match recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
+                Ok(len) => {
+                    let start = buffer.get(..len).unwrap_or(&buffer);
+                    has_changed |= changes_routes(start, is_ignored_group).unwrap_or(true);
+                }
+                Err(Errno::EAGAIN) => return has_changed,
+                Err(Errno::ENOBUFS | Errno::EINTR) => has_changed = true,
+                Err(_) => break,
+            }
+        }
+        true
+    }
+}
+
+/// Examines the start of a notification. Returns `None` if it lacks what would tell.
+fn changes_routes(message: &[u8], is_ignored_group: fn(u32) -> bool) -> Option<bool> {
+    let (&[_, _, _, _, kind0, kind1, ..], body) = message.split_first_chunk::<16>()?;
+    let is_ipv6 = i32::from(*body.first()?) == libc::AF_INET6;
+
+    match u16::from_ne_bytes([kind0, kind1]) {
+        libc::RTM_NEWADDR | libc::RTM_DELADDR => {
+            let &[_, _, _, scope] = body.first_chunk()?;
+            Some(!is_ipv6 || scope != libc::RT_SCOPE_LINK)
+        }
+        libc::RTM_NEWROUTE | libc::RTM_DELROUTE => {
+            let (&[_, _, _, _, table, ..], attributes) = body.split_first_chunk::<12>()?;
+            let is_link_local =
+                is_ipv6 && attribute(attributes, libc::RTA_DST) == Some([0xfe, 0x80, 0, 0]);
+            Some(table != libc::RT_TABLE_LOCAL && !is_link_local)
+        }
+        libc::RTM_NEWLINK => {
+            let (&[.., f0, f1, f2, f3, c0, c1, c2, c3], attributes) =
+                body.split_first_chunk::<16>()?;
+            let flags = i32::from_ne_bytes([f0, f1, f2, f3]);
+            let changed = i32::from_ne_bytes([c0, c1, c2, c3]);
+
+            // For a new link, all flags count as changed.
+            if changed == !0 || changed & !flags & libc::IFF_UP == 0 {
+                return Some(false);
+            }
+            let group = attribute(attributes, libc::IFLA_GROUP)?;
+            Some(!is_ignored_group(u32::from_ne_bytes(group)))
+        }
+        _ => Some(false),
+    }
+}
+
+/// The first four bytes of a netlink attribute's value.
+fn attribute(mut attributes: &[u8], wanted: u16) -> Option<[u8; 4]> {
+    loop {
+        let (&[len0, len1, kind0, kind1], value) = attributes.split_first_chunk()?;
+        if u16::from_ne_bytes([kind0, kind1]) == wanted {
+            return value.first_chunk().copied();
+        }
+
+        let len = usize::from(u16::from_ne_bytes([len0, len1]));
+        attributes = attributes.get(len.max(4).next_multiple_of(4)..)?;
     }
 }
 
@@ -191,7 +339,7 @@ impl IpsecChanges {
 
     /// Discards the pending notifications. Does not block.
     pub fn drain(&self) {
-        while let Ok(Some(_)) = receive(&self.0) {}
+        while let Ok(Some(_)) = receive(&self.0, &mut []) {}
     }
 }
 
@@ -205,7 +353,8 @@ impl AsRawFd for IpsecChanges {
 /// kernel announces, such as `forwarding` and `rp_filter`.
 ///
 /// These are kept out of [`Notifications`] because the kernel also reports every entry that it
-/// learns, which would cause constant wake-ups. Poll this periodically instead.
+/// learns, which would cause constant wake-ups. Poll this periodically instead, in the namespace that it
+/// was opened in. Settings that come and go with their link are left out.
 #[derive(Debug)]
 pub struct SettingChanges(Socket);
 
@@ -217,7 +366,9 @@ impl SettingChanges {
     /// Fails if the netlink socket cannot be opened.
     pub fn open() -> io::Result<Self> {
         let groups = [[libc::RTNLGRP_NEIGH].as_slice(), &SYSCTL_GROUPS].concat();
-        subscribe(libc::NETLINK_ROUTE, &groups, RECEIVE_BUFFER_LEN).map(Self)
+        let socket = subscribe(libc::NETLINK_ROUTE, &groups, 0)?;
+        set_receive_buffer(socket.as_fd(), LARGE_BUFFER_LEN)?;
+        Ok(Self(socket))
     }
 
     /// Whether any of these settings may have changed since the last call. Does not block.
@@ -235,37 +386,48 @@ impl SettingChanges {
 
     fn drain_matching(&self, counts: fn(u16, u16) -> bool) -> bool {
         let mut has_changed = false;
-        let mut start = [0; 26];
+        let mut buffer = [0; MAX_NOTIFICATION_LEN];
         loop {
-            match recv(self.0.as_raw_fd(), &mut start, MsgFlags::MSG_DONTWAIT) {
-                Ok(_) => {
-                    let kind = u16::from_ne_bytes([start[4], start[5]]);
-                    let state = u16::from_ne_bytes([start[24], start[25]]);
-                    has_changed |=
-                        counts(kind, state) && !is_about_learned_entry(kind, state, start);
+            match receive(&self.0, &mut buffer) {
+                Ok(Some(Notification::Message(message))) => {
+                    has_changed =
+                        has_changed || is_changed_setting(message, counts).unwrap_or(true);
                 }
-                Err(Errno::EAGAIN) => return has_changed,
-                Err(Errno::ENOBUFS | Errno::EINTR) => has_changed = true,
+                Ok(Some(Notification::Dropped)) => has_changed = true,
+                Ok(None) => return has_changed,
                 Err(_) => return true,
             }
         }
     }
 }
 
-/// Whether a notification is just about a dynamically learned entry. `start` holds a
-/// `struct nlmsghdr` followed by a `struct ndmsg` up to its state field.
-fn is_about_learned_entry(kind: u16, state: u16, start: [u8; 26]) -> bool {
-    let port = &start[12..16];
-    let family = start[16];
+/// Whether a notification is about a sysctl or a configured entry of a link that stays. `counts` gets its
+/// type and the state of the entry.
+fn is_changed_setting(message: Message<'_>, counts: fn(u16, u16) -> bool) -> Option<bool> {
+    if !(libc::RTM_NEWNEIGH..=libc::RTM_GETNEIGH).contains(&message.kind) {
+        // A new link announces all its sysctls in one message, whereas a change has just one.
+        let sysctls = message.body.get(4..)?;
+        let is_new_link = [NETCONFA_FORWARDING, NETCONFA_PROXY_NEIGH]
+            .iter()
+            .all(|sysctl| find(sysctls, *sysctl).is_some());
+        return Some(message.kind == libc::RTM_NEWNETCONF && !is_new_link);
+    }
+
+    // The start of a `struct ndmsg`.
+    let [family, .., state0, state1] = *message.body.first_chunk::<10>()?;
+    let state = u16::from_ne_bytes([state0, state1]);
 
     // A deleted neighbour has lost its state, but a non-zero port id shows that a process requested
     // the change.
-    let is_requested = port != [0; 4];
     let is_static_fdb_entry = i32::from(family) == libc::AF_BRIDGE && state & libc::NUD_NOARP != 0;
-    let is_set = is_requested || is_static_fdb_entry || state & libc::NUD_PERMANENT != 0;
+    let is_set = message.port != 0 || is_static_fdb_entry || state & libc::NUD_PERMANENT != 0;
+    if !is_set || !counts(message.kind, state) {
+        return Some(false);
+    }
 
-    let is_entry = (libc::RTM_NEWNEIGH..=libc::RTM_GETNEIGH).contains(&kind);
-    is_entry && !is_set
+    // For a link that is gone, `nix` returns an empty name.
+    let link = if_indextoname(index_in_header(message.body)?);
+    Some(link.is_ok_and(|name| !name.is_empty()))
 }
 
 /// Which other namespaces have changed their links, addresses, routes, policy rules or announced
@@ -279,7 +441,7 @@ impl OtherNamespaceChanges {
 
         // The buffer is sized separately, because this call can exceed `net.core.rmem_max`.
         let socket = subscribe(libc::NETLINK_ROUTE, &groups, 0)?;
-        set_receive_buffer(socket.as_fd(), SHARED_BUFFER_LEN)?;
+        set_receive_buffer(socket.as_fd(), LARGE_BUFFER_LEN)?;
         set_int_option(
             socket.as_fd(),
             libc::SOL_NETLINK,
@@ -328,10 +490,9 @@ impl OtherNamespaceChanges {
     }
 }
 
-enum Notification {
-    /// The type of a message.
-    Message(u16),
-    /// The kernel has dropped notifications.
+enum Notification<'a> {
+    Message(Message<'a>),
+    /// The kernel has dropped notifications, or this one did not fit into the buffer.
     Dropped,
 }
 
@@ -348,22 +509,22 @@ fn subscribe(protocol: i32, groups: &[u32], buffer_len: usize) -> io::Result<Soc
     Ok(socket)
 }
 
-/// Reads just the header of the next notification, if there is one. The kernel discards the rest.
-fn receive(socket: &Socket) -> io::Result<Option<Notification>> {
-    let mut header = [0; 16];
-    loop {
-        match recv(socket.as_raw_fd(), &mut header, MsgFlags::MSG_DONTWAIT) {
-            Ok(_) => {
-                let [_, _, _, _, kind0, kind1, ..] = header;
-                let kind = u16::from_ne_bytes([kind0, kind1]);
-                return Ok(Some(Notification::Message(kind)));
-            }
+/// Reads the next notification, if there is one. The kernel discards what does not fit into `buffer`.
+fn receive<'a>(socket: &Socket, buffer: &'a mut [u8]) -> io::Result<Option<Notification<'a>>> {
+    let len = loop {
+        match recv(socket.as_raw_fd(), buffer, MsgFlags::MSG_DONTWAIT) {
+            Ok(len) => break len,
             Err(Errno::EAGAIN) => return Ok(None),
             Err(Errno::ENOBUFS) => return Ok(Some(Notification::Dropped)),
             Err(Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
         }
-    }
+    };
+
+    let message = buffer.get(..len).and_then(|bytes| messages(bytes).next());
+    Ok(Some(
+        message.map_or(Notification::Dropped, Notification::Message),
+    ))
 }
 
 const ROUTE_GROUPS: [u32; 7] = [
@@ -381,7 +542,11 @@ const XFRMNLGRP_EXPIRE: u32 = 2;
 const XFRMNLGRP_POLICY: u32 = 4;
 /// In bytes.
 const RECEIVE_BUFFER_LEN: usize = 64 * 1024;
-/// Room for the notifications of all namespaces between two checks. Only what is queued takes memory.
-const SHARED_BUFFER_LEN: usize = 2 << 20;
+/// Room for the notifications of many workloads between two reads. Only what is queued takes memory.
+const LARGE_BUFFER_LEN: usize = 2 << 20;
+/// Enough for all but the links of cards with many virtual functions.
+const MAX_NOTIFICATION_LEN: usize = 8192;
+const NETCONFA_FORWARDING: u16 = 2;
+const NETCONFA_PROXY_NEIGH: u16 = 5;
 /// More notifications than fit into that buffer.
 const MAX_DRAINED: usize = 10_000;

@@ -5,9 +5,40 @@ use std::os::fd::AsFd;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use overlay_linux::link::{Change, Desired, Link, Netlink, Op, Route};
 use overlay_linux::nft::{Chain, Nft, Ruleset, TableKey};
-use overlay_linux::notifications::{Changes, Notifications};
+use overlay_linux::notifications::{Changes, Notifications, RouteChanges};
 
 use crate::common::{name, netns, reconcile};
+
+#[test(namespaces, programs("ip"))]
+fn links_count_as_changes_of_routes_only_if_they_can_have_changed_any() {
+    let host = netns();
+    let changes = host.run(RouteChanges::open).unwrap().unwrap();
+
+    for (command, is_change) in [
+        ("link add own up group 7 type bridge", false),
+        ("link add other up type bridge", false),
+        (
+            "link add port up master own group 7 type veth peer peer",
+            false,
+        ),
+        ("link set peer group 7 up", false),
+        ("link del port", false),
+        ("address add 192.0.2.1/24 dev other", true),
+        ("route add 10.1.0.0/16 via 192.0.2.2 table 9", true),
+        ("route add fd00:1::/64 dev other", true),
+        ("link del own", false),
+        ("route del fd00:1::/64 dev other", true),
+        ("link set other down", true),
+    ] {
+        let ip = || {
+            std::process::Command::new("ip")
+                .args(command.split(' '))
+                .status()
+        };
+        assert!(host.run(ip).unwrap().unwrap().success(), "{command}");
+        assert_eq!(changes.drain(|group| group == 7), is_change, "{command}");
+    }
+}
 
 #[test(namespaces)]
 fn each_kind_of_change_is_reported_once() {

@@ -82,7 +82,7 @@ impl ReportSenders {
     #[cfg(feature = "unstable")]
     pub(super) fn with_statuses(&self, assignment: &Assignment) -> Vec<AssignedTask> {
         let reported = self.tasks.get();
-        let mut tasks = assignment.tasks.clone();
+        let mut tasks = assignment.tasks.to_vec();
         for assigned in &mut tasks {
             if let Some(status) = reported.get(&assigned.task.id) {
                 assigned.task.status = status.clone();
@@ -111,15 +111,16 @@ impl ReportSenders {
         self.host_routes.subscribe()
     }
 
-    /// Reports the routes that `read` returns. After an error, the report stays as it is.
+    /// Reports the routes that `read` returns. After `None` or an error, the report stays as it is.
     pub(super) async fn refresh_host_routes(
         &self,
-        read: impl Future<Output = io::Result<HostNetworks>>,
+        read: impl Future<Output = io::Result<Option<HostNetworks>>>,
     ) -> io::Result<()> {
         // Callers take turns, or a slow read could replace the result of one that began after it.
         let _reading = self.reading_routes.lock().await;
-        let routes = read.await?;
-        self.host_routes.set_if_different(Some(routes));
+        if let Some(routes) = read.await? {
+            self.host_routes.set_if_different(Some(routes));
+        }
         Ok(())
     }
 
@@ -207,9 +208,9 @@ mod tests {
 
         let slow = reports.refresh_host_routes(async {
             yield_now().await;
-            Ok(HostNetworks::default())
+            Ok(Some(HostNetworks::default()))
         });
-        let later = reports.refresh_host_routes(async { Ok(changed.clone()) });
+        let later = reports.refresh_host_routes(async { Ok(Some(changed.clone())) });
         let (slow, later) = tokio::join!(biased; slow, later);
 
         assert!(slow.is_ok() && later.is_ok());

@@ -5,13 +5,16 @@ use std::{
     io,
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, health::Pace, host};
-use overlay_linux::notifications::Notifications;
+use overlay_linux::notifications::RouteChanges;
 use swarm_io::{DutyCycle, blocking, files, tick};
 use swarm_state::{Assignment, object::HostNetworks};
 
@@ -28,39 +31,74 @@ const READS: DutyCycle = DutyCycle {
     max_pause: Duration::from_secs(8),
 };
 
+/// Tells whether the routes have to be read again. A read dumps the links of all workloads, which the changes
+/// of those links must not cause.
+pub(super) struct RouteWatch {
+    /// Without a subscription, anything may have changed at any time.
+    changes: Option<RouteChanges>,
+    /// Stays set until a read has succeeded.
+    is_outdated: AtomicBool,
+}
+
+impl RouteWatch {
+    pub(super) fn open(config: &WorkerConfig) -> Self {
+        let changes = (!config.node.is_test_node).then(RouteChanges::open);
+        Self {
+            changes: changes.and_then(Result::ok),
+            is_outdated: AtomicBool::new(true),
+        }
+    }
+
+    fn needs_reading(&self) -> bool {
+        let has_changed = self
+            .changes
+            .as_ref()
+            .is_none_or(|changes| changes.drain(host::is_own_link_group));
+        self.is_outdated.fetch_or(has_changed, Ordering::Relaxed) || has_changed
+    }
+}
+
 /// Reads the routes again after changes, until the worker stops.
 ///
 /// The host's DNS servers have to be polled, so the kernel's notifications are read at the same time.
 pub(in crate::worker) async fn run(network: Arc<NodeNetwork>, reports: Arc<ReportSenders>) {
-    let notifications = Notifications::open();
     let mut read_with = None;
-
     loop {
         let start = clock::instant();
-
-        // A read also dumps every workload's links, so skip it unless something has changed.
-        let changes = notifications
-            .as_ref()
-            .ok()
-            .and_then(|notifications| notifications.drain().ok());
-        let has_changed =
-            changes.is_none_or(|changes| changes.links || changes.addresses || changes.routes);
         let config = network.config.clone();
         let servers = blocking(move || dns_servers(&config)).await.ok();
-        if has_changed || read_with.as_ref() != Some(&servers) {
-            read_with = update(&network, &reports).await.then_some(servers);
+
+        let has_new_servers = read_with.as_ref() != Some(&servers);
+        if refresh(&network, &reports, has_new_servers).await.is_ok() {
+            read_with = Some(servers);
         }
 
         tick(READS.pause_after(start.elapsed())).await;
     }
 }
 
-/// Reads the routes once. On error, returns false and leaves the report unchanged.
-pub(in crate::worker) async fn update(network: &NodeNetwork, reports: &ReportSenders) -> bool {
-    let config = network.config.clone();
-    let gateway = network.data_plane.gateway_network();
-    let routes = blocking(move || read(&config, gateway));
-    reports.refresh_host_routes(routes).await.is_ok()
+/// Reads the routes if they may have changed. After an error, the report stays as it is.
+pub(in crate::worker) async fn update(network: &NodeNetwork, reports: &ReportSenders) {
+    let _ = refresh(network, reports, false).await; // `run` tries again
+}
+
+async fn refresh(
+    network: &NodeNetwork,
+    reports: &ReportSenders,
+    is_forced: bool,
+) -> io::Result<()> {
+    let routes = async {
+        if !network.routes.needs_reading() && !is_forced {
+            return Ok(None);
+        }
+
+        let config = network.config.clone();
+        let gateway = network.data_plane.gateway_network();
+        let routes = blocking(move || read(&config, gateway)).await?;
+        network.routes.is_outdated.store(false, Ordering::Relaxed);
+        Ok(Some(routes))
+    };
+    reports.refresh_host_routes(routes).await
 }
 
 /// The addresses of the node, and the networks that its host uses.
