@@ -107,18 +107,6 @@ impl AttachableObjects {
         self.networks.sort_by(|a, b| a.name.cmp(&b.name));
     }
 
-    /// Records the result of looking up a service by name or id, without its ever-changing members.
-    pub(crate) fn set_service(&mut self, term: &str, found: Option<Service>) {
-        let term = found.as_ref().map_or(term, |service| &service.name);
-        self.services
-            .retain(|service| service.name != term && service.id.as_str() != term);
-        self.services.extend(found.map(|service| Service {
-            members: Vec::new(),
-            ..service
-        }));
-        self.services.sort_by(|a, b| a.name.cmp(&b.name));
-    }
-
     fn network(&self, term: &str) -> Option<&Network> {
         self.networks
             .iter()

@@ -4,16 +4,15 @@
 //! The assignment is the best source, but covers only the node's own networks. For the others, a manager has
 //! its copy of the state, and a worker saves the results of its earlier calls.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use swarm_io::files;
 use swarm_state::{RequestError, RequestErrorKind, election::ELECTION_TIME};
 use tokio::time::timeout;
 
 use super::RawNode;
 use crate::{
     model::{AttachableObjects, Network, Service},
-    state_file::declarations_file,
+    worker::Worker,
 };
 
 impl RawNode {
@@ -37,22 +36,10 @@ impl RawNode {
         }
     }
 
-    /// Updates a worker's saved results. The caller has the turn for changes, so nobody else writes the file.
-    pub(super) async fn edit_declarations(&self, edit: impl FnOnce(&mut AttachableObjects)) {
-        if self.active().is_none_or(|node| node.manager.is_some()) {
-            return;
-        }
-
-        let saved = self.declarations().await;
-        let mut edited = saved.clone();
-        edit(&mut edited);
-
-        let file = declarations_file(&self.inner.config.data_dir);
-        if edited != saved
-            && let Err(error) = files::save(&file, &edited).await
-        {
-            tracing::warn!(%error, "cannot save networks and services for a start without a leader");
-        }
+    /// Only such a node needs to save the results of its calls.
+    pub(super) fn worker_without_manager(&self) -> Option<Arc<Worker>> {
+        let node = self.active().filter(|node| node.manager.is_none())?;
+        Some(Arc::clone(&node.worker))
     }
 
     async fn reaches_leader_soon(&self) -> bool {
@@ -68,10 +55,11 @@ impl RawNode {
     }
 
     async fn last_known(&self) -> Option<AttachableObjects> {
-        let assignment = self.active()?.assignment()?;
+        let node = self.active()?;
+        let assignment = node.assignment()?;
         let mut known = match self.read(AttachableObjects::new) {
             Ok(catalog) => catalog,
-            Err(_) => self.declarations().await,
+            Err(_) => node.worker.declarations().to_objects().await,
         };
 
         for network in &assignment.networks {
@@ -98,24 +86,7 @@ impl RawNode {
         }
         Some(known)
     }
-
-    /// The file is only a cache, so an unreadable one counts as empty.
-    async fn declarations(&self) -> AttachableObjects {
-        let saved = files::load(&declarations_file(&self.inner.config.data_dir)).await;
-        saved.ok().flatten().unwrap_or_default()
-    }
 }
 
 /// Enough for a node that has just started to find a running leader, or for one election.
 const SESSION_TIMEOUT: Duration = ELECTION_TIME;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::rpc::samples::assert_file_is_kept;
-
-    #[test]
-    fn the_declarations_of_version_0_3_lose_no_field() {
-        assert_file_is_kept::<AttachableObjects>("declarations.json");
-    }
-}

@@ -105,6 +105,11 @@ fn the_assignment_of_version_0_3_loses_no_field() {
     assert_file_is_kept::<Assignment>("assignment.json");
 }
 
+#[test]
+fn the_declarations_of_version_0_3_lose_no_field() {
+    assert_file_is_kept::<crate::model::AttachableObjects>("declarations.json");
+}
+
 /// Checks that `T` reads this file of a data directory, and loses none of its fields.
 pub(crate) fn assert_file_is_kept<T: DeserializeOwned + Serialize>(name: &str) {
     let path = format!("{}/tests/fixtures/0.3/{name}", env!("CARGO_MANIFEST_DIR"));

@@ -1,7 +1,7 @@
 //! A JSON file to which changes are appended, one per line, so that a small change is a small write.
 //!
-//! Appended lines are not fsynced, which lets the kernel write many of them together. They survive a crash of the
-//! daemon, but a power cut can take the file back to an earlier version.
+//! Every line survives a crash of the daemon. The content decides which lines are fsynced as well. A power cut can
+//! take the file back to an earlier version, but not beyond the last of those.
 
 use std::{
     fs::{self, File},
@@ -16,14 +16,22 @@ use swarm_io::files::{self, LoadError};
 /// The content of an [`IncrementalFile`].
 pub(super) trait Incremental: DeserializeOwned + Send + Sync + 'static {
     /// The default changes nothing.
-    type Changes: Default + DeserializeOwned + PartialEq + Serialize;
+    type Changes: Default + DeserializeOwned + PartialEq + Send + Serialize;
+
+    /// Whether the file has to survive a power cut at all.
+    const IS_DURABLE: bool;
 
     /// Returns `None` if the file has to be rewritten.
     fn changes_since(&self, saved: &Self) -> Option<Self::Changes>;
 
+    /// Whether a power cut must not undo these changes to `self`.
+    fn needs_fsync(&self, _changes: &Self::Changes) -> bool {
+        Self::IS_DURABLE
+    }
+
     fn apply(&mut self, changes: Self::Changes);
 
-    /// Writes the whole content to a new file.
+    /// Writes the whole content to a new file, and fsyncs it if it is durable.
     fn create(&self, path: &Path) -> io::Result<()>;
 }
 
@@ -58,20 +66,35 @@ impl<T: Incremental> IncrementalFile<T> {
 
     pub(super) async fn save(&mut self, content: Arc<T>) -> io::Result<()> {
         let room = self.room;
-        let saved = self.saved.take().filter(|_| room > 0);
-        let next = Arc::clone(&content);
-
-        let written = files::with(&self.path, move |path| {
-            if let Some(changes) = saved.and_then(|saved| next.changes_since(&saved))
-                && let Ok(len) = append::<T>(path, &changes)
-            {
-                return Ok(room.saturating_sub(len));
-            }
-            rewrite(path, &*next).map(|len| len.max(MIN_ROOM))
+        let appendable = self.saved.take().filter(|_| room > 0).and_then(|saved| {
+            let changes = content.changes_since(&saved)?;
+            let needs_fsync = saved.needs_fsync(&changes);
+            Some((changes, needs_fsync))
         });
-        self.room = written.await?;
+
+        let is_unchanged = appendable
+            .as_ref()
+            .is_some_and(|(changes, _)| *changes == T::Changes::default());
+        if !is_unchanged {
+            let next = Arc::clone(&content);
+            let written = files::with(&self.path, move |path| {
+                if let Some((changes, needs_fsync)) = appendable
+                    && let Ok(len) = append(path, &changes, needs_fsync)
+                {
+                    return Ok(room.saturating_sub(len));
+                }
+                rewrite(path, &*next).map(|len| len.max(MIN_ROOM))
+            });
+            self.room = written.await?;
+        }
+
         self.saved = Some(content);
         Ok(())
+    }
+
+    /// Makes the next [`save`](Self::save) replace the file, so that it keeps nothing of earlier versions.
+    pub(super) fn forget_history(&mut self) {
+        self.saved = None;
     }
 }
 
@@ -86,22 +109,29 @@ fn replay<T: Incremental>(text: &[u8]) -> serde_json::Result<T> {
 }
 
 /// Returns how many bytes were written.
-fn append<T: Incremental>(path: &Path, changes: &T::Changes) -> io::Result<u64> {
-    if *changes == T::Changes::default() {
-        return Ok(0);
-    }
-
+fn append(path: &Path, changes: &impl Serialize, needs_fsync: bool) -> io::Result<u64> {
     let mut line = vec![b'\n'];
     serde_json::to_writer(&mut line, changes)?;
-    File::options().append(true).open(path)?.write_all(&line)?;
+
+    let mut file = File::options().append(true).open(path)?;
+    file.write_all(&line)?;
+    if needs_fsync {
+        file.sync_data()?;
+    }
     Ok(line.len() as u64)
 }
 
 /// Returns the length of the new file.
-fn rewrite(path: &Path, content: &impl Incremental) -> io::Result<u64> {
+fn rewrite<T: Incremental>(path: &Path, content: &T) -> io::Result<u64> {
     let draft = path.with_extension("draft");
     content.create(&draft)?;
-    fs::rename(&draft, path)?;
+
+    // If a power cut undid the rename, it would also undo every later line.
+    if T::IS_DURABLE {
+        files::sync::rename(&draft, path)?;
+    } else {
+        fs::rename(&draft, path)?;
+    }
     Ok(fs::metadata(path)?.len())
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod attachments;
 pub(crate) mod catalog_copy;
 mod cluster;
 mod config;
+mod declarations;
 mod incremental_file;
 mod interface;
 mod leader_requests;
@@ -52,6 +53,7 @@ use tracing::Instrument;
 use self::{
     attachments::Attachments,
     cluster::{ClusterWatch, GossipPublishers, SessionPublishers},
+    declarations::Declarations,
     leader_requests::LeaderRequests,
     network::{NodeNetwork, gossip, host_routes, release_acks, retries, saved_endpoints},
     recovery::{StartWorkerError, recover},
@@ -80,6 +82,7 @@ pub(crate) struct Worker {
     diagnostics: Arc<Diagnostics>,
     reports: Arc<ReportSenders>,
     store: Arc<StoreCopy>,
+    declarations: Declarations,
     /// `None` if the node has no runtime.
     tasks: Option<Arc<tasks::Tasks>>,
     group: TaskGroup,
@@ -158,7 +161,7 @@ pub(crate) async fn start(
         alarm,
     );
 
-    attachments::spawn(&worker.group, &worker.attachments, recovered.attachments).await;
+    attachments::spawn(&worker.group, &worker.attachments, recovered.attachments);
     if let Some(adopted) = recovered.tasks {
         worker.tasks = Some(adopted.supervise(&worker, health_changes, alarm));
     } else {
@@ -266,6 +269,10 @@ impl Worker {
         &self.store
     }
 
+    pub(crate) fn declarations(&self) -> &Declarations {
+        &self.declarations
+    }
+
     pub(crate) fn has_stopped(&self) -> bool {
         self.group.has_stopped()
     }
@@ -280,12 +287,7 @@ impl Worker {
         alarm: &Alarm,
     ) -> Self {
         let group = TaskGroup::new(alarm, network.config.node.span());
-        let attachments = Attachments::new(
-            cluster.clone(),
-            Arc::clone(&network),
-            leader.clone(),
-            group.spawner(),
-        );
+        let attachments = Attachments::new(cluster.clone(), Arc::clone(&network), leader.clone());
         let diagnostics = Diagnostics::new(LocalNode {
             data_plane: Arc::clone(&network.data_plane),
             assignments: cluster.assignment.subscribe(),
@@ -294,6 +296,7 @@ impl Worker {
         });
 
         Self {
+            declarations: Declarations::new(&network.config.node.data_dir),
             cluster,
             managers: Arc::new(managers),
             leader,

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::{
     cluster::ClusterWatch,
     incremental_file::{Incremental, IncrementalFile},
+    network::endpoint_io::until,
 };
 use crate::clock;
 
@@ -29,6 +30,8 @@ const WRITES: DutyCycle = DutyCycle {
     max_pause: Duration::from_secs(1),
 };
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the file may keep a key that the node no longer has.
+const PURGE_DELAY: Duration = Duration::from_secs(30);
 
 /// Loads the saved assignment, which the node runs on until it reaches a manager. One that was saved under a
 /// different node id is ignored.
@@ -59,8 +62,15 @@ pub(super) async fn run(
     assignments.mark_changed();
     let mut saved: Option<Arc<Assignment>> = None;
     let mut pause = WRITES.min_pause;
+    let mut purge_at = None;
     loop {
-        assignments.changed().await;
+        tokio::select! {
+            () = assignments.changed() => {}
+            () = until(purge_at) => {
+                file.forget_history();
+                purge_at = None;
+            }
+        }
 
         // Wait out the pause, unless a change that concerns this node itself cuts it short.
         let urgent = assignments.wait_until(|present| match (&saved, present) {
@@ -69,8 +79,14 @@ pub(super) async fn run(
         });
         let _ = timeout(pause, urgent).await;
 
-        saved = assignments.latest();
+        let former = std::mem::replace(&mut saved, assignments.latest());
         let start = clock::instant();
+        if let (Some(former), Some(present)) = (&former, &saved)
+            && may_retire_keys(former, present)
+        {
+            purge_at.get_or_insert(start + PURGE_DELAY);
+        }
+
         let is_saved = save(&mut file, saved.as_ref()).await;
         publisher.set(saved.clone());
         pause = pause_after(start.elapsed(), saved.as_deref());
@@ -81,6 +97,14 @@ pub(super) async fn run(
             assignments.mark_changed();
         }
     }
+}
+
+fn may_retire_keys(former: &Assignment, present: &Assignment) -> bool {
+    former.gossip_keys != present.gossip_keys
+        || ListChanges::between(&former.networks, &present.networks)
+            .ids()
+            .filter_map(|id| former.network(id))
+            .any(|network| network.keyring.is_some())
 }
 
 /// Returns how long to batch changes after a write that took `write`. The delay is kept short because the
@@ -152,26 +176,47 @@ fn can_stand_in(saved: &Assignment, current: &Assignment) -> bool {
 impl Incremental for Assignment {
     type Changes = AssignmentChanges;
 
-    /// Changes of this node's own part and of policies are not appended, because they need an fsync. Pending
-    /// releases are left out, since the next session repeats them.
+    const IS_DURABLE: bool = true;
+
+    /// Leaves out the same as [`Assignment::to_saved`], and the pending releases, since the next session repeats
+    /// them.
     fn changes_since(&self, saved: &Self) -> Option<AssignmentChanges> {
-        let is_minor = saved.eq_ignore_other_nodes(self) && can_stand_in(saved, self);
-        is_minor.then(|| AssignmentChanges {
-            attachments: ListChanges::between(&saved.attachments, &self.attachments),
-            services: ListChanges::between(&saved.services, &self.services),
-            nodes: ListChanges::between(&saved.nodes, &self.nodes),
-            ..AssignmentChanges::default()
-        })
+        let mut changes = AssignmentChanges {
+            secrets: ListChanges::default(),
+            configs: ListChanges::default(),
+            ..Self::changes_since(self, saved)
+        };
+        for task in &mut changes.tasks.changed {
+            task.registry_auth = None;
+        }
+        Some(changes)
+    }
+
+    /// News of other nodes and the end of an attachment need none. Losing them is no different from a power cut
+    /// just before they arrived, and nobody is told that they were saved.
+    fn needs_fsync(&self, changes: &AssignmentChanges) -> bool {
+        let has_new_grant = changes.attachments.changed.iter().any(|grant| {
+            grant.node_id == self.node && (grant.is_active() || self.attachment(grant.id).is_none())
+        });
+        let has_new_policy = changes.services.changed.iter().any(|service| {
+            self.service(service.id)
+                .is_some_and(|saved| saved.access != service.access)
+        });
+
+        has_new_grant
+            || has_new_policy
+            || changes.settings.is_some()
+            || !changes.tasks.is_empty()
+            || !changes.networks.changed.is_empty()
+            || changes.nodes.ids().any(|node| node == self.node)
     }
 
     fn apply(&mut self, changes: AssignmentChanges) {
         self.update(changes);
     }
 
-    /// The rename that follows needs no fsync. Getting the previous assignment back after a power failure is
-    /// harmless, because a saved assignment never starts tasks.
     fn create(&self, path: &Path) -> io::Result<()> {
-        files::sync::create(path, &serde_json::to_vec(&self.without_secrets())?, 0o600)
+        files::sync::create(path, &serde_json::to_vec(&self.to_saved())?, 0o600)
     }
 }
 
@@ -223,7 +268,7 @@ pub(super) fn file(data_dir: &Path) -> IncrementalFile<Assignment> {
 mod tests {
     use std::fs;
 
-    use swarm_state::spec::AccessPolicy;
+    use swarm_state::{object::Reservation, spec::AccessPolicy};
 
     use super::*;
 
@@ -244,7 +289,7 @@ mod tests {
 
     #[test]
     #[tokio::main(flavor = "current_thread")]
-    async fn only_changes_of_other_nodes_are_appended() {
+    async fn changes_are_appended_and_a_torn_one_loses_no_other() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = file(dir.path());
         let mut current = sample().await;
@@ -264,15 +309,98 @@ mod tests {
         assert_eq!(file.load().await.unwrap().unwrap(), sample().await);
 
         Arc::make_mut(&mut current.services[0]).access = AccessPolicy::closed();
-        assert_eq!(save_and_read(&mut file, &current).await.lines().count(), 1);
-        current.tasks.clear();
-        assert_eq!(save_and_read(&mut file, &current).await.lines().count(), 1);
+        file.forget_history();
+        let mut text = save_and_read(&mut file, &current).await;
+        assert_eq!(text.lines().count(), 1);
+
+        let edits: [fn(&mut Assignment); 5] = [
+            |next| next.tasks.clear(),
+            |next| next.attachments.clear(),
+            |next| next.data_path_port += 1,
+            |next| drop(next.addresses.pop_last()),
+            |next| drop(next.networks.pop()),
+        ];
+        for edit in edits {
+            edit(&mut current);
+            let longer = save_and_read(&mut file, &current).await;
+            assert!(
+                longer
+                    .strip_prefix(&text)
+                    .is_some_and(|line| !line.is_empty())
+            );
+            assert_eq!(file.load().await.unwrap().unwrap(), current);
+            text = longer;
+        }
 
         for number in 0..30 {
             Arc::make_mut(&mut current.services[0]).name = format!("{number:8000}");
             assert!(save_and_read(&mut file, &current).await.len() < 100_000);
         }
         assert_eq!(file.load().await.unwrap().unwrap(), current);
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn whatever_connects_or_protects_a_workload_is_fsynced() {
+        let current = sample().await;
+        let needs_fsync =
+            |saved: &Assignment, next: &Assignment| saved.needs_fsync(&next.changes_since(saved));
+
+        let mut detached = current.clone();
+        detached.attachments.clear();
+        let mut dormant = current.clone();
+        for grant in &mut dormant.attachments {
+            Arc::make_mut(grant).reservation = Some(Reservation::Dormant);
+        }
+        for idle in [detached, dormant] {
+            assert!(needs_fsync(&idle, &current));
+            assert!(!needs_fsync(&current, &idle));
+        }
+
+        let mut stricter = current.clone();
+        Arc::make_mut(&mut stricter.services[0]).access = AccessPolicy::closed();
+        assert!(needs_fsync(&current, &stricter));
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn registry_credentials_are_neither_written_nor_appended() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = file(dir.path());
+        let mut current = sample().await;
+
+        for password in ["first-s3cr3t", "second-s3cr3t"] {
+            current.tasks[0].registry_auth = serde_json::from_value(password.into()).unwrap();
+            assert!(!save_and_read(&mut file, &current).await.contains("s3cr3t"));
+        }
+    }
+
+    #[test]
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    async fn a_retired_key_leaves_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut current = sample().await;
+        let key = serde_json::to_string(&current.gossip_keys[0]).unwrap();
+        let has_key = || {
+            let text = fs::read_to_string(file(dir.path()).path).unwrap();
+            text.contains(&key)
+        };
+
+        let (cluster, publishers) = ClusterWatch::new(Some(Arc::new(current.clone())));
+        let mut saved = cluster.saved_assignment.subscribe();
+        let test = async {
+            saved.changed().await;
+            assert!(has_key());
+
+            current.gossip_keys.clear();
+            publishers.session.assignment.set(Some(Arc::new(current)));
+            tokio::time::sleep(PURGE_DELAY * 2).await;
+            assert!(!has_key());
+        };
+        tokio::select! {
+            () = run(dir.path().to_owned(), cluster, publishers.saved_assignment) => unreachable!(),
+            () = test => {}
+        }
     }
 
     #[test]

@@ -109,10 +109,7 @@ pub(in crate::worker) async fn save(file: &mut IncrementalFile<Saved>, network: 
         return;
     }
 
-    let mut endpoints = network.endpoints_to_save();
-    endpoints.sort_by_key(ListItem::id);
-    endpoints.dedup_by_key(|endpoint| endpoint.id());
-
+    let endpoints = network.endpoints_to_save();
     let profiles = network.described().profiles.to_save();
     let saved = Saved {
         endpoints,
@@ -134,6 +131,9 @@ pub(in crate::worker) async fn delete(data_dir: &Path) {
 impl Incremental for Saved {
     type Changes = ListChanges<(TaskId, NetworkId), SavedEndpoint>;
 
+    /// No connection survives a power failure anyway.
+    const IS_DURABLE: bool = false;
+
     fn changes_since(&self, saved: &Self) -> Option<Self::Changes> {
         let has_same_nodes =
             self.silent_nodes == saved.silent_nodes && self.profiles == saved.profiles;
@@ -144,7 +144,6 @@ impl Incremental for Saved {
         changes.apply(&mut self.endpoints);
     }
 
-    /// Skips the fsync, because no connection survives a power failure anyway.
     fn create(&self, path: &Path) -> io::Result<()> {
         fs::write(path, serde_json::to_vec(self)?)
     }

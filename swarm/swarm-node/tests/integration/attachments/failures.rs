@@ -28,8 +28,13 @@ fn attachments_survive_a_crash_while_there_is_no_leader() {
     let addresses = cluster.attach(1, leaving.options("app")).addresses.clone();
     wait_until("the node has saved its spares", TIMEOUT, || {
         let saved = std::fs::read_to_string(cluster.nodes[1].dir.path().join("assignment.json"));
-        let saved: swarm_state::Assignment =
-            serde_json::from_str(saved.unwrap().lines().next().unwrap()).unwrap();
+        let text = saved.unwrap();
+        let mut lines = text.lines();
+        let mut saved: swarm_state::Assignment =
+            serde_json::from_str(lines.next().unwrap()).unwrap();
+        for changes in lines.map_while(|line| serde_json::from_str(line).ok()) {
+            saved.update(changes);
+        }
         saved.own_attachments().count() == 3 + Reservation::SPARES_PER_NETWORK
     });
     wait_until("the other node knows them", TIMEOUT, || {
