@@ -491,12 +491,13 @@ async fn write_loop(
                 heartbeat,
             } => {
                 if let Some(update) = assignment {
-                    send_position(manager, &mut writer).await?;
+                    queue_position(manager, &mut writer)?;
                     send_assignment(manager, &mut writer, update).await?;
                 }
                 if heartbeat {
-                    writer.send(&feed.heartbeat()).await?;
+                    writer.queue(&feed.heartbeat())?;
                 }
+                writer.flush().await?;
             }
             SessionOutput::Removed => {
                 writer.send(&LeaderMessage::Removed).await?;
@@ -519,17 +520,23 @@ async fn write_loop(
             Some(request) = logs.next() => writer.send(&LeaderMessage::Logs(request)).await?,
             Some(response) = responses.recv() => {
                 if matches!(&response, LeaderMessage::Store(page) if page.is_last) {
-                    send_position(manager, &mut writer).await?;
+                    queue_position(manager, &mut writer)?;
                 }
-                writer.send_large(response).await?;
+
+                // A request usually changes the assignment too, and then both go out in one packet.
+                if response.is_short() {
+                    writer.queue(&response)?;
+                } else {
+                    writer.send_large(response).await?;
+                }
             }
         }
     }
 }
 
-async fn send_position(manager: &ManagerCore, writer: &mut FrameWriter) -> Result<(), FrameError> {
+fn queue_position(manager: &ManagerCore, writer: &mut FrameWriter) -> Result<(), FrameError> {
     let position = manager.read(|state| state.position());
-    writer.send(&LeaderMessage::Position(position)).await
+    writer.queue(&LeaderMessage::Position(position))
 }
 
 async fn send_assignment(
@@ -542,11 +549,19 @@ async fn send_assignment(
         AssignmentUpdate::Changes(changes) => LeaderMessage::AssignmentChanges(changes),
     };
 
+    let send = async {
+        if message.is_short() {
+            writer.send(&message).await
+        } else {
+            writer.send_large(message).await
+        }
+    };
+
     // An assignment includes secrets and configs, so sending it can take a while. Abort if we lose the
     // leadership, so that the worker reaches the new leader before it is declared down.
     let mut status = manager.watch_raft();
     tokio::select! {
-        sent = writer.send_large(message) => Ok(sent?),
+        sent = send => Ok(sent?),
         _ = status.try_wait_until(|status| status.role != Role::Leader) => Err(SessionEnd::NotLeader),
     }
 }

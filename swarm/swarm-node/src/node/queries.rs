@@ -133,7 +133,7 @@ impl RawNode {
                     .any(|attachment| attachment.network_id == network.id);
                 has_attachment || !assignment.has_only_reservations_in(network.id)
             })
-            .cloned()
+            .map(|network| AssignedNetwork::clone(network))
             .collect()
     }
 

@@ -58,6 +58,8 @@ pub struct FrameReader<S = TlsStream<TcpStream>> {
 /// The writing half of [`Frames`].
 pub struct FrameWriter<S = TlsStream<TcpStream>> {
     stream: WriteHalf<S>,
+    /// Frames that go out with the next write.
+    queued: Vec<u8>,
 }
 
 /// Why a message was not sent or received.
@@ -113,7 +115,10 @@ impl<S: AsyncRead + AsyncWrite> Frames<S> {
             complete: None,
         };
 
-        let writer = FrameWriter { stream: write_half };
+        let writer = FrameWriter {
+            stream: write_half,
+            queued: Vec::new(),
+        };
         Self { reader, writer }
     }
 }
@@ -252,6 +257,19 @@ impl<S: AsyncWrite> FrameWriter<S> {
         self.send_bytes(encode(message)?).await
     }
 
+    /// Keeps a short message back until the next one, or until [`flush`](Self::flush). Each write costs a packet
+    /// and wakes the peer.
+    #[cfg(feature = "manager")]
+    pub(crate) fn queue<T: Serialize>(&mut self, message: &T) -> Result<(), FrameError> {
+        let mut message = encode(message)?;
+        while !message.is_empty() {
+            let payload = message.split_to(message.len().min(MAX_FRAME_LEN));
+            let has_more = !message.is_empty();
+            self.queued.append(&mut Frame { payload, has_more }.emit());
+        }
+        Ok(())
+    }
+
     /// Sends a message that may be so long that encoding it would stall the runtime. Until it is
     /// encoded, empty frames show the peer that this side is alive.
     ///
@@ -296,8 +314,19 @@ impl<S: AsyncWrite> FrameWriter<S> {
     }
 
     pub(crate) async fn send_frame(&mut self, frame: Frame) -> Result<(), FrameError> {
+        self.queued.append(&mut frame.emit());
+        self.flush().await
+    }
+
+    /// Sends the queued frames, if there are any.
+    pub(crate) async fn flush(&mut self) -> Result<(), FrameError> {
+        let frames = std::mem::take(&mut self.queued);
+        if frames.is_empty() {
+            return Ok(());
+        }
+
         let write = async {
-            self.stream.write_all(&frame.emit()).await?;
+            self.stream.write_all(&frames).await?;
             self.stream.flush().await
         };
 

@@ -177,6 +177,32 @@ pub(crate) enum LeaderMessage {
     Duplicate { original: IpAddr },
 }
 
+impl LeaderMessage {
+    /// Whether encoding this message takes less time than handing it to another thread would.
+    #[cfg(feature = "manager")]
+    pub(crate) fn is_short(&self) -> bool {
+        const MAX_ITEMS: usize = 64;
+
+        if let Self::AssignmentChanges(changes) = self {
+            let items = changes.attachments.changed.len()
+                + changes.networks.changed.len()
+                + changes.nodes.changed.len();
+            return items <= MAX_ITEMS
+                && changes.tasks.changed.is_empty()
+                && changes.services.changed.is_empty()
+                && changes.secrets.changed.is_empty()
+                && changes.configs.changed.is_empty();
+        }
+
+        matches!(
+            self,
+            Self::Response(
+                Err(_) | Ok(Response::Network(_) | Response::Refused(_) | Response::Revision(_))
+            )
+        )
+    }
+}
+
 /// A part of one update of the store.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct StorePage {

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use ipnet::IpNet;
 use overlay_dataplane::{
     Algorithm, Forwarding, Host, HostId, Interface, KeyError, Keyring, NamedPort, Network,
-    NetworkId, NetworkKind, PortKey, Protocol, PublishOn, Service, State,
+    NetworkKind, PortKey, Protocol, PublishOn, Service, State,
 };
 use swarm_io::is_new_failure;
 use swarm_state::{
-    AssignedNetwork, AssignedService, Assignment,
+    AssignedNetwork, AssignedService, Assignment, NodeId,
     object::{self, Cipher, DataPlaneMode, NetworkAttachment},
     spec::{self, PublishMode, max_mtu},
 };
@@ -71,34 +71,21 @@ pub(super) fn set_hosts(
     }
 }
 
-/// Replaces the data plane's networks with the assigned ones.
-pub(super) fn set_networks(state: &mut State, assignment: &Assignment) {
-    // Remove old networks first, because a new one may reuse a VNI.
-    let mut removed: Vec<NetworkId> = state.networks().map(|(id, _)| id.clone()).collect();
-    removed.retain(|id| {
-        !assignment
-            .networks
-            .iter()
-            .any(|network| network.id.as_str() == id.as_str())
-    });
-    for id in removed {
-        state.remove_network(id);
+/// Adds or changes a network. Returns false if the data plane has rejected it.
+pub(super) fn set_network(state: &mut State, node: NodeId, assigned: &AssignedNetwork) -> bool {
+    // A network with unusable keys is left out, so that it never runs without encryption.
+    let result = match network(assigned) {
+        Ok(network) => state
+            .set_network(assigned.id.as_str(), network)
+            .map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    if let Err(error) = &result
+        && is_new_failure((node, assigned.id), error)
+    {
+        tracing::warn!(network = %assigned.id, error, "the data plane rejected a network");
     }
-
-    for assigned in &assignment.networks {
-        // A network with unusable keys is left out, so that it never runs without encryption.
-        let result = match network(assigned) {
-            Ok(network) => state
-                .set_network(assigned.id.as_str(), network)
-                .map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
-        };
-        if let Err(error) = result
-            && is_new_failure((assignment.node, assigned.id), &error)
-        {
-            tracing::warn!(network = %assigned.id, error, "the data plane rejected a network");
-        }
-    }
+    result.is_ok()
 }
 
 fn network(assigned: &AssignedNetwork) -> Result<Network, KeyError> {

@@ -17,7 +17,8 @@ use overlay_dataplane::{Endpoint, Phase, State};
 use overlay_gossip::{NodeName, Record, RecordChange, TableDiff, tokio::Agent};
 use serde::{Deserialize, Serialize};
 use swarm_state::{
-    AssignedNode, AssignedService, Assignment, NetworkId, NodeId, ServiceId, TaskId,
+    AssignedNetwork, AssignedNode, AssignedService, Assignment, ListChanges, NetworkId, NodeId,
+    ServiceId, TaskId,
     object::{AttachmentGrant, NetworkAttachment, Task},
     spec::EndpointMode,
     worker::{AbsentMembers, EndpointPhase},
@@ -94,6 +95,12 @@ pub(super) struct EndpointIndex {
     round_robin: BTreeSet<ServiceId>,
     /// The known records of each network.
     pub(super) tables: BTreeMap<NetworkId, TableDiff>,
+    /// The networks whose tables are new, and so have to be read even if gossip reports no change.
+    unread: BTreeSet<NetworkId>,
+    /// See [`Agent::changed_networks`].
+    cursor: u64,
+    /// All known endpoints of assigned workloads.
+    pub(super) to_save: BTreeMap<(TaskId, NetworkId), SavedEndpoint>,
     /// Endpoints saved by the previous daemon that no live record has replaced yet.
     saved: BTreeMap<(TaskId, NetworkId), SavedEndpoint>,
     pub(super) absent: AbsentMembers,
@@ -111,21 +118,29 @@ enum Assigned {
 
 impl EndpointIndex {
     /// Drops the tables of removed networks and starts tracking new ones.
-    pub(super) fn set_networks(&mut self, assignment: &Assignment) {
-        let networks = &assignment.networks;
-        self.tables
-            .retain(|id, _| networks.iter().any(|network| network.id == *id));
+    pub(super) fn update_networks(
+        &mut self,
+        changes: &ListChanges<NetworkId, Arc<AssignedNetwork>>,
+    ) {
+        for id in &changes.removed {
+            self.encrypted_ingress.take_if(|ingress| ingress == id);
+            self.unread.remove(id);
+            if let Some(table) = self.tables.remove(id) {
+                for saved in table.records().iter().filter_map(to_saved) {
+                    self.refresh_to_save(saved.workload, *id);
+                }
+            }
+        }
 
-        self.encrypted_ingress = networks
-            .iter()
-            .find(|network| network.ingress && network.keyring.is_some())
-            .map(|network| network.id);
-
-        for network in networks {
-            if let Ok(id) = overlay_gossip::NetworkId::new(network.id.as_str()) {
-                self.tables
-                    .entry(network.id)
-                    .or_insert_with(|| TableDiff::new(&id, TABLE));
+        for network in &changes.changed {
+            if network.ingress {
+                self.encrypted_ingress = network.keyring.is_some().then_some(network.id);
+            }
+            if !self.tables.contains_key(&network.id)
+                && let Ok(id) = overlay_gossip::NetworkId::new(network.id.as_str())
+            {
+                self.tables.insert(network.id, TableDiff::new(&id, TABLE));
+                self.unread.insert(network.id);
             }
         }
     }
@@ -219,6 +234,7 @@ impl EndpointIndex {
 
         for network in assigned.networks() {
             state.remove_endpoint(id.as_str(), network.network_id.as_str());
+            self.to_save.remove(&(id, network.network_id));
         }
     }
 
@@ -242,6 +258,7 @@ impl EndpointIndex {
             } else if let Some(record) = self.saved.get(&(id, network)).and_then(to_record) {
                 self.apply_record(state, &record);
             }
+            self.refresh_to_save(id, network);
         }
     }
 
@@ -251,6 +268,9 @@ impl EndpointIndex {
             .into_iter()
             .map(|endpoint| ((endpoint.workload, endpoint.network), endpoint));
         self.saved = by_key.collect();
+        for (id, network) in Vec::from_iter(self.saved.keys().copied()) {
+            self.refresh_to_save(id, network);
+        }
         self.apply_all(state);
     }
 
@@ -271,20 +291,30 @@ impl EndpointIndex {
         !self.saved.is_empty()
     }
 
-    /// All known endpoints of assigned workloads.
-    pub(super) fn to_save(&self) -> impl Iterator<Item = SavedEndpoint> {
-        let records = self
-            .tables
-            .values()
-            .flat_map(|table| table.records().iter());
-        let saved = self.saved.values().copied();
-        let all = records.filter_map(to_saved).chain(saved);
-        all.filter(|endpoint| {
-            self.workloads
-                .get(&endpoint.workload)
-                .and_then(Assigned::node)
-                == Some(endpoint.node)
-        })
+    fn refresh_to_save(&mut self, id: TaskId, network: NetworkId) {
+        match self.known_endpoint(id, network) {
+            Some(endpoint) => self.to_save.insert((id, network), endpoint),
+            None => self.to_save.remove(&(id, network)),
+        };
+    }
+
+    /// The endpoint of an assigned workload, from its node's record or else from the previous daemon.
+    fn known_endpoint(&self, id: TaskId, network: NetworkId) -> Option<SavedEndpoint> {
+        let assigned = self.workloads.get(&id)?;
+        assigned
+            .networks()
+            .find(|interface| interface.network_id == network)?;
+        let node = assigned.node()?;
+
+        let owner = NodeName::new(node.as_str()).ok()?;
+        if let Some(table) = self.tables.get(&network)
+            && let Some(record) = table.records().get(&owner, id.as_str())
+        {
+            return to_saved(record);
+        }
+
+        let saved = self.saved.get(&(id, network));
+        saved.filter(|saved| saved.node == node).copied()
     }
 
     /// Returns the workload's assigned networks, as far as this node takes part in them.
@@ -308,9 +338,21 @@ impl EndpointIndex {
 
     /// Reads the records that have changed since the last call.
     pub(super) fn read(&mut self, agent: &Agent) -> Vec<RecordChange> {
+        let mut networks = std::mem::take(&mut self.unread);
+        match agent.changed_networks(&mut self.cursor) {
+            Some(changed) => networks.extend(
+                changed
+                    .iter()
+                    .filter_map(|network| network.as_str().parse::<NetworkId>().ok()),
+            ),
+            None => networks.extend(self.tables.keys()),
+        }
+
         let mut changes = Vec::new();
-        for (network, table) in &mut self.tables {
-            if let Ok(network) = overlay_gossip::NetworkId::new(network.as_str()) {
+        for network in networks {
+            if let Some(table) = self.tables.get_mut(&network)
+                && let Ok(network) = overlay_gossip::NetworkId::new(network.as_str())
+            {
                 changes.extend(table.update(agent.records(&network, TABLE)));
             }
         }
@@ -320,6 +362,11 @@ impl EndpointIndex {
     /// Applies changed records, ignoring any that don't match the assignment.
     pub(super) fn apply(&mut self, state: &mut State, changes: Vec<RecordChange>) {
         for change in changes {
+            let (RecordChange::Added(record)
+            | RecordChange::Changed { new: record, .. }
+            | RecordChange::Removed(record)) = &change;
+            let saved = to_saved(record);
+
             match change {
                 RecordChange::Added(record) | RecordChange::Changed { new: record, .. } => {
                     tracing::debug!(id = %record.key, owner = %record.owner, phase = ?record.phase, "an endpoint has changed");
@@ -334,6 +381,10 @@ impl EndpointIndex {
                         state.remove_endpoint(record.key.as_str(), record.network.as_str());
                     }
                 }
+            }
+
+            if let Some(saved) = saved {
+                self.refresh_to_save(saved.workload, saved.network);
             }
         }
     }

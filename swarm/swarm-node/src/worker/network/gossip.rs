@@ -1,13 +1,7 @@
 //! Runs the gossip agent: joins the nodes and networks of the assignment, and reads the endpoints
 //! of those networks.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    net::SocketAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_dataplane::health::Pace;
 use overlay_gossip::{
@@ -17,7 +11,7 @@ use overlay_gossip::{
 use swarm_diagnosis::{checks::port_probes, findings::duplicates::Duplicates};
 use swarm_io::{Pacer, Subscriber, is_new_failure, tick};
 use swarm_state::{
-    Assignment, NodeId, TaskId,
+    AssignedNetwork, Assignment, ListChanges, NodeId, TaskId,
     worker::{EndpointPhase, batch_interval},
 };
 use tokio::{
@@ -175,7 +169,7 @@ async fn follow_assignment(
 ) {
     let mut records = agent.changed();
     let mut reports = network.data_plane.reports();
-    let mut joined = BTreeSet::new();
+    let mut joined = Vec::new();
     let mut pacer = Pacer::default();
     let mut applied_keys = Vec::new();
 
@@ -222,28 +216,20 @@ async fn share_slowdown(network: &NodeNetwork, agent: &Agent) {
 }
 
 /// Joins newly assigned networks and leaves those that are no longer assigned.
-fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<NetworkId>) {
-    let assigned = assignment
-        .networks
-        .iter()
-        .map(|network| network.id.as_str());
-    if assigned.eq(joined.iter().map(NetworkId::as_str)) {
-        return;
-    }
+fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut Vec<Arc<AssignedNetwork>>) {
+    let changes = ListChanges::between(joined, &assignment.networks);
+    for id in changes.ids() {
+        let Ok(network) = NetworkId::new(id.as_str()) else {
+            continue;
+        };
 
-    let desired = assignment
-        .networks
-        .iter()
-        .filter_map(|network| NetworkId::new(network.id.as_str()).ok())
-        .collect();
-
-    for network in joined.difference(&desired) {
-        agent.leave_network(network.clone());
+        if assignment.network(id).is_none() {
+            agent.leave_network(network);
+        } else if joined.binary_search_by_key(&id, |known| known.id).is_err() {
+            agent.join_network(network);
+        }
     }
-    for network in desired.difference(joined) {
-        agent.join_network(network.clone());
-    }
-    *joined = desired;
+    changes.apply(joined);
 }
 
 /// Enables the data plane once remote endpoints have had time to arrive.

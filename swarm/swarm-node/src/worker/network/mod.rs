@@ -8,6 +8,7 @@
 
 pub(super) mod confirmations;
 mod describe;
+mod differences;
 mod discovery;
 pub(super) mod endpoint_io;
 mod endpoints;
@@ -48,7 +49,9 @@ use tokio::{sync::Notify, time::sleep_until};
 
 use self::{
     confirmations::Confirmations,
+    differences::Differences,
     endpoints::{EndpointIndex, SavedEndpoint},
+    host_routes::RouteWatch,
     profiles::{ProfileChange, Profiles},
     traffic::TrafficMeter,
     workloads::{port_limit, published_port},
@@ -71,6 +74,7 @@ pub(crate) struct NodeNetwork {
     pub(super) confirmations: Confirmations,
     pub(crate) traffic: TrafficMeter,
     pub(super) config: WorkerConfig,
+    routes: RouteWatch,
     /// Runs the gossip agent, which has to answer probes however busy the node is.
     gossip_thread: OwnThread,
     described: Lock<Described>,
@@ -105,6 +109,7 @@ struct Described {
     workloads: BTreeMap<TaskId, LocalWorkload>,
     /// The workloads whose latest description the data plane has rejected.
     rejected: BTreeSet<TaskId>,
+    rejected_networks: BTreeSet<NetworkId>,
 }
 
 impl NodeNetwork {
@@ -148,6 +153,7 @@ impl NodeNetwork {
             workload_change: Arc::default(),
             traffic: TrafficMeter::default(),
             config: config.clone(),
+            routes: RouteWatch::open(config),
             gossip_thread: OwnThread::start("gossip")?,
             described: Lock::with_rank(lock_order::TABLES, Described::default()),
             changes: Publisher::default(),
@@ -217,8 +223,14 @@ impl NodeNetwork {
     /// [`change_workload`](Self::change_workload).
     pub(super) fn set_assignment(&self, assignment: &Arc<Assignment>) {
         let mut described = self.described();
-        self.data_plane
-            .update(|state| described.set_assignment(state, assignment, &self.config));
+        let former = described.assignment.replace(Arc::clone(assignment));
+
+        // Each update wakes the data plane, whereas many assignments only list releases.
+        let update = Differences::between(former.as_deref(), assignment);
+        if !update.is_empty() {
+            self.data_plane
+                .update(|state| described.apply_update(state, &update, &self.config));
+        }
         self.changes.notify();
     }
 
@@ -315,9 +327,14 @@ impl NodeNetwork {
         described.endpoints.has_saved()
     }
 
-    /// The endpoints for the next daemon.
+    /// The endpoints for the next daemon, sorted by workload and network.
     pub(super) fn endpoints_to_save(&self) -> Vec<SavedEndpoint> {
-        self.described().endpoints.to_save().collect()
+        self.described()
+            .endpoints
+            .to_save
+            .values()
+            .copied()
+            .collect()
     }
 
     /// Whether `endpoint` belongs to a local workload that is no longer attached.
@@ -368,30 +385,6 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// Changes the settings of a workload, unless it has been detached meanwhile.
-    pub(super) async fn update(self: &Arc<Self>, id: TaskId, local: LocalWorkload) {
-        self.change_workload(move |network| {
-            let mut described = network.described();
-            let workload = network
-                .data_plane
-                .read(|state| local.describe(id, described.assignment.as_deref(), state));
-
-            // The workload may have been detached while we waited for our turn, and must not be brought back.
-            let Some(present) = described.workloads.get_mut(&id) else {
-                return;
-            };
-            *present = local;
-
-            let plane = &network.data_plane;
-            if let Err(error) = plane.update(|state| state.set_workload(id.as_str(), workload)) {
-                tracing::warn!(workload = %id, %error, "the data plane rejected a workload");
-                described.rejected.insert(id);
-                network.changes.notify();
-            }
-        })
-        .await;
-    }
-
     pub(super) async fn detach(self: &Arc<Self>, id: TaskId) {
         self.change_workload(move |network| network.remove_workload(id))
             .await;
@@ -430,9 +423,13 @@ impl NodeNetwork {
         described.workloads.insert(id, local);
 
         let host_ports = workload.host_ports.clone();
-        self.data_plane
-            .update(|state| state.set_workload(id.as_str(), workload))?;
-        Ok(host_ports)
+        let added = self
+            .data_plane
+            .update(|state| state.set_workload(id.as_str(), workload));
+        if added.is_err() {
+            described.rejected.insert(id);
+        }
+        added.map(|()| host_ports)
     }
 
     fn remove_workload(&self, id: TaskId) {
@@ -510,37 +507,25 @@ impl NodeNetwork {
         })
     }
 
-    /// Whether any peer's record for this network has arrived.
-    pub(super) fn knows_peer_in(&self, network: NetworkId) -> bool {
-        let described = self.described();
-        let Some(assignment) = &described.assignment else {
-            return false;
-        };
-
-        let table = described.endpoints.tables.get(&network);
-        table
-            .into_iter()
-            .flat_map(|table| table.records().iter())
-            .any(|record| record.owner.as_str() != assignment.node.as_str())
-    }
-
     /// Whether a local or remote workload is ready in at least one network.
     pub(super) fn is_ready(&self, task: TaskId) -> bool {
-        self.data_plane.read(|state| {
-            state
-                .networks()
-                .filter_map(|(network, _)| state.endpoint(task.as_str(), network))
-                .any(|endpoint| endpoint.phase == Phase::Ready)
-        })
+        self.has_endpoint(task, |phase| phase == Phase::Ready)
     }
 
     /// Whether a local or remote workload appears in DNS.
     pub(super) fn is_discoverable(&self, task: TaskId) -> bool {
+        self.has_endpoint(task, |phase| {
+            matches!(phase, Phase::Discoverable | Phase::Ready)
+        })
+    }
+
+    fn has_endpoint(&self, task: TaskId, is_wanted: fn(Phase) -> bool) -> bool {
+        let networks = self.described().endpoints.networks_of(task);
         self.data_plane.read(|state| {
-            state
-                .networks()
-                .filter_map(|(network, _)| state.endpoint(task.as_str(), network))
-                .any(|endpoint| matches!(endpoint.phase, Phase::Discoverable | Phase::Ready))
+            networks
+                .iter()
+                .filter_map(|network| state.endpoint(task.as_str(), network.as_str()))
+                .any(|endpoint| is_wanted(endpoint.phase))
         })
     }
 
@@ -601,49 +586,6 @@ impl Described {
             && mem::take(&mut self.has_new_profiles)
         {
             describe::set_hosts(state, assignment, &self.profiles, config);
-        }
-    }
-
-    fn set_assignment(
-        &mut self,
-        state: &mut State,
-        assignment: &Arc<Assignment>,
-        config: &WorkerConfig,
-    ) {
-        let former = self.assignment.replace(Arc::clone(assignment));
-
-        // Fast path: most assignments differ only in the endpoints of other nodes.
-        let former_with_same_rest = former
-            .as_ref()
-            .filter(|former| former.eq_ignore_endpoints(assignment));
-        if let Some(former) = former_with_same_rest {
-            self.endpoints.set_members(state, Some(former), assignment);
-            return;
-        }
-
-        // Endpoints and workloads refer to hosts and networks, so these come first.
-        self.profiles.set_nodes(assignment);
-        describe::set_ports(state, assignment, config);
-        describe::set_hosts(state, assignment, &self.profiles, config);
-        self.has_new_profiles = false;
-        describe::set_networks(state, assignment);
-
-        self.endpoints.set_networks(assignment);
-        self.endpoints
-            .set_members(state, former.as_deref(), assignment);
-
-        // Records are ignored while their node has no address, so retry them for nodes that have changed.
-        if let Some(former) = former {
-            self.endpoints
-                .apply_of_changed_nodes(state, &former.nodes, &assignment.nodes);
-        }
-
-        for (task, local) in &self.workloads {
-            let workload = local.describe(*task, Some(assignment), state);
-            if let Err(error) = state.set_workload(task.as_str(), workload) {
-                tracing::warn!(%task, %error, "the data plane rejected a workload");
-                self.rejected.insert(*task);
-            }
         }
     }
 }

@@ -99,7 +99,16 @@ async fn check(is_used: impl Fn() -> bool, pass: impl Future<Output = bool>) -> 
 /// Whether an endpoint or a workload of this node has a released address. The networks that the node has
 /// left need no check: the data plane has forgotten them with this assignment.
 fn uses_released(state: &State, assignment: &Assignment) -> bool {
-    let mut local = BTreeSet::new();
+    let released: BTreeSet<_> = assignment
+        .quarantined
+        .iter()
+        .filter(|released| assignment.network(released.network).is_some())
+        .map(|released| (released.network, released.addr))
+        .collect();
+    if released.is_empty() {
+        return false;
+    }
+
     let of_tasks = assignment
         .tasks
         .iter()
@@ -107,16 +116,17 @@ fn uses_released(state: &State, assignment: &Assignment) -> bool {
     let of_attachments = assignment
         .own_attachments()
         .flat_map(|attachment| attachment.networks());
-    for attachment in of_tasks.chain(of_attachments) {
-        for address in &attachment.addresses {
-            local.insert((attachment.network_id, address.addr()));
-        }
-    }
+    let is_local = of_tasks.chain(of_attachments).any(|interface| {
+        interface
+            .addresses
+            .iter()
+            .any(|address| released.contains(&(interface.network_id, address.addr())))
+    });
 
-    assignment.quarantined.iter().any(|released| {
-        local.contains(&(released.network, released.addr))
-            || state.uses_address(released.network.as_str(), released.addr)
-    })
+    is_local
+        || released
+            .iter()
+            .any(|(network, addr)| state.uses_address(network.as_str(), *addr))
 }
 
 /// The pause after a failed pass of the data plane.

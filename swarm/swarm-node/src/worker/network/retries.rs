@@ -1,7 +1,7 @@
 //! Repeats the changes to workloads that the data plane has rejected.
 //!
 //! A rejection can be temporary, as when the process is out of file descriptors. The workload would then
-//! keep its old policy until some unrelated change of the assignment.
+//! keep its old policy until the next change of the assignment.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -14,7 +14,8 @@ pub(in crate::worker) async fn run(network: Arc<NodeNetwork>) {
     let mut changes = network.changes();
     loop {
         sleep(RETRY_INTERVAL).await;
-        let is_done = network.change_workload(retry).await;
+        let is_idle = network.described().rejected.is_empty();
+        let is_done = is_idle || network.change_workload(retry).await;
         if is_done {
             changes.changed().await;
         }

@@ -87,7 +87,8 @@ fn only_an_encrypted_routing_mesh_avoids_a_node_whose_daemon_is_away() {
     for keyring in [json!(null), keyring] {
         let swarm = Swarm::new();
         let mut assignment = swarm.assignment();
-        assignment.networks[0].keyring = serde_json::from_value(keyring.clone()).unwrap();
+        Arc::make_mut(&mut assignment.networks[0]).keyring =
+            serde_json::from_value(keyring.clone()).unwrap();
         swarm.network.set_assignment(&Arc::new(assignment));
         swarm.receive(vec![record(swarm.web, swarm.node, swarm.ingress)]);
 

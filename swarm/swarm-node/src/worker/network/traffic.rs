@@ -5,7 +5,7 @@
 //! someone is requesting the totals.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -24,6 +24,8 @@ pub(crate) struct TrafficMeter(Lock<Accounts>);
 struct Accounts {
     /// Keyed by inode, so that a namespace with several attachments is counted only once.
     namespaces: BTreeMap<u64, Namespace>,
+    /// The key in `namespaces` of each workload.
+    inodes: BTreeMap<TaskId, u64>,
     /// Keyed by service name.
     totals: BTreeMap<String, Traffic>,
     last_request: Option<Instant>,
@@ -47,7 +49,14 @@ impl TrafficMeter {
         assignment: Option<&Assignment>,
         is_adopted: bool,
     ) {
+        // A workload that moves to another namespace must not keep the first one alive.
+        let former = self.accounts().inodes.get(&id).copied();
+        if former.is_some_and(|inode| inode != netns.inode()) {
+            self.remove(id);
+        }
+
         let mut accounts = self.accounts();
+        accounts.inodes.insert(id, netns.inode());
         let entry = accounts.namespaces.entry(netns.inode());
         let namespace = entry.or_insert_with(|| Namespace {
             netns: Arc::clone(netns),
@@ -69,17 +78,21 @@ impl TrafficMeter {
             .last_request
             .is_some_and(|time| clock::instant().duration_since(time) < WATCH_TIME);
 
-        accounts.namespaces.retain(|_, namespace| {
-            namespace.workloads.remove(&id);
-            if !namespace.workloads.is_empty() {
-                return true;
-            }
+        let Some(inode) = accounts.inodes.remove(&id) else {
+            return;
+        };
+        let Entry::Occupied(mut entry) = accounts.namespaces.entry(inode) else {
+            return;
+        };
+        entry.get_mut().workloads.remove(&id);
+        if !entry.get().workloads.is_empty() {
+            return;
+        }
 
-            if is_watched && let Ok(Some(reading)) = namespace.netns.run(Traffic::read) {
-                namespace.count(reading, &mut accounts.totals);
-            }
-            false
-        });
+        let mut namespace = entry.remove();
+        if is_watched && let Ok(Some(reading)) = namespace.netns.run(Traffic::read) {
+            namespace.count(reading, &mut accounts.totals);
+        }
     }
 
     /// Reads every namespace and returns the totals by service name. Does blocking I/O.
