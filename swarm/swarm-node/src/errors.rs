@@ -6,7 +6,7 @@
 use std::{error::Error, fmt, io};
 
 use swarm_diagnosis::wording::{request_error, wording};
-use swarm_state::{RequestError, RequestErrorKind};
+use swarm_state::{ErrorSource, RequestError, RequestErrorKind};
 
 /// For a call that needs a manager, on a node that is not in a swarm.
 pub(super) fn no_swarm() -> RequestError {
@@ -70,37 +70,57 @@ pub(super) fn cannot_start(reason: &RequestError) -> RequestError {
     let mut error = request_error(RequestErrorKind::NodeFailed, |words| {
         words.cannot_start(&words.message(reason))
     });
-    error.source.clone_from(&reason.source);
+    error.source = reason.source.clone().map(|source| ErrorSource {
+        summary: wording().cannot_start(&source.summary),
+        ..source
+    });
     error
 }
 
 /// Explains a failure to bind one of the swarm's ports.
 pub(super) fn listen_error(what: &str, error: io::Error) -> RequestError {
-    let problem = format!("listen on {what}: {error}");
+    let problem = format!("listen on {what}");
     if error.kind() != io::ErrorKind::AddrInUse {
         return host_problem(problem).with_source(error);
     }
 
-    let text = wording().port_in_use(&problem);
-    host_problem(text).with_source(error)
+    let text = wording().port_in_use(&format!("{problem}: {error}"));
+    host_problem(text).summarised_as(wording().port_in_use(&problem), &error)
 }
 
 pub(super) fn closed() -> RequestError {
     RequestError::new(RequestErrorKind::Closed, "the node has been shut down")
 }
 
-/// For a failure of the operating system or of the files in the data directory.
-pub(super) fn host_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> RequestError {
-    let error = error.into();
-    host_problem(error.to_string()).with_source(error)
+/// For a failure of the operating system or of the files in the data directory, whose own text is the whole
+/// message. `action` is for a program that prints the cause separately, as in `.map_err(cannot("save x"))`.
+pub(super) fn cannot<E: Into<Box<dyn Error + Send + Sync>>>(
+    action: &str,
+) -> impl FnOnce(E) -> RequestError {
+    move |error| {
+        let error = error.into();
+        host_problem(error.to_string()).summarised_as(format!("cannot {action}"), &*error)
+    }
 }
 
-/// Like [`host_error`], with a message of its own.
+/// Turns a failure of the data plane or of Raft into a cause for [`RequestError::with_source`]. Those do not have
+/// their I/O error as a source, so the caller passes its `kind`, if there is one.
+pub(super) fn cause(
+    failure: impl fmt::Display,
+    kind: Option<io::ErrorKind>,
+) -> Box<dyn Error + Send + Sync> {
+    match kind {
+        Some(kind) => io::Error::new(kind, failure.to_string()).into(),
+        None => failure.to_string().into(),
+    }
+}
+
+/// For a problem of the host. Add its cause with [`RequestError::with_source`].
 pub(super) fn host_problem(text: impl Into<String>) -> RequestError {
     RequestError::new(RequestErrorKind::Host, text)
 }
 
-/// For a bug, here or on another node. Whatever an operator can repair is a [`host_error`].
+/// For a bug, here or on another node. Whatever an operator can repair is a [`host_problem`].
 pub(super) fn internal(error: impl fmt::Display) -> RequestError {
     RequestError::new(RequestErrorKind::Internal, error.to_string())
 }

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::NodeConfig,
-    errors::{host_error, invalid_argument, unavailable},
+    errors::{cannot, invalid_argument, unavailable},
     worker::{HealthChanges, WorkerConfig, network::host_routes},
 };
 
@@ -73,7 +73,7 @@ pub(crate) async fn read_networks(config: WorkerConfig) -> Result<HostNetworks, 
         let gateway = host_routes::select_gateway(&config)?;
         host_routes::read(&config, gateway)
     });
-    read.await.map_err(host_error)
+    read.await.map_err(cannot("read the host's routes"))
 }
 
 pub(crate) fn parse_availability(text: &str) -> Result<Availability, RequestError> {

@@ -18,7 +18,7 @@ use crate::{
     config::NodeConfig,
     credentials::Credentials,
     epoch::{Epochs, StoredEpoch},
-    errors::{already_in_swarm, host_error, host_problem},
+    errors::{already_in_swarm, cannot, host_problem},
     security::{DataKey, NodeIdentity, store},
     worker::{
         WorkerConfig,
@@ -55,11 +55,13 @@ pub(crate) struct StateFile {
 impl StateFile {
     /// Returns `None` if the node is not in a swarm.
     pub(crate) async fn load(data_dir: &Path) -> Result<Option<Self>, RequestError> {
-        let state: Option<Self> = files::load(&path(data_dir)).await.map_err(host_error)?;
+        let state: Option<Self> = files::load(&path(data_dir))
+            .await
+            .map_err(cannot("load the node's membership"))?;
         if let Some(state) = &state {
             Version::current()
                 .check_files(state.installed.version)
-                .map_err(host_error)?;
+                .map_err(cannot("use the data directory"))?;
         }
         Ok(state)
     }
@@ -72,7 +74,9 @@ impl StateFile {
     }
 
     pub(crate) async fn save(&self, data_dir: &Path) -> Result<(), RequestError> {
-        files::save(&path(data_dir), self).await.map_err(host_error)
+        files::save(&path(data_dir), self)
+            .await
+            .map_err(cannot("save the node's membership"))
     }
 
     /// Saves the certificate and the unencrypted private key, and then this file.
@@ -86,7 +90,7 @@ impl StateFile {
             store::save(dir, &identity)
         })
         .await
-        .map_err(host_error)?;
+        .map_err(cannot("save the node's certificate"))?;
 
         self.save(data_dir).await
     }
@@ -110,7 +114,8 @@ impl StateFile {
         identity: NodeIdentity,
     ) -> Result<Credentials, RequestError> {
         let epochs = Epochs::load(self.epoch.clone(), contest_file(&config.data_dir)).await;
-        Credentials::new(identity, self.addresses, Arc::new(epochs)).map_err(host_error)
+        Credentials::new(identity, self.addresses, Arc::new(epochs))
+            .map_err(cannot("use the node's certificate"))
     }
 
     pub(crate) fn worker_config(&self, node: &NodeConfig) -> WorkerConfig {
@@ -166,9 +171,10 @@ pub(crate) async fn load_identity(
         Ok(Some(identity)) => Ok(identity),
         Ok(None) => Err(host_problem("the node's certificate is missing")),
         Err(error) if has_lost_key => {
-            Err(host_problem(wording().lost_data_key(&error)).with_source(error))
+            let summary = wording().lost_data_key(&"cannot load the node's certificate");
+            Err(host_problem(wording().lost_data_key(&error)).summarised_as(summary, &error))
         }
-        Err(error) => Err(host_error(error)),
+        Err(error) => Err(cannot("load the node's certificate")(error)),
     }
 }
 
@@ -178,11 +184,6 @@ fn path(data_dir: &Path) -> PathBuf {
 
 pub(crate) fn raft_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("raft")
-}
-
-/// On a worker, contains the networks and services that its program has declared.
-pub(crate) fn declarations_file(data_dir: &Path) -> PathBuf {
-    data_dir.join("declarations.json")
 }
 
 /// On a clone, contains the address of the original.
@@ -244,7 +245,7 @@ pub(crate) async fn was_removed(data_dir: &Path) -> bool {
 pub(crate) async fn forget_removal(data_dir: &Path) -> Result<(), RequestError> {
     let marker = removal_marker(data_dir);
     files::remove(&marker).await.map_err(|error| {
-        host_problem(format!("cannot delete {}: {error}", marker.display())).with_source(error)
+        host_problem(format!("cannot delete {}", marker.display())).with_source(error)
     })
 }
 
@@ -273,7 +274,7 @@ pub(crate) async fn delete_membership(data_dir: &Path) {
         files::sync::discard(&data_dir.join("assignment.json"));
         files::sync::discard(&data_dir.join("endpoints.json"));
         files::sync::discard(&data_dir.join("last-gateway.json"));
-        files::sync::discard(&declarations_file(data_dir));
+        files::sync::discard(&data_dir.join("declarations.json"));
         files::sync::discard(&verdict_file(data_dir));
         files::sync::discard(&raft_dir(data_dir));
         if let Err(error) = store::remove(&identity_dir(data_dir)) {

@@ -1,6 +1,6 @@
 //! Results of commands.
 
-use std::{error::Error, fmt, ops::Deref, sync::Arc};
+use std::{error::Error, fmt, io, iter, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -142,8 +142,7 @@ impl ChangeEvent {
 
 /// A rejected request, which has left all objects unchanged. The message matches Docker's wherever
 /// Docker has one.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}")]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct RequestError {
     /// The error's kind, which determines the HTTP status.
     pub kind: RequestErrorKind,
@@ -153,28 +152,33 @@ pub struct RequestError {
     /// commands.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     plain_message: Option<String>,
-    /// The underlying error. It stays on the node where it occurred.
+    /// The I/O error that `message` mentions. It stays on the node where it occurred.
     #[serde(skip)]
     pub source: Option<ErrorSource>,
 }
 
-/// The source of an error that can be cloned and compared. Sources with the same message are equal.
-///
-/// It only dereferences to an error. If it were one itself, as an `Arc` is, callers could not downcast it.
-#[derive(Clone, Debug)]
-pub struct ErrorSource(Arc<dyn Error + Send + Sync>);
-
-impl Deref for ErrorSource {
-    type Target = dyn Error + Send + Sync;
-
-    fn deref(&self) -> &Self::Target {
-        &*self.0
+impl fmt::Display for RequestError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
     }
 }
 
+/// Reports no source, because the message includes the cause.
+impl Error for RequestError {}
+
+/// A [`RequestError`] in two parts, for programs that print an error and its source separately.
+#[derive(Clone, Debug)]
+pub struct ErrorSource {
+    /// The [plain message](RequestError::plain_message) without the cause.
+    pub summary: String,
+    /// The cause, which has no source of its own.
+    pub cause: Arc<io::Error>,
+}
+
+/// Ignores the cause, because the error's message has its text.
 impl PartialEq for ErrorSource {
     fn eq(&self, other: &Self) -> bool {
-        self.to_string() == other.to_string()
+        self.summary == other.summary
     }
 }
 
@@ -191,11 +195,59 @@ impl RequestError {
         }
     }
 
-    /// Sets the underlying error.
+    /// Appends `: {cause}` to the messages.
+    ///
+    /// **Leave the cause out of the text that you create the error with**, and say there only what has failed. If
+    /// the cause is or contains an [`io::Error`], an embedding program gets that text as its error and the cause
+    /// as the source. Call [`for_docker`](Self::for_docker) before this, and [`with_advice`](Self::with_advice)
+    /// after it.
+    ///
+    /// ```
+    /// use std::io;
+    /// use swarm_state::{RequestError, RequestErrorKind};
+    ///
+    /// let error = RequestError::new(RequestErrorKind::Host, "cannot save the record")
+    ///     .with_source(io::Error::other("the disk is full"))
+    ///     .with_advice("delete some files");
+    ///
+    /// assert_eq!(error.message, "cannot save the record: the disk is full; delete some files");
+    /// assert_eq!(error.source.unwrap().summary, "cannot save the record; delete some files");
+    /// ```
     #[must_use]
-    pub fn with_source(mut self, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        self.source = Some(ErrorSource(source.into().into()));
+    pub fn with_source(mut self, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        let cause = cause.into();
+        let summary = self.plain_message().to_owned();
+        self.append(&format!(": {cause}"));
+        self.summarised_as(summary, &*cause)
+    }
+
+    /// Like [`with_source`](Self::with_source), for messages that have the cause already and stay as they are.
+    /// `summary` says the same without it.
+    #[must_use]
+    pub fn summarised_as(mut self, summary: String, cause: &(dyn Error + 'static)) -> Self {
+        self.source = to_io_error(cause).map(|cause| ErrorSource {
+            summary,
+            cause: Arc::new(cause),
+        });
         self
+    }
+
+    /// Appends `; {advice}`, which says what to do about the error.
+    #[must_use]
+    pub fn with_advice(mut self, advice: &str) -> Self {
+        let clause = format!("; {advice}");
+        self.append(&clause);
+        if let Some(source) = &mut self.source {
+            source.summary += &clause;
+        }
+        self
+    }
+
+    fn append(&mut self, clause: &str) {
+        self.message += clause;
+        if let Some(plain) = &mut self.plain_message {
+            *plain += clause;
+        }
     }
 
     /// Creates an error whose message starts with `rpc error: code = … desc = `, like the errors of
@@ -224,6 +276,17 @@ impl RequestError {
     pub fn plain_message(&self) -> &str {
         self.plain_message.as_deref().unwrap_or(&self.message)
     }
+}
+
+/// Returns an I/O error with the text of `error`, and the kind of the first I/O error among it and its sources.
+fn to_io_error(error: &(dyn Error + 'static)) -> Option<io::Error> {
+    if let Some(code) = error.downcast_ref().and_then(io::Error::raw_os_error) {
+        return Some(io::Error::from_raw_os_error(code));
+    }
+
+    let inner: &io::Error = iter::successors(Some(error), |&error| error.source())
+        .find_map(|error| error.downcast_ref())?;
+    Some(io::Error::new(inner.kind(), error.to_string()))
 }
 
 /// The kind of a [`RequestError`], with its HTTP status.

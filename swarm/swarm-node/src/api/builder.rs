@@ -156,9 +156,7 @@ impl Builder {
         if self.config.is_test_node {
             self.prepare_test_node().await?;
         } else if let Err(error) = check_privileges() {
-            return Err(Error::from_request(
-                host_problem(error.to_string()).with_source(error),
-            ));
+            return Err(Error::from_request(host_problem(error.to_string())));
         }
 
         let raw = RawNode::start(self.config)

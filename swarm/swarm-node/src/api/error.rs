@@ -1,25 +1,24 @@
 //! The one error type of the stable API.
 
-use std::{fmt, io, sync::Arc};
+use std::fmt;
 
-use overlay_dataplane::{DataPlaneFailure, UpdateError};
 use swarm_diagnosis::wording::wording;
-use swarm_state::{RequestError, RequestErrorKind};
+use swarm_state::{ErrorSource, RequestError, RequestErrorKind};
 
 use crate::{errors::host_problem, node::StartError};
 
 /// The error returned by all node operations. Match on [`kind`](Self::kind); the message is meant for humans.
 ///
-/// If an operation on this host has failed, [`source`](std::error::Error::source) is its [`io::Error`], and the
+/// If an operation on this host has failed, [`source`](std::error::Error::source) is its [`io::Error`](std::io::Error), and the
 /// message does not repeat it. Unless you print the sources too, as `anyhow` does, format the error with `{:#}`,
 /// which includes the cause.
 #[derive(Clone, Debug)]
 pub struct Error {
     kind: ErrorKind,
-    /// Includes the text of `source`, after a colon. A remedy may follow it.
+    /// Includes the cause.
     message: String,
     http_status: Option<u16>,
-    source: Option<Arc<io::Error>>,
+    source: Option<ErrorSource>,
 }
 
 /// The category of an [`Error`].
@@ -126,16 +125,12 @@ impl Error {
             Raw::Host => ErrorKind::Host,
             Raw::Internal => ErrorKind::Internal,
         };
-        // A cause that cannot be cut out of the message would be printed twice, so it is no source.
-        let message = wording().message(&error);
-        let source = error.source.and_then(|source| io_cause(&*source));
-        let source = source.filter(|source| message.contains(&clause(source)));
 
         Self {
             kind,
-            message,
+            message: wording().message(&error),
             http_status: Some(error.kind.http_status()),
-            source: source.map(Arc::new),
+            source: error.source,
         }
     }
 
@@ -151,8 +146,9 @@ impl Error {
     pub(super) fn from_start(error: StartError) -> Self {
         let message = error.to_string();
         let kind = match error {
-            StartError::DataDir { source, .. } => {
-                return Self::from_request(host_problem(message).with_source(source));
+            StartError::DataDir { path, source } => {
+                let problem = host_problem(format!("data directory {}", path.display()));
+                return Self::from_request(problem.with_source(source));
             }
             StartError::Version { .. } => ErrorKind::FailedPrecondition,
             StartError::DataDirInUse { .. } => ErrorKind::DataDirInUse,
@@ -164,9 +160,7 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.source {
-            Some(source) if !f.alternate() => {
-                f.write_str(&self.message.replace(&clause(source), ""))
-            }
+            Some(source) if !f.alternate() => f.write_str(&source.summary),
             Some(_) | None => f.write_str(&self.message),
         }
     }
@@ -174,7 +168,7 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(self.source.as_deref()?)
+        Some(&*self.source.as_ref()?.cause)
     }
 }
 
@@ -187,46 +181,3 @@ impl PartialEq for Error {
 }
 
 impl Eq for Error {}
-
-/// How a cause appears in a message. Messages are written in full, because most cross the network as text.
-fn clause(cause: &io::Error) -> String {
-    format!(": {cause}")
-}
-
-/// Copies the first I/O error among `error` and its sources.
-fn io_cause(error: &(dyn std::error::Error + 'static)) -> Option<io::Error> {
-    use overlay_dataplane::StartError::{Privileges, StateDir, System};
-
-    if let Some(error) = error.downcast_ref() {
-        return Some(copy(error));
-    }
-
-    // The errors of the data plane and of Raft have their cause in a field instead of a source.
-    if let Some(failure) = error.downcast_ref::<DataPlaneFailure>() {
-        return Some(io::Error::new(
-            failure.io_error_kind?,
-            failure.reason.clone(),
-        ));
-    }
-    if let Some(UpdateError::Namespace { error }) = error.downcast_ref() {
-        return Some(copy(error));
-    }
-    if let Some(Privileges(error) | StateDir { error, .. } | System { error }) =
-        error.downcast_ref()
-    {
-        return Some(copy(error));
-    }
-    #[cfg(feature = "manager")]
-    if let Some(error) = crate::manager::io_error_of_log(error) {
-        return Some(copy(error));
-    }
-
-    io_cause(error.source()?)
-}
-
-fn copy(error: &io::Error) -> io::Error {
-    match error.raw_os_error() {
-        Some(code) => io::Error::from_raw_os_error(code),
-        None => io::Error::new(error.kind(), error.to_string()),
-    }
-}

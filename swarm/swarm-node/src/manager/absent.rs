@@ -97,6 +97,10 @@ impl Manager {
         match *self {}
     }
 
+    pub(crate) fn is_leader(&self) -> bool {
+        match *self {}
+    }
+
     pub(crate) fn has_leader(&self) -> bool {
         match *self {}
     }

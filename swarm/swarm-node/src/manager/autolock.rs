@@ -8,10 +8,9 @@ use std::{error::Error, path::Path, time::Duration};
 use swarm_io::{files, is_new_failure};
 use tokio::time::sleep;
 
-use super::Manager;
+use super::{Manager, raft_group::log_error};
 use crate::{
     config::NodeConfig,
-    errors::host_error,
     launch::ResumeError,
     security::{DataKey, DataKeyError, UnlockKey},
     state_file::{raft_dir, save_identity},
@@ -32,7 +31,7 @@ pub(crate) async fn open_data_key(data_dir: &Path) -> Result<Option<DataKey>, Re
         Ok(key) => Ok(Some(key)),
         Err(DataKeyError::Locked) => Err(ResumeError::Locked),
         Err(error) if error.is_damaged() => Ok(None),
-        Err(error) => Err(host_error(error).into()),
+        Err(error) => Err(log_error(error).into()),
     }
 }
 

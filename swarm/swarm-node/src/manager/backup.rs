@@ -13,12 +13,14 @@ use serde::{Deserialize, Serialize};
 use swarm_state::{Command, NodeId, RequestError, State, Timestamp, object::Cluster};
 
 use super::{
-    Manager, ReplicatedState, autolock, certificates::issue_certificate,
-    edited_file::candidate_originals, raft_group::open_log,
+    Manager, ReplicatedState, autolock,
+    certificates::issue_certificate,
+    edited_file::candidate_originals,
+    raft_group::{log_error, open_log},
 };
 use crate::{
     clock,
-    errors::{host_error, internal, invalid_argument, plain_backup},
+    errors::{cannot, internal, invalid_argument, plain_backup},
     security::{CertRole, NodeIdentity, NodeKey, store},
     state_file::{StateFile, VersionStamp, identity_dir},
 };
@@ -175,12 +177,13 @@ pub(crate) fn store_log(
         .state
         .apply(backup.snapshot.index.saturating_add(1), &first)?;
 
-    store::save(&identity_dir(data_dir), identity).map_err(host_error)?;
+    store::save(&identity_dir(data_dir), identity)
+        .map_err(cannot("save the node's certificate"))?;
 
-    let (_, mut log) = open_log(data_dir, None).map_err(host_error)?;
+    let (_, mut log) = open_log(data_dir, None).map_err(log_error)?;
     sole_member
         .restore(backup.snapshot, &mut log, ReplicatedState::detached())
-        .map_err(host_error)
+        .map_err(cannot("write the Raft log"))
 }
 
 pub(crate) fn create_identity(

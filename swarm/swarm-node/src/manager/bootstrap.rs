@@ -14,7 +14,7 @@ use crate::{
     clock,
     config::{InitRequest, NodeConfig},
     credentials::Credentials,
-    errors::{host_error, internal, invalid_argument},
+    errors::{internal, invalid_argument},
     launch::{Launch, read_networks},
     security::{CertRole, JoinToken, NodeCertificate, NodeIdentity, NodeKey, RootCa, Validity},
     state_file::StateFile,
@@ -69,7 +69,7 @@ pub(crate) async fn create_swarm(
     let listener = raft_group::listen(&credentials, state).await?;
     let manager = raft_group::start(launch, &credentials, listener, member, start, None)
         .await
-        .map_err(host_error)?;
+        .map_err(raft_group::log_error)?;
 
     let cluster = cluster(request, cluster_id, &root);
     let first = NewNode {

@@ -72,7 +72,7 @@ use tracing::Span;
 
 pub(crate) use autolock::open_data_key;
 pub(crate) use certificates::renew_own_certificate;
-pub(crate) use raft_group::{io_error_of_log, join, resume};
+pub(crate) use raft_group::{join, resume};
 pub(crate) use raft_member::{LeaderReply, ManagerConfig, ManagerCore};
 pub(crate) use role::{prepare_new_role, wait_for_new_role};
 pub(crate) use state_machine::{MemberContext, ReplicatedState};

@@ -1,6 +1,6 @@
 //! Starts this node's manager: in a new Raft group, in an existing one, or again after a restart.
 
-use std::{error::Error, fmt::Display, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{error::Error, fmt::Display, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use overlay_raft::{
     MemberId, RedbLog, ResumeError, Role, StoreError,
@@ -20,7 +20,7 @@ use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
-    errors::{host_error, internal, listen_error, unavailable},
+    errors::{cannot, cause, internal, listen_error, unavailable},
     kind::kind_of,
     launch::Launch,
     manager,
@@ -74,20 +74,43 @@ impl StartManagerError {
     }
 }
 
-/// The I/O error behind a failure to use the Raft log. Raft's errors have it in a field instead of a source.
-pub(crate) fn io_error_of_log<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
-    let store_error = match error.downcast_ref() {
-        Some(
-            StartManagerError::Raft(StartError::Store(error))
-            | StartManagerError::Key(DataKeyError::Log(error)),
-        ) => error,
-        Some(_) | None => error.downcast_ref()?,
-    };
+/// An error that may come from Raft's storage, which has its I/O error in a field instead of a source.
+pub(super) trait LogError: Error + Send + Sync + 'static {
+    fn store_error(&self) -> Option<&StoreError>;
+}
 
-    if let StoreError::Open { error, .. } | StoreError::Io { error } = store_error {
-        return Some(error);
+impl LogError for StoreError {
+    fn store_error(&self) -> Option<&StoreError> {
+        Some(self)
     }
-    None
+}
+
+impl LogError for DataKeyError {
+    fn store_error(&self) -> Option<&StoreError> {
+        let Self::Log(error) = self else { return None };
+        Some(error)
+    }
+}
+
+impl LogError for StartManagerError {
+    fn store_error(&self) -> Option<&StoreError> {
+        match self {
+            Self::Raft(StartError::Store(error)) => Some(error),
+            Self::Raft(_) => None,
+            Self::Key(error) => error.store_error(),
+        }
+    }
+}
+
+/// The error for a Raft log that cannot be used.
+pub(super) fn log_error(error: impl LogError) -> RequestError {
+    let error = match error.store_error() {
+        Some(StoreError::Open { error: io, .. } | StoreError::Io { error: io }) => {
+            cause(&error, Some(io.kind()))
+        }
+        Some(_) | None => error.into(),
+    };
+    cannot("use the Raft log")(error)
 }
 
 /// Opens or creates the encrypted Raft log, loading the data key unless it is given. Blocks on disk I/O.
@@ -160,7 +183,7 @@ pub(crate) async fn resume(
         return Ok(None);
     };
     let member = RaftMember {
-        id: MemberId::new(raft_id).map_err(host_error)?,
+        id: MemberId::new(raft_id).map_err(cannot("start the manager"))?,
         addr: state.manager_addr(),
     };
     let listener = listen(credentials, state).await?;
@@ -182,7 +205,7 @@ pub(crate) async fn resume(
             continue_as_worker(&launch.config, credentials, state, &error).await?;
             Ok(None)
         }
-        Err(error) => Err(host_error(error)),
+        Err(error) => Err(log_error(error)),
     }
 }
 
@@ -256,12 +279,12 @@ async fn try_join(
 ) -> Result<Arc<Manager>, RequestError> {
     // Change nothing unless the group can be reached.
     let greeted = credentials.dial(peer, &Hello::Greet).await;
-    greeted.map_err(|error| unavailable(error.to_string()).with_source(error))?;
+    greeted.map_err(|error| unavailable(error.to_string()))?;
 
     let listener = listen(credentials, state).await?;
     let member = RaftMember::new(state)?;
     let started = start(launch, credentials, listener, member, Start::Join, None);
-    let manager = started.await.map_err(host_error)?;
+    let manager = started.await.map_err(log_error)?;
 
     // Persist the id before asking to join; see `join` for what would happen otherwise.
     state.raft_id = Some(member.id.get());
@@ -336,7 +359,7 @@ async fn become_voter(manager: &Manager, member: RaftMember) -> Result<(), Reque
         .try_wait_until(|status| status.voters.contains(&status.id) || status.role == Role::Removed)
         .await
         .map_err(|_| match manager.raft.fatal_error() {
-            Some(FatalError::Store(error)) => host_error(error),
+            Some(FatalError::Store(error)) => log_error(error),
             Some(_) | None => internal("the new manager has stopped"),
         })?;
 

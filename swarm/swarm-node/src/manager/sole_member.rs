@@ -9,10 +9,13 @@ use swarm_state::{
     object::{Cluster, Epoch},
 };
 
-use super::{MemberContext, ReplicatedState, raft_group::open_log};
+use super::{
+    MemberContext, ReplicatedState,
+    raft_group::{log_error, open_log},
+};
 use crate::{
     clock,
-    errors::{host_error, host_problem, internal},
+    errors::{cannot, host_problem, internal},
     security::DataKey,
     state_file::StateFile,
 };
@@ -31,20 +34,24 @@ pub(crate) fn begin_epoch(state: &mut StateFile, takeover: Takeover) {
 pub(crate) fn end_of_log(data_dir: &Path, data_key: DataKey) -> Result<LogPosition, RequestError> {
     let no_state =
         || host_problem("the log of this manager does not contain the state of the cluster");
-    let (_, mut log) = open_log(data_dir, Some(data_key)).map_err(host_error)?;
-    let stored = log.load().map_err(host_error)?.ok_or_else(no_state)?;
+    let (_, mut log) = open_log(data_dir, Some(data_key)).map_err(log_error)?;
+    let stored = log.load().map_err(log_error)?.ok_or_else(no_state)?;
     let snapshot = stored.snapshot.ok_or_else(no_state)?;
 
     // A manager that has not finished joining would continue with an empty state.
     let mut replayed = ReplicatedState::detached();
-    replayed.restore(&snapshot.data).map_err(host_error)?;
+    replayed
+        .restore(&snapshot.data)
+        .map_err(cannot("replay the Raft log"))?;
     for entry in stored
         .entries
         .iter()
         .filter(|entry| entry.index > snapshot.index)
     {
         if let Payload::Command(command) | Payload::Forwarded { command, .. } = &entry.payload {
-            replayed.apply(entry.index, command).map_err(host_error)?;
+            replayed
+                .apply(entry.index, command)
+                .map_err(cannot("replay the Raft log"))?;
         }
     }
     replayed.state().cluster().ok_or_else(no_state)?;
@@ -89,8 +96,8 @@ pub(crate) fn rewrite_log(
     sole_member: SoleMember,
     data_key: DataKey,
 ) -> Result<(), RequestError> {
-    let (_, mut log) = open_log(data_dir, Some(data_key)).map_err(host_error)?;
+    let (_, mut log) = open_log(data_dir, Some(data_key)).map_err(log_error)?;
     sole_member
         .rewrite_log(&mut log, ReplicatedState::detached())
-        .map_err(host_error)
+        .map_err(cannot("rewrite the Raft log"))
 }

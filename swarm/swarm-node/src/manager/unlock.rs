@@ -5,7 +5,7 @@ use std::{error::Error, path::Path};
 use swarm_state::{RequestError, RequestErrorKind};
 
 use crate::{
-    errors::host_error,
+    errors::cannot,
     security::{DataKey, DataKeyError, UnlockKey, store},
     state_file::{identity_dir, raft_dir},
 };
@@ -13,7 +13,7 @@ use crate::{
 /// Returns the key that encrypts the manager's files. Blocks on disk I/O.
 pub(crate) fn unlock(data_dir: &Path, key: &UnlockKey) -> Result<DataKey, RequestError> {
     let stored_key = DataKey::open(&raft_dir(data_dir), Some(key)).map_err(unlock_error)?;
-    replace_exposed(data_dir, stored_key, key).map_err(host_error)
+    replace_exposed(data_dir, stored_key, key).map_err(cannot("replace the manager's key"))
 }
 
 /// Re-encrypts the log with a fresh data key on the first start after autolock was enabled, because the old
@@ -48,7 +48,7 @@ fn unlock_error(error: DataKeyError) -> RequestError {
         DataKeyError::Locked
         | DataKeyError::Damaged { .. }
         | DataKeyError::Io { .. }
-        | DataKeyError::Log(_) => host_error(error),
+        | DataKeyError::Log(_) => super::raft_group::log_error(error),
     }
 }
 

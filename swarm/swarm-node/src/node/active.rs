@@ -12,7 +12,7 @@ use crate::{
     config::NodeConfig,
     credentials::Credentials,
     epoch::Successor,
-    errors::{host_error, host_problem},
+    errors::{cannot, host_problem},
     launch::Launch,
     manager::Manager,
     model::Role,
@@ -67,7 +67,7 @@ impl ActiveNode {
 
         // The managers keep a node that has registered, so after a crash it has to carry on with its join.
         let stored = async {
-            saved.map_err(host_error)?;
+            saved.map_err(cannot("save the node's certificate"))?;
             state.save(&config.data_dir).await
         };
         if let Err(error) = stored.await {
@@ -130,7 +130,7 @@ impl ActiveNode {
             health_changes,
             &launch.alarm,
         );
-        let worker = started.await.map_err(host_error)?;
+        let worker = started.await?;
 
         let upkeep = TaskGroup::new(&launch.alarm, launch.config.span());
         let work = maintain(launch.config.clone(), Arc::clone(&worker), manager.clone());

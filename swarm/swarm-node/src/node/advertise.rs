@@ -17,7 +17,7 @@ use crate::config::InitRequest;
 use crate::{
     config::JoinRequest,
     epoch::StoredEpoch,
-    errors::{host_error, invalid_argument},
+    errors::{cannot, invalid_argument},
     gossip,
     state_file::StateFile,
 };
@@ -94,9 +94,11 @@ fn resolve_now(
     default_port: u16,
     manager: Option<IpAddr>,
 ) -> Result<StateFile, RequestError> {
-    let netlink = Netlink::open().map_err(host_error)?;
+    let netlink = Netlink::open().map_err(cannot("read the host's interfaces"))?;
     let host = Host {
-        interfaces: netlink.interfaces().map_err(host_error)?,
+        interfaces: netlink
+            .interfaces()
+            .map_err(cannot("read the host's interfaces"))?,
         source_for: &|ip| netlink.route_to(ip).ok()??.src,
         manager,
     };
@@ -407,8 +409,10 @@ fn listen_for(listen: SocketAddr, local: IpAddr) -> SocketAddr {
 
 async fn read_interfaces() -> Result<Vec<Interface>, RequestError> {
     blocking(|| {
-        let netlink = Netlink::open().map_err(host_error)?;
-        netlink.interfaces().map_err(host_error)
+        let netlink = Netlink::open().map_err(cannot("read the host's interfaces"))?;
+        netlink
+            .interfaces()
+            .map_err(cannot("read the host's interfaces"))
     })
     .await
 }

@@ -36,7 +36,7 @@ use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
-    errors::{host_error, host_problem, unavailable},
+    errors::{cannot, host_problem, unavailable},
     rpc::messages::Hello,
     state_file::{StateFile, verdict_file},
     worker,
@@ -258,7 +258,7 @@ async fn load_verdict(data_dir: &Path) -> Result<Option<IpAddr>, RequestError> {
     let file = verdict_file(data_dir);
     let Some(bytes) = files::with(&file, files::sync::read)
         .await
-        .map_err(host_error)?
+        .map_err(cannot("read whether this host is a clone"))?
     else {
         return Ok(None);
     };

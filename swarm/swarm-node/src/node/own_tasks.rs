@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::RawNode;
 use crate::{
-    errors::host_error,
+    errors::cannot,
     rpc::{LogOptions, session::Request},
     runtime::{LogReader, process_container_id},
     worker::tasks::{
@@ -61,7 +61,10 @@ impl RawNode {
         };
 
         let kept = self.read(|state| ids(state.engine_networks()))?;
-        runtime.retain_networks(&kept).await.map_err(host_error)
+        runtime
+            .retain_networks(&kept)
+            .await
+            .map_err(cannot("remove the engine's networks"))
     }
 
     /// Returns this node's running tasks. On a manager, finished tasks from the task history are included.

@@ -10,7 +10,7 @@ use swarm_io::files;
 use swarm_state::{RequestError, object::Epoch};
 
 use crate::{
-    errors::host_error,
+    errors::cannot,
     state_file::{StateFile, identity_dir, raft_dir},
 };
 
@@ -36,7 +36,9 @@ pub(super) async fn set_aside(
         link_all(&identity_dir(dir), &identity_dir(&target))?;
         fs::File::open(folder(dir))?.sync_all()
     });
-    linked.await.map_err(host_error)?;
+    linked
+        .await
+        .map_err(cannot("keep a copy of the Raft log"))?;
 
     state.epoch.left.push(successor);
     state.save(&kept).await

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use swarm_state::{Assignment, NodeId};
 
 use super::{
-    attachments::{self, AdoptError, Records, Table},
+    attachments::{self, AdoptError, Records, Supervisor},
     config::WorkerConfig,
     network::{ConnectError, NodeNetwork, saved_endpoints},
     tasks,
 };
+use crate::errors::{cannot, cause};
 
 /// A paused data plane that has been told about everything the previous daemon left running.
 pub(super) struct Recovered {
     pub(super) network: Arc<NodeNetwork>,
-    pub(super) attachments: Table,
+    pub(super) attachments: Supervisor,
     /// `None` if the node has no runtime.
     pub(super) tasks: Option<tasks::Adopted>,
 }
@@ -22,8 +23,7 @@ pub(super) struct Recovered {
 /// Why a worker did not start. The workloads and their networks are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartWorkerError {
-    // Not `transparent`, which would hide it from the search for the I/O error that `Error` has as its source.
-    #[error("{0}")]
+    #[error(transparent)]
     DataPlane(#[from] overlay_dataplane::StartError),
     #[error(transparent)]
     Attachments(#[from] AdoptError),
@@ -31,6 +31,22 @@ pub(crate) enum StartWorkerError {
     Tasks(#[from] tasks::AdoptError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
+}
+
+impl From<StartWorkerError> for swarm_state::RequestError {
+    fn from(error: StartWorkerError) -> Self {
+        use overlay_dataplane::StartError::{StateDir, System};
+
+        let error =
+            if let StartWorkerError::DataPlane(StateDir { error: io, .. } | System { error: io }) =
+                &error
+            {
+                cause(&error, Some(io.kind()))
+            } else {
+                error.into()
+            };
+        cannot("start the node's network")(error)
+    }
 }
 
 /// Starts the data plane with the `saved` assignment.
@@ -42,7 +58,7 @@ pub(super) async fn recover(
     let data_dir = &config.node.data_dir;
 
     // Find all workloads before starting the data plane, because it disconnects any that it isn't told about.
-    let mut attachments = attachments::find(&Records::new(data_dir), saved.cloned()).await?;
+    let attachments = attachments::find(&Records::new(data_dir), saved.cloned()).await?;
     let tasks = tasks::Adopted::find(&config.node, saved.cloned()).await?;
 
     let network = NodeNetwork::start(config, node).await?;
@@ -57,7 +73,7 @@ pub(super) async fn recover(
         if let Some(tasks) = &tasks {
             tasks.connect(&network).await?;
         }
-        attachments::connect(&mut attachments, &network).await
+        attachments::connect(&attachments, &network).await
     };
     if let Err(error) = connected.await {
         // Wait for this data plane to stop, or the next attempt could not start its own.
