@@ -1,4 +1,10 @@
-//! Runs the calls of a program in order, and to completion even if the caller gives up.
+//! The ways to run a call of the program.
+//!
+//! | a call that | uses | if the caller gives up |
+//! |---|---|---|
+//! | the program makes | [`RawNode::call`], for its log | |
+//! | changes something | [`RawNode::in_turn`] | it runs to completion |
+//! | needs the worker | [`RawNode::on_worker`] | it is cancelled, unless it is inside `in_turn` |
 
 use std::{
     sync::{
@@ -9,13 +15,13 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use swarm_state::{RequestError, RequestErrorKind, election::LEADER_TIMEOUT, spec::NodeRole};
+use swarm_state::{RequestError, RequestErrorKind, election::LEADER_TIMEOUT};
 use tokio::time::timeout;
 use tracing::{Instrument, Span};
 
-use super::{Membership, RawNode, Transition};
+use super::{Membership, RawNode, Subject, Transition};
 use crate::{
-    errors::{closed, unavailable},
+    errors::{changing_role, closed, unavailable},
     worker::Worker,
 };
 
@@ -62,129 +68,72 @@ impl RawNode {
         Ok(transition)
     }
 
-    /// Runs a transition to completion even if the caller gives up, because a half-finished join cannot be
-    /// resumed. Transitions run in the order in which they were first polled.
-    pub(super) async fn transition<T, F>(
-        &self,
-        work: impl FnOnce(Self, Arc<Transition>) -> F + Send + 'static,
-    ) -> Result<T, RequestError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, RequestError>> + Send + 'static,
-    {
-        self.transition_as(None, work).await
-    }
-
-    /// Like [`transition`](Self::transition), but first lets a change to `role` finish.
-    pub(super) async fn transition_as<T, F>(
-        &self,
-        role: Option<NodeRole>,
-        work: impl FnOnce(Self, Arc<Transition>) -> F + Send + 'static,
-    ) -> Result<T, RequestError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, RequestError>> + Send + 'static,
-    {
-        let turn = self.inner.calls.enqueue(TRANSITIONS);
-        let node = self.unowned();
-
-        // These futures are large. Each `async` block around one would copy it on the caller's stack, and make
-        // the compiler prove once more that all of it is `Send`.
-        let work = |node, transition| work(node, transition).boxed();
-
-        self.run_to_completion("transition", async move {
-            turn.wait().await;
-            if let Some(role) = role {
-                node.wait_for_role(role).await;
-            }
-
-            // Keep a reference of our own, so that the transition lasts even if `work` has no use for it.
-            let transition = Arc::new(node.begin_transition().await?);
-            work(node, Arc::clone(&transition)).await
-        })
-        .await
-    }
-
-    /// Runs a transition that creates or joins a swarm. Until it ends, other calls say "try again".
-    pub(super) async fn enter_swarm<T, F>(
-        &self,
-        work: impl FnOnce(Self, Arc<Transition>) -> F + Send + 'static,
-    ) -> Result<T, RequestError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, RequestError>> + Send + 'static,
-    {
-        let entering = self.inner.calls.enqueue(ENTRIES);
-        let work = |node, transition| work(node, transition).boxed();
-
-        self.transition(async move |node, transition| {
-            let _entering = entering;
-            work(node, transition).await
-        })
-        .await
+    /// Waits for the transition in progress, if there is one.
+    pub(super) async fn wait_for_transition(&self) -> Result<(), RequestError> {
+        timeout(TRANSITION_TIMEOUT, self.inner.membership.settled())
+            .await
+            .map_err(|_| changing_role())?;
+        if !self.inner.lifecycle.is_running() {
+            return Err(self.why_closed());
+        }
+        Ok(())
     }
 
     pub(super) fn is_entering_swarm(&self) -> bool {
-        self.inner.calls.has_calls(ENTRIES)
+        self.inner.calls.has_entry()
     }
 
-    /// Like [`transition`](Self::transition), but for changes to networks, services and peers. Without this
-    /// ordering, a removal could overtake a cancelled creation and report success for an object that appears
-    /// a moment later.
-    pub(super) async fn change_in_turn<T, F>(
+    /// Runs `work` after the earlier calls about the same subject, counted from their first poll.
+    ///
+    /// It runs as one of the node's tasks, so it ends with the node and not with the caller. A half-finished
+    /// join, for example, could not be resumed.
+    pub(crate) async fn in_turn<T, F>(
         &self,
+        subject: Subject,
         work: impl FnOnce(Self) -> F,
     ) -> Result<T, RequestError>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, RequestError>> + Send + 'static,
     {
-        let turn = self.inner.calls.enqueue(CHANGES);
+        // The earlier calls have deadlines of their own. Those that only change this node must not be dropped for
+        // being behind them, or a cancelled `detach` or `leave` would never happen.
+        let limit = match subject {
+            Subject::Membership | Subject::Entry | Subject::Owner(_) => Duration::MAX,
+            Subject::Network(_) | Subject::Service { .. } | Subject::Peer(_) | Subject::Cluster => {
+                TURN_TIMEOUT
+            }
+        };
+        let turn = self.inner.calls.enqueue(subject);
+
+        // These futures are large. An `async` block around one would copy it on the caller's stack, and make
+        // the compiler prove once more that all of it is `Send`.
         let work = work(self.unowned()).boxed();
 
-        self.run_to_completion("change", async move {
-            if timeout(TURN_TIMEOUT, turn.wait()).await.is_err() {
+        let call = async move {
+            if timeout(limit, turn.wait()).await.is_err() {
                 let text = "earlier changes are still waiting for a leader; try again";
                 return Err(unavailable(text));
             }
             work.await
-        })
-        .await
-    }
-
-    /// Like [`transition`](Self::transition), but waits only for the earlier calls for the same workload.
-    pub(crate) async fn in_turn_of<T, F>(
-        &self,
-        owner: &str,
-        work: impl FnOnce(Self) -> F,
-    ) -> Result<T, RequestError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, RequestError>> + Send + 'static,
-    {
-        // Take a place in the queue before spawning, so that calls run in the order in which they were made.
-        let turn = self.inner.attachment_calls.enqueue(owner);
-        let work = work(self.unowned()).boxed();
-
-        self.run_to_completion("attachment call", async move {
-            turn.wait().await;
-            work.await
-        })
-        .await
+        };
+        let result = self.inner.tasks.spawn("call", call.in_current_span()).await;
+        result.unwrap_or_else(|| Err(self.why_closed()))
     }
 
     /// Like [`on_worker`](Self::on_worker), but runs `change_files` instead if the node has no worker.
     pub(crate) async fn on_worker_or_files<F>(
         &self,
         operation: impl Fn(&Worker) -> F,
-        change_files: impl Future<Output = ()>,
+        change_files: impl Future<Output = Result<(), RequestError>>,
     ) -> Result<(), RequestError>
     where
-        F: Future<Output = ()> + Send + 'static,
+        F: Future<Output = Result<(), RequestError>> + Send + 'static,
     {
         loop {
-            let Err(error) = self.on_worker(&operation).await else {
-                return Ok(());
+            let error = match self.on_worker(&operation).await {
+                Ok(result) => return result,
+                Err(error) => error,
             };
 
             // There is no worker, or it has just stopped. A transition may be starting the next one.
@@ -197,9 +146,9 @@ impl RawNode {
 
             // The standby network has to read the files again, or it would keep a detached namespace alive.
             self.stop_standby().await;
-            change_files.await;
+            let result = change_files.await;
             self.start_standby().await;
-            return Ok(());
+            return result;
         }
     }
 
@@ -223,9 +172,8 @@ impl RawNode {
                 return Ok(result);
             }
 
-            // An empty transition waits for the one in progress. If the worker is still the same afterwards,
-            // it wasn't being replaced and must have failed.
-            self.transition(async |_, _| Ok(())).await?;
+            // If the worker is still the same afterwards, it wasn't being replaced and must have failed.
+            self.wait_for_transition().await?;
             if Arc::ptr_eq(&worker, &self.worker()?) {
                 let text = "the node's worker has failed; its log has the reason";
                 return Err(RequestError::new(RequestErrorKind::NodeFailed, text));
@@ -237,16 +185,6 @@ impl RawNode {
         Ok(Arc::clone(&self.require_active()?.worker))
     }
 
-    /// Runs a call as one of the node's tasks, so that it ends with the node and not with the caller.
-    pub(crate) async fn run_to_completion<T: Send + 'static>(
-        &self,
-        name: &'static str,
-        call: impl Future<Output = Result<T, RequestError>> + Send + 'static,
-    ) -> Result<T, RequestError> {
-        let result = self.inner.tasks.spawn(name, call.in_current_span()).await;
-        result.unwrap_or_else(|| Err(self.why_closed()))
-    }
-
     fn why_closed(&self) -> RequestError {
         let membership = self.membership();
         if matches!(membership, Membership::Closed(_)) {
@@ -256,9 +194,7 @@ impl RawNode {
     }
 }
 
-/// The queues in `Inner::calls`.
-const TRANSITIONS: &str = "transitions";
-const ENTRIES: &str = "entries";
-const CHANGES: &str = "changes";
+/// How long a call waits for the next worker.
+const TRANSITION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a change waits for earlier ones. Without a leader, each of those takes as long to fail.
 const TURN_TIMEOUT: Duration = LEADER_TIMEOUT;

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use swarm_state::{
-    NetworkId, Operation, RequestError, RequestErrorKind, ServiceId, election::LEADER_TIMEOUT,
-    spec::NodeRole,
+    NetworkId, Operation, RequestError, RequestErrorKind, ServiceId, State,
+    election::LEADER_TIMEOUT, spec::NodeRole,
 };
 use tokio::time::timeout;
 
-use super::RawNode;
+use super::{RawNode, Subject, order::Name};
 use crate::{
     clock,
     errors::{internal, invalid_argument, outcome_unknown, unavailable},
@@ -31,6 +31,10 @@ impl RawNode {
     /// # Errors
     /// The network is not attachable, or no leader has answered within 10 s.
     async fn find_network(&self, name: &str) -> Result<Option<Network>, RequestError> {
+        if self.is_confirmed_leader().await {
+            return self.read(|state| network_in(state, name))?;
+        }
+
         match self.find(Request::FindNetwork(name.to_owned())).await? {
             Some(Response::Network(network)) => Ok(Some(network)),
             Some(_) | None => Ok(None),
@@ -53,7 +57,7 @@ impl RawNode {
                 .iter()
                 .filter(|network| network.attachable && !network.ingress)
                 .find(|network| network.name == name || network.id.as_str() == name);
-            found.map(Network::of_assigned)
+            found.map(|network| Network::of_assigned(network))
         });
         if known.is_none() {
             return self.find_network(name).await;
@@ -82,7 +86,10 @@ impl RawNode {
         &self,
         options: NetworkOptions,
     ) -> Result<Network, RequestError> {
-        self.change_in_turn(async move |node| {
+        let name = self
+            .network_name(&options.name)
+            .unwrap_or_else(|| options.name.clone());
+        self.in_turn(Subject::Network(Name::Known(name)), async move |node| {
             let ask_leader = node.find_or_create_network(&options);
             node.or_last_known(ask_leader, |known| known.network_for(&options))
                 .await
@@ -94,7 +101,19 @@ impl RawNode {
         &self,
         options: ServiceOptions,
     ) -> Result<Service, RequestError> {
-        self.change_in_turn(async move |node| {
+        let name = self
+            .service_name(&options.name)
+            .unwrap_or_else(|| options.name.clone());
+        let subject = Subject::Service {
+            name: Name::Known(name),
+            networks: options
+                .networks
+                .iter()
+                .map(|term| self.network_name(term).into())
+                .collect(),
+        };
+
+        self.in_turn(subject, async move |node| {
             let ask_leader = node.find_or_change_service(&options);
             node.or_last_known(ask_leader, |known| known.service_for(&options))
                 .await
@@ -104,7 +123,8 @@ impl RawNode {
 
     pub(crate) async fn remove_network(&self, name: &str) -> Result<(), RequestError> {
         let name = name.to_owned();
-        self.change_in_turn(async move |node| {
+        let subject = Subject::Network(self.network_name(&name).into());
+        self.in_turn(subject, async move |node| {
             let Some(network) = node.refresh_network(&name).await? else {
                 return Ok(());
             };
@@ -118,7 +138,12 @@ impl RawNode {
 
     pub(crate) async fn remove_service(&self, name: &str) -> Result<(), RequestError> {
         let name = name.to_owned();
-        self.change_in_turn(async move |node| {
+        let subject = Subject::Service {
+            name: self.service_name(&name).into(),
+            networks: self.networks_of_service(&name),
+        };
+
+        self.in_turn(subject, async move |node| {
             let Some(service) = node.refresh_service(&name).await? else {
                 return Ok(());
             };
@@ -128,6 +153,57 @@ impl RawNode {
             ignore_not_found(node.change(&reason, Operation::RemoveService { id }).await)
         })
         .await
+    }
+
+    /// The name of the network that `term` means, without asking the leader. Returns `None` if it may be the id
+    /// of a network that this node has not heard of.
+    fn network_name(&self, term: &str) -> Option<String> {
+        let Ok(id) = term.parse::<NetworkId>() else {
+            return Some(term.to_owned());
+        };
+
+        match self.read(|state| network_in(state, term)) {
+            Ok(found) => Some(found.ok()??.name),
+            Err(_) => Some(self.active()?.assignment()?.network(id)?.name.clone()),
+        }
+    }
+
+    /// Like [`network_name`](Self::network_name).
+    fn service_name(&self, term: &str) -> Option<String> {
+        if term.parse::<ServiceId>().is_err() {
+            return Some(term.to_owned());
+        }
+
+        self.read(|state| Some(state.attachable_service(term).ok()?.spec.name.clone()))
+            .ok()?
+    }
+
+    fn networks_of_service(&self, term: &str) -> Vec<Name> {
+        let known = self.read(|state| {
+            let service = state.attachable_service(term).ok()?;
+            let names = service.spec.task_networks().iter().map(|network| {
+                let network = state.network(network.target.parse().ok()?)?;
+                Some(network.spec.name.clone())
+            });
+            Some(names.map(Name::from).collect())
+        });
+
+        // An earlier call may be about to create the service.
+        known.ok().flatten().unwrap_or_else(|| vec![Name::Unknown])
+    }
+
+    /// Whether this node is the leader, and its state is current. A lookup then need not go through the session,
+    /// where it would wait for the requests of attachments and their fsyncs.
+    async fn is_confirmed_leader(&self) -> bool {
+        let Ok(manager) = self.manager() else {
+            return false;
+        };
+
+        manager.is_leader()
+            && matches!(
+                timeout(BARRIER_TIMEOUT, manager.catch_up()).await,
+                Ok(Ok(()))
+            )
     }
 
     async fn find_or_create_network(
@@ -145,7 +221,14 @@ impl RawNode {
                 .await;
 
             // Look again before reporting an error, because another manager may have just created the network.
-            found = look_again(&created, self.find_network(name)).await?;
+            // Our own change is in our state already.
+            let lookup = async {
+                match created {
+                    Ok(()) => self.read(|state| network_in(state, name))?,
+                    Err(_) => self.find_network(name).await,
+                }
+            };
+            found = look_again(&created, lookup).await?;
             if found.is_none() {
                 created?;
             }
@@ -221,16 +304,18 @@ impl RawNode {
     /// Looks up a network, and remembers the answer for times without a leader.
     async fn refresh_network(&self, name: &str) -> Result<Option<Network>, RequestError> {
         let found = self.find_network(name).await?;
-        self.edit_declarations(|known| known.set_network(name, found.clone()))
-            .await;
+        if let Some(worker) = self.worker_without_manager() {
+            worker.declarations().set_network(name, found.clone()).await;
+        }
         Ok(found)
     }
 
     /// Looks up a service, and remembers the answer for times without a leader.
     async fn refresh_service(&self, name: &str) -> Result<Option<Service>, RequestError> {
         let found = self.find_service(name).await?;
-        self.edit_declarations(|known| known.set_service(name, found.clone()))
-            .await;
+        if let Some(worker) = self.worker_without_manager() {
+            worker.declarations().set_service(name, found.clone()).await;
+        }
         Ok(found)
     }
 
@@ -303,6 +388,14 @@ impl RawNode {
     }
 }
 
+/// Looks up an attachable network by name or id.
+fn network_in(state: &State, term: &str) -> Result<Option<Network>, RequestError> {
+    match state.attachable_network(term) {
+        Err(error) if error.kind == RequestErrorKind::NotFound => Ok(None),
+        found => Ok(Some(Network::new(found?))),
+    }
+}
+
 /// Runs the lookup that follows a change. Its failure must not suggest that nothing has changed.
 async fn look_again<T>(
     changed: &Result<(), RequestError>,
@@ -336,3 +429,39 @@ fn changed_meanwhile(name: &str) -> RequestError {
 
 /// How long the leader is given to confirm a network that the node already knows.
 const KNOWN_NETWORK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A leader that needs longer to confirm its office may be about to lose it.
+const BARRIER_TIMEOUT: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::{ClusterOptions, Node};
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn a_call_waits_only_for_those_about_its_own_network_by_name_or_id() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::test_builder(dir.path()).start().await.unwrap();
+        node.init(ClusterOptions::default()).await.unwrap();
+        let ensure = |name| node.ensure_network(NetworkOptions::new(name));
+        let first = ensure("slow").await.unwrap().id.to_string();
+
+        let slow = Subject::Network(Name::Known("slow".to_owned()));
+        let earlier = node.raw().inner.calls.enqueue(slow);
+        assert!(ensure("slow").now_or_never().is_none());
+        let mut removal = pin!(node.remove_network(&first));
+        assert!((&mut removal).now_or_never().is_none());
+
+        let other = ensure("other").await.unwrap();
+        node.remove_network(other.id.as_str()).await.unwrap();
+        assert_eq!(node.networks().await.unwrap().len(), 1);
+
+        drop(earlier);
+        removal.await.unwrap();
+        assert_eq!(node.networks().await.unwrap(), []);
+    }
+}

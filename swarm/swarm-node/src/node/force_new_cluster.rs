@@ -9,7 +9,7 @@ use swarm_state::{
 use tokio::time::timeout;
 
 use super::{
-    Membership, RawNode, Transition,
+    Membership, RawNode, Subject, Transition,
     active::READY_TIMEOUT,
     advertise::{self, AddressOptions},
     recovery_check::{LiveManagers, RecoverySource},
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     config::{InitRequest, NodeConfig},
     errors::{
-        already_in_swarm, cannot_start, host_error, host_problem, internal, locked, not_a_manager,
+        already_in_swarm, cannot, cannot_start, host_problem, internal, locked, not_a_manager,
     },
     launch::ResumeError,
     manager::{
@@ -38,7 +38,8 @@ impl RawNode {
         &self,
         request: InitRequest,
     ) -> Result<NodeId, RequestError> {
-        self.transition(async move |node, transition| {
+        self.in_turn(Subject::Membership, async move |node| {
+            let transition = node.begin_transition().await?;
             // A new cluster may be the only way to repair a manager that fails to start, so such a node need
             // not be active.
             if !matches!(node.membership(), Membership::Failed(_)) {
@@ -169,7 +170,9 @@ impl RawNode {
             Membership::Active(node) => {
                 if let Some(manager) = &node.manager {
                     let leads = timeout(START_TIMEOUT, manager.raft.read_barrier()).await;
-                    leads.map_err(host_error)?.map_err(host_error)?;
+                    leads
+                        .map_err(cannot("start the new cluster"))?
+                        .map_err(cannot("start the new cluster"))?;
                     let _ = timeout(START_TIMEOUT, manager.wait_until_registered()).await;
                 }
                 tracing::warn!(

@@ -8,10 +8,10 @@ use swarm_diagnosis::wording::wording;
 use swarm_io::{Publisher, blocking, files};
 use swarm_state::{RequestError, RequestErrorKind, TaskId};
 
-use super::{Membership, RawNode};
+use super::{Membership, RawNode, Subject};
 use crate::{
     config::NodeConfig,
-    errors::{host_error, invalid_argument},
+    errors::{cannot, invalid_argument},
 };
 
 /// The interface of a local task on `docker_gwbridge`.
@@ -90,8 +90,11 @@ impl RawNode {
     /// The node is in a swarm, the network is not usable for tasks, or the data directory cannot be
     /// written.
     pub async fn set_gateway_network(&self, address: Option<Ipv4Net>) -> Result<(), RequestError> {
-        self.transition(async move |node, _| node.save_gateway_network(address).await)
-            .await
+        self.in_turn(Subject::Membership, async move |node| {
+            let _transition = node.begin_transition().await?;
+            node.save_gateway_network(address).await
+        })
+        .await
     }
 
     async fn save_gateway_network(&self, address: Option<Ipv4Net>) -> Result<(), RequestError> {
@@ -112,7 +115,7 @@ impl RawNode {
             }
             None => files::remove(&path).await,
         };
-        saved.map_err(host_error)?;
+        saved.map_err(cannot("save the gateway bridge's address"))?;
 
         self.inner.gateway.0.set(address);
         Ok(())
@@ -136,8 +139,8 @@ fn check_address(address: Ipv4Net) -> Result<(), RequestError> {
 
 /// Rejects overlaps with directly attached networks. An explicit choice may overlap one that is merely routed.
 fn check_is_unused(address: Ipv4Net) -> Result<(), RequestError> {
-    let dns_servers = dns::host_servers().map_err(host_error)?;
-    let in_use = host::networks_in_use(&dns_servers).map_err(host_error)?;
+    let dns_servers = dns::host_servers().map_err(cannot("read the host's DNS servers"))?;
+    let in_use = host::networks_in_use(&dns_servers).map_err(cannot("read the host's routes"))?;
     let subnet = IpNet::V4(address.trunc());
 
     for used in in_use.attached {

@@ -2,7 +2,7 @@
 
 use swarm_state::{NodeId, RequestError, RequestErrorKind, spec::LabelPlace};
 
-use super::{RawNode, Transition, active::ActiveNode, advertise, host_check::check_host};
+use super::{RawNode, Subject, Transition, active::ActiveNode, advertise, host_check::check_host};
 use crate::{
     config::InitRequest,
     launch::{Launch, parse_availability},
@@ -18,8 +18,11 @@ impl RawNode {
     /// Fails with Docker's message if the node is already in a swarm or its addresses are unusable.
     #[cfg(feature = "unstable")]
     pub async fn init_with(&self, request: InitRequest) -> Result<NodeId, RequestError> {
-        self.enter_swarm(async move |node, transition| node.init_now(&transition, &request).await)
-            .await
+        self.in_turn(Subject::Entry, async move |node| {
+            let transition = node.begin_transition().await?;
+            node.init_now(&transition, &request).await
+        })
+        .await
     }
 
     /// Like [`init_with`](Self::init_with), but a removed founder does not start a second swarm.
@@ -27,7 +30,8 @@ impl RawNode {
         &self,
         request: InitRequest,
     ) -> Result<NodeId, RequestError> {
-        self.enter_swarm(async move |node, transition| {
+        self.in_turn(Subject::Entry, async move |node| {
+            let transition = node.begin_transition().await?;
             node.membership().check_not_removed()?;
             node.init_now(&transition, &request).await
         })

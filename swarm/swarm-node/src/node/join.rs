@@ -14,7 +14,7 @@ use swarm_state::{RequestError, RequestErrorKind, Version, spec::Availability};
 use tokio::{net::lookup_host, time::sleep};
 
 use super::{
-    Membership, RawNode, Transition,
+    Membership, RawNode, Subject, Transition,
     active::ActiveNode,
     advertise::{self, AddressOptions},
     host_check::check_host,
@@ -97,7 +97,8 @@ impl RawNode {
         &self,
         request: JoinRequest,
     ) -> Result<(), RequestError> {
-        self.enter_swarm(async move |node, transition| {
+        self.in_turn(Subject::Entry, async move |node| {
+            let transition = node.begin_transition().await?;
             node.membership().check_not_removed()?;
             if let Membership::Pending(_) = node.membership() {
                 transition.set_membership(Membership::Inactive);
@@ -504,9 +505,7 @@ pub(super) fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentEr
         EnrollmentError::Dial(error @ DialError::Protocol { .. }) => {
             RequestError::new(RequestErrorKind::NeedsOperator, error.to_string()).into()
         }
-        EnrollmentError::Dial(error) => unavailable(wording().cannot_dial(manager, &error))
-            .with_source(error)
-            .into(),
+        EnrollmentError::Dial(error) => unavailable(wording().cannot_dial(manager, &error)).into(),
         EnrollmentError::Refused { reason, cause } => match cause {
             Some(cause) if cause.kind == RequestErrorKind::Unavailable => cause.into(),
             // Asking again with the same key settles whether the node was added.
@@ -514,9 +513,7 @@ pub(super) fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentEr
             Some(cause) => invalid_argument(wording().message(&cause)).into(),
             None => invalid_argument(reason).into(),
         },
-        error @ EnrollmentError::Frame(FrameError::Io(_)) => {
-            unavailable(error.to_string()).with_source(error).into()
-        }
+        error @ EnrollmentError::Frame(FrameError::Io(_)) => unavailable(error.to_string()).into(),
         error @ EnrollmentError::WrongCluster { .. } => {
             let text = format!(
                 "{error}. The token belongs to another swarm, or the swarm's CA has been rotated; \
@@ -529,7 +526,7 @@ pub(super) fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentEr
         | EnrollmentError::WrongNode { .. }
         | EnrollmentError::Frame(_)
         | EnrollmentError::Tls(_)
-        | EnrollmentError::Key(_)) => internal(&error).with_source(error).into(),
+        | EnrollmentError::Key(_)) => internal(error).into(),
     }
 }
 

@@ -4,7 +4,7 @@ use overlay_dataplane::{DataPlaneFailure, FailedObject};
 use swarm_io::files;
 use swarm_state::{RequestError, spec::NodeRole};
 
-use super::{Membership, RawNode, Transition};
+use super::{Membership, RawNode, Subject, Transition};
 use crate::{
     errors::{cannot_start, force_required, host_problem, leave_locked, not_in_swarm},
     state_file::{delete_membership, forget_removal, may_have_membership, raft_dir},
@@ -21,9 +21,13 @@ impl RawNode {
     pub async fn leave(&self, force: bool) -> Result<(), RequestError> {
         self.interrupt_launch();
 
-        // A manager that has just been demoted may leave without `force`, once the demotion has taken effect.
-        let role = (!force).then_some(NodeRole::Worker);
-        self.transition_as(role, async move |node, transition| {
+        self.in_turn(Subject::Membership, async move |node| {
+            // A manager that has just been demoted may leave without `force`, once the demotion has taken effect.
+            if !force {
+                node.wait_for_role(NodeRole::Worker).await;
+            }
+
+            let transition = node.begin_transition().await?;
             node.leave_now(&transition, force).await
         })
         .await

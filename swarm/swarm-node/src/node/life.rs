@@ -17,11 +17,12 @@ use super::{
     data_dir::{DataDirLock, StartError},
     findings::LatestFindings,
     lifecycle::{Lifecycle, Stage},
+    order::{CallOrder, Subject},
     store_writes::WriteQueue,
 };
 #[cfg(feature = "unstable")]
 use crate::worker::tasks::{Shutdown, stop_unsupervised};
-use crate::{config::NodeConfig, state_file::check_version, worker::attachments::CallOrder};
+use crate::{config::NodeConfig, state_file::check_version};
 
 /// Shared by the handles that a program holds. Dropping it stops the node.
 #[derive(Debug)]
@@ -72,7 +73,6 @@ impl RawNode {
                 membership: Arc::new(MembershipState::new()),
                 interruption: Lock::default(),
                 calls: CallOrder::default(),
-                attachment_calls: CallOrder::default(),
                 store_writes: WriteQueue::default(),
                 store_shown: Lock::default(),
                 changes: broadcast::channel(1024).0,
@@ -99,7 +99,8 @@ impl RawNode {
 
         // A restarted daemon finds the host's network in place, whereas a reboot has removed it.
         let has_network = node.config().is_test_node || blocking(has_gateway_bridge).await;
-        let resumed = node.transition(async |node, transition| {
+        let resumed = node.in_turn(Subject::Membership, async |node| {
+            let transition = node.begin_transition().await?;
             node.resume_or_retry(&transition).await;
             Ok(())
         });
@@ -131,7 +132,8 @@ impl RawNode {
         self.interrupt_launch();
 
         // As a transition, because a change of role would replace the worker halfway through.
-        let evacuated = self.transition(async move |node, _| {
+        let evacuated = self.in_turn(Subject::Membership, async move |node| {
+            let _transition = node.begin_transition().await?;
             let standby = node.inner.standby.lock().clone();
             if let Some(active) = node.active() {
                 active.worker.evacuate(shutdown).await;

@@ -36,6 +36,7 @@ mod leave;
 mod life;
 mod lifecycle;
 mod membership;
+pub(crate) mod order;
 mod other_epochs;
 #[cfg(feature = "unstable")]
 mod own_tasks;
@@ -76,6 +77,7 @@ pub use self::restore::RestoreMode;
 pub(crate) use self::{
     active::ActiveNode,
     membership::Membership,
+    order::Subject,
     rejoin::Invitation,
     store::{StoreReader, StoreView},
 };
@@ -83,6 +85,7 @@ use self::{
     findings::LatestFindings,
     life::Owner,
     lifecycle::Lifecycle,
+    order::CallOrder,
     transition::{MembershipState, Transition},
 };
 #[cfg(feature = "unstable")]
@@ -92,13 +95,7 @@ pub use self::{
     stats::{GossipStats, ManagerStats, NodeStats},
     status::{LocalState, LocalStatus, NetworkPeer},
 };
-use crate::{
-    config::NodeConfig,
-    errors,
-    launch::Launch,
-    state_file::Shown,
-    worker::{Standby, attachments::CallOrder},
-};
+use crate::{config::NodeConfig, errors, launch::Launch, state_file::Shown, worker::Standby};
 
 /// A low-level node handle that exposes the internals and takes Docker's requests. Clones
 /// refer to the same node, which stops when the last one is dropped.
@@ -120,11 +117,9 @@ struct Inner {
     membership: Arc<MembershipState>,
     /// See [`Launch::interruption`].
     interruption: Lock<CancellationToken>,
-    /// Serializes the caller's transitions, and separately its changes to networks, services and peers.
+    /// This includes the calls for attachments, because they outlive the worker that is replaced when the node's
+    /// role or address changes.
     calls: CallOrder,
-    /// Serializes attachment calls per owner. It is here because a call outlives the worker that is replaced when
-    /// the node's role or address changes.
-    attachment_calls: CallOrder,
     store_writes: store_writes::WriteQueue,
     /// `None` while it is unknown what the program has seen of the store.
     store_shown: Lock<Option<Shown>>,
@@ -180,7 +175,7 @@ impl RawNode {
     /// Waits until the membership, the role or the reason for having none may have changed after this call.
     fn standing_changed(&self) -> impl Future<Output = ()> + use<> {
         let mut membership = self.watch_membership();
-        let mut calls = self.inner.calls.subscribe();
+        let mut calls = self.inner.calls.watch_entries();
         let active = OptionFuture::from(self.active().map(|node| node.changed()));
         async move {
             tokio::select! {

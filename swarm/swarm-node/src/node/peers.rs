@@ -9,7 +9,7 @@ use swarm_state::{
 };
 use tokio::time::timeout;
 
-use super::RawNode;
+use super::{RawNode, Subject};
 use crate::{
     epoch::Epochs,
     errors::{internal, invalid_argument, not_a_manager, unavailable},
@@ -66,7 +66,7 @@ impl RawNode {
         let id = NodeId::new(peer.0);
         self.reject_worker()?;
 
-        self.change_in_turn(async move |node| {
+        self.in_turn(Subject::Peer(id), async move |node| {
             let mut peer = node.latest_peer(id).await?;
             if peer.spec.role == role.to_spec() {
                 return Ok(());
@@ -94,7 +94,7 @@ impl RawNode {
         let id = NodeId::new(peer.0);
         self.reject_worker()?;
 
-        self.change_in_turn(async move |node| {
+        self.in_turn(Subject::Peer(id), async move |node| {
             node.read_barrier().await?;
 
             // Removal is idempotent, so a node that is already gone is not an error.
@@ -126,7 +126,7 @@ impl RawNode {
         let id = NodeId::new(peer.0);
         self.reject_worker()?;
 
-        self.change_in_turn(async move |node| {
+        self.in_turn(Subject::Peer(id), async move |node| {
             let mut peer = node.latest_peer(id).await?;
             let labels = &mut peer.spec.labels;
             let former = match &value {
@@ -188,7 +188,7 @@ impl RawNode {
     pub(crate) async fn rotate_tokens(&self, edit: fn(&mut SwarmSpec)) -> Result<(), RequestError> {
         self.reject_worker()?;
 
-        self.change_in_turn(async move |node| {
+        self.in_turn(Subject::Cluster, async move |node| {
             node.read_barrier().await?;
             let Some(mut cluster) = node.read(|state| state.cluster().cloned())? else {
                 return Err(unavailable("this manager has no state yet; try again"));
@@ -219,7 +219,7 @@ impl RawNode {
         let id = NodeId::new(peer.0);
         self.reject_worker()?;
 
-        self.change_in_turn(async move |node| {
+        self.in_turn(Subject::Peer(id), async move |node| {
             node.read_barrier().await?;
             let detach = node.read(|state| grants_to_release(state, id, &owner, &network))??;
             if !detach.is_empty() {

@@ -7,7 +7,7 @@ use swarm_state::{RequestError, RequestErrorKind, object::Epoch, spec::Availabil
 use tokio::time::sleep;
 
 use super::{
-    RawNode, Transition,
+    RawNode, Subject, Transition,
     active::ActiveNode,
     advertise,
     join::{JoinError, join_error, manager_addresses},
@@ -51,8 +51,11 @@ impl RawNode {
         if self.active().is_some() {
             return self.rejoin(request, Invitation::Operator).await;
         }
-        self.enter_swarm(async move |node, transition| node.join_now(&transition, request).await)
-            .await
+        self.in_turn(Subject::Entry, async move |node| {
+            let transition = node.begin_transition().await?;
+            node.join_now(&transition, request).await
+        })
+        .await
     }
 
     /// Points a member at the request's managers. If the node enters another epoch or an operator has asked,
@@ -63,7 +66,8 @@ impl RawNode {
         invitation: Invitation,
     ) -> Result<(), RequestError> {
         let expects_leader = self
-            .transition(async move |node, transition| {
+            .in_turn(Subject::Membership, async move |node| {
+                let transition = node.begin_transition().await?;
                 node.rejoin_now(&transition, &request, &invitation).await
             })
             .await?;

@@ -5,7 +5,7 @@ use swarm_io::{blocking, files};
 use swarm_state::{NodeId, RequestError, State, epochs::Takeover};
 
 use super::{
-    Membership, RawNode, Transition,
+    Membership, RawNode, Subject, Transition,
     active::READY_TIMEOUT,
     advertise,
     force_new_cluster::with_addresses,
@@ -95,7 +95,8 @@ impl RawNode {
             advertise_addr,
             ..InitRequest::default()
         };
-        self.transition(async move |node, transition| {
+        self.in_turn(Subject::Membership, async move |node| {
+            let transition = node.begin_transition().await?;
             node.restore_now(&transition, backup, &addresses, None, mode)
                 .await
         })
@@ -110,7 +111,8 @@ impl RawNode {
         manager_port: Option<u16>,
         mode: RestoreMode,
     ) -> Result<NodeId, RequestError> {
-        self.enter_swarm(async move |node, transition| {
+        self.in_turn(Subject::Entry, async move |node| {
+            let transition = node.begin_transition().await?;
             node.membership().check_not_removed()?;
             node.restore_now(&transition, backup, &addresses, manager_port, mode)
                 .await

@@ -81,8 +81,8 @@ impl RawNode {
                     break;
                 }
 
-                // Another transition is replacing the worker, and an empty one waits for that.
-                self.transition(async |_, _| Ok(())).await?;
+                // Another transition is replacing the worker.
+                self.wait_for_transition().await?;
             }
             Ok(())
         };

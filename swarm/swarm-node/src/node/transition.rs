@@ -19,6 +19,7 @@ pub(super) struct MembershipState {
     clone_finding: Publisher<Option<Finding>>,
     /// Held during a transition.
     mutex: Arc<Mutex<()>>,
+    is_changing: Publisher<bool>,
 }
 
 /// The right to change the membership. No other transition begins until it is dropped.
@@ -35,6 +36,7 @@ impl MembershipState {
             data_key: Publisher::default(),
             clone_finding: Publisher::default(),
             mutex: Arc::default(),
+            is_changing: Publisher::new(false),
         }
     }
 
@@ -57,10 +59,19 @@ impl MembershipState {
     /// Waits until no other transition is running, even on a node that is stopping. Everything but the
     /// shutdown itself uses `RawNode::begin_transition`.
     pub(super) async fn lock(self: &Arc<Self>) -> Transition {
+        let guard = Arc::clone(&self.mutex).lock_owned().await;
+        self.is_changing.set(true);
         Transition {
             state: Arc::clone(self),
-            _guard: Arc::clone(&self.mutex).lock_owned().await,
+            _guard: guard,
         }
+    }
+
+    /// Waits until no transition is running. Unlike [`lock`](Self::lock), this holds up nobody.
+    pub(super) async fn settled(&self) {
+        self.is_changing
+            .wait_until(|is_changing| !is_changing)
+            .await;
     }
 
     /// Marks the node as stopped for good, once its tasks have been stopped or aborted.
@@ -109,5 +120,11 @@ impl Transition {
     /// Records the result of checking whether this host is a clone, and returns the previous one.
     pub(super) fn note_clone_check(&self, finding: Option<Finding>) -> Option<Finding> {
         self.state.clone_finding.set(finding)
+    }
+}
+
+impl Drop for Transition {
+    fn drop(&mut self) {
+        self.state.is_changing.set(false);
     }
 }

@@ -3,7 +3,7 @@
 use swarm_io::files;
 use swarm_state::{RequestError, RequestErrorKind};
 
-use super::{Membership, RawNode, Transition, active::READY_TIMEOUT};
+use super::{Membership, RawNode, Subject, Transition, active::READY_TIMEOUT};
 use crate::{
     errors::{cannot_start, invalid_argument, not_in_swarm},
     manager::unlock::unlock,
@@ -16,8 +16,11 @@ impl RawNode {
     /// # Errors
     /// Fails with Docker's message if the node is not locked or the key is wrong.
     pub async fn unlock(&self, key: String) -> Result<(), RequestError> {
-        self.transition(async move |node, transition| node.unlock_now(&transition, &key).await)
-            .await?;
+        self.in_turn(Subject::Membership, async move |node| {
+            let transition = node.begin_transition().await?;
+            node.unlock_now(&transition, &key).await
+        })
+        .await?;
         self.wait_for_data_plane(READY_TIMEOUT).await
     }
 
