@@ -30,6 +30,9 @@ pub enum Tunnel {
     /// A process that reads the link with this index. The programs do not know the VNI of such a network,
     /// so they can neither put its frames on the wire nor accept any from there.
     UserSpace(u32),
+    /// None, because the network with this VNI has no [remote](Destination::Remote) destinations. The programs
+    /// treat it like one in user space, behind a link that cannot exist.
+    Missing(Vni),
 }
 
 /// The addresses by which a [`Source`] or a [`Destination`] is found.
@@ -102,7 +105,7 @@ pub struct Traffic {
 }
 
 impl Settings {
-    pub(super) fn encode(&self, skips_veth: bool) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let ports = Vxlan::SOURCE_PORTS;
         let [prefix @ .., _, _, _, _] = self.mesh_prefix.octets();
 
@@ -116,7 +119,7 @@ impl Settings {
         bytes.extend(self.mesh.map_or(NO_VNI, |(vni, _)| on_wire(vni)));
         bytes.extend(prefix);
         bytes.extend(self.mesh.map_or(MacAddr::ZERO, |(_, mac)| mac).octets());
-        bytes.extend(u16::from(skips_veth).to_ne_bytes());
+        bytes.extend([0; 2]); // padding
         bytes.extend(self.finished_link.unwrap_or(0).to_ne_bytes());
         bytes
     }
@@ -151,6 +154,7 @@ impl Key {
         let (scope, is_behind_port) = match tunnel {
             Tunnel::Vxlan(vni) => (on_wire(vni), false),
             Tunnel::UserSpace(port) => (port.to_ne_bytes(), true),
+            Tunnel::Missing(vni) => (missing_port(vni).to_ne_bytes(), true),
         };
         Self {
             scope,
@@ -182,6 +186,7 @@ impl Source {
         let (vni, port) = match self.tunnel {
             Tunnel::Vxlan(vni) => (on_wire(vni), 0),
             Tunnel::UserSpace(port) => (NO_VNI, port),
+            Tunnel::Missing(vni) => (NO_VNI, missing_port(vni)),
         };
 
         let mut bytes = [vni, port.to_ne_bytes()].concat();
@@ -190,6 +195,11 @@ impl Source {
         bytes.extend(self.mtu.to_ne_bytes());
         bytes
     }
+}
+
+/// The indexes of real links are positive as signed numbers.
+const fn missing_port(vni: Vni) -> u32 {
+    1 << 31 | vni.get()
 }
 
 impl Destination {
@@ -332,7 +342,7 @@ mod tests {
 
         let object = parse_bytecode().unwrap();
         for (name, key_len, value_len) in [
-            ("settings", 4, settings.encode(false).len()),
+            ("settings", 4, settings.encode().len()),
             ("sources", key_len, source.encode().len()),
             ("destinations", key_len, local.encode().len()),
             ("destinations", key_len, remote.encode().len()),

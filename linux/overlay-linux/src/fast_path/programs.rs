@@ -9,7 +9,7 @@ use super::{
     object::{Object, Program},
     sys::{Loaded, Map},
 };
-use crate::{kernel_version, link::IpVersion};
+use crate::link::IpVersion;
 
 /// One instance of the programs and their maps. Attached programs keep working after it is dropped.
 #[derive(Debug)]
@@ -24,7 +24,6 @@ pub struct Programs {
     traffic: Map,
     anchor: Map,
     loaded: BTreeMap<String, Loaded>,
-    skips_veth: bool,
 }
 
 /// A hash map that the programs read.
@@ -59,7 +58,6 @@ impl Programs {
             traffic: take(TRAFFIC),
             anchor: take("anchor"),
             loaded: programs,
-            skips_veth: counts_redirected_packets(),
         })
     }
 
@@ -70,9 +68,7 @@ impl Programs {
     /// See `bpf(2)`.
     pub fn configure(&self, settings: Option<&Settings>) -> io::Result<()> {
         match settings {
-            Some(settings) => self
-                .settings
-                .insert(&FIRST, &settings.encode(self.skips_veth)),
+            Some(settings) => self.settings.insert(&FIRST, &settings.encode()),
             None => suspend(&self.settings),
         }
     }
@@ -235,11 +231,6 @@ fn suspend(settings: &Map) -> io::Result<()> {
 
 fn read_traffic(map: &Map, slot: &[u8; 4]) -> io::Result<Traffic> {
     Ok(Traffic::decode(&map.get(slot)?.ok_or(Errno::ENOENT)?))
-}
-
-/// Before Linux 6.7, a packet that skips the veth pair is missing from the workload's interface counters.
-fn counts_redirected_packets() -> bool {
-    kernel_version::is_at_least(6, 7)
 }
 
 // Other versions read these maps when they take over. The settings must always start with `is_active`,

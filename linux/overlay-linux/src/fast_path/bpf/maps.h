@@ -31,7 +31,7 @@ struct settings {
     __be32 mesh_vni;
     __be32 mesh_prefix[3]; // of IPv6 mesh addresses
     struct mac mesh_mac;   // this host's, in the ingress network
-    __u16 skips_veth;      // whether the kernel counts the packets of bpf_redirect_peer
+    __u16 padding;
     __u32 finished_link;   // whose frames have finished checksums
 };
 

@@ -63,18 +63,10 @@ INLINE const struct source *find_network(struct __sk_buff *skb)
     return bpf_map_lookup_elem(&sources, &key);
 }
 
-INLINE int enter_workload(struct __sk_buff *skb, const struct settings *host,
-                          const struct destination *to)
+// bpf_redirect_peer would save a queue, but the counters of the host's end would miss the packet.
+INLINE int enter_workload(const struct destination *to)
 {
-    if (!host->skips_veth)
-        return bpf_redirect(to->link, 0);
-
-    // The veth pair would do the same.
-    skb->mark = 0;
-    skb->priority = 0;
-    if (skb->pkt_type != PACKET_HOST)
-        bpf_skb_change_type(skb, PACKET_HOST);
-    return bpf_redirect_peer(to->link, 0);
+    return bpf_redirect(to->link, 0);
 }
 
 // Counts a packet that goes from one link of this host to another. Returns whether it may.
@@ -89,14 +81,13 @@ INLINE bool count_local(void)
 
 // Networks in user space, such as encrypted ones. Their frames never get from here to the uplink.
 
-INLINE int send_behind_port(struct __sk_buff *skb, const struct settings *host, __u32 port,
-                            const struct packet *packet)
+INLINE int send_behind_port(struct __sk_buff *skb, __u32 port, const struct packet *packet)
 {
     const struct destination *to = find_behind_port(port, packet);
     if (!to || !count_local())
         return ORDINARY_PATH;
     if (to->kind != REMOTE)
-        return enter_workload(skb, host, to);
+        return enter_workload(to);
 
     skb->mark = 0;
     return bpf_redirect(port, BPF_F_INGRESS);
@@ -116,7 +107,7 @@ int from_process(struct __sk_buff *skb)
     const struct destination *to = find_behind_port(network->port, &packet);
     if (!to || to->kind == REMOTE || !count_local())
         return ORDINARY_PATH;
-    return enter_workload(skb, host, to);
+    return enter_workload(to);
 }
 
 // Sending
@@ -177,7 +168,7 @@ INLINE int send_in_overlay(struct __sk_buff *skb, const struct settings *host,
     if (!from || packet->segment_len > from->mtu)
         return ORDINARY_PATH;
     if (from->port)
-        return send_behind_port(skb, host, from->port, packet);
+        return send_behind_port(skb, from->port, packet);
     if (from->vni == host->mesh_vni)
         return ORDINARY_PATH;
 
@@ -186,7 +177,7 @@ INLINE int send_in_overlay(struct __sk_buff *skb, const struct settings *host,
         return ORDINARY_PATH;
     if (to->kind == REMOTE)
         return send(skb, host, from->vni, to, packet);
-    return count_local() ? enter_workload(skb, host, to) : ORDINARY_PATH;
+    return count_local() ? enter_workload(to) : ORDINARY_PATH;
 }
 
 // The entry host has already applied its firewall, conntrack and DNAT to these.
@@ -353,8 +344,8 @@ INLINE const struct destination *route_inwards(const struct settings *host, __be
     return to;
 }
 
-INLINE int deliver(struct __sk_buff *skb, const struct settings *host, __u32 slot,
-                   const struct destination *to, const struct packet *packet)
+INLINE int deliver(struct __sk_buff *skb, __u32 slot, const struct destination *to,
+                   const struct packet *packet)
 {
     if (bpf_skb_store_bytes(skb, 0, &packet->ethernet, ETH_HLEN, 0))
         return TC_ACT_SHOT;
@@ -368,7 +359,7 @@ INLINE int deliver(struct __sk_buff *skb, const struct settings *host, __u32 slo
     }
 
     if (to->kind != MESH_HOST)
-        return enter_workload(skb, host, to);
+        return enter_workload(to);
 
     // Replies of the routing mesh still need the host's conntrack and firewall.
     skb->priority = 0;
@@ -431,7 +422,7 @@ int from_uplink(struct __sk_buff *skb)
 
     bool is_passed_on = to->kind != WORKLOAD && to->kind != MESH_WORKLOAD;
     enum outcome outcome = decapsulate(skb, outer->version, &inner, is_passed_on);
-    return outcome == DONE ? deliver(skb, host, peer->slot, to, &inner) : verdict_after(outcome);
+    return outcome == DONE ? deliver(skb, peer->slot, to, &inner) : verdict_after(outcome);
 }
 
 // Grants the leases for receiving. A frame that gets here has passed the reverse path filter, the
@@ -456,7 +447,7 @@ int from_tunnel(struct __sk_buff *skb)
     if (!parse_frame(skb, 0, &packet))
         return ORDINARY_PATH;
     const struct destination *to = route_inwards(host, network->vni, &packet);
-    return to && to->kind != MESH_HOST ? deliver(skb, host, slot, to, &packet) : ORDINARY_PATH;
+    return to && to->kind != MESH_HOST ? deliver(skb, slot, to, &packet) : ORDINARY_PATH;
 }
 
 // Probing
