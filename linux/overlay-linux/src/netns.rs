@@ -21,6 +21,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::stat;
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
+use nix::unistd::{getpid, gettid};
 
 use crate::netlink::Socket;
 use crate::userns::{Namespaces, unshare};
@@ -65,7 +66,7 @@ impl NetNs {
     ///
     /// Fails if `/proc/thread-self/ns/net` cannot be opened.
     pub fn current() -> io::Result<Self> {
-        Self::open("/proc/thread-self/ns/net")
+        Self::of_file(File::open("/proc/thread-self/ns/net")?)
     }
 
     /// Opens the namespace at `path`, such as `/run/netns/blue` or `/proc/1/ns/net`.
@@ -86,18 +87,20 @@ impl NetNs {
         }
 
         // Reopen through the descriptor, because the path could have been swapped since the check.
-        let file = File::open(proc_path(&location))?;
-        let metadata = file.metadata()?;
-        let netns = Self {
-            device: metadata.dev(),
-            inode: metadata.ino(),
-            fd: file.into(),
-        };
-
+        let netns = Self::of_file(File::open(proc_path(&location))?)?;
         if !is_network_namespace(&netns.fd) {
             return Err(no_namespace(path));
         }
         Ok(netns)
+    }
+
+    fn of_file(file: File) -> io::Result<Self> {
+        let metadata = file.metadata()?;
+        Ok(Self {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            fd: file.into(),
+        })
     }
 
     /// Opens the namespace of the process `pid`.
@@ -188,7 +191,7 @@ impl NetNs {
     ///
     /// Fails if the namespace cannot be entered or a socket cannot be opened in it.
     pub fn cookie(&self) -> io::Result<u64> {
-        let socket = self.run(UnixDatagram::unbound)??;
+        let socket = visit(self, UnixDatagram::unbound)??;
         let mut cookie = 0_u64;
         let mut len: libc::socklen_t = 8;
 
@@ -264,6 +267,46 @@ impl Hash for NetNs {
 impl fmt::Debug for NetNs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "net:[{}]", self.inode)
+    }
+}
+
+/// Like [`NetNs::run`], but moves the calling thread into the namespace and back, which is far cheaper
+/// than starting one.
+///
+/// This is for a few system calls, such as opening a socket or writing a sysctl. `work` must not change the
+/// thread's namespaces or privileges, or start threads that outlive it.
+///
+/// # Errors
+///
+/// Fails without running `work` if the namespace cannot be entered.
+pub fn visit<R: Send>(netns: &NetNs, work: impl FnOnce() -> R + Send) -> io::Result<R> {
+    let home = NetNs::current()?;
+    if home == *netns {
+        return Ok(work());
+    }
+
+    // Other programs take the namespace of the main thread for that of the process. And a thread may lack the
+    // privilege to return, if its namespace belongs to an outer user namespace.
+    if gettid() == getpid() || home.enter().is_err() {
+        return netns.run(work);
+    }
+
+    netns.enter()?;
+    let _visit = Visit { home };
+    Ok(work())
+}
+
+/// Takes the calling thread back to its namespace, even after a panic.
+struct Visit {
+    home: NetNs,
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        // The same call has just succeeded. A thread that stayed would apply the host's changes to a workload.
+        if self.home.enter().is_err() {
+            std::process::abort();
+        }
     }
 }
 

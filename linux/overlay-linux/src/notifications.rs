@@ -14,7 +14,7 @@ use nix::net::if_::if_indextoname;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recv, recvmsg, setsockopt, sockopt::RcvBuf};
 
-use crate::link::{Netlink, OwnChanges, index_in_header};
+use crate::link::{Netlink, OwnChanges, Ownership, index_in_header};
 use crate::netlink::{Message, find, messages};
 use crate::netns::{NetNs, visit};
 use crate::socket_option::{set_int_option, set_receive_buffer};
@@ -147,6 +147,21 @@ impl Notifications {
         Ok(())
     }
 
+    /// Turns the notifications about nf_tables off or on. Unless someone listens, the kernel saves itself the work of
+    /// describing each rule that the caller adds. Whether others have changed rules meanwhile shows in
+    /// [`Nft::is_unchanged`](crate::nft::Nft::is_unchanged).
+    ///
+    /// # Errors
+    ///
+    /// See `setsockopt(2)`.
+    pub fn follow_nftables(&self, is_following: bool) -> io::Result<()> {
+        if is_following {
+            self.netfilter.add_membership(NFNLGRP_NFTABLES)
+        } else {
+            self.netfilter.drop_membership(NFNLGRP_NFTABLES)
+        }
+    }
+
     fn own_changes(&self) -> Option<MutexGuard<'_, OwnChanges>> {
         let own = self.own.as_ref()?;
         Some(own.lock().unwrap_or_else(PoisonError::into_inner))
@@ -230,7 +245,7 @@ impl AsRawFd for Notifications {
 /// A subscription to changes of the addresses and routes that lead beyond a link.
 ///
 /// It ignores what every link gets when it comes up: IPv6 link-local addresses with their routes, and the
-/// routes of the table `local`.
+/// routes of the table `local`. It also ignores an [owner's](Ownership) routes to single addresses.
 #[derive(Debug)]
 pub struct RouteChanges(Socket);
 
@@ -287,10 +302,13 @@ fn changes_routes(message: &[u8], is_ignored_group: fn(u32) -> bool) -> Option<b
             Some(!is_ipv6 || scope != libc::RT_SCOPE_LINK)
         }
         libc::RTM_NEWROUTE | libc::RTM_DELROUTE => {
-            let (&[_, _, _, _, table, ..], attributes) = body.split_first_chunk::<12>()?;
+            let (&[_, prefix_len, _, _, table, protocol, ..], attributes) =
+                body.split_first_chunk::<12>()?;
+            let is_to_workload =
+                protocol == Ownership::PROTOCOL && prefix_len == if is_ipv6 { 128 } else { 32 };
             let is_link_local =
                 is_ipv6 && attribute(attributes, libc::RTA_DST) == Some([0xfe, 0x80, 0, 0]);
-            Some(table != libc::RT_TABLE_LOCAL && !is_link_local)
+            Some(table != libc::RT_TABLE_LOCAL && !is_link_local && !is_to_workload)
         }
         libc::RTM_NEWLINK => {
             let (&[.., f0, f1, f2, f3, c0, c1, c2, c3], attributes) =

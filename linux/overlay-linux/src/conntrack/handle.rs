@@ -60,8 +60,7 @@ impl Conntrack {
     /// # Errors
     /// See [`Conntrack::open`] and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> Result<Self, ConntrackError> {
-        netns
-            .run(Self::open)
+        crate::netns::visit(netns, Self::open)
             .map_err(|error| ConntrackError::new("enter the network namespace", error))?
     }
 

@@ -116,7 +116,8 @@ impl Netlink {
 
     /// Applies the difference between `from`, which must have been applied successfully, and `to`.
     /// This is cheaper than reconciling because nothing is read back, but it does not repair
-    /// outside changes.
+    /// outside changes. Both states may leave out what they have in common, except for the links whose
+    /// entries or ports differ, and the links of a namespace in which others are deleted.
     ///
     /// Returns `None` without changing anything if a link present in both states differs in more
     /// than its veth peer's addresses. In that case, or if a step fails, fall back to
@@ -124,7 +125,7 @@ impl Netlink {
     #[must_use = "the report has the failed steps"]
     pub fn update(&self, ownership: &Ownership, from: &Desired, to: &Desired) -> Option<Report> {
         let report = self.apply(&plan_update(ownership, from, to)?);
-        self.close_others(to);
+        self.close_left(from, to);
         report.log_changes();
         Some(report)
     }

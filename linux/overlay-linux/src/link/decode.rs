@@ -65,6 +65,12 @@ pub(super) struct RawLink {
     pub(super) bridge_mode: bool,
 }
 
+/// The index of the link that a message about a link, an address or a neighbour concerns.
+pub(crate) fn index_in_header(body: &[u8]) -> Option<u32> {
+    let [_, _, _, _, index @ ..] = *body.first_chunk::<8>()?;
+    Some(u32::from_ne_bytes(index))
+}
+
 pub(super) fn link(message: &LinkMessage) -> Option<RawLink> {
     let attributes = &message.attributes;
     let name =

@@ -6,7 +6,8 @@
 //!
 //! Unregistering involves grace periods too, which block all other requests but are shared by the
 //! links in one request. The only way to delete several links with one request is by group, so they
-//! are first moved to their owner's [deletion group](LinkGroup::for_deletion).
+//! are first moved to their owner's [deletion group](LinkGroup::for_deletion). That also tells the readers of
+//! notifications that the deletion is the owner's.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -98,11 +99,10 @@ impl Netlink {
             indexes.extend(owned.map(|link| link.index));
         }
 
-        let links = match indexes[..] {
-            [] => return Ok(None),
-            [only] => encode::indexed_link(only),
-            _ => self.move_to_group(&indexes, group.for_deletion())?,
-        };
+        if indexes.is_empty() {
+            return Ok(None);
+        }
+        let links = self.move_to_group(&indexes, group.for_deletion())?;
 
         // The thread opens its own socket, because ours is needed for polling while the request
         // blocks.
@@ -153,8 +153,7 @@ impl Netlink {
     /// Whether a link still exists. The query blocks on the RTNL lock, so it never sees a
     /// half-removed link.
     fn has_link(&self, index: u32) -> bool {
-        let reply = self.request(&Message::GetLink(encode::indexed_link(index)), 0);
-        !reply.is_err_and(|error| is_missing(&error))
+        !matches!(self.find_index(encode::indexed_link(index)), Ok(None))
     }
 }
 

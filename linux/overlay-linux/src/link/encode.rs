@@ -144,9 +144,7 @@ pub(super) fn orphan_macvlan(macvlan: &OrphanMacvlan) -> LinkMessage {
 /// A request for all links, without their statistics.
 pub(super) fn all_links() -> LinkMessage {
     let mut message = LinkMessage::default();
-    message
-        .attributes
-        .push(LinkAttribute::ExtMask(LinkExtMask::SkipStats));
+    message.attributes.push(WITHOUT_STATS);
     message
 }
 
@@ -253,6 +251,9 @@ fn put_settings(
     attributes.push(LinkAttribute::Address(mac.to_vec()));
     attributes.extend(mtu.map(LinkAttribute::Mtu));
     attributes.extend(gso_max_size.into_iter().flat_map(gso_limits));
+
+    // A veth device would get a queue for each CPU, and then wait for an RCU grace period to turn all but one off.
+    attributes.extend([LinkAttribute::NumTxQueues(1), LinkAttribute::NumRxQueues(1)]);
 }
 
 /// A locally administered unicast address.
@@ -438,6 +439,7 @@ fn header_table(table: u32) -> u8 {
     u8::try_from(table).unwrap_or(0)
 }
 
+pub(super) const WITHOUT_STATS: LinkAttribute = LinkAttribute::ExtMask(LinkExtMask::SkipStats);
 /// `NETNSA_NSID_NOT_ASSIGNED`.
 const NSID_NOT_ASSIGNED: i32 = -1;
 /// Applications add their own multicast routes with metric 0, so ours use a higher one to avoid

@@ -31,6 +31,11 @@ impl LinkGroup {
         Self(self.0 | 0x8000_0000)
     }
 
+    /// The group from which links are moved to this one, if this is a deletion group.
+    pub(super) const fn before_deletion(self) -> Self {
+        Self(self.0 & !0x8000_0000)
+    }
+
     /// Derives a group from the FNV-1a hash of `name`. This must never change, because links
     /// outlive the process and newer versions have to recognize them.
     pub(super) fn of_owner(name: &str) -> Self {

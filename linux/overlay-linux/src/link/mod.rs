@@ -28,6 +28,7 @@ mod name;
 mod observe;
 mod observed;
 mod op;
+mod own_changes;
 mod ownership;
 mod plan;
 mod proxy;
@@ -38,6 +39,7 @@ mod steps;
 mod sysctl;
 
 pub use apply::Report;
+pub(crate) use decode::index_in_header;
 pub use desired::{Desired, FdbEntry, NeighbourKey, RemoteEndpoint};
 pub use device::{Link, LinkKind, Macvlan, NetnsLink, Vxlan};
 pub use error::LinkError;
@@ -54,6 +56,7 @@ pub use observed::{
 };
 pub use op::{Change, Op};
 pub use overlay_core::MacAddr;
+pub(crate) use own_changes::OwnChanges;
 pub use ownership::Ownership;
 pub use plan::plan;
 pub use query::RouteList;

@@ -5,7 +5,7 @@ use overlay_core::MacAddr;
 
 use super::decode::{RawFdb, RawLink, RawRoute};
 use super::desired::{Desired, FdbEntry, NeighbourKey};
-use super::device::{LinkKind, Macvlan};
+use super::device::{Link, LinkKind, Macvlan};
 use super::error::LinkError;
 use super::group::LinkGroup;
 use super::handle::Netlink;
@@ -15,6 +15,7 @@ use super::name::LinkName;
 use super::observed::{Observed, ObservedKind, ObservedLink};
 use super::op::{Change, Op};
 use super::ownership::Ownership;
+use super::plan::are_as_desired;
 use super::route::Route;
 use super::sysctl;
 
@@ -27,6 +28,43 @@ impl Netlink {
     /// Fails if this namespace, or another one that contains a desired link, cannot be read.
     pub fn observe(&self, ownership: &Ownership, desired: &Desired) -> Result<Observed, LinkError> {
         Ok(self.observe_with_unrouted(ownership, desired)?.0)
+    }
+
+    /// Whether the desired links exist with their settings, their addresses and their other ends. This reads
+    /// only those links and their namespaces, and ignores the rest of `desired`.
+    ///
+    /// A [watched](Self::watching_other_namespaces) namespace is read as of the last
+    /// [refresh](Self::refresh_versions).
+    ///
+    /// # Errors
+    ///
+    /// See [`observe`](Self::observe).
+    pub fn has_links(&self, ownership: &Ownership, desired: &Desired) -> Result<bool, LinkError> {
+        let mut names = BTreeSet::new();
+        for (name, link) in &desired.links {
+            if let LinkKind::Macvlan(macvlan) = &link.kind {
+                names.insert(&macvlan.lower);
+            } else {
+                names.insert(name);
+            }
+            names.extend(&link.master);
+        }
+
+        let mut table = LinkTable::default();
+        for name in names {
+            let mut one = match self.existing_link(name) {
+                Err(LinkError::NoLink { .. }) => return Ok(false),
+                link => self.table_of_link(link?)?,
+            };
+            table.links.append(&mut one.links);
+            table.addresses.append(&mut one.addresses);
+        }
+
+        let mut others = OtherNamespaces::new(self);
+        let links = Self::observe_links(&table, &mut others, ownership.group(), desired)?;
+        let mut other_ends = desired.links.values().filter_map(Link::in_other_namespace);
+        let are_routed = other_ends.all(|end| others.unrouted_addresses(end).next().is_none());
+        Ok(are_routed && are_as_desired(ownership, &links, desired))
     }
 
     /// Also returns the steps that delete the desired addresses whose kernel routes are missing.

@@ -79,7 +79,8 @@ pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -
         }
     }
 
-    // What the kernel would list after `from` was applied.
+    // What the kernel would list after `from` was applied, without the routes that go with their links.
+    let is_deleted = |dev: &LinkName| from.links.contains_key(dev) && !to.links.contains_key(dev);
     let present = Observed {
         neighbours: from.neighbours.clone(),
         fdb: from
@@ -90,6 +91,7 @@ pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -
         routes: from
             .routes
             .iter()
+            .filter(|route| !route.dev.as_ref().is_some_and(is_deleted))
             .map(|route| Route {
                 dest: route.dest.trunc(),
                 ..route.clone()
@@ -106,6 +108,22 @@ pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -
     };
 
     Some(plan.finish(&present, to))
+}
+
+/// Whether the desired links need no steps of their own. Routes and entries are not considered.
+pub(super) fn are_as_desired(
+    ownership: &Ownership,
+    observed: &BTreeMap<LinkName, ObservedLink>,
+    desired: &Desired,
+) -> bool {
+    let mut plan = Plan::new(ownership);
+    for (name, link) in &desired.links {
+        let present = observed
+            .get(name)
+            .filter(|present| can_become(present, link));
+        plan.link(present, name, link);
+    }
+    plan.steps.is_empty()
 }
 
 /// The order of the steps.

@@ -6,6 +6,7 @@ use super::handle::Netlink;
 use super::handle::lists::LinkTable;
 use super::interface::Interface;
 use super::name::LinkName;
+use super::ownership::Ownership;
 use super::route::{Route, Rule};
 
 /// The result of [`Netlink::routes_including`].
@@ -63,7 +64,7 @@ impl Netlink {
         Ok(routes)
     }
 
-    /// The policy rules that select a table, without those of an [`Ownership`](super::Ownership).
+    /// The policy rules that select a table, without those of an [`Ownership`].
     /// Selectors that [`Rule`] does not have are left out.
     ///
     /// # Errors
@@ -71,6 +72,16 @@ impl Netlink {
     /// Fails if the netlink dump does.
     pub fn rules_of_others(&self) -> Result<Vec<Rule>, LinkError> {
         Ok(self.rules()?.others)
+    }
+
+    /// Whether there is a policy rule that belongs to this owner.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the netlink dump does.
+    pub fn has_rules(&self, ownership: &Ownership) -> Result<bool, LinkError> {
+        let rules = self.rules()?.ours;
+        Ok(rules.iter().any(|rule| ownership.owns_rule(rule.pref)))
     }
 
     /// The unicast and local routes of all tables, ordered by destination and metric.

@@ -241,17 +241,17 @@ impl<'a> Steps<'a> {
             return Ok(*index);
         }
 
-        let link = self
+        let index = self
             .netlink
-            .link_by_name(name)
+            .index_of(name)
             .map_err(|error| LinkError::new(op.to_string(), Some(name), error))?
             .ok_or_else(|| LinkError::NoLink {
                 operation: op.to_string(),
                 name: name.clone(),
             })?;
 
-        self.indexes.insert(name.clone(), link.index);
-        Ok(link.index)
+        self.indexes.insert(name.clone(), index);
+        Ok(index)
     }
 
     /// Converts an error, adding details that the kernel omits: which foreign link already has a new device's name or

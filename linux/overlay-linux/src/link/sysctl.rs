@@ -3,19 +3,18 @@ use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use crate::netns::NetNs;
+use crate::netns::{NetNs, visit};
 
 /// Reads the values that exist. White space between numbers is reduced to one space.
 pub(super) fn read<'a>(
     netns: &NetNs,
     names: impl ExactSizeIterator<Item = &'a String> + Send,
 ) -> io::Result<BTreeMap<String, String>> {
-    // Avoid spawning a thread to enter the namespace when there is nothing to read.
     if names.len() == 0 {
         return Ok(BTreeMap::new());
     }
 
-    netns.run(|| {
+    visit(netns, || {
         let mut values = BTreeMap::new();
         for name in names {
             if let Ok(path) = path(name)
@@ -33,7 +32,7 @@ pub(super) fn write(netns: &NetNs, name: &str, value: &str) -> io::Result<()> {
     let path = path(name)?;
 
     // The files below `/proc/sys/net` belong to the namespace of the thread that opens them.
-    netns.run(|| fs::write(path, value))?
+    visit(netns, || fs::write(path, value))?
 }
 
 /// The device in a name such as `net.ipv4.conf.eth0.rp_filter`.

@@ -17,6 +17,8 @@ pub(crate) struct Message<'a> {
     pub(crate) flags: u16,
     /// The sequence number of the request that it answers; 0 in notifications.
     pub(crate) sequence: u32,
+    /// In a notification, the port id of the socket whose request caused it, if the kernel tells.
+    pub(crate) port: u32,
     /// What follows the netlink header.
     pub(crate) body: &'a [u8],
 }
@@ -34,7 +36,7 @@ impl<'a> Message<'a> {
 pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
     std::iter::from_fn(move || {
         let header = datagram.first_chunk::<HEADER_LEN>()?;
-        let [l0, l1, l2, l3, k0, k1, f0, f1, s0, s1, s2, s3, ..] = *header;
+        let [l0, l1, l2, l3, k0, k1, f0, f1, s0, s1, s2, s3, port @ ..] = *header;
         let len = usize::try_from(u32::from_ne_bytes([l0, l1, l2, l3])).ok()?;
         let body = datagram.get(HEADER_LEN..len)?;
 
@@ -44,6 +46,7 @@ pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>>
             kind: u16::from_ne_bytes([k0, k1]),
             flags: u16::from_ne_bytes([f0, f1]),
             sequence: u32::from_ne_bytes([s0, s1, s2, s3]),
+            port: u32::from_ne_bytes(port),
             body,
         })
     })

@@ -1,13 +1,13 @@
 //! Sockets that send requests to the kernel and read its replies.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR};
 use netlink_sys::SocketAddr;
 use nix::errno::Errno;
 use nix::libc;
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{NetlinkAddr, getsockname, setsockopt, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, recv};
@@ -45,9 +45,8 @@ impl Socket {
     /// Opens a socket of a netlink protocol, such as `NETLINK_ROUTE`.
     pub(crate) fn open(protocol: i32) -> io::Result<Self> {
         let socket = netlink_sys::Socket::new(protocol)?;
-        socket.bind_auto()?;
 
-        // Port id 0 is the kernel.
+        // Port id 0 is the kernel. Connecting also gives the socket a port id of its own.
         socket.connect(&SocketAddr::new(0, 0))?;
 
         // Ask for errors that carry an explanation and do not echo the whole request.
@@ -65,6 +64,11 @@ impl Socket {
             sequence: 0,
             allowance: usize::MAX,
         })
+    }
+
+    /// The id by which notifications name this socket as the cause of a change.
+    pub(crate) fn port(&self) -> io::Result<u32> {
+        Ok(getsockname::<NetlinkAddr>(self.socket.as_raw_fd())?.pid())
     }
 
     /// Lets the dumps from now on have about `len` bytes together. A workload decides how long the lists of

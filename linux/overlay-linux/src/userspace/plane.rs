@@ -72,6 +72,12 @@ impl UserPlane {
         outcome.map(|()| true)
     }
 
+    /// The networks whose thread has ended. [`set_network`](Self::set_network) restarts them.
+    pub fn failed_networks(&self) -> impl Iterator<Item = Vni> {
+        let running = self.running.iter();
+        running.filter_map(|(vni, running)| running.event_loop.has_failed().then_some(*vni))
+    }
+
     /// Stops the networks for which `is_wanted` returns `false`, and forgets their keys.
     pub fn retain_networks(&mut self, is_wanted: impl Fn(Vni) -> bool) {
         let all: Vec<Vni> = self.running.keys().copied().collect();

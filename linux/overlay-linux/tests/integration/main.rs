@@ -28,6 +28,7 @@ mod nft_tproxy;
 mod notifications;
 mod offload_kernel;
 mod ordinary_user;
+mod own_changes;
 mod ownership;
 mod process;
 mod reconcile;
@@ -35,6 +36,7 @@ mod stale_objects;
 mod user_encrypted;
 mod user_plane;
 mod user_support;
+mod visit;
 mod watch;
 
 fn main() -> std::process::ExitCode {

@@ -9,6 +9,7 @@ use nix::libc::NETLINK_ROUTE;
 use super::{Netlink, body, parse};
 use crate::link::error::LinkError;
 use crate::netlink::{RequestError, Socket};
+use crate::netns::visit;
 
 /// A request for a list.
 pub(in crate::link) struct Dump {
@@ -105,7 +106,7 @@ impl Netlink {
                 Err(RequestError::Interrupted) => {}
                 Err(RequestError::TooMany) => {
                     // A dump can only be abandoned along with its socket.
-                    let opened = self.netns.run(|| Socket::open(NETLINK_ROUTE)).flatten();
+                    let opened = visit(&self.netns, || Socket::open(NETLINK_ROUTE)).flatten();
                     *socket = opened.map_err(|error| dump.error(error))?;
                     return Ok(Listed {
                         entries,

@@ -26,7 +26,7 @@ use super::error::LinkError;
 use super::name::LinkName;
 use super::route::{Route, Rule};
 use crate::netlink::{self, RequestError, Socket};
-use crate::netns::NetNs;
+use crate::netns::{NetNs, visit};
 
 /// A handle to the links, addresses and routes of the network namespace in which it was opened,
 /// usable from any thread.
@@ -51,8 +51,8 @@ pub struct Netlink {
     socket: Mutex<Socket>,
     /// Whether it reads only the beginning of long lists.
     is_limited: bool,
-    /// An LRU cache of sockets in other namespaces, most recent last. Opening one takes a new
-    /// thread, but keeping them all would cost two descriptors per namespace.
+    /// An LRU cache of sockets in other namespaces, most recent last. Keeping them all would cost two
+    /// descriptors per namespace.
     others: Mutex<Vec<Arc<Self>>>,
     watch: Option<Mutex<Watch>>,
 }
@@ -86,7 +86,7 @@ impl Netlink {
     pub fn open_in(netns: &NetNs) -> io::Result<Self> {
         Ok(Self {
             is_limited: true,
-            ..netns.run(Self::open)??
+            ..visit(netns, Self::open)??
         })
     }
 
@@ -202,8 +202,7 @@ impl Netlink {
         // For a missing device, pass an index that cannot exist so that the kernel reports the error.
         let mut index = None;
         if let Some(dev) = &route.dev {
-            let link = self.link_by_name(dev).map_err(error)?;
-            index = Some(link.map_or(u32::MAX, |link| link.index));
+            index = Some(self.index_of(dev).map_err(error)?.unwrap_or(u32::MAX));
         }
 
         // `Boot` is the protocol that `ip route` uses. With our own, reconciliation would consider the route owned.
@@ -227,6 +226,36 @@ impl Netlink {
             }
             Err(error) => Err(LinkError::new(operation, Some(name), error)),
         }
+    }
+
+    /// Looks up the index of a link, which is much cheaper than decoding all of it.
+    pub(super) fn index_of(&self, name: &LinkName) -> Result<Option<u32>, RequestError> {
+        self.find_index(encode::named_link(name))
+    }
+
+    pub(super) fn find_index(&self, mut link: LinkMessage) -> Result<Option<u32>, RequestError> {
+        link.attributes.push(encode::WITHOUT_STATS);
+        let request = RouteNetlinkMessage::GetLink(link);
+
+        let mut index = None;
+        let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
+        match socket.request(request.message_type(), 0, &[&body(&request)?], |reply| {
+            index = decode::index_in_header(reply.body);
+        }) {
+            Err(RequestError::Rejected {
+                errno: Errno::ENODEV,
+                ..
+            }) => Ok(None),
+            outcome => outcome.map(|()| index),
+        }
+    }
+
+    /// The id by which notifications name this handle as the cause of a change.
+    pub(crate) fn port(&self) -> io::Result<u32> {
+        self.socket
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .port()
     }
 
     /// Looks up a link by name.
@@ -263,7 +292,7 @@ impl Netlink {
         let other = match others.iter().position(|other| other.netns == *netns) {
             Some(position) => others.remove(position),
             // Both ends of a veth pair may be in our own namespace, which is read in full.
-            None if *netns == self.netns => Arc::new(netns.run(Self::open)??),
+            None if *netns == self.netns => Arc::new(visit(netns, Self::open)??),
             None => Arc::new(Self::open_in(netns)?),
         };
 
@@ -277,18 +306,21 @@ impl Netlink {
     /// Closes the sockets in namespaces that are no longer in use, since an open socket keeps its
     /// namespace alive.
     pub(super) fn close_others(&self, desired: &Desired) {
-        let in_use: BTreeSet<u64> = desired
-            .links
-            .values()
-            .filter_map(Link::in_other_namespace)
-            .map(|link| link.netns.inode())
-            .collect();
-
-        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
-        others.retain(|other| in_use.contains(&other.netns.inode()));
-        drop(others);
-
+        let in_use = other_namespaces_of(desired);
+        self.retain_others(|inode| in_use.contains(&inode));
         self.retain_watched(|inode| in_use.contains(&inode));
+    }
+
+    /// The same for the namespaces that `from` uses and `to` does not.
+    pub(super) fn close_left(&self, from: &Desired, to: &Desired) {
+        let left = &other_namespaces_of(from) - &other_namespaces_of(to);
+        self.retain_others(|inode| !left.contains(&inode));
+        self.stop_watching(&left);
+    }
+
+    fn retain_others(&self, is_kept: impl Fn(u64) -> bool) {
+        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        others.retain(|other| is_kept(other.netns.inode()));
     }
 
     /// Sends a request. Returns the messages of the reply.
@@ -312,6 +344,11 @@ impl fmt::Debug for Netlink {
     }
 }
 
+fn other_namespaces_of(desired: &Desired) -> BTreeSet<u64> {
+    let links = desired.links.values().filter_map(Link::in_other_namespace);
+    links.map(|link| link.netns.inode()).collect()
+}
+
 fn body(message: &RouteNetlinkMessage) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     message
@@ -322,7 +359,7 @@ fn body(message: &RouteNetlinkMessage) -> io::Result<Vec<u8>> {
 
 /// Returns `None` if the library cannot parse the message, so that one unknown message does not
 /// fail a dump.
-fn parse(message: netlink::Message<'_>) -> Option<RouteNetlinkMessage> {
+pub(super) fn parse(message: netlink::Message<'_>) -> Option<RouteNetlinkMessage> {
     let mut header = NetlinkHeader::default();
     header.message_type = message.kind;
     RouteNetlinkMessage::deserialize(&header, message.body).ok()

@@ -1,6 +1,6 @@
 //! Caches what was read from other namespaces until the kernel reports a change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,7 +10,7 @@ use super::Netlink;
 use super::other_namespaces::OtherNamespace;
 use crate::link::encode;
 use crate::link::error::LinkError;
-use crate::netns::NetNs;
+use crate::netns::{NetNs, visit};
 use crate::notifications::OtherNamespaceChanges;
 
 /// An opaque token for the state of a namespace's links, addresses, routes and policy rules. See
@@ -41,7 +41,7 @@ impl Netlink {
     /// [`forget_namespace`](Self::forget_namespace) periodically.
     #[must_use]
     pub fn watching_other_namespaces(mut self) -> Self {
-        if let Ok(Ok(changes)) = self.netns.run(OtherNamespaceChanges::open) {
+        if let Ok(Ok(changes)) = visit(&self.netns, OtherNamespaceChanges::open) {
             let namespaces = BTreeMap::new();
             self.watch = Some(Mutex::new(Watch {
                 changes,
@@ -104,6 +104,16 @@ impl Netlink {
     pub(super) fn retain_watched(&self, is_kept: impl Fn(u64) -> bool) {
         if let Some(mut watch) = self.current_watch() {
             watch.namespaces.retain(|inode, _| is_kept(*inode));
+        }
+    }
+
+    /// Stops watching these namespaces. This also takes in the notifications, so that those about our own
+    /// changes do not fill the buffer.
+    pub(super) fn stop_watching(&self, inodes: &BTreeSet<u64>) {
+        if let Some(mut watch) = self.current_watch() {
+            for inode in inodes {
+                watch.namespaces.remove(inode);
+            }
         }
     }
 
