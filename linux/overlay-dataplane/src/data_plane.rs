@@ -223,7 +223,7 @@ impl DataPlane {
         })
     }
 
-    /// Returns a workload's MTU, gateways and DNS server. They are available once the workload has
+    /// Returns a workload's MTU, gateways, DNS server and links. They are available once the workload has
     /// been described and a subsequent [`sync`](Self::sync) has returned.
     #[must_use]
     pub fn settings(&self, workload: impl Into<WorkloadId>) -> Option<WorkloadSettings> {

@@ -92,6 +92,7 @@ pub use health::stats::DataPlaneStats;
 pub use health::traffic::Traffic;
 #[doc(no_inline)]
 pub use ipnet::{IpNet, Ipv4Net};
+pub use kernel::disconnect::disconnect;
 pub use kernel::host;
 pub use kernel::namespace_sync::clear_namespace;
 #[cfg(not(feature = "fast-path"))]

@@ -66,6 +66,10 @@ impl Departures {
         })
     }
 
+    pub(super) const fn includes_ports(&self) -> bool {
+        self.open_ports.is_some()
+    }
+
     /// Whether this counter belongs to a port or a workload that no longer exists.
     pub(super) fn includes(&self, seen: &Observation, topology: &Topology) -> bool {
         if seen.path == Path::Published {

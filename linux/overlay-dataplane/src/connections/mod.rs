@@ -102,29 +102,31 @@ impl ConnectionMap {
         self.released.retain(|(network, _), _| !was_read(network));
     }
 
-    /// Takes a final reading of the host's counters, and deletes those of departed ports and workloads.
+    /// Takes a final reading of the host's counters for departed ports and workloads, and deletes them.
     pub(crate) fn retire(
         &mut self,
         nft: &mut Nft,
         departures: &Departures,
         topology: &Topology,
     ) -> Result<Vec<Increase>, NftError> {
-        let counters = tally::read(nft, true)?;
-        let mut stale: Vec<Observation> = counters.keys().copied().collect();
-        stale.retain(|key| departures.includes(key, topology));
+        let mut stale = if departures.includes_ports() {
+            tally::read(nft, true)?
+        } else {
+            tally::read_outgoing(nft, topology.gateway.ip_versions())?
+        };
+        stale.retain(|key, _| departures.includes(key, topology));
         if stale.is_empty() {
             return Ok(Vec::new());
         }
-        tally::delete(nft, &stale)?;
+        tally::delete(nft, &Vec::from_iter(stale.keys().copied()))?;
 
         // Forget the last values of the deleted counters too, because a new counter with the same key starts at zero.
         let host = topology.host_netns.inode();
-        let increases = self.advance(host, counters);
         let counted = self.counted.entry(host).or_default();
-        for observation in &stale {
-            counted.remove(observation);
-        }
-        Ok(increases)
+        let increases = stale
+            .into_iter()
+            .filter_map(|(key, count)| Some((host, key, growth(counted.remove(&key), count)?)));
+        Ok(increases.collect())
     }
 
     /// Stores a new reading of a namespace, and returns how it differs from the previous one.
@@ -133,10 +135,7 @@ impl ConnectionMap {
 
         let mut increases = Vec::new();
         for (observation, &count) in &counters {
-            // A counter that has shrunk must have expired and restarted from zero.
-            let known = before.get(observation).copied().unwrap_or(0);
-            let increase = count.checked_sub(known).unwrap_or(count);
-            if increase > 0 {
+            if let Some(increase) = growth(before.get(observation).copied(), count) {
                 increases.push((inode, *observation, increase));
             }
         }
@@ -161,6 +160,13 @@ impl ConnectionMap {
     pub(crate) fn totals(&self) -> Vec<Connections> {
         self.ledger.totals()
     }
+}
+
+/// How much a counter has grown since its last reading, if at all.
+fn growth(known: Option<u64>, count: u64) -> Option<u64> {
+    // A counter that has shrunk must have expired and restarted from zero.
+    let increase = count.checked_sub(known.unwrap_or(0)).unwrap_or(count);
+    (increase > 0).then_some(increase)
 }
 
 fn read_current_namespace(is_host: bool) -> Result<BTreeMap<Observation, u64>, NftError> {

@@ -150,6 +150,20 @@ pub struct WorkloadSettings {
     pub gateways: Vec<IpAddr>,
     /// The address of its DNS server.
     pub dns_server: IpAddr,
+    /// Its own addresses on the gateway bridge, IPv4 first, which the host sees as the source of its
+    /// connections. Empty if it has no gateway interface.
+    ///
+    /// The workloads of one namespace share that interface, and the source of their outbound connections.
+    /// That address comes first in each IP version.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub gateway_addresses: Vec<IpAddr>,
+    /// The host's end of its first overlay interface, or of its router's for a virtual machine.
+    ///
+    /// The link receives what the workload sends, and the other way round. Its counters include all of that
+    /// traffic, and the data plane leaves the qdiscs and filters that you add to it alone.
+    pub host_link: Option<LinkName>,
+    /// The same for its gateway interface, which carries the traffic that leaves the overlay networks.
+    pub host_gateway_link: Option<LinkName>,
 }
 
 impl Workload {

@@ -91,7 +91,7 @@ impl ServerSockets {
             (udp, tcp, [kept_udp, kept_tcp])
         } else {
             let addr = SocketAddr::from((self.id.addr, SERVER_PORT));
-            let (udp, tcp) = netns.run(|| bind(addr))??;
+            let (udp, tcp) = overlay_linux::netns::visit(netns, || bind(addr))??;
             let kept = [self.keep(UDP, &udp), self.keep(LISTENER, &tcp)];
             (udp, tcp, kept)
         };

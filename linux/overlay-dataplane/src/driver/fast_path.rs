@@ -63,7 +63,8 @@ async fn follow_policies(shared: &Shared) -> io::Result<()> {
 }
 
 async fn inspect(shared: &Arc<Shared>) -> Option<()> {
-    let notifications = Notifications::with_traffic_control()
+    // The driver watches everything else, and tells our own changes from those of other programs.
+    let notifications = Notifications::of_traffic_control()
         .and_then(AsyncFd::new)
         .ok();
     let interval = shared.config.check_interval;

@@ -2,16 +2,18 @@
 
 use std::{future::pending, io, mem, time::Duration};
 
-use overlay_linux::notifications::{Changes, Notifications};
+use overlay_linux::{
+    link::Netlink,
+    notifications::{Changes, Notifications},
+};
 use tokio::{
     io::{Interest, unix::AsyncFd},
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::{driver::budget::Budget, pace::Pace};
+use crate::{driver::budget::Budget, kernel::host::is_own_link_group, pace::Pace};
 
-/// Watches the kernel's change notifications, which are triggered by our own changes as well as
-/// foreign ones.
+/// Watches the kernel's change notifications, apart from those about the links that we create and delete.
 pub(crate) struct KernelChanges {
     /// `None` if subscribing failed, which leaves only the periodic checks.
     notifications: Option<AsyncFd<Notifications>>,
@@ -29,7 +31,8 @@ impl KernelChanges {
             deprecated,
             reason = "`register` is unsafe; the descriptor stays open as long as the `Notifications`"
         )]
-        let notifications = Notifications::open().and_then(AsyncFd::new);
+        let notifications = Notifications::open()
+            .and_then(|notifications| AsyncFd::new(notifications.ignoring(is_own_link_group)));
         if let Err(error) = &notifications {
             tracing::warn!(%error, "changes by other programs are only noticed periodically");
         }
@@ -46,11 +49,10 @@ impl KernelChanges {
     /// Waits until there may be foreign changes, and until the budget permits a pass.
     pub(crate) async fn changed(&mut self) {
         while !self.wait_for_confirmation_or_notification().await {
-            // Some effects of our own changes are reported late, such as a new link gaining
-            // carrier. Reacting to those would delay the next workload, so leave them to the
-            // follow-up pass if one is already scheduled.
+            // Some effects of our repairs are reported late. Reacting to those would delay the next
+            // workload, so leave them to the follow-up pass if one is already scheduled.
             let changes = self.discard_notifications();
-            if changes.nftables || self.confirmation.is_none() {
+            if changes.nftables || (!changes.is_empty() && self.confirmation.is_none()) {
                 // Addresses do not count, because every router advertisement renews them.
                 if changes.nftables || changes.routes {
                     self.pace.hurry();
@@ -93,17 +95,37 @@ impl KernelChanges {
         mem::take(&mut self.has_link_changes)
     }
 
+    /// Call this before a pass, so that its notifications do not wake this thread one by one.
+    pub(crate) fn mute(&self) {
+        if let Some(notifications) = &self.notifications {
+            let _ = notifications.get_ref().set_muted(true); // only saves time
+            let _ = notifications.get_ref().follow_nftables(false); // likewise
+        }
+    }
+
+    /// Call this after a pass, with the socket through which it has changed links and routes.
+    pub(crate) fn unmute(&self, netlink: Option<&Netlink>) {
+        let Some(notifications) = self.notifications.as_ref().map(AsyncFd::get_ref) else {
+            return;
+        };
+        if let Some(netlink) = netlink {
+            notifications.set_requester(netlink);
+        }
+        if let Err(error) = notifications.set_muted(false).and(notifications.follow_nftables(true)) {
+            tracing::warn!(%error, "changes by other programs are only noticed periodically");
+        }
+    }
+
     /// Charges a pass that was triggered by a notification to the repair budget.
     pub(crate) fn spend(&mut self, pass: Duration) {
         self.budget.spend(Instant::now().into_std(), pass);
     }
 
-    /// Discards the notifications caused by our last pass. Foreign changes may be mixed in, so this
-    /// schedules a follow-up pass unless only rules changed and all those changes are known to be
-    /// ours.
+    /// Discards the notifications caused by our last pass. This schedules a follow-up pass unless all of them are
+    /// known to be ours. We hear nothing about rules during a pass, so the caller has to check those.
     pub(crate) fn ignore_own_changes(&mut self, rules_are_unchanged: impl FnOnce() -> bool) {
-        let changes = self.discard_notifications();
-        if self.has_link_changes || (changes.nftables && !rules_are_unchanged()) {
+        self.discard_notifications();
+        if self.has_link_changes || !rules_are_unchanged() {
             self.confirmation
                 .get_or_insert(Instant::now() + CONFIRMATION_DELAY);
         }
@@ -126,15 +148,12 @@ impl KernelChanges {
     }
 }
 
-/// The delay between a pass that changed links and its follow-up pass.
+/// The delay between a pass whose notifications may hide foreign changes and its follow-up pass.
 const CONFIRMATION_DELAY: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests {
-    use overlay_linux::{
-        link::Netlink,
-        nft::{Nft, Ruleset, TableKey},
-    };
+    use overlay_linux::nft::{Nft, Ruleset, TableKey};
 
     use super::*;
     use crate::{driver::check::create_netns, model::link_names::name};

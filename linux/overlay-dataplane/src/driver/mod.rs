@@ -5,7 +5,7 @@
 //! |---|---|
 //! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass, and is skipped if there are none |
 //! | the kernel announces a change by another program | the links, and the rules if they have changed |
-//! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; without changes [mostly nothing](crate::driver::check_schedule) |
+//! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; if no other program has changed anything, only new namespaces or [nothing](crate::driver::check_schedule) |
 
 pub(crate) mod announcements;
 mod budget;
@@ -571,6 +571,10 @@ impl Driver<'_> {
         if report.changes > 0 {
             tracing::debug!(changes = report.changes, "data plane changed");
             self.schedule.ignore_own_changes();
+        }
+
+        // A pass that keeps failing is left to the periodic check.
+        if report.changes > 0 || report.is_complete_for_host() {
             let reconciler = self.passes.as_mut().map(|passes| &mut passes.reconciler);
             self.kernel
                 .ignore_own_changes(|| reconciler.is_some_and(Reconciler::rules_are_unchanged));

@@ -143,7 +143,9 @@ pub fn link_index(name: &LinkName) -> io::Result<Option<u32>> {
 #[must_use]
 pub fn is_own_link_group(group: u32) -> bool {
     let own = netlink::ownership().group();
-    group == u32::from(own) || group == u32::from(own.in_other_namespaces())
+    [own, own.in_other_namespaces(), own.for_deletion()]
+        .map(u32::from)
+        .contains(&group)
 }
 
 pub(crate) fn is_external(interface: &Interface) -> bool {

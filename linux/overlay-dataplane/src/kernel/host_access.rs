@@ -38,19 +38,8 @@ pub(crate) struct HostRoute<'t> {
     mtu: Option<u16>,
 }
 
-/// The host's routes by destination, omitting any that would shadow a network that the host already
-/// uses.
-pub(crate) fn routes(topology: &Topology) -> BTreeMap<IpNet, HostRoute<'_>> {
-    let mut routes = BTreeMap::new();
-    for namespace in topology.namespaces.values() {
-        for (dest, route) in wanted_routes(topology, namespace) {
-            routes.entry(dest).or_insert(route);
-        }
-    }
-    routes
-}
-
-/// The routes that would lead to a namespace. Each destination goes to the first namespace that wants it.
+/// The routes that would lead to a namespace, omitting any that would shadow a network that the host already uses.
+/// Each destination goes to the first namespace that wants it.
 pub(crate) fn wanted_routes<'t>(
     topology: &Topology,
     namespace: &'t LocalNamespace,
@@ -99,7 +88,7 @@ pub(crate) fn add_route(
 
 /// Reports the routers that lack a route because the host uses the same addresses elsewhere.
 pub(crate) fn report_overlaps(topology: &Topology, report: &mut Report) {
-    if topology.census.with_host_access == 0 {
+    if topology.census.routers == 0 {
         return;
     }
 

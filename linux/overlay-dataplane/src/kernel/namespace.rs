@@ -9,7 +9,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net};
 use overlay_linux::{
     link::{Interface, LinkError, LinkName, Netlink},
-    netns::NetNs,
+    netns::{NetNs, visit},
 };
 
 use crate::{
@@ -43,7 +43,7 @@ impl Inventory {
         let netlink = Netlink::open_in(netns)?;
 
         let inventory = match netlink.interfaces() {
-            Ok(interfaces) => Self::of_interfaces(interfaces, gateway).with_routes(&netlink),
+            Ok(interfaces) => Self::of_listed(&netlink, interfaces, gateway),
             Err(LinkError::TooMany { .. }) => Self::of_crowded(&netlink, gateway, names),
             Err(error) => Err(error),
         };
@@ -98,19 +98,26 @@ impl Inventory {
         inventory
     }
 
-    /// Adds the other networks and the owners of addresses, which are both derived from the routes.
-    fn with_routes(mut self, netlink: &Netlink) -> Result<Self, LinkError> {
-        self.other_networks = OtherNetworks::read(netlink.netns())?;
+    /// Also finds the other networks and the owners of addresses, which are both derived from the routes.
+    fn of_listed(
+        netlink: &Netlink,
+        interfaces: Vec<Interface>,
+        gateway: Ipv4Net,
+    ) -> Result<Self, LinkError> {
+        let mut inventory = Self {
+            other_networks: OtherNetworks::of_interfaces(netlink, &interfaces)?,
+            ..Self::of_interfaces(interfaces, gateway)
+        };
 
         // The previous data plane recorded the owner of each address in an unused routing table.
-        if self.gateway_interface.is_some() {
+        if inventory.gateway_interface.is_some() {
             for (addr, interface) in workload_routes::address_owners(netlink)? {
-                if let Some(owner) = self.owners.get_mut(&addr) {
+                if let Some(owner) = inventory.owners.get_mut(&addr) {
                     *owner = Some(interface);
                 }
             }
         }
-        Ok(self)
+        Ok(inventory)
     }
 
     /// The existing gateway addresses that the workload whose first interface is `interface` may
@@ -138,7 +145,7 @@ pub(crate) const CROWDED: &str = "its network namespace has more links or addres
 
 /// Prepares the namespace of a workload for its first interface.
 pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {
-    netns.run(|| {
+    visit(netns, || {
         // If a previous data plane has connected the namespace, its sysctls are now the workload's.
         if inventory.own_links.is_empty() {
             // The same goes for the inherited ones once any network is connected.

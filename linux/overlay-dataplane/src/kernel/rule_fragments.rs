@@ -13,7 +13,6 @@ use std::{
     io,
 };
 
-use ipnet::IpNet;
 use overlay_linux::nft::{Fragments, Ruleset};
 
 use crate::{
@@ -22,9 +21,10 @@ use crate::{
         boundary::{self, Finisher},
         echo_device, host_access,
         link_indexes::LinkIndexes,
+        links::RouteClaims,
         masquerade, routing_mesh, steering, switch, tunnel_traffic,
     },
-    model::topology::{DesiredState, LocalWorkload, Mode, OverlayNetwork, Topology},
+    model::topology::{DesiredState, Mode, OverlayNetwork, Topology},
 };
 
 /// The host's rules for one desired state.
@@ -33,8 +33,7 @@ pub(super) struct RuleFragments {
     union: Fragments<Fragment>,
     /// `None` if it could not be prepared, which keeps the devices of all workloads closed.
     finisher: Option<Finisher>,
-    /// The destinations that the host routes through each namespace.
-    host_routes: BTreeMap<u64, Vec<IpNet>>,
+    host_routes: RouteClaims,
     /// How many fragments have been built so far.
     #[cfg(test)]
     pub(super) built: usize,
@@ -62,7 +61,7 @@ impl RuleFragments {
     ) -> io::Result<()> {
         let finisher = Finisher::prepare(indexes);
         self.finisher = finisher.as_ref().ok().copied();
-        self.host_routes = host_routes(&state.topology);
+        self.host_routes = RouteClaims::of(&state.topology);
 
         let all = self.all(&state.topology);
         self.build(all, state, indexes);
@@ -90,8 +89,13 @@ impl RuleFragments {
             );
         }
 
+        let ports = changed_backends(before, after);
+        if stale.is_empty() && ports.is_empty() && networks.is_empty() {
+            return Default::default();
+        }
+
         let (mut from, mut to) = self.build(stale, after, indexes);
-        for port in changed_backends(before, after) {
+        for port in ports {
             add_backends(&mut from, before, *port);
             add_backends(&mut to, after, *port);
         }
@@ -136,11 +140,18 @@ impl RuleFragments {
     fn touched_by_topology(&mut self, before: &Topology, after: &Topology) -> BTreeSet<Fragment> {
         let changes = after.changes_since(before);
         if changes.host_wide {
-            self.host_routes = host_routes(after);
+            self.host_routes = RouteClaims::of(after);
             return self.all(after);
         }
 
-        let mut stale = BTreeSet::from([Fragment::Policies]);
+        // Only one namespace gets the host's route to an address, so another may gain or lose it.
+        let rivals = self.host_routes.rivals([before, after], &changes.namespaces);
+        self.host_routes.update([before, after], &changes.namespaces);
+
+        let mut stale = BTreeSet::from_iter(rivals.into_iter().map(Fragment::Namespace));
+        if !has_same_policies_fragment(before, after) {
+            stale.insert(Fragment::Policies);
+        }
         if !has_same_host_fragment(before, after) {
             stale.insert(Fragment::Host);
         }
@@ -153,15 +164,6 @@ impl RuleFragments {
             stale.extend(ports.map(Fragment::Port));
         }
 
-        // Only one namespace gets the route to an address, so another may inherit it.
-        if after
-            .changed_workloads(before)
-            .any(LocalWorkload::has_host_access)
-        {
-            let routes = host_routes(after);
-            stale.extend(changed_keys(&self.host_routes, &routes).map(Fragment::Namespace));
-            self.host_routes = routes;
-        }
         stale
     }
 
@@ -196,6 +198,7 @@ impl RuleFragments {
         match fragment {
             Fragment::Host => {
                 boundary::add_tables(&mut rules, topology, indexes, self.finisher);
+                switch::add_map(&mut rules);
                 masquerade::add_tables(&mut rules, topology);
                 routing_mesh::add_tables(&mut rules, topology);
                 routing_mesh::unserved::add_chains(&mut rules, state);
@@ -210,7 +213,7 @@ impl RuleFragments {
             Fragment::Network(id) => {
                 if let Some(network) = topology.overlays.get(id) {
                     boundary::add_network(&mut rules, network, indexes);
-                    switch::add_network(&mut rules, network, indexes);
+                    switch::add_network(&mut rules, network);
                     add_tunnel(&mut rules, topology, network);
                 }
             }
@@ -220,7 +223,9 @@ impl RuleFragments {
             }
             Fragment::Namespace(inode) => {
                 if let Some(namespace) = topology.namespaces.get(inode) {
-                    let routes = self.host_routes.get(inode).map_or(&[][..], Vec::as_slice);
+                    let mut routes = Vec::from_iter(host_access::wanted_routes(topology, namespace).into_keys());
+                    routes.retain(|dest| self.host_routes.owner(*dest) == Some(*inode));
+
                     boundary::add_namespace(&mut rules, topology, namespace);
                     boundary::add_guards(
                         &mut rules,
@@ -228,7 +233,7 @@ impl RuleFragments {
                         namespace,
                         indexes,
                         self.finisher,
-                        routes,
+                        &routes,
                     );
                     switch::add_namespace(&mut rules, topology, namespace, indexes);
                     routing_mesh::add_namespace(&mut rules, state, namespace, indexes);
@@ -258,6 +263,15 @@ fn has_same_host_fragment(one: &Topology, other: &Topology) -> bool {
         && one.service_ports == other.service_ports
         && one.kept_ports == other.kept_ports
         && one.contested_ports == other.contested_ports
+}
+
+/// Likewise for [`Fragment::Policies`].
+fn has_same_policies_fragment(one: &Topology, other: &Topology) -> bool {
+    let has_same_lists = |mode: Mode| {
+        one.census.has_allow_to(mode) == other.census.has_allow_to(mode)
+            && one.restricted_ports(mode) == other.restricted_ports(mode)
+    };
+    Mode::BOTH.into_iter().all(has_same_lists) && one.kept_ports == other.kept_ports && one.probes == other.probes
 }
 
 /// The fragments that depend on whether a service's port has backends.
@@ -319,17 +333,6 @@ fn add_backends(ruleset: &mut Ruleset, state: &DesiredState, port: PortKey) {
 fn add_tunnel(ruleset: &mut Ruleset, topology: &Topology, network: &OverlayNetwork) {
     tunnel_traffic::add_network(ruleset, topology, network);
     steering::add_network(ruleset, topology, network);
-}
-
-fn host_routes(topology: &Topology) -> BTreeMap<u64, Vec<IpNet>> {
-    let mut by_namespace: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (dest, route) in host_access::routes(topology) {
-        by_namespace
-            .entry(route.namespace.netns.inode())
-            .or_default()
-            .push(dest);
-    }
-    by_namespace
 }
 
 /// The keys that only one of the maps has, or whose values differ. Some are listed twice.

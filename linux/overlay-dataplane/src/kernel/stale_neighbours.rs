@@ -8,11 +8,9 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    mem,
     net::IpAddr,
 };
 
-use ipnet::IpNet;
 use overlay_linux::link::{LinkError, Netlink, RemoteEndpoint};
 
 use crate::{
@@ -20,14 +18,19 @@ use crate::{
     kernel::{multicast, netlink},
     model::{
         link_names::{GUEST_LINK, name},
+        shared_map::SharedMap,
         tables::{self, RemoteEndpoints},
         topology::{DesiredState, LocalInterface, LocalWorkload, Topology},
+        touched::Touched,
     },
 };
 
 /// What the workloads of this host may have learned in each of their networks.
 #[derive(Debug, Default)]
-pub(crate) struct StaleNeighbours(BTreeMap<NetworkId, History>);
+pub(crate) struct StaleNeighbours {
+    histories: BTreeMap<NetworkId, History>,
+    last: Option<DesiredState>,
+}
 
 #[derive(Debug, Default)]
 struct History {
@@ -37,9 +40,10 @@ struct History {
 }
 
 /// All interfaces in a network.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Neighbours {
-    local: BTreeSet<Pair>,
+    /// With the inodes of their namespaces.
+    local: SharedMap<(Pair, u64), ()>,
     remote: RemoteEndpoints,
 }
 
@@ -49,27 +53,44 @@ impl StaleNeighbours {
     /// Deletes stale entries. ARP and neighbour discovery must already be answered from `state`, or
     /// a workload could relearn the old MAC address.
     pub(crate) fn delete(&mut self, state: &DesiredState) {
-        let mut known = mem::take(&mut self.0);
+        let last = self.last.replace(state.clone());
+        let touched = Touched::between(last.as_ref(), state);
 
-        for (id, local) in local_pairs(&state.topology) {
+        let mut networks = BTreeMap::new();
+        for id in &touched.networks {
+            let known = self
+                .histories
+                .get(id)
+                .map(|history| history.present.clone());
             let present = Neighbours {
-                local,
                 remote: state.tables.remote_of(id),
+                ..known.unwrap_or_default()
             };
+            networks.insert(id, present);
+        }
+        if let Some(last) = &last {
+            set_local_pairs(&mut networks, &last.topology, &touched, false);
+        }
+        set_local_pairs(&mut networks, &state.topology, &touched, true);
 
-            // With no history, assume that workloads have stale entries from before a restart.
-            let (history, may_be_stale) = match known.remove(id) {
-                Some(mut history) => {
-                    let may_be_stale = history.advance(present);
-                    (history, may_be_stale)
-                }
-                None => (History::new(present), true),
-            };
-
-            if may_be_stale {
-                delete_in_network(&state.topology, id, &history.present);
+        for (id, present) in networks {
+            if present.local.keys().next().is_none() {
+                self.histories.remove(id);
+                continue;
             }
-            self.0.insert(id.clone(), history);
+
+            // The first links in a network have learned nothing yet, unless they are from before a restart.
+            let may_be_stale = match self.histories.get_mut(id) {
+                Some(history) => history.advance(present.clone()),
+                None => {
+                    self.histories
+                        .insert(id.clone(), History::new(present.clone()));
+                    last.is_none()
+                }
+            };
+            if may_be_stale {
+                delete_in_network(&state.topology, id, &present);
+            }
         }
     }
 }
@@ -110,19 +131,27 @@ impl History {
 
 impl Neighbours {
     fn changed_pairs(&self, other: &Self) -> Vec<Pair> {
-        let local = self.local.symmetric_difference(&other.local).copied();
+        let local = self.local.changed_keys(&other.local).into_iter();
         let remote = self.remote.changed_keys(&other.remote).into_iter();
         local
+            .map(|(pair, _)| *pair)
             .chain(remote.map(|remote| (remote.ip, remote.mac)))
             .collect()
     }
 
     fn contains(&self, (ip, mac): Pair) -> bool {
-        self.local.contains(&(ip, mac)) || self.remote_with(ip).any(|remote| remote.mac == mac)
+        self.first_local_from((ip, mac)) == Some((ip, mac))
+            || self.remote_with(ip).any(|remote| remote.mac == mac)
     }
 
     fn has_ip(&self, ip: IpAddr) -> bool {
-        has_ip(&self.local, ip) || self.remote_with(ip).next().is_some()
+        let local = self.first_local_from((ip, MacAddr::ZERO));
+        local.is_some_and(|(other, _)| other == ip) || self.remote_with(ip).next().is_some()
+    }
+
+    fn first_local_from(&self, pair: Pair) -> Option<Pair> {
+        let ((found, _), ()) = self.local.iter_from(&(pair, 0)).next()?;
+        Some(*found)
     }
 
     fn remote_with(&self, ip: IpAddr) -> impl Iterator<Item = &RemoteEndpoint> {
@@ -135,34 +164,33 @@ fn has_ip(pairs: &BTreeSet<Pair>, ip: IpAddr) -> bool {
     next.is_some_and(|(other, _)| *other == ip)
 }
 
-/// The addresses of the workloads of this host, for each network that has any.
-fn local_pairs(topology: &Topology) -> BTreeMap<&NetworkId, BTreeSet<Pair>> {
-    let mut all: BTreeMap<_, BTreeSet<Pair>> = BTreeMap::new();
-    for interface in topology
-        .workloads
-        .values()
-        .flat_map(|workload| &workload.interfaces)
-    {
-        let addresses = interface.addresses.iter().map(IpNet::addr);
-        let addresses = multicast::with_link_local(addresses, interface.mac);
-
-        let pairs = all.entry(&interface.network).or_default();
-        pairs.extend(addresses.map(|ip| (ip, interface.mac)));
+/// Adds or removes the addresses that the touched namespaces have in `topology`.
+fn set_local_pairs(
+    networks: &mut BTreeMap<&NetworkId, Neighbours>,
+    topology: &Topology,
+    touched: &Touched,
+    is_present: bool,
+) {
+    for &inode in &touched.namespaces {
+        let namespace = topology.namespaces.get(&inode);
+        for interface in namespace
+            .into_iter()
+            .flat_map(|namespace| namespace.interfaces())
+        {
+            let Some(neighbours) = networks.get_mut(&interface.network) else {
+                continue;
+            };
+            for ip in multicast::with_link_local(interface.ips(), interface.mac) {
+                let key = ((ip, interface.mac), inode);
+                neighbours.local.set(key, is_present.then_some(()));
+            }
+        }
     }
-    all
 }
 
 /// Failures are only logged, because stale entries eventually expire anyway.
 fn delete_in_network(topology: &Topology, network: &NetworkId, present: &Neighbours) {
-    for workload in topology.workloads.values() {
-        let Some(interface) = workload
-            .interfaces
-            .iter()
-            .find(|interface| interface.network == *network)
-        else {
-            continue;
-        };
-
+    for (workload, interface) in topology.interfaces_in(network) {
         match delete_in_workload(workload, interface, present) {
             Ok(()) | Err(LinkError::NoLink { .. }) => {}
             Err(error) => {
@@ -223,7 +251,9 @@ mod tests {
         let mut neighbours = Neighbours::default();
         for &(ip, mac) in pairs {
             let mac = MacAddr::from_ipv4(mac.into());
-            neighbours.local.insert((Ipv4Addr::from(ip).into(), mac));
+            neighbours
+                .local
+                .set(((Ipv4Addr::from(ip).into(), mac), 1), Some(()));
         }
         neighbours
     }

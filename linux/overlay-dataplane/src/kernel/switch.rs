@@ -71,10 +71,18 @@ pub(crate) fn has_chains(network: &OverlayNetwork, indexes: &LinkIndexes) -> boo
     !network.has_tunnel || indexes.of(&tunnel_name(network.vni)).is_some()
 }
 
-pub(crate) fn add_network(ruleset: &mut Ruleset, network: &OverlayNetwork, indexes: &LinkIndexes) {
-    if !has_chains(network, indexes) {
-        return;
+pub(crate) fn add_map(ruleset: &mut Ruleset) {
+    ruleset.table(table()).set(PORTS, ports());
+}
+
+/// Adds what the chain of a network's tunnel calls. The other chains come with the first workload.
+pub(crate) fn add_network(ruleset: &mut Ruleset, network: &OverlayNetwork) {
+    if network.has_tunnel {
+        ruleset.table(table()).chain(flood_chain_name(network.vni), Chain::regular());
     }
+}
+
+fn send_chain(network: &OverlayNetwork, indexes: &LinkIndexes) -> Chain {
     let vni = network.vni;
     let mut send = Chain::regular()
         .rule(Rule::new().then(deliver(vni)))
@@ -90,12 +98,7 @@ pub(crate) fn add_network(ruleset: &mut Ruleset, network: &OverlayNetwork, index
     } else {
         send.rules.push(Rule::new().verdict(Verdict::Drop));
     }
-
-    ruleset
-        .table(table())
-        .set(PORTS, ports())
-        .chain(send_chain_name(vni), send)
-        .chain(flood_chain_name(vni), Chain::regular());
+    send
 }
 
 /// Connects the interfaces of a namespace to their networks.
@@ -117,6 +120,7 @@ pub(crate) fn add_namespace(
         };
         let vni = link.network.vni;
         let mac = link.interface.mac;
+        table.chain(send_chain_name(vni), send_chain(link.network, indexes));
         table.extend_set(
             PORTS,
             ports().entry(Value::concat([vni.into(), mac.into()]), index),

@@ -22,6 +22,7 @@ use overlay_linux::link::{
     self, Change, Desired, IpVersion, LinkError, LinkName, NeighbourKey, Netlink, Op, Route,
     RouteList,
 };
+use overlay_linux::netns::visit;
 
 use crate::{
     kernel::{
@@ -114,7 +115,7 @@ pub(crate) fn sync(
         reply_sources = ReplySources::read(&netlink, namespace, &present);
     }
     host_access::add_sysctls(&mut desired, namespace);
-    let owned = reconcile(&netlink, &desired)?;
+    let owned = reconcile(&netlink, &desired, is_complete.then_some(&present))?;
 
     Ok(SyncedRoutes {
         changes: restored? + given? + withdrawn? + owned,
@@ -148,7 +149,11 @@ fn is_through_other_device(namespace: &LocalNamespace, route: &Route) -> bool {
 
 /// Deletes our tables and policy rules. The remaining routes disappear with their links.
 pub(crate) fn clear(netlink: &Netlink) -> Result<usize, LinkError> {
-    reconcile(netlink, &Desired::default())
+    let RouteList {
+        routes,
+        is_complete,
+    } = netlink.routes_including(&BTreeSet::new())?;
+    reconcile(netlink, &Desired::default(), is_complete.then_some(&routes))
 }
 
 /// The recorded addresses on the gateway bridge, each with the first interface of its workload.
@@ -204,11 +209,10 @@ fn set_new_sysctls(
         .filter(|link| link.network.is_in_user_space())
         .collect();
 
-    // Entering the namespace takes a thread.
     if !gains_ports && !gains_mesh && in_user_space.is_empty() {
         return Ok(());
     }
-    namespace.netns.run(|| {
+    visit(&namespace.netns, || {
         if gains_ports {
             workload_sysctls::set_for_published_ports(&namespace.gateway_interface);
         }
@@ -264,11 +268,35 @@ impl WithoutIpv6 {
     }
 }
 
-/// Applies the tables and rules that belong to us. Returns the number of changes.
-fn reconcile(netlink: &Netlink, desired: &Desired) -> Result<usize, LinkError> {
+/// Applies the tables and rules that belong to us, and returns the number of changes. `present` has all
+/// routes of the namespace, if they could be read.
+fn reconcile(
+    netlink: &Netlink,
+    desired: &Desired,
+    present: Option<&[Route]>,
+) -> Result<usize, LinkError> {
     let ownership = netlink::ownership_of_links()
         .with_tables(ADDRESS_OWNERS..=*delivery::TABLES.end())
         .with_rules(delivery::RULE_PREFERENCES);
+
+    // Most namespaces have and need only the records of their addresses, so the rest need not be read.
+    if let Some(present) = present {
+        let owned = present
+            .iter()
+            .filter(|route| ownership.owns_table(route.table));
+        let from = Desired {
+            routes: owned.cloned().collect(),
+            ..Desired::default()
+        };
+        if has_only_records(&from)
+            && has_only_records(desired)
+            && !netlink.has_rules(&ownership)?
+            && let Some(outcome) = netlink.update(&ownership, &from, desired)
+        {
+            return count_changes(outcome);
+        }
+    }
+
     let mut outcome = netlink.reconcile(&ownership, desired)?;
 
     // The gateway interface is managed from the host's namespace, so `reconcile` ignored its
@@ -287,6 +315,16 @@ fn reconcile(netlink: &Netlink, desired: &Desired) -> Result<usize, LinkError> {
     }
     outcome.failed.extend(netlink.apply(&unused).failed);
     count_changes(outcome)
+}
+
+fn has_only_records(state: &Desired) -> bool {
+    state
+        .routes
+        .iter()
+        .all(|route| route.table == ADDRESS_OWNERS)
+        && state.rules.is_empty()
+        && state.neighbours.is_empty()
+        && state.sysctls.is_empty()
 }
 
 /// The number of changes, or the first failure.

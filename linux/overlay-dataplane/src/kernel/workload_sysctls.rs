@@ -21,7 +21,10 @@ pub(crate) fn reset_inherited() -> io::Result<()> {
         "ipv4/conf/all/arp_announce",
         "ipv6/conf/all/forwarding",
     ] {
-        write(name, "0")?;
+        // Some of these writes spin while another thread holds the kernel's lock for links.
+        if read(name).is_none_or(|value| value != "0") {
+            write(name, "0")?;
+        }
     }
     Ok(())
 }

@@ -39,6 +39,10 @@ impl GatewayBridge {
     pub(crate) const DEFAULT_ADDRESS: Ipv4Net =
         Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16);
 
+    /// How many namespaces can have a gateway interface. A Linux bridge has 1,023 ports, and the lanes of the
+    /// finisher take two.
+    pub(crate) const MAX_NAMESPACES: usize = 1021;
+
     /// A unique local subnet ([RFC 4193]). It was randomly generated once, and is the same on all
     /// hosts.
     ///

@@ -5,7 +5,7 @@ use overlay_linux::link::LinkName;
 
 use crate::{
     NetNs, NetworkId,
-    model::topology::{LocalInterface, OverlayNetwork, Topology},
+    model::topology::{LocalInterface, Topology},
 };
 
 /// The host's device in the ingress network: a VXLAN device, or one end of a veth pair.
@@ -55,25 +55,30 @@ pub(crate) fn is_port_of(link: &LinkName, device: &LinkName) -> bool {
     link.as_str().strip_suffix(PORT_SUFFIX) == Some(device.as_str())
 }
 
-/// The networks that this process forwards, each with its tunnel device.
-pub(crate) fn user_space_tunnels(
-    topology: &Topology,
-) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork, LinkName)> {
-    topology.user_space_networks().map(|(id, network)| {
-        let device = if topology.overlays.contains_key(id) {
-            tunnel_name(network.vni)
-        } else {
-            name(INGRESS_DEVICE)
-        };
-        (id, network, device)
-    })
+/// The tunnel device of an overlay network or of the ingress network, if it has one.
+pub(crate) fn tunnel_of(topology: &Topology, id: &NetworkId) -> Option<LinkName> {
+    match topology.overlays.get(id) {
+        Some(network) => network.has_tunnel.then(|| tunnel_name(network.vni)),
+        None => topology.ingress_named(id).map(|_| name(INGRESS_DEVICE)),
+    }
 }
 
 /// The name of the host end of an overlay interface, such as `ve.f0000123.000`. It stays the same
 /// as other interfaces in the namespace come and go.
 pub(crate) fn overlay_link_name(netns: &NetNs, interface: &LocalInterface) -> LinkName {
-    let tag = interface_tag(&interface.name);
+    interface_link_name(netns, &interface.name)
+}
+
+/// The same, from the interface's name.
+pub(crate) fn interface_link_name(netns: &NetNs, interface: &LinkName) -> LinkName {
+    let tag = interface_tag(interface);
     name(&format!("ve.{:08x}.{tag}", number(netns)))
+}
+
+/// Whether this is the host's end of one of a namespace's interfaces.
+pub(crate) fn is_link_of(netns: &NetNs, link: &LinkName) -> bool {
+    let namespace = link.as_str().split('.').nth(1);
+    is_workload_link(link.as_str()) && namespace == Some(&format!("{:08x}", number(netns)))
 }
 
 /// The host's end of a namespace's interface on the gateway bridge.

@@ -78,8 +78,8 @@ pub(crate) struct Topology {
 pub(crate) struct Census {
     /// Virtual machines whose TAP device is in the host's namespace.
     pub(crate) host_taps: usize,
-    /// Workloads to or through which the host has routes.
-    pub(crate) with_host_access: usize,
+    /// Workloads through which the host reaches whole networks.
+    pub(crate) routers: usize,
     /// The file descriptors that we hold for jails and host ports.
     pub(crate) descriptors: usize,
     confined: usize,
@@ -93,8 +93,8 @@ impl Census {
         let counts = [
             (&mut self.host_taps, usize::from(is_jailed == Some(false))),
             (
-                &mut self.with_host_access,
-                usize::from(workload.has_host_access()),
+                &mut self.routers,
+                usize::from(workload.host_access == HostAccess::Networks),
             ),
             (
                 &mut self.descriptors,
@@ -806,10 +806,6 @@ impl LocalWorkload {
     /// not, or it could forge an outside source and have a neighbour's reply carry its data there.
     pub(crate) fn may_route(&self) -> bool {
         !self.is_guarded && !self.is_confined()
-    }
-
-    pub(crate) fn has_host_access(&self) -> bool {
-        self.host_access != HostAccess::GatewayOnly
     }
 
     pub(crate) fn has_published_ports(&self) -> bool {

@@ -26,11 +26,12 @@ use overlay_linux::{
 
 use self::gro_port::GroSockets;
 use crate::{
-    DataPlaneFailure, FailedObject, Report,
+    FailedObject, NetworkId, Report, Vni,
     kernel::{link_indexes::LinkIndexes, steering},
     model::{
-        link_names::{port_name, user_space_tunnels},
+        link_names::{port_name, tunnel_of},
         topology::{DataPlaneKind, DesiredState, OverlayNetwork, Topology},
+        touched::Touched,
     },
 };
 
@@ -46,8 +47,18 @@ pub(crate) struct UserPlaneHandle {
 enum Lifecycle {
     #[default]
     NotStarted,
-    Running(Box<(UserPlane, GroSockets)>),
+    Running(Box<Running>),
     Stopped,
+}
+
+#[derive(Debug)]
+struct Running {
+    plane: UserPlane,
+    gro_sockets: GroSockets,
+    /// What the last sync has applied, apart from the `failed` networks.
+    applied: Option<(DesiredState, LinkIndexes)>,
+    /// The networks that could not be started, which every sync tries again.
+    failed: BTreeSet<NetworkId>,
 }
 
 impl UserPlaneHandle {
@@ -60,7 +71,7 @@ impl UserPlaneHandle {
 
     /// Returns `None` unless the data plane is running.
     pub(crate) fn stats(&self) -> Option<UserPlaneStats> {
-        Some(self.lifecycle().running()?.0.stats())
+        Some(self.lifecycle().running()?.plane.stats())
     }
 
     /// See [`UserPlane::needs_new_session`].
@@ -68,7 +79,7 @@ impl UserPlaneHandle {
         let mut lifecycle = self.lifecycle();
         lifecycle
             .running()
-            .is_some_and(|(plane, _)| plane.needs_new_session())
+            .is_some_and(|running| running.plane.needs_new_session())
     }
 
     /// Stops the data plane permanently.
@@ -87,15 +98,15 @@ impl UserPlaneHandle {
         if topology.user_space_networks().next().is_some() {
             lifecycle.start(|| UserPlane::new(topology.vtep, session, self.keeper.clone()));
         }
-        let Some((plane, gro_sockets)) = lifecycle.running() else {
+        let Some(running) = lifecycle.running() else {
             return;
         };
 
         // Receivers derive the key from the source address that they see, which behind NAT is the public VTEP.
-        plane.set_sender(topology.vtep);
-        plane.set_session(session);
-        gro_sockets.sync(topology, &self.keeper, report);
-        sync_networks(plane, state, indexes, report);
+        running.plane.set_sender(topology.vtep);
+        running.plane.set_session(session);
+        running.gro_sockets.sync(topology, &self.keeper, report);
+        running.sync_networks(state, indexes, report);
     }
 
     fn lifecycle(&self) -> MutexGuard<'_, Lifecycle> {
@@ -108,11 +119,11 @@ impl UserPlaneHandle {
 impl Lifecycle {
     fn start(&mut self, plane: impl FnOnce() -> UserPlane) {
         if matches!(self, Self::NotStarted) {
-            *self = Self::Running(Box::new((plane(), GroSockets::default())));
+            *self = Self::Running(Box::new(Running::new(plane())));
         }
     }
 
-    fn running(&mut self) -> Option<&mut (UserPlane, GroSockets)> {
+    fn running(&mut self) -> Option<&mut Running> {
         match self {
             Self::Running(running) => Some(running),
             Self::NotStarted | Self::Stopped => None,
@@ -120,52 +131,88 @@ impl Lifecycle {
     }
 }
 
-fn sync_networks(
-    plane: &mut UserPlane,
-    state: &DesiredState,
-    indexes: &LinkIndexes,
-    report: &mut Report,
-) {
-    let topology = &state.topology;
-    let mut tables = tables::of_user_space_networks(state);
-    let gro_peers = topology.gro_peers();
+impl Running {
+    fn new(plane: UserPlane) -> Self {
+        Self {
+            plane,
+            gro_sockets: GroSockets::default(),
+            applied: None,
+            failed: BTreeSet::new(),
+        }
+    }
 
-    let mut running = BTreeSet::new();
-    for (id, network, device) in user_space_tunnels(topology) {
-        // If the link is missing, the report already says why.
-        let (Some(port), Some(table)) = (indexes.of(&port_name(&device)), tables.remove(id)) else {
-            continue;
+    fn sync_networks(&mut self, state: &DesiredState, indexes: &LinkIndexes, report: &mut Report) {
+        let earlier = self.applied.replace((state.clone(), indexes.clone()));
+        let before = earlier.as_ref().map(|(before, _)| before);
+        let is_intact = self.plane.failed_networks().next().is_none()
+            && earlier
+                .as_ref()
+                .is_some_and(|(_, former)| !indexes.has_replaced_links(former));
+
+        let mut touched = if is_intact {
+            Touched::between(before, state)
+        } else {
+            Touched::everything_between(before, state)
         };
+        touched.networks.append(&mut self.failed);
 
+        let former = touched
+            .networks
+            .iter()
+            .filter_map(|id| before?.topology.network(id));
+        let mut unwanted: BTreeSet<Vni> = former.map(|network| network.vni).collect();
+
+        for id in touched.networks {
+            let topology = &state.topology;
+            let network = topology
+                .network(&id)
+                .filter(|network| network.is_in_user_space());
+            let Some((network, device)) = network.zip(tunnel_of(topology, &id)) else {
+                continue;
+            };
+
+            // If the link is missing, the report already says why.
+            let Some(port) = indexes.of(&port_name(&device)) else {
+                self.failed.insert(id);
+                continue;
+            };
+            match self.set_network(state, &id, network, port) {
+                Ok(has_changed) => {
+                    report.changes += usize::from(has_changed);
+                    unwanted.remove(&network.vni);
+                }
+                Err(error) => {
+                    report.add_failure(FailedObject::Network(id.clone()), error);
+                    self.failed.insert(id);
+                }
+            }
+        }
+        self.plane.retain_networks(|vni| !unwanted.contains(&vni));
+    }
+
+    /// Returns whether anything has changed.
+    fn set_network(
+        &mut self,
+        state: &DesiredState,
+        id: &NetworkId,
+        network: &OverlayNetwork,
+        port: u32,
+    ) -> Result<bool, UserPlaneError> {
+        let table = tables::of_network(state, id, network);
+        let gro_peers = state.topology.gro_peers();
         let vteps = table.forwarding_table.values().filter_map(|to| match to {
             Location::Vtep(vtep) => gro_peers.get(vtep).copied(),
             Location::Port(_) => None,
         });
-        let gro_peers = vteps.collect();
 
-        let outcome = keys(network)
-            .map_err(UserPlaneError::from)
-            .and_then(|keys| {
-                let desired = UserNetwork {
-                    sockets: sockets(topology, network, port),
-                    table,
-                    keys,
-                    gro_peers,
-                };
-                plane.set_network(network.vni, desired)
-            });
-        match outcome {
-            Ok(has_changed) => {
-                report.changes += usize::from(has_changed);
-                running.insert(network.vni);
-            }
-            Err(error) => {
-                let failure = DataPlaneFailure::new(FailedObject::Network(id.clone()), error);
-                report.failures.push(failure);
-            }
-        }
+        let desired = UserNetwork {
+            sockets: sockets(&state.topology, network, port),
+            gro_peers: vteps.collect(),
+            table,
+            keys: keys(network)?,
+        };
+        self.plane.set_network(network.vni, desired)
     }
-    plane.retain_networks(|vni| running.contains(&vni));
 }
 
 fn sockets(topology: &Topology, network: &OverlayNetwork, port: u32) -> TunnelSockets {

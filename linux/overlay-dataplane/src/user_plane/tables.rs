@@ -1,45 +1,36 @@
 //! The forwarding tables of the tunnels in user space. All local endpoints are behind one port, and the
 //! kernel has already checked their frames.
 
-use std::collections::BTreeMap;
-
 use overlay_core::{Location, Network};
 use overlay_linux::userspace::PORT;
 
 use crate::{
     MacAddr, NetworkId,
-    model::topology::{DesiredState, IngressNetwork, Topology},
+    model::topology::{DesiredState, IngressNetwork, OverlayNetwork, Topology},
 };
 
-pub(super) fn of_user_space_networks(state: &DesiredState) -> BTreeMap<&NetworkId, Network> {
+pub(super) fn of_network(
+    state: &DesiredState,
+    id: &NetworkId,
+    network: &OverlayNetwork,
+) -> Network {
     let topology = &state.topology;
 
-    let mut tables = BTreeMap::new();
-    for (id, network) in topology.user_space_networks() {
-        let mut table = Network::default();
-        table.mtu = Some(topology.mtu_of(network));
-        table.flood = true;
-        for remote in state.tables.remote_of(id).keys() {
-            table.add_remote(remote.vtep, remote.mac, [remote.ip]);
-        }
-        tables.insert(id, table);
+    let mut table = Network::default();
+    table.mtu = Some(topology.mtu_of(network));
+    table.flood = true;
+    for remote in state.tables.remote_of(id).keys() {
+        table.add_remote(remote.vtep, remote.mac, [remote.ip]);
+    }
+    for (_, interface) in topology.interfaces_in(id) {
+        add_local(&mut table, interface.mac);
     }
 
-    for workload in topology.workloads.values() {
-        for interface in &workload.interfaces {
-            if let Some(table) = tables.get_mut(&interface.network) {
-                add_local(table, interface.mac);
-            }
-        }
-    }
-
-    if let Some(ingress) = &topology.ingress
-        && let Some(table) = tables.get_mut(&ingress.id)
-    {
+    if let Some(ingress) = topology.ingress_named(id) {
         table.flood = false;
-        add_hosts_of_mesh(table, topology, ingress);
+        add_hosts_of_mesh(&mut table, topology, ingress);
     }
-    tables
+    table
 }
 
 /// Adds the hosts to the ingress network's table, where they are endpoints too.

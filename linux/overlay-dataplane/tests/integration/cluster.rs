@@ -211,6 +211,16 @@ impl Cluster {
         });
     }
 
+    /// Gives a network its tunnel on all hosts, with an endpoint on a host that does not exist.
+    pub(crate) fn add_remote_endpoint(&self, network: u8) {
+        let interface = Interface::new(network.to_string(), [10, 0, network, 250].into());
+        self.update_all(|state| {
+            state.set_host("absent", Host::new([192, 0, 2, 250].into()));
+            let endpoint = Endpoint::new("absent", interface.clone());
+            state.set_endpoint("absent", endpoint).unwrap();
+        });
+    }
+
     /// Changes how one host forwards the ingress network.
     pub(crate) fn set_ingress(&self, host: usize, kind: Kind) {
         let mut ingress = Network::ingress(Vni::new(4096).unwrap(), "10.0.0.0/24".parse().unwrap());

@@ -9,7 +9,7 @@ use overlay_linux::{
 use test_harness::wait_until;
 
 use crate::{
-    cluster::{Cluster, block_on},
+    cluster::{Cluster, Kind, block_on},
     programs::{add_neighbour, ask, expect, ip, serve, shell},
     published_ports::publish,
 };
@@ -23,6 +23,7 @@ fn a_deleted_link_is_restored_before_the_next_periodic_check() {
     });
     cluster.planes.push(plane);
     cluster.add_network(1, |_| {});
+    cluster.add_remote_endpoint(1);
 
     let netlink = Netlink::open_in(cluster.hosts[0].netns()).unwrap();
     for _ in 0..3 {
@@ -35,6 +36,39 @@ fn a_deleted_link_is_restored_before_the_next_periodic_check() {
             netlink.interface("ov001001").unwrap().is_some()
         });
     }
+}
+
+/// That nothing is read shows in a sysctl whose change the kernel does not announce.
+#[test(namespaces)]
+fn a_workload_that_comes_and_goes_makes_no_check_read_the_host() {
+    let mut cluster = Cluster::new(1);
+    cluster.restart_plane_with(0, |config| config.check_interval = CHECK_INTERVAL);
+
+    // The checks of a small host read it for a while after a start.
+    cluster.add_network(1, |_| {});
+    let _others =
+        Vec::from_iter((11..28).map(|number| cluster.add_workload(0, number, &[1], None)));
+
+    let host = cluster.hosts[0].netns();
+    let sysctl = "/proc/sys/net/ipv4/conf/swarm-gateway/route_localnet";
+    wait_until(
+        "a job leaves the sysctl alone",
+        Duration::from_secs(10),
+        || {
+            shell(host, &format!("echo 0 > {sysctl}"));
+
+            cluster.add_network(2, |network| Kind::Encrypted.configure(network));
+            let _job = cluster.add_workload(0, 30, &[2], None);
+            std::thread::sleep(CHECK_INTERVAL * 4);
+            cluster.update_all(|state| {
+                state.remove_workload("w30");
+                state.remove_network("2");
+            });
+            std::thread::sleep(CHECK_INTERVAL * 4);
+
+            shell(host, &format!("cat {sysctl}")).trim() == "0"
+        },
+    );
 }
 
 /// The checks of such a host read the kernel only if they have a reason.
@@ -131,6 +165,7 @@ fn everything_is_removed_at_the_end_except_for_the_links_of_other_programs() {
 fn a_failure_names_the_workloads_that_it_affects() {
     let cluster = Cluster::new(1);
     cluster.add_network(1, |_| {});
+    cluster.add_remote_endpoint(1);
     cluster.add_network(2, |_| {});
     let _workloads = [11, 12].map(|number| cluster.add_workload(0, number, &[number - 10], None));
 

@@ -81,4 +81,26 @@ fn the_host_reaches_a_workload_at_its_addresses_unless_it_routes_them_elsewhere(
     assert!(shell(host, "ip route get 10.0.1.200 || true").is_empty());
 }
 
+#[test(namespaces, programs("ip"))]
+fn a_second_router_takes_over_the_route_of_the_first() {
+    let cluster = Cluster::new(1);
+    cluster.add_network(1, |_| {});
+    serve(&cluster.add_workload(0, 13, &[1], None), "web");
+
+    for number in [11, 12] {
+        let mut router = attachment(&new_netns(), number, 1, "eth0");
+        router.host_access = HostAccess::Networks;
+        attach(&cluster, number, &router);
+    }
+
+    let host = cluster.hosts[0].netns();
+    let is_first = ask(host, ip("10.0.1.13"), 80).unwrap() == "web 10.0.1.11";
+    let [used, other] = if is_first { [11, 12] } else { [12, 11] };
+    detach(&cluster, used);
+    assert_eq!(
+        ask(host, ip("10.0.1.13"), 80),
+        Some(format!("web 10.0.1.{other}"))
+    );
+}
+
 const TIMEOUT: Duration = Duration::from_secs(30);

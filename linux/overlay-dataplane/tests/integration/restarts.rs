@@ -122,6 +122,31 @@ fn a_paused_data_plane_adds_missing_tunnel_devices_once_it_knows_all_workloads()
     remove(&cluster);
 }
 
+/// The links of version 0.3 had the kernel's default for `gso_max_size`.
+#[test(namespaces, programs("ip", "nft"))]
+fn a_paused_data_plane_takes_over_a_network_of_version_0_3_that_needs_no_tunnel() {
+    let mut cluster = cluster_with_keeper(1);
+    cluster.add_network(1, |network| Kind::Encrypted.configure(network));
+    let client = cluster.add_workload(0, 11, &[1], None);
+    serve(&cluster.add_workload(0, 12, &[1], None), "near");
+    let link = cluster.planes[0]
+        .settings("w11")
+        .unwrap()
+        .host_link
+        .unwrap();
+
+    block_on(cluster.planes[0].stop());
+    let script = format!(
+        "ip link set {link} gso_max_size 65536; nft flush chain netdev swarm-switch send-4097"
+    );
+    shell(cluster.hosts[0].netns(), &script);
+    take_over(&mut cluster);
+    cluster.planes[0].serve();
+
+    expect("near 10.0.1.11", || ask(&client, ip("10.0.1.12"), 80));
+    remove(&cluster);
+}
+
 #[test(ordinary_user)]
 fn a_flood_fills_only_the_queue_of_its_own_network() {
     let mut cluster = cluster_with_keeper(2);

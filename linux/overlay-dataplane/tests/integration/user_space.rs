@@ -62,11 +62,16 @@ fn the_tunnel_sees_no_traffic_between_local_workloads() {
     let client = cluster.add_dual_stack_workload(0, 11, &[1]);
     serve(&cluster.add_dual_stack_workload(0, 12, &[1]), "near");
 
+    // The tunnel stays, but has no host to which it would copy the workloads' multicast.
+    cluster.add_remote_endpoint(1);
+    cluster.update_all(|state| state.remove_host("absent"));
+    let packets = cluster.planes[0].stats().user_plane_packets;
+
     expect("near 10.0.1.11", || ask(&client, ip("10.0.1.12"), 80));
     expect("near fd00:1::11", || ask(&client, ip("fd00:1::12"), 80));
 
     let stats = cluster.planes[0].stats();
-    assert!(stats.user_plane_packets.values().all(|count| *count == 0));
+    assert_eq!(stats.user_plane_packets, packets);
     for reason in ["unknown_neighbour", "hairpin"] {
         assert_eq!(stats.user_plane_drops[reason], 0, "{reason}");
     }
@@ -128,6 +133,10 @@ fn each_network_has_a_thread_and_a_workload_adds_no_socket() {
     for number in 11..14 {
         cluster.add_workload(0, number, &[1, 2], None);
     }
+    assert!(tunnel_threads().is_empty());
+    for network in [1, 2] {
+        cluster.add_remote_endpoint(network);
+    }
 
     let table = cluster.hosts[0].run(|| fs::read_to_string("/proc/thread-self/net/packet"));
     let packet_sockets = table.unwrap().unwrap().lines().skip(1).count();
@@ -149,6 +158,7 @@ fn each_network_has_a_thread_and_a_workload_adds_no_socket() {
 fn no_other_program_can_bind_the_address_of_a_tunnel() {
     let cluster = Cluster::new(1);
     cluster.add_network(1, |network| Kind::Encrypted.configure(network));
+    cluster.add_remote_endpoint(1);
 
     let socket = cluster.hosts[0].run(|| Socket::new(Domain::IPV4, Type::DGRAM, None));
     let socket = socket.unwrap().unwrap();

@@ -18,7 +18,7 @@ use std::io;
 
 use overlay_linux::{
     link::Feature,
-    nft::{Field, Rule, Statement, WritableField},
+    nft::{Chain, Field, Rule, Statement, Table, WritableField},
 };
 
 use crate::{
@@ -68,7 +68,13 @@ impl Finisher {
             Rule::new()
                 .set(WritableField::Mark, link)
                 .when_between(Field::Length, 0_u32, max_len);
-        let mut rules = vec![small.then(finish.clone())];
+        vec![small.then(finish), Rule::new().goto(LARGE_FRAMES)]
+    }
+
+    /// Adds the chain for large frames. All links share it, because the kernel goes through every rule of the
+    /// table whenever we add one.
+    pub(super) fn add_chain(self, table: &mut Table) {
+        let mut rules = Vec::new();
 
         // Options and extension headers could make the rules look for the ports in another place than
         // segmentation does.
@@ -85,8 +91,8 @@ impl Finisher {
         }
 
         // Anything else is segmented right away.
-        rules.push(Rule::new().then(finish));
-        rules
+        rules.push(Rule::new().then(Statement::Transmit(self.checksum_lane.into())));
+        table.chain(LARGE_FRAMES, Chain { base: None, rules });
     }
 }
 
@@ -107,6 +113,7 @@ const GSO_LANE_FEATURES: &[(Feature, bool)] = &[
     (Feature::ListSegmentation, false),
 ];
 
+const LARGE_FRAMES: &str = "large-frames";
 /// A veth pair accepts frames that exceed its MTU by this much.
 const VLAN_TAG_LEN: u32 = 4;
 /// A veth pair segments what reaches 64 KiB with its Ethernet header.

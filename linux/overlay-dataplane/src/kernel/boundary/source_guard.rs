@@ -146,6 +146,12 @@ fn add_device(table: &mut Table, device: &LinkName, guard: Option<Guard>) {
     if let Some(guard) = guard {
         chain.rules = guard.finisher.rules(guard.link, guard.mtu);
 
+        if let Some(vni) = guard.may_route_in {
+            table
+                .chain(routed_chain_name(vni), routed(vni))
+                .chain(targets_chain_name(vni), advertised_targets(vni));
+        }
+
         let name = format!("guard-{device}");
         let rules = guard.rules();
         table
@@ -161,6 +167,9 @@ fn add_device(table: &mut Table, device: &LinkName, guard: Option<Guard>) {
 /// Adds the chains that take each frame from the finisher to the guard of its device.
 fn add_dispatch(table: &mut Table, indexes: &LinkIndexes, finisher: Option<Finisher>) {
     table.set(GUARDS, guards());
+    if let Some(finisher) = finisher {
+        finisher.add_chain(table);
+    }
 
     let to_guard = Rule::new().then(Statement::VerdictMap {
         key: Field::Mark.into(),
@@ -327,19 +336,13 @@ pub(crate) fn add_remote_addresses(
     }
 }
 
-/// Adds the chains of a network's tunnel, and those that the guards of its workloads call.
+/// Adds the chains of a network's tunnel.
 pub(super) fn add_network(ruleset: &mut Ruleset, network: &OverlayNetwork, indexes: &LinkIndexes) {
-    if !switch::has_chains(network, indexes) {
-        return;
-    }
     let vni = network.vni;
     let table = ruleset.table(switch::table());
-    table
-        .chain(routed_chain_name(vni), routed(vni))
-        .chain(targets_chain_name(vni), advertised_targets(vni));
 
     let device = tunnel_name(vni);
-    if indexes.of(&device).is_some() {
+    if network.has_tunnel && indexes.of(&device).is_some() {
         // The first rule decides a peer's unicast frames. Answers to ARP and frames from user space have no tag.
         let deliver = switch::deliver(vni);
         let from_tunnel = ingress_chain(&device)

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
@@ -13,100 +14,190 @@ use overlay_linux::{
     link::IpVersion,
 };
 
+use super::shared_entries::SharedEntries;
 use crate::{
-    HostAccess, LinkName, MacAddr, Vni,
+    HostAccess, LinkName, MacAddr, NetworkId,
     kernel::{
         link_indexes::LinkIndexes, probe_rules::echo::kernel_ingress, routing_mesh::MESH_PREFIX,
     },
     model::{
         link_names::{
             CHECKSUM_LANE, GSO_LANE, INGRESS_DEVICE, gateway_link_name, name, overlay_link_name,
-            port_name, tunnel_name,
+            port_name, tunnel_of,
         },
-        topology::{LocalNamespace, LocalWorkload, OverlayNetwork, Topology},
+        topology::{LocalNamespace, LocalWorkload, OverlayInterface, OverlayNetwork, Topology},
+        touched::Touched,
     },
 };
 
-/// Everything except for the endpoints of other hosts.
+/// A link that the fast path would bypass, and the program that goes on it.
+pub(super) type Attachment = (u32, Option<Program>);
+
+/// Everything except for the endpoints of other hosts. It is the union of one fragment for the host and one
+/// for each namespace.
 #[derive(Debug, Default)]
 pub(super) struct Layout {
-    /// The links that the fast path would bypass, and the programs that go on them.
-    pub(super) attachments: BTreeSet<(u32, Option<Program>)>,
-    checksum_lane: Option<u32>,
-    pub(super) sources: BTreeMap<Key, Source>,
-    pub(super) destinations: BTreeMap<Key, Destination>,
+    pub(super) attachments: SharedEntries<Attachment, ()>,
+    pub(super) sources: SharedEntries<Key, Source>,
+    pub(super) destinations: SharedEntries<Key, Destination>,
     /// The networks whose remote endpoints are needed.
-    pub(super) networks: BTreeMap<Vni, Tunnel>,
+    pub(super) networks: SharedEntries<NetworkId, Tunnel>,
+    checksum_lane: Option<u32>,
+    host: Fragment,
+    namespaces: BTreeMap<u64, Fragment>,
+    /// The namespaces that serve ports of the routing mesh.
+    mesh_servers: BTreeSet<u64>,
+    /// The namespaces that lack a link.
+    incomplete: BTreeSet<u64>,
+}
+
+/// The keys whose entries an update of the [`Layout`] has changed.
+pub(super) struct LayoutChanges {
+    pub(super) attachments: Vec<Attachment>,
+    pub(super) sources: Vec<Key>,
+    pub(super) destinations: Vec<Key>,
+    pub(super) networks: Vec<NetworkId>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Fragment {
+    attachments: Vec<(Attachment, ())>,
+    sources: Vec<(Key, Source)>,
+    destinations: Vec<(Key, Destination)>,
+    networks: Vec<(NetworkId, Tunnel)>,
+    lacks_link: bool,
 }
 
 struct Builder<'a> {
     topology: &'a Topology,
-    indexes: LinkIndexes,
+    indexes: &'a LinkIndexes,
     excluded_links: &'a BTreeSet<u32>,
-    layout: Layout,
+    fragment: Fragment,
 }
 
 impl Layout {
-    pub(super) fn new(topology: &Topology, excluded_links: &BTreeSet<u32>) -> Self {
-        let mut builder = Builder {
+    /// Whether one of the host's own links was missing, on which all fragments depend.
+    pub(super) const fn lacks_host_link(&self) -> bool {
+        self.host.lacks_link
+    }
+
+    /// Rebuilds the touched fragments, and those that lacked a link.
+    pub(super) fn update(
+        &mut self,
+        topology: &Topology,
+        indexes: &LinkIndexes,
+        excluded_links: &BTreeSet<u32>,
+        touched: &Touched,
+    ) -> LayoutChanges {
+        let builder = || Builder {
             topology,
-            indexes: LinkIndexes::read(topology),
+            indexes,
             excluded_links,
-            layout: Self::default(),
+            fragment: Fragment::default(),
         };
+        let mut host = builder();
+        self.checksum_lane = host.add_lanes();
+        let served_mesh = !self.mesh_servers.is_empty();
 
-        let lanes = [CHECKSUM_LANE, GSO_LANE]
-            .map(|lane| builder.attach(&name(lane.exit), Some(Program::FromWorkload)));
-        if lanes.contains(&None) {
-            return builder.layout;
-        }
-        [builder.layout.checksum_lane, _] = lanes;
+        let mut removed = Fragment::default();
+        let mut added = Fragment::default();
+        for &inode in mem::take(&mut self.incomplete).union(&touched.namespaces) {
+            removed.append(self.namespaces.remove(&inode).unwrap_or_default());
+            self.mesh_servers.remove(&inode);
 
-        for workload in topology.workloads.values() {
-            builder.add_interfaces(workload);
+            if let Some(namespace) = topology.namespaces.get(&inode)
+                && self.checksum_lane.is_some()
+            {
+                let fragment = builder().build(namespace);
+                if fragment.lacks_link {
+                    self.incomplete.insert(inode);
+                }
+                if namespace.mesh_endpoints().next().is_some() {
+                    self.mesh_servers.insert(inode);
+                }
+                added.append(fragment.clone());
+                self.namespaces.insert(inode, fragment);
+            }
         }
-        builder.add_mesh();
-        builder.layout
+
+        let serves_mesh = !self.mesh_servers.is_empty();
+        if touched.is_everything || serves_mesh != served_mesh {
+            if self.checksum_lane.is_some() {
+                host.add_mesh(serves_mesh);
+            }
+            added.append(host.fragment.clone());
+            removed.append(mem::replace(&mut self.host, host.fragment));
+        }
+
+        LayoutChanges {
+            attachments: self
+                .attachments
+                .replace(&removed.attachments, &added.attachments),
+            sources: self.sources.replace(&removed.sources, &added.sources),
+            destinations: self
+                .destinations
+                .replace(&removed.destinations, &added.destinations),
+            networks: self.networks.replace(&removed.networks, &added.networks),
+        }
+    }
+}
+
+impl Fragment {
+    fn append(&mut self, other: Self) {
+        self.attachments.extend(other.attachments);
+        self.sources.extend(other.sources);
+        self.destinations.extend(other.destinations);
+        self.networks.extend(other.networks);
     }
 }
 
 impl Builder<'_> {
+    /// Returns the index of the checksum lane, if both lanes may have entries.
+    fn add_lanes(&mut self) -> Option<u32> {
+        let [checksum_lane, gso_lane] = [CHECKSUM_LANE, GSO_LANE]
+            .map(|lane| self.attach(&name(lane.exit), Some(Program::FromWorkload)));
+        gso_lane.and(checksum_lane)
+    }
+
+    fn build(mut self, namespace: &LocalNamespace) -> Fragment {
+        for workload in &namespace.workloads {
+            self.add_interfaces(workload);
+            self.add_mesh_workload(namespace, workload);
+        }
+        self.fragment
+    }
+
     /// Access policies need nothing here. Their rules are in the workloads' namespaces, and these entries
     /// treat every workload as guarded and confined.
     fn add_interfaces(&mut self, workload: &LocalWorkload) {
         let topology = self.topology;
-        for overlay in topology.interfaces(workload) {
-            let network = overlay.network;
-            let Some((_, source)) = self.add_tunnel(&tunnel_name(network.vni), network) else {
+        for OverlayInterface { network, interface } in topology.interfaces(workload) {
+            let Some(source) = self.add_tunnel(&interface.network, network) else {
                 continue;
             };
 
-            let device = overlay_link_name(&workload.netns, overlay.interface);
+            let device = overlay_link_name(&workload.netns, interface);
             let Some(link) = self.attach(&device, None) else {
                 continue;
             };
 
-            let mac = overlay.interface.mac;
+            let mac = interface.mac;
             let destination = Destination::Workload(receiver(workload, link, source.mtu));
-            for ip in overlay.interface.ips() {
-                self.layout
+            for ip in interface.ips() {
+                self.fragment
                     .sources
-                    .insert(Key::on_link(link, mac, ip), source);
-                self.layout
-                    .destinations
-                    .insert(Key::in_network(source.tunnel, mac, ip), destination);
+                    .push((Key::on_link(link, mac, ip), source));
+                let key = Key::in_network(source.tunnel, mac, ip);
+                self.fragment.destinations.push((key, destination));
             }
         }
     }
 
-    fn add_mesh(&mut self) -> Option<()> {
+    fn add_mesh(&mut self, serves_ports: bool) -> Option<()> {
         let topology = self.topology;
         let ingress = kernel_ingress(topology)?;
-        let (link, source) = self.add_tunnel(&name(INGRESS_DEVICE), &ingress.network)?;
-        let Source { tunnel, mtu, .. } = source;
-        self.layout
-            .attachments
-            .insert((link, Some(Program::MeshRequest)));
+        let Source { tunnel, mtu, .. } = self.add_tunnel(&ingress.id, &ingress.network)?;
+        let link = self.attach(&name(INGRESS_DEVICE), Some(Program::MeshRequest))?;
 
         let host = Destination::MeshHost(Receiver {
             link,
@@ -119,27 +210,17 @@ impl Builder<'_> {
                 MacAddr::from_ipv4(ingress.address),
                 any_address(ip.version),
             );
-            self.layout.destinations.insert(key, host);
-        }
-
-        for namespace in topology.namespaces.values() {
-            for workload in &namespace.workloads {
-                self.add_mesh_workload(namespace, workload, tunnel, mtu);
-            }
+            self.fragment.destinations.push((key, host));
         }
 
         // Only a host that serves a port sends replies to the others.
-        if topology
-            .workloads
-            .values()
-            .any(|workload| workload.ingress.is_some())
-        {
+        if serves_ports {
             for peer in topology.peers.values() {
                 if let Some(address) = peer.ingress_addr {
                     let key = Key::in_network(tunnel, MacAddr::from_ipv4(address), address.into());
-                    self.layout
+                    self.fragment
                         .destinations
-                        .insert(key, Destination::Remote(peer.vtep));
+                        .push((key, Destination::Remote(peer.vtep)));
                 }
             }
         }
@@ -150,10 +231,10 @@ impl Builder<'_> {
         &mut self,
         namespace: &LocalNamespace,
         workload: &LocalWorkload,
-        tunnel: Tunnel,
-        mtu: u16,
     ) -> Option<()> {
         let endpoint = workload.ingress?;
+        let ingress = kernel_ingress(self.topology)?;
+        let Source { tunnel, mtu, .. } = self.add_tunnel(&ingress.id, &ingress.network)?;
         let link = self.attach(&gateway_link_name(&namespace.netns), None)?;
 
         // The rules then drop some requests by their addresses.
@@ -168,42 +249,50 @@ impl Builder<'_> {
         for ip in self.topology.gateway.ip_versions() {
             let any = any_address(ip.version);
             let replies = Key::on_link(link, endpoint.mac, any);
-            self.layout
+            self.fragment
                 .sources
-                .insert(replies, Source { tunnel, mtu, mesh });
+                .push((replies, Source { tunnel, mtu, mesh }));
 
             let requests = Key::in_network(tunnel, endpoint.request_mac, any);
-            self.layout.destinations.insert(requests, destination);
+            self.fragment.destinations.push((requests, destination));
         }
         Some(())
     }
 
-    /// Returns the index of a network's tunnel device, and the entry that names the network. All other entries
-    /// take their [`Tunnel`] from that one, so none can give a network in user space a way to the uplink.
-    fn add_tunnel(&mut self, device: &LinkName, network: &OverlayNetwork) -> Option<(u32, Source)> {
+    /// Returns the entry that names a network. All other entries take their [`Tunnel`] from that one, so none can
+    /// give a network in user space a way to the uplink.
+    fn add_tunnel(&mut self, id: &NetworkId, network: &OverlayNetwork) -> Option<Source> {
+        let mut source = Source {
+            tunnel: Tunnel::Missing(network.vni),
+            mtu: self.topology.mtu_of(network),
+            mesh: None,
+        };
+        let Some(device) = tunnel_of(self.topology, id) else {
+            return Some(source);
+        };
+
         let (tunnel, program) = if network.is_in_user_space() {
-            let port = self.attach(&port_name(device), None)?;
+            let port = self.attach(&port_name(&device), None)?;
             (Tunnel::UserSpace(port), Program::FromProcess)
         } else {
             (Tunnel::Vxlan(network.vni), Program::FromTunnel)
         };
-        let link = self.attach(device, Some(program))?;
+        let link = self.attach(&device, Some(program))?;
 
-        let source = Source {
-            tunnel,
-            mtu: self.topology.mtu_of(network),
-            mesh: None,
-        };
-        self.layout.sources.insert(Key::of_tunnel(link), source);
-        self.layout.networks.insert(network.vni, tunnel);
-        Some((link, source))
+        source.tunnel = tunnel;
+        self.fragment.sources.push((Key::of_tunnel(link), source));
+        self.fragment.networks.push((id.clone(), tunnel));
+        Some(source)
     }
 
     /// Returns the link's index if it may have entries. An excluded link is still listed, so that it is
     /// inspected again.
     fn attach(&mut self, device: &LinkName, program: Option<Program>) -> Option<u32> {
-        let link = self.indexes.of(device)?;
-        self.layout.attachments.insert((link, program));
+        let Some(link) = self.indexes.of(device) else {
+            self.fragment.lacks_link = true;
+            return None;
+        };
+        self.fragment.attachments.push(((link, program), ()));
         (!self.excluded_links.contains(&link)).then_some(link)
     }
 }

@@ -2,8 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
-    sync::Arc,
+    io, mem,
 };
 
 use overlay_linux::fast_path::{Destination, Key, Programs};
@@ -14,7 +13,11 @@ use super::{
     peers::Peers,
     remotes::Remotes,
 };
-use crate::{FastPathObstacle as Obstacle, model::topology::DesiredState};
+use crate::{
+    FastPathObstacle as Obstacle,
+    kernel::link_indexes::LinkIndexes,
+    model::{topology::DesiredState, touched::Touched},
+};
 
 /// What the kernel's maps contain, and why.
 #[derive(Debug)]
@@ -28,7 +31,8 @@ pub(super) struct Maps {
     pub(super) last_change: Result<(), Obstacle>,
     /// The highest index of the links that existed before the programs were loaded, and may already carry traffic.
     pub(super) last_inherited_link: Option<u32>,
-    used_links: BTreeSet<u32>,
+    unused_links: BTreeSet<u32>,
+    indexes: LinkIndexes,
     layout: Layout,
     remotes: Remotes,
 }
@@ -43,7 +47,8 @@ impl Default for Maps {
             ipsec: Err(Obstacle::Starting),
             last_change: Ok(()),
             last_inherited_link: None,
-            used_links: BTreeSet::new(),
+            unused_links: BTreeSet::new(),
+            indexes: LinkIndexes::default(),
             layout: Layout::default(),
             remotes: Remotes::default(),
         }
@@ -68,50 +73,75 @@ impl Maps {
         programs.configure(settings.as_ref())
     }
 
-    pub(super) fn sync(&mut self, programs: &Programs, desired: DesiredState) -> io::Result<()> {
-        // Every pass that reads the kernel builds a new topology, and may have replaced links.
+    /// Returns whether the change calls for an inspection.
+    pub(super) fn sync(
+        &mut self,
+        programs: &Programs,
+        desired: &DesiredState,
+        indexes: &LinkIndexes,
+    ) -> io::Result<bool> {
         let former = self.desired.replace(desired.clone());
-        let is_same = former.is_some_and(|former| Arc::ptr_eq(&former.topology, &desired.topology));
+        let former_indexes = mem::replace(&mut self.indexes, indexes.clone());
+        let touched =
+            if indexes.has_replaced_links(&former_indexes) || self.layout.lacks_host_link() {
+                Touched::everything_between(former.as_ref(), desired)
+            } else {
+                Touched::between(former.as_ref(), desired)
+            };
 
-        let mut sources = BTreeSet::new();
-        let mut destinations = BTreeSet::new();
-        if !is_same {
-            let layout = Layout::new(&desired.topology, &self.excluded_links);
-            sources = changed_keys(&self.layout.sources, &layout.sources);
-            destinations = changed_keys(&self.layout.destinations, &layout.destinations);
-            self.layout = layout;
-        }
-        destinations.extend(self.remotes.update(&desired, &self.layout.networks));
+        // A namespace that was just connected has new links, on which nobody can have put anything yet.
+        let has_used_links = touched.namespaces.iter().any(|inode| {
+            let mut states = former.iter().chain([desired]);
+            states.all(|state| state.topology.namespaces.contains_key(inode))
+        });
+        Ok(self.apply(programs, desired, touched)? || has_used_links)
+    }
 
-        for key in sources {
-            programs.sources.set(&key, self.layout.sources.get(&key))?;
+    /// Returns whether other programs or peers may be needed.
+    fn apply(
+        &mut self,
+        programs: &Programs,
+        desired: &DesiredState,
+        mut touched: Touched,
+    ) -> io::Result<bool> {
+        let topology = &desired.topology;
+        let changes = self
+            .layout
+            .update(topology, &self.indexes, &self.excluded_links, &touched);
+        touched.networks.extend(changes.networks);
+        let remotes = self
+            .remotes
+            .update(desired, &touched.networks, &self.layout.networks);
+
+        let mut has_other_needs = touched.is_everything || !remotes.is_empty();
+        for attachment @ (link, program) in changes.attachments {
+            has_other_needs |= program.is_some();
+            let is_added = self.layout.attachments.get(&attachment).is_some();
+            if program.is_some() && is_added && Some(link) > self.last_inherited_link {
+                self.unused_links.insert(link);
+            }
         }
-        for key in destinations {
+
+        for key in changes.sources {
             programs
-                .destinations
-                .set(&key, self.destination(key).as_ref())?;
+                .sources
+                .set(&key, self.layout.sources.get(&key).as_ref())?;
         }
-        if !is_same {
-            self.peers.sync(programs, &desired.topology)?;
+        for key in changes.destinations.into_iter().chain(remotes) {
+            let destination = self.destination(key);
+            has_other_needs |= matches!(destination, Some(Destination::Remote(_)));
+            programs.destinations.set(&key, destination.as_ref())?;
         }
-        Ok(())
+        if touched.is_everything {
+            self.peers.sync(programs, topology)?;
+        }
+        Ok(has_other_needs)
     }
 
     /// The links that have come to need a program since the last call, and cannot have carried traffic yet.
     /// They need not be new: a network's tunnel device may be older than its first workload.
-    pub(super) fn take_unused_links(&mut self) -> Vec<u32> {
-        let links = self
-            .layout
-            .attachments
-            .iter()
-            .filter(|(_, program)| program.is_some())
-            .map(|(link, _)| *link);
-        let former = std::mem::replace(&mut self.used_links, links.collect());
-
-        let added = self.used_links.difference(&former).copied();
-        added
-            .filter(|link| Some(*link) > self.last_inherited_link)
-            .collect()
+    pub(super) fn take_unused_links(&mut self) -> BTreeSet<u32> {
+        mem::take(&mut self.unused_links)
     }
 
     pub(super) fn needs(&self) -> Needs {
@@ -120,13 +150,18 @@ impl Maps {
             .filter(|(key, _)| !key.is_in_user_space())
             .map(|(_, vtep)| *vtep)
             .collect();
-        for destination in self.layout.destinations.values() {
+        for (_, destination) in self.layout.destinations.iter() {
             if let Destination::Remote(vtep) = destination {
-                vteps.insert(*vtep);
+                vteps.insert(vtep);
             }
         }
         Needs {
-            attachments: self.layout.attachments.clone(),
+            attachments: self
+                .layout
+                .attachments
+                .iter()
+                .map(|(attachment, ())| attachment)
+                .collect(),
             vteps,
         }
     }
@@ -139,23 +174,32 @@ impl Maps {
         self.host = outcome.as_ref().map(|_| ()).map_err(Obstacle::clone);
         let inspection = outcome.unwrap_or_default();
         self.peers.inspected = inspection.peers;
-        self.excluded_links = inspection.excluded_links;
+        let were_excluded = mem::replace(&mut self.excluded_links, inspection.excluded_links);
 
-        // Without a former state, `sync` derives all entries again.
-        match self.desired.take() {
-            Some(desired) => self.sync(programs, desired),
-            None => Ok(()),
+        let Some(desired) = self.desired.clone() else {
+            return Ok(());
+        };
+        if were_excluded == self.excluded_links {
+            return self.peers.sync(programs, &desired.topology);
         }
+        self.apply(
+            programs,
+            &desired,
+            Touched::everything_in(&desired.topology),
+        )
+        .map(drop)
     }
 
     /// Reads the kernel's maps, and undoes any foreign or failed change.
     pub(super) fn repair(&mut self, programs: &Programs) -> io::Result<()> {
-        let mut destinations = self.layout.destinations.clone();
+        let mut destinations = BTreeMap::from_iter(self.layout.destinations.iter());
         for &(key, _) in self.remotes.entries() {
             destinations.extend(self.destination(key).map(|destination| (key, destination)));
         }
 
-        programs.sources.reconcile(&self.layout.sources)?;
+        programs
+            .sources
+            .reconcile(&self.layout.sources.iter().collect())?;
         programs.destinations.reconcile(&destinations)?;
         programs.peers.reconcile(&self.peers.entries)?;
         self.last_change = Ok(());
@@ -168,12 +212,7 @@ impl Maps {
 
     /// As in the switch, a local workload takes precedence.
     fn destination(&self, key: Key) -> Option<Destination> {
-        let local = self.layout.destinations.get(&key).copied();
+        let local = self.layout.destinations.get(&key);
         local.or_else(|| self.remotes.destination(key))
     }
-}
-
-fn changed_keys<V: PartialEq>(one: &BTreeMap<Key, V>, other: &BTreeMap<Key, V>) -> BTreeSet<Key> {
-    let keys = one.keys().chain(other.keys()).copied();
-    keys.filter(|key| one.get(key) != other.get(key)).collect()
 }

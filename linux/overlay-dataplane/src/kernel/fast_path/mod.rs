@@ -16,6 +16,7 @@ mod layout;
 mod maps;
 mod peers;
 mod remotes;
+mod shared_entries;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,14 +36,14 @@ pub(crate) use self::inspection::Inspector;
 use self::maps::Maps;
 use crate::{
     FastPath, FastPathObstacle as Obstacle, FastPathStatus,
-    kernel::host::is_own_link,
+    kernel::{host::is_own_link, link_indexes::LinkIndexes},
     model::{link_names::FAST_PATH_ANCHOR, topology::DesiredState, underlay::Underlay},
 };
 
 /// The programs of this data plane.
 #[derive(Debug)]
 pub(crate) struct Accelerator {
-    /// Signals that the desired state has changed since the last inspection.
+    /// Signals that the last inspection may be outdated.
     pub(crate) changed: Notify,
     /// The VTEPs to probe.
     pub(crate) candidates: watch::Sender<BTreeSet<IpAddr>>,
@@ -111,15 +112,13 @@ impl Accelerator {
     }
 
     /// Updates the maps, after the links.
-    pub(crate) fn sync(&self, desired: &DesiredState) {
+    pub(crate) fn sync(&self, desired: &DesiredState, indexes: &LinkIndexes) {
         self.change(|maps, programs| {
-            let is_same = maps.desired.as_ref().is_some_and(|former| {
-                former.topology == desired.topology && former.tables.remote == desired.tables.remote
-            });
-            if !is_same {
+            let needs_inspection = maps.sync(programs, desired, indexes);
+            if !matches!(needs_inspection, Ok(false)) {
                 self.changed.notify_one();
             }
-            maps.sync(programs, desired.clone())
+            needs_inspection.map(drop)
         });
 
         // This briefly drops a link's packets, so it cannot wait until the workload has started. If it
@@ -133,6 +132,13 @@ impl Accelerator {
                     tracing::debug!(%error, "cannot prepare a link for the fast path");
                 }
             }
+        }
+    }
+
+    /// Asks for an inspection, because another program may have changed the host's links, routes or firewall.
+    pub(crate) fn distrust_host(&self) {
+        if self.programs().is_some() {
+            self.changed.notify_one();
         }
     }
 

@@ -10,15 +10,15 @@ use overlay_linux::{
     link::{IpVersion, RemoteEndpoint},
 };
 
-use super::layout::any_address;
+use super::{layout::any_address, shared_entries::SharedEntries};
 use crate::{
-    Vni,
+    NetworkId,
     model::{tables::RemoteEndpoints, topology::DesiredState},
 };
 
 #[derive(Debug, Default)]
 pub(super) struct Remotes {
-    applied: BTreeMap<Scope, RemoteEndpoints>,
+    applied: BTreeMap<NetworkId, (Scope, RemoteEndpoints)>,
     /// The VTEP of each key. There can be several while one endpoint replaces another.
     entries: BTreeSet<(Key, IpAddr)>,
 }
@@ -31,27 +31,33 @@ struct Scope {
 }
 
 impl Remotes {
-    /// Takes over the endpoints of these networks, and returns the keys that have changed.
+    /// Takes over the endpoints of the `changed` networks, and returns the keys that have changed. Only those
+    /// that are in `tunnels` have entries.
     pub(super) fn update(
         &mut self,
         desired: &DesiredState,
-        networks: &BTreeMap<Vni, Tunnel>,
+        changed: &BTreeSet<NetworkId>,
+        tunnels: &SharedEntries<NetworkId, Tunnel>,
     ) -> BTreeSet<Key> {
-        let mut wanted = BTreeMap::new();
-        for (id, network) in desired.topology.networks() {
-            if let Some(&tunnel) = networks.get(&network.vni) {
+        let mut before = BTreeMap::new();
+        let mut after = BTreeMap::new();
+        for id in changed {
+            before.extend(self.applied.remove(id));
+
+            if let Some(tunnel) = tunnels.get(id) {
                 let is_mesh = !desired.topology.overlays.contains_key(id);
-                wanted.insert(Scope { tunnel, is_mesh }, desired.tables.remote_of(id));
+                let wanted = (Scope { tunnel, is_mesh }, desired.tables.remote_of(id));
+                self.applied.insert(id.clone(), wanted.clone());
+                after.extend([wanted]);
             }
         }
 
-        let removed = difference(&self.applied, &wanted);
-        let added = difference(&wanted, &self.applied);
+        let removed = difference(&before, &after);
+        let added = difference(&after, &before);
         for entry in &removed {
             self.entries.remove(entry);
         }
         self.entries.extend(&added);
-        self.applied = wanted;
 
         removed
             .into_iter()

@@ -6,8 +6,9 @@ use overlay_linux::link::{Change, Desired, Link, NeighbourKey, Op, Route, Rule};
 use super::{accept_replies, ignore_router_advertisements, set_ipv6};
 use crate::kernel::routing_mesh::uplinks;
 use crate::model::{
+    ip_fields::IpFields,
     link_names::{GATEWAY_BRIDGE, name},
-    topology::Topology,
+    topology::{LocalNamespace, Topology},
     underlay::HostIpv6,
 };
 
@@ -48,11 +49,7 @@ pub(super) fn add_reverse_paths(
     topology: &Topology,
     to_workloads: &[Route],
 ) {
-    for ip in topology.gateway.ip_versions() {
-        if !topology.underlay.reverse_path_filters.contains(&ip.version) {
-            continue;
-        }
-
+    for ip in filtered_versions(topology) {
         let routes = to_workloads
             .iter()
             .filter(|route| ip.matches(route.dest.addr()));
@@ -67,19 +64,32 @@ pub(super) fn add_reverse_paths(
             iif: Some(name("lo")),
             ..Rule::new(ip.version, uplinks::RULE_PREFERENCE, REVERSE_PATHS)
         });
+    }
+}
 
-        // The host's own packets follow those routes, and should not have to ask all workloads for an address.
-        for namespace in topology.namespaces.values() {
-            for addr in namespace.bridge_addresses() {
-                let key = NeighbourKey {
-                    dev: name(GATEWAY_BRIDGE),
-                    ip: topology.gateway.interface(addr, ip.version).addr(),
-                };
-                let mac = MacAddr::from_ipv4(namespace.bridge_addr);
-                desired.neighbours.insert(key, mac);
-            }
+/// The host's own packets follow the [reverse paths](add_reverse_paths), and should not have to ask all
+/// workloads for an address.
+pub(super) fn add_neighbours(
+    desired: &mut Desired,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+) {
+    for ip in filtered_versions(topology) {
+        for addr in namespace.bridge_addresses() {
+            let key = NeighbourKey {
+                dev: name(GATEWAY_BRIDGE),
+                ip: topology.gateway.interface(addr, ip.version).addr(),
+            };
+            let mac = MacAddr::from_ipv4(namespace.bridge_addr);
+            desired.neighbours.insert(key, mac);
         }
     }
+}
+
+/// The IP versions of the bridge for which the firewall has a reverse path filter.
+fn filtered_versions(topology: &Topology) -> impl Iterator<Item = &IpFields> {
+    let versions = topology.gateway.ip_versions().iter();
+    versions.filter(|ip| topology.underlay.reverse_path_filters.contains(&ip.version))
 }
 
 fn add_sysctls(desired: &mut Desired, topology: &Topology) {

@@ -32,8 +32,6 @@ pub(super) fn add_device(desired: &mut Desired, topology: &Topology, ingress: &I
 
     accept_replies(desired, INGRESS_DEVICE);
     ignore_router_advertisements(desired, topology, INGRESS_DEVICE);
-
-    add_peers(desired, topology, ingress);
 }
 
 fn link(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwork) -> Link {
@@ -49,7 +47,7 @@ fn link(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwork) ->
 }
 
 /// Adds the neighbour and FDB entries that carry replies back to the other hosts.
-fn add_peers(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwork) {
+pub(super) fn add_peers(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwork) {
     for peer in topology.peers.values() {
         let Some(address) = peer.ingress_addr else {
             continue;

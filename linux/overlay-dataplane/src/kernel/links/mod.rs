@@ -1,4 +1,7 @@
 //! The links, addresses, routes and neighbours of the host and its workloads.
+//!
+//! They are built from fragments: one for the host, one for each network and one for each namespace. An update
+//! builds only the fragments that it touches, as they were and as they will be, and applies the difference.
 
 mod echo;
 mod finisher;
@@ -6,6 +9,7 @@ mod gateway;
 mod ingress;
 mod offloads;
 mod overlays;
+mod route_claims;
 mod sync;
 mod user_space;
 mod workloads;
@@ -13,42 +17,77 @@ mod workloads;
 use overlay_core::mtu;
 use overlay_linux::link::{Desired, Route};
 
-pub(crate) use self::sync::{HostLinks, LinkSync};
+pub(crate) use self::route_claims::RouteClaims;
+pub(crate) use self::sync::{HostLinks, LinkSync, are_in_place};
 use crate::{
     kernel::{host_access, netlink::set_sysctl, routing_mesh::uplinks, tap},
-    model::{topology::Topology, underlay::HostIpv6},
+    model::{
+        topology::{LocalNamespace, Topology},
+        touched::Touched,
+        underlay::HostIpv6,
+    },
 };
 
-/// Builds the desired link state, except for the entries of remote endpoints.
-fn desired(topology: &Topology) -> Desired {
+/// Builds the touched fragments, except for the entries of remote endpoints.
+fn desired(topology: &Topology, touched: &Touched, claims: &RouteClaims) -> Desired {
+    // Every namespace has a port on the bridge, and may have entries on it.
     let mut desired = Desired::default();
     gateway::add_bridge(&mut desired, topology);
-    finisher::add_lanes(&mut desired, topology);
 
-    if let Some(network) = &topology.ingress {
-        ingress::add_device(&mut desired, topology, network);
-    }
-    echo::add_device(&mut desired, topology);
-    for network in topology.overlays.values() {
-        overlays::add_device(&mut desired, topology, network);
-    }
-
-    for workload in topology.workloads.values() {
-        workloads::add_overlay_links(&mut desired, topology, workload);
-        tap::add_link(&mut desired, workload);
-    }
-    for namespace in topology.namespaces.values() {
-        if namespace.is_on_gateway_bridge() {
-            workloads::add_gateway_link(&mut desired, topology, namespace);
+    for id in &touched.networks {
+        if let Some(network) = topology.overlays.get(id) {
+            overlays::add_device(&mut desired, topology, network);
+        } else if let Some(network) = topology.ingress_named(id) {
+            ingress::add_device(&mut desired, topology, network);
         }
     }
-    host_access::add_routes(&mut desired, topology);
+    if touched.is_everything {
+        add_host(&mut desired, topology);
+    }
+
+    for inode in &touched.namespaces {
+        if let Some(namespace) = topology.namespaces.get(inode) {
+            add_namespace_links(&mut desired, topology, namespace);
+            add_namespace_routes(&mut desired, topology, namespace, claims);
+        }
+    }
 
     let to_workloads = routes_to_workloads(&desired);
     gateway::add_reverse_paths(&mut desired, topology, &to_workloads);
     uplinks::add_routes(&mut desired, topology, &to_workloads);
-
     desired
+}
+
+fn add_host(desired: &mut Desired, topology: &Topology) {
+    finisher::add_lanes(desired, topology);
+    echo::add_device(desired, topology);
+    if let Some(network) = &topology.ingress {
+        ingress::add_peers(desired, topology, network);
+    }
+}
+
+fn add_namespace_links(desired: &mut Desired, topology: &Topology, namespace: &LocalNamespace) {
+    for workload in &namespace.workloads {
+        workloads::add_overlay_links(desired, topology, workload);
+        tap::add_link(desired, workload);
+    }
+    if namespace.is_on_gateway_bridge() {
+        workloads::add_gateway_link(desired, topology, namespace);
+    }
+}
+
+fn add_namespace_routes(
+    desired: &mut Desired,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    claims: &RouteClaims,
+) {
+    for (dest, route) in host_access::wanted_routes(topology, namespace) {
+        if claims.owner(dest) == Some(namespace.netns.inode()) {
+            host_access::add_route(desired, topology, dest, route);
+        }
+    }
+    gateway::add_neighbours(desired, topology, namespace);
 }
 
 /// The routes through the ports of the gateway bridge.
@@ -80,6 +119,20 @@ fn accept_replies(desired: &mut Desired, device: &str) {
 fn ignore_router_advertisements(desired: &mut Desired, topology: &Topology, device: &str) {
     if topology.underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, device, "accept_ra", "0");
+    }
+}
+
+/// Turns IPv6 on or off for the host's end of a workload's link. A link with IPv6 sends several packets when
+/// it comes up, and gets routes that every later deletion of a link has to search.
+fn set_ipv6_use(desired: &mut Desired, topology: &Topology, device: &str, is_used: bool) {
+    ignore_router_advertisements(desired, topology, device);
+    if topology.underlay.ipv6 != HostIpv6::Missing {
+        set_ipv6(
+            desired,
+            device,
+            "disable_ipv6",
+            if is_used { "0" } else { "1" },
+        );
     }
 }
 

@@ -11,12 +11,17 @@ use crate::{
         link_names::tunnel_name,
         tables::{self, FloodList, RemoteEndpoints},
         topology::{DesiredState, OverlayNetwork, Topology},
+        touched::Touched,
     },
 };
 
-/// Adds the tunnel device of a network. It answers ARP and neighbour discovery for workloads on
+/// Adds the tunnel device of a network, if it has one. It answers ARP and neighbour discovery for workloads on
 /// other hosts.
 pub(super) fn add_device(desired: &mut Desired, topology: &Topology, network: &OverlayNetwork) {
+    if !network.has_tunnel {
+        return;
+    }
+
     let device = tunnel_name(network.vni);
     let link = if network.is_in_user_space() {
         user_space::tunnel(desired, topology, network, &device)
@@ -39,22 +44,24 @@ pub(super) fn add_device(desired: &mut Desired, topology: &Topology, network: &O
     }
 }
 
-/// Adds the FDB and neighbour entries for remote endpoints and flood lists, leaving out any that
-/// `except` also has. The cost is proportional to the difference between the two states.
+/// Adds the FDB and neighbour entries for the remote endpoints and flood lists of the touched networks, leaving
+/// out any that `except` also has. The cost is proportional to the difference between the two states.
 pub(super) fn add_remote_endpoints(
     desired: &mut Desired,
     state: &DesiredState,
+    touched: &Touched,
     except: Option<&DesiredState>,
 ) {
     let topology = &state.topology;
 
-    for (id, network) in topology.networks() {
+    for id in &touched.networks {
+        let Some(network) = topology.network(id) else {
+            continue;
+        };
+
         // The user-space data plane has its own tables. The ingress network still needs neighbour entries in the
         // kernel, because the host's stack routes into it.
-        let ingress = topology
-            .ingress
-            .as_ref()
-            .filter(|ingress| ingress.id == *id);
+        let ingress = topology.ingress_named(id);
         if network.is_in_user_space() && ingress.is_none() {
             continue;
         }
@@ -101,9 +108,5 @@ fn has_same_entries(one: &Topology, other: &Topology, id: &NetworkId) -> bool {
     }
 
     // Mesh addresses depend on the host's own address and on the IP versions.
-    let is_ingress = one
-        .ingress
-        .as_ref()
-        .is_some_and(|ingress| ingress.id == *id);
-    is_ingress && one.ingress == other.ingress && one.gateway == other.gateway
+    one.ingress_named(id).is_some() && one.ingress == other.ingress && one.gateway == other.gateway
 }

@@ -1,8 +1,10 @@
 //! Applies the desired links, incrementally where possible.
 
+use std::mem;
+
 use overlay_linux::link::{self, Change, Desired, Link, LinkError, Netlink, Op};
 
-use super::{gateway, offloads, overlays::add_remote_endpoints};
+use super::{RouteClaims, gateway, offloads, overlays::add_remote_endpoints};
 use crate::{
     DataPlaneFailure, FailedObject, Report,
     kernel::{
@@ -15,6 +17,7 @@ use crate::{
             overlay_link_name, port_name, tunnel_name,
         },
         topology::{DesiredState, LocalNamespace, Topology},
+        touched::Touched,
     },
 };
 
@@ -32,8 +35,8 @@ pub(crate) struct HostLinks {
 #[derive(Debug)]
 struct AppliedLinks {
     state: DesiredState,
-    /// The links of `state`, without the entries for remote endpoints.
-    links: Desired,
+    claims: RouteClaims,
+    has_fast_path: bool,
     /// The workloads whose links could not be set up. To avoid slowing down every update, they are
     /// retried only when they change or the kernel is next read.
     failures: Vec<DataPlaneFailure>,
@@ -74,51 +77,100 @@ impl HostLinks {
         state: &DesiredState,
         report: &mut Report,
     ) -> Result<LinkSync, LinkError> {
-        let applied = self
-            .applied
-            .take()
-            .filter(|applied| applied.can_become(state));
+        let applied = self.applied.take().filter(|applied| {
+            applied.has_fast_path == self.has_fast_path && applied.can_become(state)
+        });
         let netlink = match self.netlink.take() {
             Some(netlink) => netlink,
             None => open_netlink()?.watching_other_namespaces(),
         };
-        let mut links = super::desired(&state.topology);
+
+        // Try the difference from the cache first, and compare everything with the kernel if that
+        // is impossible or fails.
+        let mut sync = LinkSync::Updated;
+        let (mut applied, mut outcome) =
+            match applied.and_then(|applied| self.update(&netlink, applied, state)) {
+                Some(updated) => updated,
+                None => {
+                    let (applied, outcome) = self.reconcile(&netlink, state)?;
+                    if !outcome.done.is_empty() {
+                        sync = LinkSync::Repaired;
+                    }
+                    (applied, outcome)
+                }
+            };
+
+        offloads::adjust(&outcome);
+        report.changes += mem::take(&mut outcome.done).len();
+        applied
+            .failures
+            .extend(failures_of(outcome, &state.topology));
+        report.failures.extend(applied.failures.iter().cloned());
+
+        // After a failure that is not confined to a workload, cache nothing, so that the next pass
+        // reads the kernel.
+        if applied
+            .failures
+            .iter()
+            .all(|failure| failure.workload().is_some())
+        {
+            self.applied = Some(applied);
+        }
+        self.netlink = Some(netlink);
+        Ok(sync)
+    }
+
+    /// Applies the difference from the cached links. Returns `None` if that fails or is not possible.
+    fn update(
+        &mut self,
+        netlink: &Netlink,
+        mut applied: AppliedLinks,
+        state: &DesiredState,
+    ) -> Option<(AppliedLinks, link::Report)> {
+        let before = &applied.state;
+        let topologies = [&*before.topology, &*state.topology];
+        let mut touched = Touched::between(Some(before), state);
+        let rivals = applied.claims.rivals(topologies, &touched.namespaces);
+        touched.namespaces.extend(rivals);
+
+        // Each side gets only the remote endpoints that the other lacks, so that the plan does not grow
+        // with the size of the cluster.
+        let mut from = super::desired(&before.topology, &touched, &applied.claims);
+        add_remote_endpoints(&mut from, before, &touched, Some(state));
+
+        applied.claims.update(topologies, &touched.namespaces);
+        let mut to = super::desired(&state.topology, &touched, &applied.claims);
+        add_remote_endpoints(&mut to, state, &touched, Some(before));
+
+        let outcome = netlink.update(&ownership(), &from, &to);
+        let outcome = outcome.filter(link::Report::is_ok)?;
+        self.indexes.update(topologies, &touched);
+
+        applied.failures = applied.failures_in(&state.topology);
+        applied.state = state.clone();
+        Some((applied, outcome))
+    }
+
+    /// Compares all links with the kernel, which also retries those that have failed.
+    fn reconcile(
+        &mut self,
+        netlink: &Netlink,
+        state: &DesiredState,
+    ) -> Result<(AppliedLinks, link::Report), LinkError> {
+        let everything = Touched::everything_in(&state.topology);
+        let claims = RouteClaims::of(&state.topology);
+        let mut desired = super::desired(&state.topology, &everything, &claims);
+        add_remote_endpoints(&mut desired, state, &everything, None);
         if self.has_fast_path {
             let anchor = Link {
                 up: false,
                 ..Link::bridge().with_mtu(1500_u16)
             };
-            links.links.insert(name(FAST_PATH_ANCHOR), anchor);
+            desired.links.insert(name(FAST_PATH_ANCHOR), anchor);
         }
 
-        // Try the difference from the cache first, and compare everything with the kernel if that
-        // is impossible or fails. Earlier failures carry over only in the first case, because a
-        // full comparison retries them.
-        let mut sync = LinkSync::Updated;
-        let mut failures = Vec::new();
-        let updated = applied.and_then(|applied| {
-            let earlier = applied.failures_in(&state.topology);
-            let outcome = update(&netlink, applied, state, &links)?;
-            failures = earlier;
-            Some(outcome)
-        });
-        let mut outcome = match updated {
-            Some(outcome) => {
-                self.indexes.update(&state.topology);
-                outcome
-            }
-            None => {
-                let mut complete = links.clone();
-                add_remote_endpoints(&mut complete, state, None);
-
-                let outcome = netlink.reconcile(&ownership(), &complete)?;
-                self.indexes = LinkIndexes::read(&state.topology);
-                if !outcome.done.is_empty() {
-                    sync = LinkSync::Repaired;
-                }
-                outcome
-            }
-        };
+        let mut outcome = netlink.reconcile(&ownership(), &desired)?;
+        self.indexes = LinkIndexes::read(&state.topology);
 
         // If the bridge's name is taken by someone else's link, the route is not ours to delete.
         if !is_gateway_name_taken(&outcome) {
@@ -126,24 +178,25 @@ impl HostLinks {
             outcome.failed.extend(deletion.failed);
         }
 
-        offloads::adjust(&outcome);
-
-        report.changes += outcome.done.len();
-        failures.extend(failures_of(outcome, &state.topology));
-        report.failures.extend(failures.iter().cloned());
-
-        // After a failure that is not confined to a workload, cache nothing, so that the next pass
-        // reads the kernel.
-        if failures.iter().all(|failure| failure.workload().is_some()) {
-            self.applied = Some(AppliedLinks {
-                state: state.clone(),
-                links,
-                failures,
-            });
-        }
-        self.netlink = Some(netlink);
-        Ok(sync)
+        let applied = AppliedLinks {
+            state: state.clone(),
+            claims,
+            has_fast_path: self.has_fast_path,
+            failures: Vec::new(),
+        };
+        Ok((applied, outcome))
     }
+}
+
+/// Whether a namespace has its links as a pass would make them. This reads no others.
+pub(crate) fn are_in_place(
+    netlink: &Netlink,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+) -> bool {
+    let mut desired = Desired::default();
+    super::add_namespace_links(&mut desired, topology, namespace);
+    netlink.has_links(&ownership(), &desired).unwrap_or(false)
 }
 
 impl AppliedLinks {
@@ -171,26 +224,6 @@ impl AppliedLinks {
         });
         failures
     }
-}
-
-/// Applies the difference from the cached links. Returns `None` if that fails or is not possible.
-fn update(
-    netlink: &Netlink,
-    applied: AppliedLinks,
-    state: &DesiredState,
-    links: &Desired,
-) -> Option<link::Report> {
-    // Each side gets only the remote endpoints that the other lacks, so that the plan does not grow
-    // with the size of the cluster.
-    let mut from = applied.links;
-    add_remote_endpoints(&mut from, &applied.state, Some(state));
-
-    let mut to = links.clone();
-    add_remote_endpoints(&mut to, state, Some(&applied.state));
-
-    netlink
-        .update(&ownership(), &from, &to)
-        .filter(link::Report::is_ok)
 }
 
 fn is_gateway_name_taken(outcome: &link::Report) -> bool {

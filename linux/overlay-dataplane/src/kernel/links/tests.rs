@@ -40,7 +40,9 @@ fn a_network_in_user_space_has_a_veth_pair_instead_of_a_vxlan_device() {
 #[test]
 fn the_user_can_limit_the_mtu_of_a_network() {
     let mut topology = example(DataPlaneKind::Kernel);
-    topology.overlays.get_mut("app").unwrap().max_mtu = Some(1400);
+    let mut network = topology.overlays["app"].clone();
+    network.max_mtu = Some(1400);
+    topology.overlays.set("app".into(), Some(network));
 
     assert_eq!(desired(&topology).links["ov001001"].mtu, Some(1350));
 }
@@ -80,6 +82,22 @@ fn router_advertisements_are_still_accepted_when_forwarding_is_enabled() {
     );
 }
 
+#[test]
+fn a_network_without_a_tunnel_has_only_the_links_of_its_workloads() {
+    let mut topology = example(DataPlaneKind::User(None));
+    let mut network = topology.overlays["app"].clone();
+    network.has_tunnel = false;
+    topology.overlays.set("app".into(), Some(network));
+
+    assert!(!desired(&topology).links.contains_key("ov001001"));
+    assert!(matches!(workload_link(&topology).kind, LinkKind::Veth(_)));
+}
+
+fn desired(topology: &Topology) -> Desired {
+    let everything = Touched::everything_in(topology);
+    super::desired(topology, &everything, &RouteClaims::of(topology))
+}
+
 fn workload_link(topology: &Topology) -> Link {
     let workload = &topology.workloads["web"];
     let name = overlay_link_name(&workload.netns, &workload.interfaces[0]);
@@ -93,6 +111,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         data_plane,
         max_mtu: None,
         has_ipv6: false,
+        has_tunnel: true,
     };
     let workload = LocalWorkload {
         id: "web".into(),
@@ -120,6 +139,15 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         access: AccessPolicy::default(),
         audited_access: AccessPolicy::default(),
         peer: crate::Peer::Service("web".into()),
+    };
+    let workload = Arc::new(workload);
+    let namespace = LocalNamespace {
+        netns: Arc::clone(&workload.netns),
+        gateway_interface: "eth1".parse().unwrap(),
+        bridge_addr: workload.bridge_addr,
+        ipv6: crate::model::gateway::GatewayIpv6::Off,
+        workloads: vec![Arc::clone(&workload)],
+        probes: Vec::new(),
     };
 
     Topology {
@@ -153,8 +181,10 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         peers: Default::default(),
         ingress: None,
         overlays: [("app".into(), network)].into(),
-        workloads: [("web".into(), Arc::new(workload))].into(),
-        namespaces: Default::default(),
+        workloads: [("web".into(), workload)].into(),
+        namespaces: [(namespace.netns.inode(), Arc::new(namespace))].into(),
+        memberships: Default::default(),
+        census: Default::default(),
         publish_on: Default::default(),
         gateway: GatewayBridge {
             address: GatewayBridge::DEFAULT_ADDRESS,

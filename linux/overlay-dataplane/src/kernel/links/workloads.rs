@@ -6,11 +6,12 @@ use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::link::{Desired, IpVersion, Link, NeighbourKey, NetnsLink, Route};
 
-use super::{ignore_router_advertisements, set_sysctl, user_space};
+use super::{set_ipv6_use, set_sysctl, user_space};
 use crate::{
     LinkName,
     kernel::routing_mesh::neighbour_addr,
     model::{
+        gateway::GatewayIpv6,
         link_names::{GATEWAY_BRIDGE, gateway_link_name, name, overlay_link_name},
         topology::{LocalNamespace, LocalWorkload, OverlayInterface, Topology},
     },
@@ -39,7 +40,7 @@ pub(super) fn add_overlay_links(
 
         let device = overlay_link_name(&workload.netns, link.interface);
         desired.links.insert(device.clone(), veth.with_mtu(mtu));
-        ignore_router_advertisements(desired, topology, device.as_str());
+        set_ipv6_use(desired, topology, device.as_str(), false);
     }
 }
 
@@ -114,7 +115,8 @@ pub(super) fn add_gateway_link(
     // The bridge cannot learn this, because the workload's frames reach it through the finisher.
     outer.sticky_mac = Some(mac);
     desired.links.insert(device.clone(), outer);
-    ignore_router_advertisements(desired, topology, device.as_str());
+    let has_ipv6 = namespace.ipv6 != GatewayIpv6::Off;
+    set_ipv6_use(desired, topology, device.as_str(), has_ipv6);
 }
 
 /// An interface that leaves IPv6 and a smaller MTU up to the workload.

@@ -39,12 +39,17 @@ use crate::{
 };
 
 impl LocalTap {
-    /// What the guest is configured with, in a network with this MTU.
-    pub(crate) fn settings(&self, interface: &LocalInterface, mtu: u16) -> WorkloadSettings {
+    /// What the guest is configured with, given the settings of its router.
+    pub(crate) fn settings(
+        &self,
+        interface: &LocalInterface,
+        router: WorkloadSettings,
+    ) -> WorkloadSettings {
         WorkloadSettings {
-            mtu: mtu.min(self.mtu),
+            mtu: router.mtu.min(self.mtu),
             gateways: gateways(&interface.addresses),
             dns_server: ROUTER_IPV4.into(),
+            ..router
         }
     }
 }

@@ -17,7 +17,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use overlay_linux::link::{LinkName, Netlink};
+use overlay_linux::{
+    link::{LinkName, Netlink},
+    netns::visit,
+};
 
 use super::jail;
 use crate::{NetNs, kernel::host::link_index, model::topology::LocalTap};
@@ -74,19 +77,29 @@ impl Pins {
         let mut errors = Vec::new();
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let key = entry.file_name().to_string_lossy().into_owned();
-            let (name, cookie) = key.split_once('%').unwrap_or((&key, ""));
-
-            if let Ok(device) = LinkName::new(name)
-                && !kept.contains(&key)
-                && let Err(error) = release(&entry.path(), &device, !cookie.is_empty())
-            {
-                let message = format!("cannot release the TAP device {device}: {error}");
-                errors.push(io::Error::new(error.kind(), message));
+            if !kept.contains(&key) {
+                errors.extend(self.release(&key).err());
             }
         }
 
         let _ = fs::remove_dir(&self.dir); // fails unless it is empty
         errors
+    }
+
+    /// Releases the device with this [`key`], if it has any files.
+    pub(super) fn release(&self, key: &str) -> io::Result<()> {
+        let dir = self.dir.join(key);
+        let (name, cookie) = key.split_once('%').unwrap_or((key, ""));
+        let Some(device) = LinkName::new(name).ok().filter(|_| dir.exists()) else {
+            return Ok(());
+        };
+
+        release(&dir, &device, !cookie.is_empty()).map_err(|error| {
+            let message = format!("cannot release the TAP device {device}: {error}");
+            io::Error::new(error.kind(), message)
+        })?;
+        let _ = fs::remove_dir(&self.dir); // fails unless it is empty
+        Ok(())
     }
 
     fn dir_of(&self, tap: &LocalTap) -> PathBuf {
@@ -116,7 +129,7 @@ fn release(dir: &Path, device: &LinkName, is_jailed: bool) -> io::Result<()> {
     if is_jailed {
         // After a reboot, neither the mount nor the device exists.
         if let Ok(netns) = NetNs::open(dir.join(JAIL)) {
-            netns.run(|| restore_down(dir, device))??;
+            visit(&netns, || restore_down(dir, device))??;
             jail::disconnect(&netns, device).map_err(io::Error::other)?;
         }
     } else {
@@ -143,7 +156,7 @@ fn restore_down(dir: &Path, device: &LinkName) -> io::Result<()> {
 /// Runs `work` in a namespace, or else in the calling thread's.
 fn run_in<R: Send>(netns: Option<&NetNs>, work: impl FnOnce() -> R + Send) -> io::Result<R> {
     match netns {
-        Some(netns) => netns.run(work),
+        Some(netns) => visit(netns, work),
         None => Ok(work()),
     }
 }

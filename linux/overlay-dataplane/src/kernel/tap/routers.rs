@@ -4,25 +4,28 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
+    mem,
     net::IpAddr,
 };
 
 use ipnet::IpNet;
 use overlay_linux::{
     link::{Change, LinkName, Netlink, Op},
+    netns::visit,
     nft::Nft,
 };
 
 use super::{
-    Guest, LocalTap, Pins, jail, pins, routing,
+    Guest, LocalTap, Pins, has_ipv6, jail, pins, routing,
     rules::{self, LinkIndexes, LinkSenders},
 };
 use crate::{
-    DataPlaneFailure, FailedObject, Report, WorkloadId,
+    DataPlaneFailure, FailedObject, NetworkId, Report, WorkloadId,
     kernel::{host::link_index, workload_sysctls},
     model::{
         link_names::{GUEST_LINK, name},
         topology::{DesiredState, LocalWorkload, OverlayNetwork, Topology},
+        touched::Touched,
     },
 };
 
@@ -31,8 +34,12 @@ use crate::{
 pub(crate) struct Routers {
     pins: Pins,
     applied: BTreeMap<WorkloadId, AppliedRouter>,
-    /// The devices that may have files in `pins`. `None` if the directory has to be read.
-    pinned: Option<BTreeSet<String>>,
+    /// `None` if all routers and the directory of `pins` have to be read.
+    last: Option<DesiredState>,
+    /// The routers that the next pass configures in any case, for example because they have failed.
+    pending: BTreeSet<WorkloadId>,
+    /// The routers that list other members of their network, each with that network.
+    listing: BTreeMap<WorkloadId, NetworkId>,
     /// Whether a failed mount was logged.
     has_warned: bool,
 }
@@ -50,7 +57,9 @@ impl Routers {
         Self {
             pins,
             applied: BTreeMap::new(),
-            pinned: None,
+            last: None,
+            pending: BTreeSet::new(),
+            listing: BTreeMap::new(),
             has_warned: false,
         }
     }
@@ -58,50 +67,97 @@ impl Routers {
     /// Makes the next pass compare all routers with the kernel.
     pub(crate) fn forget(&mut self) {
         self.applied.clear();
-        self.pinned = None;
+        self.listing.clear();
+        self.last = None;
+    }
+
+    /// Makes the next pass compare the routers among these namespaces with the kernel.
+    pub(crate) fn forget_in(&mut self, inodes: &BTreeSet<u64>) {
+        for (workload, _) in self
+            .last
+            .iter()
+            .flat_map(|last| guests_in(&last.topology, inodes))
+        {
+            self.applied.remove(&workload.id);
+            self.pending.insert(workload.id.clone());
+        }
     }
 
     /// Releases the devices that are no longer described. This must happen before their rules are
     /// removed, because a device that is still up would expose the host to its guest.
     pub(crate) fn release_unused(&mut self, topology: &Topology) {
-        let devices: BTreeSet<String> = topology
-            .workloads
-            .values()
-            .filter_map(|workload| workload.tap.as_ref().map(pins::key))
-            .collect();
-
-        if !self
-            .pinned
-            .as_ref()
-            .is_some_and(|pinned| pinned.is_subset(&devices))
-        {
-            for error in self.pins.release_except(&devices) {
-                tracing::warn!(%error, "cannot clean up after a virtual machine");
+        let errors = match &self.last {
+            Some(last) => {
+                let changed = topology.changes_since(&last.topology).namespaces;
+                let [before, after] = [&*last.topology, topology].map(|of| pin_keys(of, &changed));
+                let unused = before.difference(&after);
+                unused
+                    .filter_map(|key| self.pins.release(key).err())
+                    .collect()
             }
+            None => self
+                .pins
+                .release_except(&pin_keys(topology, topology.namespaces.keys())),
+        };
+        for error in errors {
+            tracing::warn!(%error, "cannot clean up after a virtual machine");
         }
-        self.pinned = Some(devices);
     }
 
     /// Configures the routers whose links exist, and adds their failures to the report.
     pub(crate) fn sync(&mut self, state: &DesiredState, report: &mut Report) {
-        let mut known = std::mem::take(&mut self.applied);
+        for id in self.take_outdated(state) {
+            let known = self.applied.remove(&id);
+            self.listing.remove(&id);
 
-        for (id, workload) in &state.topology.workloads {
-            let Some(tap) = &workload.tap else {
+            let workload = state.topology.workloads.get(&id);
+            let Some((workload, tap)) = workload.and_then(|vm| Some((vm, vm.tap.as_ref()?))) else {
                 continue;
             };
-
-            match self.sync_router(state, workload, tap, known.remove(id), report) {
-                Ok(Some(applied)) => drop(self.applied.insert(id.clone(), applied)),
+            match self.sync_router(state, workload, tap, known, report) {
+                Ok(Some(applied)) => {
+                    if let Some(network) = applied.listed_network() {
+                        self.listing.insert(id.clone(), network.clone());
+                    }
+                    self.applied.insert(id, applied);
+                }
                 Ok(None) => {}
                 Err(error) => {
                     let failure = DataPlaneFailure::new(FailedObject::Workload(id.clone()), error);
                     let part = format!("TAP device {}", tap.device);
                     report.failures.push(failure.in_part(&part));
+                    self.pending.insert(id);
                 }
             }
         }
-        report.find_incomplete_workloads(&state.topology);
+        if !self.pending.is_empty() {
+            report.find_incomplete_workloads(&state.topology);
+        }
+    }
+
+    /// The workloads whose router may differ from the last pass, or be gone.
+    fn take_outdated(&mut self, state: &DesiredState) -> BTreeSet<WorkloadId> {
+        let last = self.last.replace(state.clone());
+        let mut touched = Touched::between(last.as_ref(), state);
+        if let Some(DesiredState { tables, .. }) = &last {
+            let members = state.tables.members.changed_keys(&tables.members);
+            let vips = state.tables.vips.changed_keys(&tables.vips);
+            touched
+                .networks
+                .extend(members.union(&vips).copied().cloned());
+        }
+
+        let mut outdated = mem::take(&mut self.pending);
+        for version in last.iter().chain([state]) {
+            let guests = guests_in(&version.topology, &touched.namespaces);
+            outdated.extend(guests.map(|(workload, _)| workload.id.clone()));
+        }
+        for (id, network) in &self.listing {
+            if touched.networks.contains(network) {
+                outdated.insert(id.clone());
+            }
+        }
+        outdated
     }
 
     /// Returns `None` if the guest's network was removed.
@@ -152,9 +208,7 @@ impl Routers {
         }
 
         if known.is_none() {
-            report.changes += workload
-                .netns
-                .run(|| configure(guest, senders.as_ref()))??;
+            report.changes += visit(&workload.netns, || configure(guest, senders.as_ref()))??;
 
             // A host-wide failure may mean that the boundary is missing, so do not let the guest in
             // yet.
@@ -183,6 +237,35 @@ impl Routers {
             self.has_warned = true;
         }
     }
+}
+
+impl AppliedRouter {
+    /// Its network, if its rules or its proxy entries depend on the other members.
+    fn listed_network(&self) -> Option<&NetworkId> {
+        let interface = self.workload.interfaces.first()?;
+        (self.senders.is_some() || has_ipv6(&interface.addresses)).then_some(&interface.network)
+    }
+}
+
+/// The virtual machines whose routers are among these namespaces.
+fn guests_in<'a>(
+    topology: &'a Topology,
+    inodes: impl IntoIterator<Item = &'a u64>,
+) -> impl Iterator<Item = (&'a LocalWorkload, &'a LocalTap)> {
+    let namespaces = inodes
+        .into_iter()
+        .filter_map(|inode| topology.namespaces.get(inode));
+    let workloads = namespaces.map(|namespace| namespace.first_workload());
+    workloads.filter_map(|workload| Some((workload, workload.tap.as_ref()?)))
+}
+
+fn pin_keys<'a>(
+    topology: &'a Topology,
+    inodes: impl IntoIterator<Item = &'a u64>,
+) -> BTreeSet<String> {
+    guests_in(topology, inodes)
+        .map(|(_, tap)| pins::key(tap))
+        .collect()
 }
 
 /// Raises the MTU of the link to the guest if it was lowered, and returns the number of changes.

@@ -142,13 +142,8 @@ pub(super) fn ipv6_neighbours(
     }
 
     // Skip the guest's own addresses, or its duplicate address detection would fail.
-    for local in state
-        .topology
-        .workloads
-        .values()
-        .flat_map(|workload| &workload.interfaces)
-    {
-        if local.network == *network && local.addresses != guest.addresses {
+    for (_, local) in state.topology.interfaces_in(network) {
+        if local.addresses != guest.addresses {
             let addresses = local.addresses.iter().map(IpNet::addr);
             all.extend(multicast::with_link_local(addresses, local.mac));
         }

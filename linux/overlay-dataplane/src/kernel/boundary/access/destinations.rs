@@ -29,10 +29,14 @@ use crate::{
 
 /// Adds the chains that all namespaces share, if any has a list.
 pub(super) fn add_chains(table: &mut Table, topology: &Topology, mode: Mode) {
-    if !topology.census.has_allow_to(mode) {
+    // This chain costs packets nothing, so it stays, and a lone job need not create it each time.
+    let is_used = topology.census.has_allow_to(mode);
+    if is_used || mode == Mode::Enforce {
+        refusal::rule(table, Path::Outgoing, mode);
+    }
+    if !is_used {
         return;
     }
-    refusal::rule(table, Path::Outgoing, mode);
 
     // Neighbour discovery may reach the host, but is checked like any packet if the host would route it.
     let discovery = classify::destination(Destination::NeighbourDiscovery, topology);
