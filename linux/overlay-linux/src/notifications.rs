@@ -79,6 +79,15 @@ impl Notifications {
         Self::of_groups(&ROUTE_GROUPS, &[NFNLGRP_NFTABLES])
     }
 
+    /// Like [`open`](Self::open), but only for changes of links.
+    ///
+    /// # Errors
+    ///
+    /// See [`open`](Self::open).
+    pub fn of_links() -> io::Result<Self> {
+        Self::of_groups(&[libc::RTNLGRP_LINK], &[])
+    }
+
     /// Like [`open`](Self::open), but only for changes of addresses.
     ///
     /// # Errors

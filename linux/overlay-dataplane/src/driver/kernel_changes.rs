@@ -111,7 +111,10 @@ impl KernelChanges {
         if let Some(netlink) = netlink {
             notifications.set_requester(netlink);
         }
-        if let Err(error) = notifications.set_muted(false).and(notifications.follow_nftables(true)) {
+        if let Err(error) = notifications
+            .set_muted(false)
+            .and(notifications.follow_nftables(true))
+        {
             tracing::warn!(%error, "changes by other programs are only noticed periodically");
         }
     }

@@ -123,9 +123,10 @@ impl Reconciler {
             && self.namespaces.are_intact(netlink, topology)
     }
 
-    /// Whether no other program has changed the host's rules since the last pass.
+    /// Whether no other program has changed the host's rules since the last pass. After a failure with the
+    /// firewall we cannot tell, and leave that to the periodic check.
     pub(crate) fn rules_are_unchanged(&mut self) -> bool {
-        self.rules.are_unchanged()
+        self.rules.has_firewall_failure() || self.rules.are_unchanged()
     }
 
     /// The state that the last pass applied.

@@ -145,8 +145,11 @@ impl RuleFragments {
         }
 
         // Only one namespace gets the host's route to an address, so another may gain or lose it.
-        let rivals = self.host_routes.rivals([before, after], &changes.namespaces);
-        self.host_routes.update([before, after], &changes.namespaces);
+        let rivals = self
+            .host_routes
+            .rivals([before, after], &changes.namespaces);
+        self.host_routes
+            .update([before, after], &changes.namespaces);
 
         let mut stale = BTreeSet::from_iter(rivals.into_iter().map(Fragment::Namespace));
         if !has_same_policies_fragment(before, after) {
@@ -223,7 +226,8 @@ impl RuleFragments {
             }
             Fragment::Namespace(inode) => {
                 if let Some(namespace) = topology.namespaces.get(inode) {
-                    let mut routes = Vec::from_iter(host_access::wanted_routes(topology, namespace).into_keys());
+                    let mut routes =
+                        Vec::from_iter(host_access::wanted_routes(topology, namespace).into_keys());
                     routes.retain(|dest| self.host_routes.owner(*dest) == Some(*inode));
 
                     boundary::add_namespace(&mut rules, topology, namespace);
@@ -271,7 +275,9 @@ fn has_same_policies_fragment(one: &Topology, other: &Topology) -> bool {
         one.census.has_allow_to(mode) == other.census.has_allow_to(mode)
             && one.restricted_ports(mode) == other.restricted_ports(mode)
     };
-    Mode::BOTH.into_iter().all(has_same_lists) && one.kept_ports == other.kept_ports && one.probes == other.probes
+    Mode::BOTH.into_iter().all(has_same_lists)
+        && one.kept_ports == other.kept_ports
+        && one.probes == other.probes
 }
 
 /// The fragments that depend on whether a service's port has backends.

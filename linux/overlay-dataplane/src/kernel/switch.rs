@@ -78,7 +78,9 @@ pub(crate) fn add_map(ruleset: &mut Ruleset) {
 /// Adds what the chain of a network's tunnel calls. The other chains come with the first workload.
 pub(crate) fn add_network(ruleset: &mut Ruleset, network: &OverlayNetwork) {
     if network.has_tunnel {
-        ruleset.table(table()).chain(flood_chain_name(network.vni), Chain::regular());
+        ruleset
+            .table(table())
+            .chain(flood_chain_name(network.vni), Chain::regular());
     }
 }
 

@@ -247,11 +247,18 @@ pub(crate) fn read(nft: &mut Nft, is_host: bool) -> Result<BTreeMap<Observation,
 
 /// Reads only the host's counters for connections from workloads. Listing even an empty set takes the kernel a
 /// walk through all its buckets.
-pub(crate) fn read_outgoing(nft: &mut Nft, versions: &[IpFields]) -> Result<BTreeMap<Observation, u64>, NftError> {
+pub(crate) fn read_outgoing(
+    nft: &mut Nft,
+    versions: &[IpFields],
+) -> Result<BTreeMap<Observation, u64>, NftError> {
     read_sets(nft, &[OUTGOING], versions)
 }
 
-fn read_sets(nft: &mut Nft, sets: &[&str], versions: &[IpFields]) -> Result<BTreeMap<Observation, u64>, NftError> {
+fn read_sets(
+    nft: &mut Nft,
+    sets: &[&str],
+    versions: &[IpFields],
+) -> Result<BTreeMap<Observation, u64>, NftError> {
     let mut counters = BTreeMap::new();
     for set in sets {
         for &ip in versions {
