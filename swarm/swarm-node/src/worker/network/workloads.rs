@@ -7,7 +7,8 @@ use std::{
 
 use ipnet::IpNet;
 use overlay_dataplane::{
-    AccessPolicy, HostAccess, LinkName, NetNs, PortKey, PublishOn, PublishedPort, State, Workload,
+    AccessPolicy, AllowList, HostAccess, LinkName, NetNs, NetworkId, NetworkKind, PortKey,
+    PublishOn, PublishedPort, State, Workload,
 };
 use swarm_state::{AssignedTask, Assignment, TaskId, object::AttachmentGrant, spec};
 
@@ -135,6 +136,16 @@ impl LocalWorkload {
             interfaces.apply(&mut workload, assignment);
         }
 
+        // The data plane lets a workload without networks out through the gateway, so one that has merely lost its
+        // addresses must not look like that.
+        if assignment.is_some_and(|assignment| self.has_lost_addresses(id, assignment))
+            && !has_way_out(id, state)
+        {
+            let policy = workload.access.get_or_insert_default();
+            policy.allow_to = Some(AllowList::default());
+            policy.is_audit = false;
+        }
+
         // The managers apply a network's default to services, but never see the policy of an attachment.
         if let Some(assignment) = assignment
             && let Some(attachment) = assignment.attachment(id)
@@ -147,6 +158,37 @@ impl LocalWorkload {
         }
         workload
     }
+
+    fn has_lost_addresses(&self, id: TaskId, assignment: &Assignment) -> bool {
+        match &self.attachment {
+            Some(settings) => settings.has_network && assignment.attachment(id).is_none(),
+            None => assignment.task(id).is_none(),
+        }
+    }
+}
+
+/// Whether the data plane is known to let the workload reach anything outside its networks.
+fn has_way_out(id: TaskId, state: &State) -> bool {
+    let Some(present) = state.workload(id.as_str()) else {
+        return false;
+    };
+    if present.interfaces.is_empty() {
+        let allowed = present
+            .access
+            .as_ref()
+            .and_then(|policy| policy.allow_to.as_ref());
+        return allowed.is_none_or(|allowed| *allowed != AllowList::default());
+    }
+
+    let is_in = |id: &NetworkId| {
+        present
+            .interfaces
+            .iter()
+            .any(|interface| interface.network == *id)
+    };
+    state
+        .networks()
+        .any(|(id, network)| network.kind == NetworkKind::Normal && is_in(id))
 }
 
 impl EngineInterfaces {

@@ -8,10 +8,11 @@ use std::{
 };
 
 use overlay_lab::Guest;
-use swarm_node::{AccessPolicy, AttachOptions, ErrorKind, HostPort};
+use swarm_node::{AccessPolicy, AttachOptions, ErrorKind, HostPort, NetworkOptions};
+use test_harness::wait_until;
 
 use super::{Container, ask, interface_indexes, set};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, TIMEOUT};
 
 #[test(namespaces, programs("tc"))]
 fn a_policy_changes_in_place() {
@@ -120,6 +121,35 @@ fn a_replacement_that_fails_at_the_last_step_keeps_the_old_attachment() {
     assert_eq!((after.id(), &after.options), (before.id(), &before.options));
     assert_eq!(after.addresses, before.addresses);
     client.wait_for("db", "db");
+}
+
+#[test(slow, namespaces)]
+fn a_workload_of_an_internal_network_gets_no_way_out_when_its_grant_is_lost() {
+    let mut cluster = Cluster::with_workers(1);
+    cluster.ensure_network(NetworkOptions::new("vault").internal());
+    let job = Container::new("job");
+    let status = cluster.attach(1, job.options("vault")).status().clone();
+    let host = cluster.nodes[1].addr;
+    let _outside = cluster.nodes[1]
+        .netns
+        .run(|| TcpListener::bind((host, 3128)).unwrap());
+
+    // Leave a record that the saved assignment does not know, as a crash in a replacement can.
+    cluster.stop_daemon(1);
+    cluster.stop_daemon(0);
+    let dir = cluster.nodes[1].dir.path();
+    let record = |id: &str| dir.join(format!("attachments/{id}.json"));
+    let (id, unknown) = (status.id().to_string(), "a".repeat(25));
+    let content = fs::read_to_string(record(&id)).unwrap();
+    fs::remove_file(record(&id)).unwrap();
+    fs::write(record(&unknown), content.replace(&id, &unknown)).unwrap();
+    cluster.restart_daemon(1);
+
+    wait_until("it has lost its interface", TIMEOUT, || {
+        job.links() == set(["eth99"])
+    });
+    let connect = || TcpStream::connect_timeout(&(host, 3128).into(), Duration::from_secs(1));
+    assert!(job.netns.run(connect).unwrap().is_err());
 }
 
 #[test(namespaces)]
