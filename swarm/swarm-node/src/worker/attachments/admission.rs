@@ -1,7 +1,7 @@
 //! Checks an attachment against this host, and picks its slot. This happens before the request to the leader, so
 //! that invalid input allocates nothing.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use overlay_dataplane::{NetNs, PortKey};
 use overlay_linux::link::Netlink;
@@ -19,9 +19,6 @@ use crate::worker::network::{endpoint_io::rejection, policy_of_service};
 pub(super) fn admit(attachments: &Attachments, settings: Settings, present: Option<&Attached>) {
     let owner = settings.options.owner_or_name().to_owned();
     let links = check(attachments, &settings, present);
-    if links.as_ref().is_ok_and(|links| links.len() > 1) {
-        settings.entry.change(|state| state.has_other_links = true);
-    }
 
     // Two attachments of one namespace must not get the same slot, so it is chosen and entered in one step.
     attachments.tell(|supervisor, now| {
@@ -73,9 +70,10 @@ fn complete<'a>(
 ) -> Result<Settings, RequestError> {
     if let Some(present) = present.map(|present| &present.settings) {
         if present.can_become(&settings) {
-            settings.slot = present.slot.clone();
-            settings.entry = Arc::clone(&present.entry);
-            return Ok(settings);
+            return Ok(Settings {
+                options: settings.options,
+                ..present.clone()
+            });
         }
 
         // The attachment being replaced is about to free its interface name.
@@ -86,6 +84,7 @@ fn complete<'a>(
         }
     }
 
+    settings.has_other_links = links.len() > 1;
     let neighbours = others
         .filter(|other| other.settings.has_device_of(&settings))
         .filter(|other| present.is_none_or(|present| present.id() != other.id()))

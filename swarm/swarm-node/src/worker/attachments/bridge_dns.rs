@@ -24,7 +24,7 @@ use crate::clock;
 
 /// Runs until the worker stops.
 pub(super) async fn run(attachments: Arc<Attachments>) {
-    let notifications = Notifications::open();
+    let notifications = Notifications::of_links();
     let mut changes = attachments.changes.subscribe();
     let mut first_seen: BTreeMap<TaskId, Instant> = BTreeMap::new();
     let mut known_servers = Vec::new();
@@ -32,7 +32,6 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
     let mut next_full_round = clock::instant();
 
     loop {
-        attachments.wait_for_any().await;
         changes.mark_unchanged();
         let now = clock::instant();
         let is_recent = |time: Instant| now < time + SETUP_TIME;
@@ -46,6 +45,11 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
             .collect();
         candidates.retain(|one| first_seen.get(&one.id()).copied().is_some_and(is_recent));
         let is_starting = !candidates.is_empty();
+
+        if !attachments.has_any() {
+            changes.changed().await;
+            continue;
+        }
 
         let is_full_round = now >= next_full_round;
         if is_starting || is_full_round {
@@ -98,7 +102,7 @@ pub(super) async fn restore(adopted: &[Arc<Attached>]) {
 /// has such servers, is the runtime that binds host ports itself.
 fn may_join_bridges(attached: &Attached) -> bool {
     let settings = &attached.settings;
-    settings.options.runtime_holds_ports || settings.entry.state.get().has_other_links
+    settings.options.runtime_holds_ports || settings.has_other_links
 }
 
 /// `podman network connect` creates a link on the host, and the addresses follow a little later. Without working

@@ -5,7 +5,11 @@ use std::{sync::Arc, time::Instant};
 use swarm_io::blocking;
 use swarm_state::{
     RequestError, RequestErrorKind, TaskId,
-    worker::attachments::{Wish, deadlines::DATA_PLANE_TIMEOUT, not_attached},
+    worker::attachments::{
+        Wish,
+        deadlines::{DATA_PLANE_TIMEOUT, LEAVE_TIMEOUT},
+        not_attached,
+    },
 };
 use tokio::time::{timeout, timeout_at};
 
@@ -83,10 +87,9 @@ pub(crate) async fn detach(
 /// Detaches everything when the node leaves the swarm, and asks the managers to release all of its addresses,
 /// including reserved ones. The namespaces themselves are left alone.
 pub(crate) async fn detach_all(attachments: &Attachments) {
-    // The answer cannot be an error: whatever is left goes with the node's networks and files.
-    let _ = attachments
-        .ask("", |supervisor, now| supervisor.leave(now))
-        .await;
+    // The worker may have failed, and then nobody answers. Whatever is left goes with the node's networks and files.
+    let left = attachments.ask("", |supervisor, now| supervisor.leave(now));
+    let _ = timeout(LEAVE_TIMEOUT, left).await;
 }
 
 /// See [`Attachment::set_ready`](crate::Attachment::set_ready).
@@ -138,15 +141,20 @@ pub(crate) async fn wait_until_drained(
 /// Takes all attachments out of the load balancers, and waits until the other hosts have confirmed that.
 #[cfg(feature = "unstable")]
 pub(crate) async fn drain_all(attachments: &Attachments) {
-    let all = attachments.select(|attached| attached.placement.is_some());
-    for attached in &all {
-        let entry = &attached.settings.entry;
+    // This includes those that are still being attached, which must not go into rotation either.
+    let entries: Vec<_> = attachments.with(|supervisor, _| {
+        let all = supervisor
+            .versions()
+            .filter(|one| one.settings.options.has_network());
+        all.map(|one| Arc::clone(&one.settings.entry)).collect()
+    });
+    for entry in &entries {
         entry.change(|state| state.is_evacuated = true);
     }
 
-    for attached in all {
-        let states = &attached.settings.entry.state;
-        states
+    for entry in entries {
+        entry
+            .state
             .wait_until(|state| state.is_drained || state.is_removed())
             .await;
     }

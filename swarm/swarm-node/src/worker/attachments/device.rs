@@ -190,7 +190,7 @@ impl OpenNamespace {
         // A descriptor that was opened through a bind mount keeps that mount busy, so its owner could
         // not unmount it. One that is opened from inside the namespace does not.
         let opened = NetNs::open(path)
-            .and_then(|mounted| mounted.run(NetNs::current)?)
+            .and_then(|mounted| overlay_linux::netns::visit(&mounted, NetNs::current)?)
             .and_then(|netns| Ok((netns.cookie()?, netns)));
         let (cookie, netns) = opened
             .map_err(|error| cannot_open(&format!("the network namespace {shown}"), error))?;
@@ -241,7 +241,7 @@ fn tap_number(
     };
 
     let cookie = namespace.cookie;
-    let index = namespace.netns.run(|| host::link_index(name))??;
+    let index = overlay_linux::netns::visit(&namespace.netns, || host::link_index(name))??;
     Ok(index.map(|index| DeviceNumber::LinkInNamespace { cookie, index }))
 }
 

@@ -20,6 +20,8 @@ pub(in crate::worker) struct Settings {
     pub(super) options: AttachOptions,
     /// Not chosen until the attachment is admitted.
     pub(super) slot: Slot,
+    /// Whether its namespace had other interfaces than the loopback when it was admitted.
+    pub(super) has_other_links: bool,
     pub(super) entry: Arc<Entry>,
 }
 
@@ -42,8 +44,6 @@ pub(super) struct EntryState {
     pub(super) is_drained: bool,
     /// Whether the attachment is out of rotation because it is not listening.
     pub(super) is_held_back: bool,
-    /// Whether its namespace had other interfaces when it was admitted.
-    pub(super) has_other_links: bool,
     /// DNS servers discovered on the namespace's other bridge networks.
     pub(super) bridge_dns_servers: Vec<IpAddr>,
 }
@@ -54,6 +54,7 @@ impl Settings {
         Self {
             options,
             slot: Slot::default(),
+            has_other_links: false,
             entry: Arc::new(Entry { device, state }),
         }
     }

@@ -85,10 +85,8 @@ impl Attachments {
         async move { changes.changed().await }
     }
 
-    /// Waits until there is at least one attachment.
-    pub(super) async fn wait_for_any(&self) {
-        let has_any = || self.with(|supervisor, _| supervisor.attached().next().is_some());
-        self.changes.wait_until(|()| has_any()).await;
+    pub(super) fn has_any(&self) -> bool {
+        self.with(|supervisor, _| supervisor.attached().next().is_some())
     }
 
     /// The requests of the attachments that are in effect.

@@ -53,26 +53,34 @@ pub(super) async fn act(
 
 async fn disconnect(attachments: &Attachments, attached: Arc<Attached>) {
     let network = &attachments.network;
-    let is_paused = attachments.with(|supervisor, _| supervisor.why_paused().is_some());
-    let _turn = if is_paused {
-        None
-    } else {
+    let (is_paused, is_detaching) = attachments.with(|supervisor, _| {
+        let is_detaching = supervisor.is_detaching(&attached.request.owner);
+        (supervisor.why_paused().is_some(), is_detaching)
+    });
+
+    // Only `detach` takes turns. Any other removal may be what an `attach` is waiting for.
+    let _turn = if is_detaching && !is_paused {
         attachments.teardowns.acquire().await.ok()
+    } else {
+        None
     };
     network.detach(attached.id()).await;
-
-    // A data plane may stay paused for long, and its first pass only cleans up the namespaces that it knows.
-    let mut needs_pass = true;
-    if is_paused {
-        let is_shared = attachments.with(|supervisor, _| {
-            let mut others = supervisor.attached();
-            others.any(|other| other.settings.has_device_of(&attached.settings))
-        });
-        let records = attachments.records.clone();
-        let cut = blocking(move || records.cut_off(&attached.settings, is_shared)).await;
-        needs_pass = cut.is_err() || network.is_enabled();
+    if network.is_enabled() {
+        network.data_plane.sync().await;
     }
-    if needs_pass {
+    if !is_paused {
+        return;
+    }
+
+    // A data plane may stay paused for long, and its first pass only cleans up the namespaces that it knows. No
+    // pass has the workload from here on, so none can connect it again.
+    let is_shared = attachments.with(|supervisor, _| {
+        let mut others = supervisor.attached();
+        others.any(|other| other.settings.has_device_of(&attached.settings))
+    });
+    let records = attachments.records.clone();
+    let cut = blocking(move || records.cut_off(&attached.settings, is_shared)).await;
+    if cut.is_err() {
         network.data_plane.sync().await;
     }
 }

@@ -12,7 +12,10 @@ use super::{AttachOptions, entry::Attached, owner::Attachments};
 /// Runs until the worker stops.
 pub(super) async fn run(attachments: Arc<Attachments>) {
     loop {
-        attachments.wait_for_any().await;
+        attachments
+            .changes
+            .wait_until(|()| attachments.has_any())
+            .await;
         sleep(SWEEP_INTERVAL).await;
         sweep(&attachments, |_| true).await;
     }
@@ -25,7 +28,11 @@ pub(super) async fn remove_predecessors(attachments: &Attachments, new: &AttachO
 
 /// Each candidate takes a system call.
 async fn sweep(attachments: &Attachments, is_candidate: impl Fn(&Attached) -> bool) {
-    let mut candidates = attachments.select(is_candidate);
+    // One that is being removed already counts too, because its successor has to wait until it is gone.
+    let mut candidates: Vec<_> = attachments.with(|supervisor, _| {
+        let candidates = supervisor.recorded().filter(|one| is_candidate(one));
+        candidates.cloned().collect()
+    });
     if candidates.is_empty() {
         return;
     }

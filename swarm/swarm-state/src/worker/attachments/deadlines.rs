@@ -23,7 +23,7 @@ pub(super) const TABLES_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a call whose outcome is decided waits for the managers to record it.
 pub(super) const CONFIRMATION_TIMEOUT: Duration = ELECTION_TIME;
 /// How long a node that leaves the swarm waits for its attachments and grants to go.
-pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay after a request that has failed, or whose address is in quarantine.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(250);

@@ -115,6 +115,16 @@ impl<S: AttachmentSettings> AttachmentSupervisor<S> {
         self.owners.values().flat_map(Owner::versions)
     }
 
+    /// The attachments that have a record, which includes those whose devices are gone until they are removed.
+    pub fn recorded(&self) -> impl Iterator<Item = &Arc<Attached<S>>> {
+        self.owners.values().flat_map(Owner::recorded)
+    }
+
+    /// Whether the owner's steps are for a [`Wish::Detach`].
+    pub fn is_detaching(&self, owner: &str) -> bool {
+        self.owners.get(owner).is_some_and(Owner::is_detaching)
+    }
+
     /// Why the managers have last rejected an attachment.
     pub fn refusal(&self, id: TaskId) -> Option<&RequestError> {
         self.cx.refusals.get(&id)

@@ -84,6 +84,14 @@ impl<S: AttachmentSettings> Owner<S> {
             .filter(|one| one.needs_grant())
     }
 
+    pub(super) fn recorded(&self) -> &[Arc<Attached<S>>] {
+        &self.facts.saved
+    }
+
+    pub(super) fn is_detaching(&self) -> bool {
+        matches!(self.stage(), Some(Stage::Disconnecting(Some(_))))
+    }
+
     pub(super) fn has_calls(&self) -> bool {
         !self.calls.is_empty()
     }
@@ -229,8 +237,9 @@ impl<S: AttachmentSettings> Owner<S> {
             };
         }
 
-        // Each of the other stages lasts as long as there are steps to take.
-        if self.action.is_some() || self.next_action(now, cx).is_some() {
+        // Until its wish is met, a call stays in its stage for as long as there are steps to take.
+        let is_met = matches!(call.stage, Stage::Settling { .. } | Stage::Releasing(_));
+        if !is_met && (self.action.is_some() || self.next_action(now, cx).is_some()) {
             return None;
         }
 
