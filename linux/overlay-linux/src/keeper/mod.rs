@@ -11,8 +11,9 @@
 
 mod process;
 mod queue;
+mod store;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -21,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 use self::process::KeeperProcess;
-use self::queue::Queue;
+use self::store::Store;
 
 /// Makes sockets and other descriptors outlive this process, even if it is killed.
 ///
@@ -67,12 +68,10 @@ struct Shared {
 
 #[derive(Debug)]
 struct Sockets {
-    queue: Queue,
+    store: Store,
     /// `None` only during startup.
     process: Option<KeeperProcess>,
-    /// The entries of the queue that are in use.
-    wanted: BTreeSet<u64>,
-    /// Whether the queue contains released entries.
+    /// Whether the store contains released entries.
     has_unwanted: bool,
     next_id: u64,
     /// Inherited sockets that have not been claimed yet, by name and id.
@@ -175,7 +174,7 @@ impl SocketKeeper {
         };
 
         let id = sockets.new_id();
-        if let Err(error) = sockets.add(id, name, socket) {
+        if let Err(error) = sockets.store.add(id, name, socket) {
             sockets.failure = Some(error);
         }
         self.kept(id)
@@ -283,9 +282,8 @@ impl Drop for Kept {
 impl Sockets {
     fn new() -> io::Result<Self> {
         Ok(Self {
-            queue: Queue::new()?,
+            store: Store::new()?,
             process: None,
-            wanted: BTreeSet::new(),
             has_unwanted: false,
             next_id: 0,
             inherited: BTreeMap::new(),
@@ -294,19 +292,16 @@ impl Sockets {
     }
 
     fn start_process(&mut self, file: &Path, hold_time: Duration) -> io::Result<()> {
-        self.process = Some(KeeperProcess::start(file, self.queue.as_fd(), hold_time)?);
+        self.process = Some(KeeperProcess::start(file, self.store.as_fd(), hold_time)?);
         Ok(())
     }
 
-    /// Copies the entries of another keeper's queue.
+    /// Copies the entries of another keeper's store.
     fn inherit(&mut self, former: BorrowedFd<'_>) -> io::Result<()> {
-        let entries = queue::read_all(former)?;
-        self.queue.append(&entries)?;
-
         // Inherited entries keep their ids, so new ids have to start above them.
-        for entry in entries {
+        for entry in store::read_all(former)? {
             self.next_id = self.next_id.max(entry.id);
-            self.wanted.insert(entry.id);
+            self.store.add(entry.id, &entry.name, entry.fd.as_fd())?;
             self.inherited.insert((entry.name, entry.id), entry.fd);
         }
         Ok(())
@@ -317,23 +312,14 @@ impl Sockets {
         self.next_id
     }
 
-    fn add(&mut self, id: u64, name: &str, socket: BorrowedFd<'_>) -> io::Result<()> {
-        if self.queue.is_fragmented() {
-            self.queue.retain(&self.wanted)?;
-        }
-
-        self.wanted.insert(id);
-        self.queue.push(id, name, socket)
-    }
-
     fn release(&mut self, id: u64) {
-        self.has_unwanted |= self.wanted.remove(&id);
+        self.has_unwanted |= self.store.release(id);
     }
 
     /// Closes the released copies. If that fails, they go with the next removal.
     fn remove_unwanted(&mut self) {
         if std::mem::take(&mut self.has_unwanted)
-            && let Err(error) = self.queue.retain(&self.wanted)
+            && let Err(error) = self.store.remove_unwanted()
         {
             self.failure = Some(error);
         }
@@ -342,5 +328,5 @@ impl Sockets {
 
 /// How often to check whether the keeper process has been killed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Releases within this interval are batched, because each removal copies the whole queue.
+/// Releases within this interval are batched, because each removal copies a whole queue.
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(10);

@@ -24,8 +24,6 @@ pub(super) struct Queue {
     receiver: OwnedFd,
     sender: OwnedFd,
     messages: usize,
-    /// The number of messages with one entry since the last [`retain`](Self::retain).
-    pushed: usize,
 }
 
 #[derive(Debug)]
@@ -45,7 +43,6 @@ impl Queue {
             receiver,
             sender,
             messages: 0,
-            pushed: 0,
         })
     }
 
@@ -55,11 +52,10 @@ impl Queue {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
 
-        self.pushed += 1;
         self.send(&line(id, name), &[fd.as_raw_fd()])
     }
 
-    pub(super) fn append(&mut self, entries: &[Entry]) -> io::Result<()> {
+    fn append(&mut self, entries: &[Entry]) -> io::Result<()> {
         for batch in entries.chunks(BATCH_LEN) {
             let text: String = batch
                 .iter()
@@ -69,11 +65,6 @@ impl Queue {
             self.send(&text, &fds)?;
         }
         Ok(())
-    }
-
-    /// Whether [`retain`](Self::retain) should merge small messages. Each takes 1 KiB of the buffer.
-    pub(super) const fn is_fragmented(&self) -> bool {
-        self.pushed >= MAX_SMALL_MESSAGES
     }
 
     /// Removes every entry whose id is not in `ids`.
@@ -102,7 +93,6 @@ impl Queue {
                 self.discard_first(std::mem::take(&mut read_messages))?;
             }
         }
-        self.pushed = 0;
         Ok(())
     }
 
@@ -246,7 +236,6 @@ const BATCH_LEN: usize = 32;
 const MAX_NAME_LEN: usize = 100;
 /// An id has at most 20 digits.
 const MAX_MESSAGE_LEN: usize = BATCH_LEN * (MAX_NAME_LEN + 22);
-const MAX_SMALL_MESSAGES: usize = 128;
 /// Without privilege, `net.core.wmem_max` is the limit. Its smallest default is enough for about
-/// 2,000 entries.
+/// 200 messages.
 const BUFFER_LEN: usize = 16 << 20;
