@@ -16,10 +16,24 @@ use crate::api::error::ApiError;
 
 /// Returns this node's local networks plus the swarm's. A worker only knows the swarm networks that it uses.
 pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
+    candidates(app, "")
+}
+
+/// Like [`all`], but a manager builds no views of the overlay networks that [`find`] cannot take `term` for.
+pub(super) fn candidates(app: &AppState, term: &str) -> Vec<NetworkView> {
     let mut networks: Vec<NetworkView> = app
         .node
         .raw()
-        .read(|state| state.networks().values().map(NetworkView::new).collect())
+        .read(|state| {
+            state
+                .networks()
+                .values()
+                .filter(|network| {
+                    network.spec.name == term || network.id.as_str().starts_with(term)
+                })
+                .map(NetworkView::new)
+                .collect()
+        })
         .unwrap_or_else(|_| {
             app.node
                 .raw()
@@ -52,7 +66,7 @@ pub(crate) fn engine_networks(app: &AppState) -> Vec<Arc<EngineNetwork>> {
 
 /// Finds a network that is not the engine's.
 pub(crate) fn find_own(app: &AppState, term: &str) -> Option<NetworkView> {
-    find(all(app), term, "").ok()
+    find(candidates(app, term), term, "").ok()
 }
 
 /// Asks the leader for an attachable network by its name or ID, if this node is a worker. Returns `None` if there is
@@ -149,7 +163,7 @@ pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiE
     }
 
     // The term may also be an ID prefix, or mean a network of this node.
-    let network = find(all(app), term, "")?;
+    let network = find(candidates(app, term), term, "")?;
     if network.id == app.local_id(NetworkTarget::HOST) {
         return Ok(NetworkTarget::HOST.to_owned());
     }

@@ -78,7 +78,7 @@ pub(crate) async fn inspect(
     } else {
         params.text("scope")
     };
-    let found = lookup::find(lookup::all(&app), &term, scope);
+    let found = lookup::find(lookup::candidates(&app, &term), &term, scope);
 
     // A worker only knows the networks that it is in. A name there counts for more than an ID prefix here.
     let is_exact = found
@@ -139,7 +139,7 @@ pub(crate) async fn remove(
     in_use: Option<Extension<InUseByContainers>>,
     Path(term): Path<String>,
 ) -> Result<StatusCode, ApiError> {
-    let network = lookup::find(lookup::all(&app), &term, "")?;
+    let network = lookup::find(lookup::candidates(&app, &term), &term, "")?;
     let name = &network.name;
     if lookup::is_predefined(name) {
         return Err(ApiError::forbidden(format!(
@@ -189,7 +189,7 @@ pub(crate) async fn rotate_keys(
         }
     };
 
-    let network = lookup::find(lookup::all(&app), &term, "")?;
+    let network = lookup::find(lookup::candidates(&app, &term), &term, "")?;
     let Some(id) = overlay_id(&network) else {
         let text = format!(
             "network {} is not encrypted: it is not an overlay network",
@@ -210,7 +210,7 @@ pub(crate) async fn grow(
     Path(term): Path<String>,
     Spec(subnet): Spec<IpamConfig>,
 ) -> Result<Json<NetworkResponse>, ApiError> {
-    let network = lookup::find(lookup::all(&app), &term, "")?;
+    let network = lookup::find(lookup::candidates(&app, &term), &term, "")?;
     let Some(id) = overlay_id(&network) else {
         let text = format!(
             "network {} cannot grow: it is not an overlay network",
@@ -246,7 +246,7 @@ pub(crate) async fn set_default(
             r#"the body must be "closed" or "open""#,
         ));
     };
-    let network = lookup::find(lookup::all(&app), &term, "")?;
+    let network = lookup::find(lookup::candidates(&app, &term), &term, "")?;
     let Some(id) = overlay_id(&network) else {
         let text = format!(
             "network {} has no access policies: it is not an overlay network",
@@ -291,7 +291,7 @@ pub(crate) async fn connect(
     Path(term): Path<String>,
     Body(body): Body<ConnectRequest>,
 ) -> Result<StatusCode, ApiError> {
-    let network = lookup::find(lookup::all(&app), &term, "")?;
+    let network = lookup::find(lookup::candidates(&app, &term), &term, "")?;
     if network.scope == "swarm" && !network.attachable {
         let name = &network.name;
         let text = format!(
@@ -308,7 +308,7 @@ pub(crate) async fn disconnect(
     Path(term): Path<String>,
     Body(body): Body<ConnectRequest>,
 ) -> Result<StatusCode, ApiError> {
-    lookup::find(lookup::all(&app), &term, "")?;
+    lookup::find(lookup::candidates(&app, &term), &term, "")?;
     Err(no_container(&body))
 }
 
