@@ -26,6 +26,7 @@ fn links_count_as_changes_of_routes_only_if_they_can_have_changed_any() {
         ("address add 192.0.2.1/24 dev other", true),
         ("route add 10.1.0.0/16 via 192.0.2.2 table 9", true),
         ("route add fd00:1::/64 dev other", true),
+        ("route add 10.2.0.2 dev own proto 147", false),
         ("link del own", false),
         ("route del fd00:1::/64 dev other", true),
         ("link set other down", true),

@@ -115,13 +115,23 @@ async fn wait_for_step(
     epoch: Epoch,
     identity: &NodeIdentity,
 ) -> Step {
+    let mut examined = None;
     loop {
         let current = assignments
             .latest()
             .filter(|assignment| assignment.epoch == epoch);
-        if let Some(step) = next_step(identity, current.as_deref()) {
+
+        // Parsing the certificates takes longer than handling a typical assignment.
+        let authorities = current.as_ref().map(|assignment| {
+            [&assignment.trust_root, &assignment.certificate_issuer].map(String::clone)
+        });
+        if authorities != examined
+            && let Some(step) = next_step(identity, current.as_deref())
+        {
             return step;
         }
+
+        examined = authorities;
         assignments.changed().await;
     }
 }

@@ -6,7 +6,7 @@ use std::{
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use nix::{errno::Errno, unistd::truncate};
@@ -15,12 +15,11 @@ use swarm_io::{DutyCycle, Publisher, is_new_failure};
 use swarm_state::{
     Assignment, AssignmentChanges, ListChanges, NodeId, Timestamp, worker::batch_interval,
 };
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use super::{
     cluster::ClusterWatch,
     incremental_file::{Incremental, IncrementalFile},
-    network::endpoint_io::until,
 };
 use crate::clock;
 
@@ -62,14 +61,16 @@ pub(super) async fn run(
     assignments.mark_changed();
     let mut saved: Option<Arc<Assignment>> = None;
     let mut pause = WRITES.min_pause;
-    let mut purge_at = None;
+    let mut purge_at: Option<Instant> = None;
     loop {
-        tokio::select! {
-            () = assignments.changed() => {}
-            () = until(purge_at) => {
-                file.forget_history();
-                purge_at = None;
+        match purge_at {
+            Some(due) => {
+                if timeout_at(due.into(), assignments.changed()).await.is_err() {
+                    file.forget_history();
+                    purge_at = None;
+                }
             }
+            None => assignments.changed().await,
         }
 
         // Wait out the pause, unless a change that concerns this node itself cuts it short.

@@ -31,6 +31,14 @@ impl State {
             return BTreeMap::new();
         };
 
+        // The leader asks ten times a second, and the loop below examines every network of every node.
+        let has_news = sent
+            .iter()
+            .any(|(node, sent)| *sent > self.ipam.acked_seq(&node_key(*node)).unwrap_or(0));
+        if !has_news {
+            return BTreeMap::new();
+        }
+
         let mut useful = BTreeMap::new();
         for node in self.ready_nodes() {
             let acked = self.ipam.acked_seq(&node_key(node)).unwrap_or(0);

@@ -92,6 +92,27 @@ impl Assignment {
         }
     }
 
+    /// Whether both are equal except for what changes most often: the services, the other nodes and
+    /// their attachments, and the releases that await an acknowledgement.
+    pub fn eq_ignore_other_nodes(&self, other: &Self) -> bool {
+        let is_own = |assignment: &Self, id| {
+            let grant = assignment.attachment(id);
+            grant.is_some_and(|grant| grant.node_id == self.node)
+        };
+        let has_own_changes = ListChanges::between(&other.attachments, &self.attachments)
+            .ids()
+            .any(|id| is_own(self, id) || is_own(other, id));
+
+        !has_own_changes
+            && self.has_same_settings(other)
+            && self.addresses == other.addresses
+            && self.tasks == other.tasks
+            && self.networks == other.networks
+            && self.secrets == other.secrets
+            && self.configs == other.configs
+            && (self.nodes == other.nodes || self.own_node() == other.own_node())
+    }
+
     /// Applies changes that were computed for this assignment.
     pub fn update(&mut self, changes: AssignmentChanges) {
         // The new settings come with empty lists, so carry ours over.

@@ -1,6 +1,6 @@
 //! Tracks what a worker has been sent, in order to compute incremental updates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::build::{
@@ -41,6 +41,7 @@ pub(crate) struct SentAssignment {
 /// does not contain.
 #[derive(Clone, Copy, Debug)]
 struct Versions {
+    nodes: u64,
     networks: u64,
     grants: GrantsVersion,
     secrets: u64,
@@ -105,7 +106,11 @@ impl SentAssignment {
 
         let mut changes = AssignmentChanges::default();
         let next_settings = self.next_settings(state, shared, with_releases)?;
-        self.replace_settings(state, next_settings, &mut changes)?;
+        let has_node_changed = state
+            .nodes
+            .changed_since(before.nodes)
+            .is_none_or(|mut changed| affected.is_none() || changed.any(|id| *id == node));
+        self.replace_settings(state, next_settings, has_node_changed, &mut changes)?;
 
         let current = &mut self.assignment;
         let own_tasks_changed = affected
@@ -201,10 +206,15 @@ impl SentAssignment {
         &mut self,
         state: &State,
         mut next: Assignment,
+        has_node_changed: bool,
         changes: &mut AssignmentChanges,
     ) -> Option<()> {
         let addresses = &state.node(next.node)?.attachments;
-        let changed_addresses = address_changes(&self.assignment.addresses, addresses);
+        let changed_addresses = if has_node_changed {
+            address_changes(&self.assignment.addresses, addresses)
+        } else {
+            BTreeMap::new()
+        };
         let has_new_addresses = !changed_addresses.is_empty();
 
         let mut previous = std::mem::replace(&mut self.assignment, next.clone());
@@ -316,6 +326,7 @@ impl SentAssignment {
 impl Versions {
     fn of(state: &State) -> Self {
         Self {
+            nodes: state.nodes.version(),
             networks: state.networks.version(),
             grants: state.grants_version(),
             secrets: state.secrets.version(),

@@ -10,7 +10,7 @@ use overlay_core::Vni;
 use overlay_ipam::Subnet;
 use serde::{Deserialize, Serialize};
 
-use super::{CowList, ListChanges};
+use super::CowList;
 use crate::object::{
     AttachmentGrant, Config, DataPlaneMode, EngineNetwork, Epoch, GossipKey, Keyring,
     NetworkAttachment, Secret, Task, VirtualIp,
@@ -194,28 +194,7 @@ impl Assignment {
         self.services.get(at).map(|service| &**service)
     }
 
-    /// Whether both are equal except for what changes most often: the services, the other nodes and
-    /// their attachments, and the releases that await an acknowledgement.
-    pub fn eq_ignore_other_nodes(&self, other: &Self) -> bool {
-        let is_own = |assignment: &Self, id| {
-            let grant = assignment.attachment(id);
-            grant.is_some_and(|grant| grant.node_id == self.node)
-        };
-        let has_own_changes = ListChanges::between(&other.attachments, &self.attachments)
-            .ids()
-            .any(|id| is_own(self, id) || is_own(other, id));
-
-        !has_own_changes
-            && self.has_same_settings(other)
-            && self.addresses == other.addresses
-            && self.tasks == other.tasks
-            && self.networks == other.networks
-            && self.secrets == other.secrets
-            && self.configs == other.configs
-            && (self.nodes == other.nodes || self.own_node() == other.own_node())
-    }
-
-    fn own_node(&self) -> Option<&AssignedNode> {
+    pub(super) fn own_node(&self) -> Option<&AssignedNode> {
         self.nodes.iter().find(|node| node.id == self.node)
     }
 

@@ -48,12 +48,21 @@ fn only_the_ignored_parts_of_equal_assignments_may_differ() {
 
 #[test]
 fn the_messages_of_a_job_do_not_grow_with_the_networks_of_its_node() {
-    let [alone, beside] = [0, 100].map(bytes_sent_for_a_job);
+    let [alone, beside] = [0, 100].map(|networks| bytes_sent_for_a_job(World::new(1), networks));
     assert!(beside < alone + alone / 10, "{alone} and {beside} bytes");
 }
 
-fn bytes_sent_for_a_job(other_networks: usize) -> usize {
-    let mut world = World::new(1);
+#[test]
+fn a_node_of_version_0_3_gets_all_its_addresses_with_each_change_of_them() {
+    let [alone, beside] = [0, 100].map(|networks| {
+        let mut world = World::new(1);
+        world.set_version_0_3();
+        bytes_sent_for_a_job(world, networks)
+    });
+    assert!(beside > alone + 100 * 25, "{alone} and {beside} bytes");
+}
+
+fn bytes_sent_for_a_job(mut world: World, other_networks: usize) -> usize {
     let node = world.nodes[0];
     let start_job = |world: &mut World, name: &str| {
         let network = world.create_network(json!({"Name": name, "Attachable": true}));
