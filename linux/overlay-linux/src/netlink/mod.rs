@@ -6,6 +6,7 @@
 mod attributes;
 mod message;
 mod socket;
+pub(crate) mod subscription;
 
 pub(crate) use attributes::{
     Attributes, attributes, find, find_str, find_u16, find_u32, find_u64, text,

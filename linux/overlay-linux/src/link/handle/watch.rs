@@ -10,8 +10,8 @@ use super::Netlink;
 use super::other_namespaces::OtherNamespace;
 use crate::link::encode;
 use crate::link::error::LinkError;
+use crate::netlink::subscription::OtherNamespaceChanges;
 use crate::netns::{NetNs, visit};
-use crate::notifications::OtherNamespaceChanges;
 
 /// An opaque token for the state of a namespace's links, addresses, routes and policy rules. See
 /// [`Netlink::version_of`].
