@@ -10,7 +10,7 @@ use crate::{
     connections::Departures,
     health::path_mtu,
     kernel::{
-        link_indexes,
+        links,
         port_history::PortHistory,
         tap::{Pins, Routers},
         underlay::KernelFeatures,
@@ -190,7 +190,7 @@ impl Passes {
         };
 
         // A node may stay paused for long, as a locked manager does.
-        if link_indexes::lacks_only_tunnels(&desired.topology) {
+        if links::lacks_only_tunnels(&desired.topology) {
             self.run(shared, Cause::Update);
         } else {
             self.reconciler.forward(&desired);

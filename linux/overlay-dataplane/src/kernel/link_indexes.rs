@@ -2,18 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nix::net::if_::{Interface, if_nameindex, if_nametoindex};
+use nix::net::if_::{if_nameindex, if_nametoindex};
 
 use crate::{
     LinkName,
-    kernel::{links, netlink::open_netlink},
     model::{
         link_names::{
-            CHECKSUM_LANE, ECHO_DEVICE, GSO_LANE, gateway_link_name, is_workload_link, name,
-            overlay_link_name, port_name, tunnel_name, tunnel_of,
+            CHECKSUM_LANE, ECHO_DEVICE, GSO_LANE, gateway_link_name, name, overlay_link_name,
+            port_name, tunnel_of,
         },
         shared_map::SharedMap,
-        topology::{LocalNamespace, OverlayNetwork, Topology},
+        topology::{DesiredState, OverlayNetwork, Topology},
         touched::Touched,
     },
 };
@@ -57,6 +56,33 @@ impl LinkIndexes {
 
     pub(crate) fn of(&self, link: &LinkName) -> Option<u32> {
         self.0.get(link).copied()
+    }
+
+    /// What has to be rebuilt on the way from an earlier state and its indexes to `state` and these. That is
+    /// everything if a link has come, gone or been replaced for another reason than the change of the state.
+    pub(crate) fn touched_since(
+        &self,
+        earlier: Option<&(DesiredState, Self)>,
+        state: &DesiredState,
+    ) -> Touched {
+        let Some((before, former)) = earlier else {
+            return Touched::everything_in(&state.topology);
+        };
+        let touched = Touched::between(Some(before), state);
+        if touched.is_everything {
+            return touched;
+        }
+
+        let [old, new] = [before, state].map(|of| link_names(&of.topology, &touched));
+        let changed = self.0.changed_keys(&former.0);
+        if changed
+            .into_iter()
+            .all(|link| old.contains(link) != new.contains(link))
+        {
+            touched
+        } else {
+            Touched::everything_between(Some(before), state)
+        }
     }
 
     /// Whether a link has been deleted and created again since `earlier`. Older kernels delete the
@@ -108,40 +134,4 @@ fn link_names(topology: &Topology, touched: &Touched) -> BTreeSet<LinkName> {
 
 fn look_up(link: &LinkName) -> Option<u32> {
     if_nametoindex(link.as_str()).ok()
-}
-
-/// Whether workloads are connected to a user-space network that cannot forward their frames without a pass,
-/// because it lacks its tunnel or is as version 0.3 left it. `false` if the host has links of other workloads too,
-/// because a pass would delete those.
-pub(crate) fn lacks_only_tunnels(topology: &Topology) -> bool {
-    let Ok(netlink) = open_netlink() else {
-        return false;
-    };
-    let indexes = LinkIndexes::read(topology);
-
-    let is_cut_off = |namespace: &LocalNamespace| {
-        let workloads = namespace.workloads.iter();
-        let mut interfaces = workloads.flat_map(|workload| topology.interfaces(workload));
-        interfaces.any(|link| {
-            let own = overlay_link_name(&namespace.netns, link.interface);
-            if !link.network.is_in_user_space() || indexes.of(&own).is_none() {
-                return false;
-            }
-
-            // Version 0.3 gave the workloads' links other settings, and had no rules to switch their frames.
-            if link.network.has_tunnel {
-                indexes.of(&tunnel_name(link.network.vni)).is_none()
-            } else {
-                !links::are_in_place(&netlink, topology, namespace)
-            }
-        })
-    };
-    let is_described = |link: &Interface| {
-        let name = link.name().to_string_lossy();
-        !is_workload_link(&name) || indexes.0.get(name.as_ref()).is_some()
-    };
-
-    let mut namespaces = topology.namespaces.values();
-    namespaces.any(|namespace| is_cut_off(namespace))
-        && if_nameindex().is_ok_and(|links| links.iter().all(is_described))
 }

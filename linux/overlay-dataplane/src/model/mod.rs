@@ -11,6 +11,7 @@ pub(crate) mod link_names;
 pub(crate) mod open_files;
 pub(crate) mod peer;
 pub(crate) mod report;
+mod settings;
 pub(crate) mod shared_map;
 pub(crate) mod tables;
 pub(crate) mod topology;

@@ -13,11 +13,9 @@ use overlay_linux::link::IpVersion;
 use crate::{
     AccessPolicy, AllowList, Host, HostAccess, HostId, Keyring, LinkName, MacAddr, NetNs,
     NetworkId, Peer, PortKey, ProbeFlows, PublishOn, PublishedPort, Vni, WorkloadId,
-    WorkloadSettings,
     model::{
         gateway::{GatewayBridge, GatewayIpv6},
         ip_fields::IpFields,
-        link_names::{gateway_link_name, overlay_link_name},
         shared_map::SharedMap,
         tables::{Members, Tables, VirtualIps},
         underlay::Underlay,
@@ -498,40 +496,6 @@ impl Topology {
             return on_bridge.addr();
         }
         first_of(namespace.interfaces(), version).unwrap_or(on_bridge.addr())
-    }
-
-    /// A workload's settings, or `None` if it does not exist.
-    pub(crate) fn settings(&self, id: &WorkloadId) -> Option<WorkloadSettings> {
-        let workload = self.workloads.get(id)?;
-        let namespace = self.namespaces.get(&workload.netns.inode())?;
-        let first = self.interfaces(workload).next();
-
-        let mut settings = WorkloadSettings {
-            mtu: first.map_or(self.underlay.mtu, |link| self.mtu_of(link.network)),
-            gateways: Vec::new(),
-            dns_server: workload.dns_addr.into(),
-            gateway_addresses: Vec::new(),
-            host_link: first.map(|link| overlay_link_name(&workload.netns, link.interface)),
-            host_gateway_link: None,
-        };
-        if namespace.is_on_gateway_bridge() {
-            settings.host_gateway_link = Some(gateway_link_name(&workload.netns));
-            for ip in namespace.ip_versions() {
-                let addresses = [namespace.bridge_addr, workload.bridge_addr]
-                    .map(|addr| self.gateway.interface(addr, ip.version).addr());
-                settings.gateway_addresses.extend(addresses);
-                settings.gateway_addresses.dedup();
-
-                if !workload.is_internal && namespace.has_default_route(ip.version) {
-                    settings.gateways.push(self.gateway.own(ip.version).addr());
-                }
-            }
-        }
-
-        match &workload.tap {
-            Some(tap) => first.map(|link| tap.settings(link.interface, settings)),
-            None => Some(settings),
-        }
     }
 
     /// The overlay interfaces of a workload.

@@ -144,15 +144,9 @@ impl Running {
     fn sync_networks(&mut self, state: &DesiredState, indexes: &LinkIndexes, report: &mut Report) {
         let earlier = self.applied.replace((state.clone(), indexes.clone()));
         let before = earlier.as_ref().map(|(before, _)| before);
-        let is_intact = self.plane.failed_networks().next().is_none()
-            && earlier
-                .as_ref()
-                .is_some_and(|(_, former)| !indexes.has_replaced_links(former));
-
-        let mut touched = if is_intact {
-            Touched::between(before, state)
-        } else {
-            Touched::everything_between(before, state)
+        let mut touched = match self.plane.failed_networks().next() {
+            Some(_) => Touched::everything_between(before, state),
+            None => indexes.touched_since(earlier.as_ref(), state),
         };
         touched.networks.append(&mut self.failed);
 
@@ -173,7 +167,6 @@ impl Running {
 
             // If the link is missing, the report already says why.
             let Some(port) = indexes.of(&port_name(&device)) else {
-                self.failed.insert(id);
                 continue;
             };
             match self.set_network(state, &id, network, port) {

@@ -84,7 +84,7 @@ fn the_host_reaches_a_workload_at_its_addresses_unless_it_routes_them_elsewhere(
 #[test(namespaces, programs("ip"))]
 fn a_second_router_takes_over_the_route_of_the_first() {
     let cluster = Cluster::new(1);
-    cluster.add_network(1, |_| {});
+    cluster.add_dual_stack_network(1, Kind::Kernel);
     serve(&cluster.add_workload(0, 13, &[1], None), "web");
 
     for number in [11, 12] {

@@ -47,8 +47,6 @@ pub(super) struct Layout {
     namespaces: BTreeMap<u64, Fragment>,
     /// The namespaces that serve ports of the routing mesh.
     mesh_servers: BTreeSet<u64>,
-    /// The namespaces that lack a link.
-    incomplete: BTreeSet<u64>,
 }
 
 /// The keys whose entries an update of the [`Layout`] has changed.
@@ -65,7 +63,6 @@ struct Fragment {
     sources: Vec<(Key, Source)>,
     destinations: Vec<(Key, Destination)>,
     networks: Vec<(NetworkId, Tunnel)>,
-    lacks_link: bool,
 }
 
 struct Builder<'a> {
@@ -76,12 +73,7 @@ struct Builder<'a> {
 }
 
 impl Layout {
-    /// Whether one of the host's own links was missing, on which all fragments depend.
-    pub(super) const fn lacks_host_link(&self) -> bool {
-        self.host.lacks_link
-    }
-
-    /// Rebuilds the touched fragments, and those that lacked a link.
+    /// Rebuilds the touched fragments.
     pub(super) fn update(
         &mut self,
         topology: &Topology,
@@ -101,7 +93,7 @@ impl Layout {
 
         let mut removed = Fragment::default();
         let mut added = Fragment::default();
-        for &inode in mem::take(&mut self.incomplete).union(&touched.namespaces) {
+        for &inode in &touched.namespaces {
             removed.append(self.namespaces.remove(&inode).unwrap_or_default());
             self.mesh_servers.remove(&inode);
 
@@ -109,9 +101,6 @@ impl Layout {
                 && self.checksum_lane.is_some()
             {
                 let fragment = builder().build(namespace);
-                if fragment.lacks_link {
-                    self.incomplete.insert(inode);
-                }
                 if namespace.mesh_endpoints().next().is_some() {
                     self.mesh_servers.insert(inode);
                 }
@@ -288,10 +277,7 @@ impl Builder<'_> {
     /// Returns the link's index if it may have entries. An excluded link is still listed, so that it is
     /// inspected again.
     fn attach(&mut self, device: &LinkName, program: Option<Program>) -> Option<u32> {
-        let Some(link) = self.indexes.of(device) else {
-            self.fragment.lacks_link = true;
-            return None;
-        };
+        let link = self.indexes.of(device)?;
         self.fragment.attachments.push(((link, program), ()));
         (!self.excluded_links.contains(&link)).then_some(link)
     }

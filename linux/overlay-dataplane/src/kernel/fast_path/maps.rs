@@ -80,18 +80,16 @@ impl Maps {
         desired: &DesiredState,
         indexes: &LinkIndexes,
     ) -> io::Result<bool> {
-        let former = self.desired.replace(desired.clone());
         let former_indexes = mem::replace(&mut self.indexes, indexes.clone());
-        let touched =
-            if indexes.has_replaced_links(&former_indexes) || self.layout.lacks_host_link() {
-                Touched::everything_between(former.as_ref(), desired)
-            } else {
-                Touched::between(former.as_ref(), desired)
-            };
+        let former = self
+            .desired
+            .replace(desired.clone())
+            .zip(Some(former_indexes));
+        let touched = indexes.touched_since(former.as_ref(), desired);
 
         // A namespace that was just connected has new links, on which nobody can have put anything yet.
         let has_used_links = touched.namespaces.iter().any(|inode| {
-            let mut states = former.iter().chain([desired]);
+            let mut states = former.iter().map(|(state, _)| state).chain([desired]);
             states.all(|state| state.topology.namespaces.contains_key(inode))
         });
         Ok(self.apply(programs, desired, touched)? || has_used_links)

@@ -9,6 +9,7 @@ mod gateway;
 mod ingress;
 mod offloads;
 mod overlays;
+mod paused;
 mod route_claims;
 mod sync;
 mod user_space;
@@ -17,6 +18,7 @@ mod workloads;
 use overlay_core::mtu;
 use overlay_linux::link::{Desired, Route};
 
+pub(crate) use self::paused::lacks_only_tunnels;
 pub(crate) use self::route_claims::RouteClaims;
 pub(crate) use self::sync::{HostLinks, LinkSync, are_in_place};
 use crate::{

@@ -1,15 +1,16 @@
 use std::sync::Arc;
 
-use overlay_linux::link::{Link, LinkKind};
+use overlay_linux::link::{Link, LinkKind, Netlink, Ownership};
 
 use super::*;
 use crate::AccessPolicy;
 use crate::{
     NetNs, Vni,
+    kernel::link_indexes::LinkIndexes,
     model::{
         gateway::GatewayBridge,
         link_names::{GATEWAY_BRIDGE, overlay_link_name},
-        topology::{DataPlaneKind, LocalInterface, LocalWorkload, OverlayNetwork},
+        topology::{DataPlaneKind, DesiredState, LocalInterface, LocalWorkload, OverlayNetwork},
         underlay::{HostIpv6, Underlay},
     },
 };
@@ -91,6 +92,34 @@ fn a_network_without_a_tunnel_has_only_the_links_of_its_workloads() {
 
     assert!(!desired(&topology).links.contains_key("ov001001"));
     assert!(matches!(workload_link(&topology).kind, LinkKind::Veth(_)));
+}
+
+#[test(namespaces)]
+fn a_link_that_vanishes_between_two_passes_touches_everything() {
+    crate::driver::check::create_netns()
+        .unwrap()
+        .enter()
+        .unwrap();
+    let state = DesiredState {
+        topology: Arc::new(example(DataPlaneKind::Kernel)),
+        tables: Default::default(),
+    };
+    let mut tunnel = Desired::default();
+    tunnel
+        .links
+        .insert("ov001001".parse().unwrap(), Link::bridge());
+    let outcome = Netlink::open()
+        .unwrap()
+        .reconcile(&Ownership::new("test"), &tunnel);
+    assert!(outcome.unwrap().is_ok());
+
+    let versions = [LinkIndexes::read(&state.topology), LinkIndexes::default()];
+    for former in &versions {
+        for present in &versions {
+            let touched = present.touched_since(Some(&(state.clone(), former.clone())), &state);
+            assert_eq!(touched.is_everything, former != present);
+        }
+    }
 }
 
 fn desired(topology: &Topology) -> Desired {
