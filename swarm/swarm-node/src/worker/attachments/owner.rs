@@ -27,7 +27,7 @@ pub(super) type Answer = Result<Option<Arc<Attached>>, RequestError>;
 
 /// The kernel takes a millisecond or two to delete the links of a workload, and creates no others meanwhile. So when
 /// many workloads leave together, a new one waits for only this many of them.
-const MAX_TEARDOWNS: usize = 3;
+const MAX_TEARDOWNS: usize = 2;
 
 /// The attachments of this node.
 pub(crate) struct Attachments {
