@@ -133,7 +133,8 @@ impl Lab {
         // the rest. Of the networks, 1 has a sender and 5 is the target of tunnel packets.
         let senders = [11, 14, 41].map(|number| format!("{:08x}", self.workloads[&number].inode()));
         let is_tested = |chain: &str| match chain.strip_prefix("netdev swarm-switch ") {
-            None => chain.contains("swarm-boundary"),
+            // No sender has IPv6 only for its ports. `inside_workloads` tests that chain.
+            None => chain.contains("swarm-boundary") && !chain.ends_with("ipv6-servers"),
             Some(name) => {
                 let shared = [
                     "routed-4097",
