@@ -3,7 +3,7 @@
 //!
 //! | cause | the pass reads |
 //! |---|---|
-//! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass, and is skipped if there are none |
+//! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass, if there are any |
 //! | the kernel announces a change by another program | the links, and the rules if they have changed |
 //! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; if no other program has changed anything, only new namespaces or [nothing](crate::driver::check_schedule) |
 

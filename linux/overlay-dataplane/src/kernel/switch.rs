@@ -29,7 +29,7 @@ use crate::{
 /// The type used for a VNI in set keys, because `nft list` cannot display a three-byte component.
 pub(crate) const VNI_TYPE: Type = Type::Mark;
 
-/// The table that the switch shares with the [source guards](crate::kernel::boundary::SourceGuards).
+/// The table that the switch shares with the [source guards](crate::kernel::boundary::add_guards).
 pub(crate) fn table() -> TableKey {
     TableKey::netdev("swarm-switch")
 }
