@@ -32,6 +32,7 @@ mod slot;
 mod sockets;
 mod status;
 mod steps;
+mod teardowns;
 mod sweep;
 
 use std::sync::Arc;

@@ -16,6 +16,7 @@ use tracing::Span;
 use super::{
     entry::{Attached, Settings, Supervisor},
     records::Records,
+    teardowns::Teardowns,
 };
 use crate::{
     clock,
@@ -25,10 +26,6 @@ use crate::{
 /// The attachment that a call has left, if any.
 pub(super) type Answer = Result<Option<Arc<Attached>>, RequestError>;
 
-/// The kernel takes a millisecond or two to delete the links of a workload, and creates no others meanwhile. So when
-/// many workloads leave together, a new one waits for only this many of them.
-const MAX_TEARDOWNS: usize = 2;
-
 /// The attachments of this node.
 pub(crate) struct Attachments {
     pub(super) cluster: ClusterWatch,
@@ -37,8 +34,7 @@ pub(crate) struct Attachments {
     pub(super) records: Records,
     /// Held while the routers of exposed networks are changed.
     pub(super) routers: tokio::sync::Mutex<()>,
-    /// Limits how many attachments one pass of the data plane disconnects.
-    pub(super) teardowns: tokio::sync::Semaphore,
+    pub(super) teardowns: Teardowns,
     /// Wakes the driver after an input.
     pub(super) input: Notify,
     /// Changes whenever an attachment has come, gone or changed.
@@ -69,7 +65,7 @@ impl Attachments {
             network,
             leader,
             routers: tokio::sync::Mutex::default(),
-            teardowns: tokio::sync::Semaphore::new(MAX_TEARDOWNS),
+            teardowns: Teardowns::new(),
             input: Notify::new(),
             changes: Publisher::default(),
             inner: Lock::new(Inner {

@@ -60,7 +60,7 @@ async fn disconnect(attachments: &Attachments, attached: Arc<Attached>) {
 
     // Only `detach` takes turns. Any other removal may be what an `attach` is waiting for.
     let _turn = if is_detaching && !is_paused {
-        attachments.teardowns.acquire().await.ok()
+        attachments.teardowns.turn().await
     } else {
         None
     };
