@@ -190,6 +190,10 @@ fn a_new_session_begins_before_the_counters_of_removed_networks_are_freed() {
                 state
                     .set_network(format!("n{number}"), numbered_network(number))
                     .unwrap();
+                let remote = Interface::new(format!("n{number}"), addr(number, 2));
+                state
+                    .set_endpoint("far", Endpoint::new("1", remote))
+                    .unwrap();
             }
         });
         assert_eq!(cluster.sync(0).check(), Ok(()));
