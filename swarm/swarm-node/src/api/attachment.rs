@@ -8,7 +8,7 @@ use super::{Error, ErrorKind, Node};
 use crate::{
     clock,
     errors::{invalid_argument, unavailable},
-    node::RawNode,
+    node::{RawNode, Subject},
     worker::attachments::{self, AttachOptions, AttachmentStatus, Attachments, Records, exposed},
 };
 
@@ -27,19 +27,21 @@ pub struct Attachment {
 /// The workloads of this host.
 impl Node {
     /// Connects a network namespace or a virtual machine to a network. When this returns, the workload
-    /// has its interface, DNS, the network's VIPs and its host ports, and its program can start.
+    /// has its interface, DNS, the network's VIPs and its host ports, and its program can start: its first packet
+    /// and its first lookup reach every workload of the network that was attached before, on any live host.
     /// Attachments survive a restart of the node.
     ///
-    /// - **Repeating:** returns the same attachment. If the device or the options differ, the call replaces
-    ///   the owner's attachment in this network, keeping its addresses unless you request new ones.
+    /// - **Repeating:** returns the same attachment. Another [policy](field@AttachOptions::access) takes effect in
+    ///   place. If the device or other options differ, the call replaces the owner's attachment in this network,
+    ///   keeping its addresses unless you request new ones.
     /// - **Cancelling:** runs to completion. A later [`detach`](Self::detach) undoes it.
     /// - **Needs:** a leader, unless the node has a suitable address in reserve. It keeps the addresses of
     ///   detached workloads for a day, plus up to four spares in each network it uses. A workload on a spare
     ///   address appears in DNS and joins its service once a leader is available.
     ///
     /// # Errors
-    /// A failed call changes nothing, with one exception: if a replacement fails because the kernel rejects
-    /// it or another process holds its host port, the previous attachment is lost as well.
+    /// After a failed call, the owner has the attachment that it had before. Its interface is a new one if a
+    /// replacement has failed at the last step, because the kernel rejects it or another process holds its host port.
     ///
     /// | kind | cause |
     /// |---|---|
@@ -48,7 +50,9 @@ impl Node {
     /// | `FailedPrecondition` | the service is not in this network |
     /// | `AlreadyExists` | the address, MAC address, name, interface name or host port is taken |
     /// | `InvalidArgument` | the host's own namespace; a malformed option; a [policy](field@AttachOptions::access) that cannot be enforced |
-    /// | `ResourceExhausted` | the subnet is full, or the process is out of file descriptors |
+    /// | `ResourceExhausted` | the host or the address pool is full, a subnet that you have chosen is, or the process is out of file descriptors |
+    /// | `Unavailable` | there was no leader and no address in reserve for 10 s, or the disk or the kernel has hung for a minute |
+    /// | `Host` | the data directory cannot be written, the kernel refuses, or another program has the gossip port |
     pub async fn attach(&self, options: AttachOptions) -> Result<Attachment, Error> {
         let owner = options.owner_or_name().to_owned();
         if options.is_for_host() {
@@ -71,7 +75,8 @@ impl Node {
     /// - **Needs:** nothing. Without a leader, the managers learn of it later.
     ///
     /// # Errors
-    /// `Closed` if the node has been shut down.
+    /// `Host` if the data directory cannot be written, and then the workload stays attached; `Closed` if the node
+    /// has been shut down.
     pub async fn detach(&self, owner: &str, network: &str) -> Result<(), Error> {
         detach(&self.raw, owner, network).await
     }
@@ -172,7 +177,7 @@ impl RawNode {
     /// Undoes [`attach_gateway`](Self::attach_gateway), if it was called for this owner.
     ///
     /// # Errors
-    /// `Closed` if the node has been shut down.
+    /// As for [`Node::detach`].
     pub async fn detach_gateway(&self, owner: &str) -> Result<(), Error> {
         detach(self, owner, "").await
     }
@@ -275,7 +280,7 @@ impl Attachment {
     /// The same as [`Node::detach`](crate::Node::detach) with this owner and network.
     ///
     /// # Errors
-    /// `Closed` if the node has been shut down.
+    /// As for that call.
     pub async fn detach(&self) -> Result<(), Error> {
         detach(&self.node, &self.owner, &self.network).await
     }
@@ -300,7 +305,7 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, RequestError>> + Send + 'static,
 {
-    let changed = node.in_turn_of(owner, |node| async move {
+    let changed = node.in_turn(Subject::Owner(owner.to_owned()), |node| async move {
         node.require_kernel()?;
         node.on_worker(move |worker| change(worker.attachments()))
             .await?
@@ -309,7 +314,7 @@ where
 }
 
 async fn detach(node: &RawNode, owner: &str, network: &str) -> Result<(), Error> {
-    let detached = node.in_turn_of(owner, |node| {
+    let detached = node.in_turn(Subject::Owner(owner.to_owned()), |node| {
         detach_now(node, owner.to_owned(), network.to_owned())
     });
     node.call("detach", detached)
@@ -329,9 +334,9 @@ async fn detach_now(node: RawNode, owner: String, network: String) -> Result<(),
             let (table, owner, network) = (worker.attachments(), owner.clone(), network.clone());
             async move {
                 if is_for_host {
-                    exposed::unexpose(table, network).await;
+                    exposed::unexpose(table, network).await
                 } else {
-                    attachments::detach(table, owner, network).await;
+                    attachments::detach(table, owner, network).await
                 }
             }
         },
@@ -339,7 +344,7 @@ async fn detach_now(node: RawNode, owner: String, network: String) -> Result<(),
             let (owner, network) = (owner.clone(), network.clone());
             Records::new(data_dir)
                 .abandon(move |status| status.is_of(&owner, &network))
-                .await;
+                .await
         },
     )
     .await

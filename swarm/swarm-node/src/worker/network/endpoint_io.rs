@@ -25,7 +25,7 @@ use super::{
     LocalWorkload, NodeNetwork, confirmations::PhaseChange, endpoints::publish_held_back,
     host_checks::wait_until_silent, publish_endpoints,
 };
-use crate::{gossip::members, worker::cluster::ClusterWatch};
+use crate::{errors::cause, gossip::members, worker::cluster::ClusterWatch};
 
 /// The I/O of one workload.
 #[derive(Clone)]
@@ -272,7 +272,7 @@ fn running_daemons_in(agent: &Agent, networks: &[NetworkId]) -> BTreeSet<NodeId>
 }
 
 /// The nodes that have a workload in a network. All nodes are in the ingress network.
-pub(in crate::worker) fn hosts_in(assignment: &Assignment, network: NetworkId) -> BTreeSet<NodeId> {
+fn hosts_in(assignment: &Assignment, network: NetworkId) -> BTreeSet<NodeId> {
     if assignment
         .networks
         .iter()
@@ -313,12 +313,12 @@ pub(in crate::worker) async fn connect(
     // next pass.
     let report = network.data_plane.sync().await;
     if let Some(failure) = report.workload_failure(id.as_str()) {
-        let text = format!("network sandbox join failed: {}", failure.reason);
         let kind = match failure.open_file_limit {
             Some(_) => RequestErrorKind::ResourceExhausted,
             None => RequestErrorKind::Host,
         };
-        return Err(RequestError::new(kind, text).with_source(failure.clone()));
+        let reason = cause(&failure.reason, failure.io_error_kind);
+        return Err(join_failed(kind).with_source(reason));
     }
 
     for host_port in host_ports {
@@ -335,17 +335,31 @@ pub(in crate::worker) async fn connect(
 
 /// The error for a workload that the data plane does not accept.
 pub(in crate::worker) fn rejection(error: UpdateError) -> RequestError {
-    let mut text = format!("network sandbox join failed: {error}");
-    if matches!(error, UpdateError::PolicyBypassed { .. }) {
-        text += "; use only overlay networks for this workload";
-    }
-
-    let kind = if matches!(error, UpdateError::OpenFileLimit(_)) {
+    let kind = if matches!(
+        error,
+        UpdateError::OpenFileLimit(_)
+            | UpdateError::HostFull { .. }
+            | UpdateError::GatewayExhausted { .. }
+    ) {
         RequestErrorKind::ResourceExhausted
     } else {
         RequestErrorKind::InvalidArgument
     };
-    RequestError::new(kind, text).with_source(error)
+    let io_kind = if let UpdateError::Namespace { error } = &error {
+        Some(error.kind())
+    } else {
+        None
+    };
+
+    let rejection = join_failed(kind).with_source(cause(&error, io_kind));
+    if matches!(error, UpdateError::PolicyBypassed { .. }) {
+        return rejection.with_advice("use only overlay networks for this workload");
+    }
+    rejection
+}
+
+fn join_failed(kind: RequestErrorKind) -> RequestError {
+    RequestError::new(kind, "cannot connect the workload").for_docker("network sandbox join failed")
 }
 
 /// Awaits the future in `slot` and clears it, or waits forever if it is empty. Cancel-safe, for use in `select!`.
