@@ -5,27 +5,28 @@
 
 use std::time::Duration;
 
+use swarm_io::{Publisher, Subscriber};
 use tokio::{
-    sync::{Semaphore, SemaphorePermit, watch},
+    sync::{Semaphore, SemaphorePermit},
     time::{Instant, timeout_at},
 };
 
 pub(super) struct Teardowns {
     turns: Semaphore,
-    /// Has a receiver for each attach in progress.
-    attaches: watch::Sender<()>,
+    /// Has a subscriber for each attach in progress.
+    attaches: Publisher<()>,
 }
 
 impl Teardowns {
     pub(super) fn new() -> Self {
         Self {
             turns: Semaphore::new(MAX_AT_ONCE),
-            attaches: watch::Sender::new(()),
+            attaches: Publisher::default(),
         }
     }
 
     /// Holds back the queued teardowns until the result is dropped.
-    pub(super) fn give_way(&self) -> watch::Receiver<()> {
+    pub(super) fn give_way(&self) -> Subscriber<()> {
         self.attaches.subscribe()
     }
 
@@ -38,7 +39,7 @@ impl Teardowns {
         // The time in the queue counts too, so a steady stream of attaches cannot make the queue grow.
         let deadline = Instant::now() + MAX_DELAY;
         let turn = self.turns.acquire().await.ok();
-        let _ = timeout_at(deadline, self.attaches.closed()).await; // either way it is our turn
+        let _ = timeout_at(deadline, self.attaches.unsubscribed()).await; // either way it is our turn
         turn
     }
 }
