@@ -96,8 +96,10 @@ impl AttachmentCheck {
                 return Err(Violation::CallUnanswered { node, owner });
             }
 
-            let found = worker.attached().find(|one| one.request.owner == *owner);
-            history.check(node, owner, found.map(|one| one.settings))?;
+            let found = worker
+                .attached()
+                .find(|attached| attached.request.owner == *owner);
+            history.check(node, owner, found.map(|attached| attached.settings))?;
         }
         Ok(())
     }

@@ -283,13 +283,13 @@ fn attachments(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
     {
         let attached: BTreeMap<_, _> = worker
             .attached()
-            .map(|one| (one.id(), one.settings))
+            .map(|attached| (attached.id(), attached.settings))
             .collect();
 
         // An interrupted call may have left a sandbox that the kernel rejects.
         let connectable = attached
             .iter()
-            .filter(|(_, it)| it.flaw != Some(Flaw::Unconnectable));
+            .filter(|(_, sandbox)| sandbox.flaw != Some(Flaw::Unconnectable));
         let interfaces = worker.attachment_host().interfaces.iter();
         let interfaces = interfaces.map(|(id, interface)| (id, &interface.sandbox));
         let grants = state
@@ -298,7 +298,11 @@ fn attachments(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
             .filter(|grant| grant.node_id == node.node_id());
         let reports = attached.iter().map(|(id, sandbox)| (*id, sandbox.report()));
 
-        if !interfaces.eq(connectable) || !grants.map(|it| (it.id, it.report.clone())).eq(reports) {
+        if !interfaces.eq(connectable)
+            || !grants
+                .map(|grant| (grant.id, grant.report.clone()))
+                .eq(reports)
+        {
             return Err(Unsettled::Attachments { node });
         }
     }

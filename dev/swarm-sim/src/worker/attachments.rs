@@ -70,7 +70,9 @@ impl Attachments {
     pub(super) fn new(now: Instant, host: &AttachmentHost) -> Self {
         let records = host.records.values().cloned().collect();
         let supervisor = AttachmentSupervisor::new(now, Grants::new(host.void.clone()), records);
-        let adopted = supervisor.attached().map(|one| (one.id(), Arc::clone(one)));
+        let adopted = supervisor
+            .attached()
+            .map(|attached| (attached.id(), Arc::clone(attached)));
         Self {
             described: adopted.collect(),
             supervisor,

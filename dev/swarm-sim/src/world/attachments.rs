@@ -71,7 +71,7 @@ impl World {
         call: CallId,
         answer: Result<(), RequestError>,
     ) {
-        let Some(worker) = self.nodes.get(node.index()).and_then(|it| it.worker()) else {
+        let Some(worker) = self.nodes.get(node.index()).and_then(|host| host.worker()) else {
             return;
         };
 

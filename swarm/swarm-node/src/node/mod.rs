@@ -36,7 +36,7 @@ mod leave;
 mod life;
 mod lifecycle;
 mod membership;
-pub(crate) mod order;
+mod order;
 mod other_epochs;
 #[cfg(feature = "unstable")]
 mod own_tasks;

@@ -129,37 +129,18 @@ impl Grants {
         self.spare_users.insert(id, name.to_owned());
     }
 
-    /// The changes that bring the assignment in line with all of the node's workloads. Call it only while
-    /// there is a leader to send them to, because it declares grants void.
-    pub fn plan(
+    /// The changes that bring the assignment in line with some of the node's workloads and `idle` grants. An owner's
+    /// workloads and idle grants must come together. Call it only while there is a leader to send the changes to,
+    /// because it declares grants void.
+    pub fn plan<'a>(
         &mut self,
         now: Instant,
         assignment: &Assignment,
         workloads: &[&AttachRequest],
-        is_in_use: impl Fn(TaskId) -> bool,
+        idle: impl Iterator<Item = &'a AttachmentGrant>,
     ) -> Vec<GrantChange> {
-        let mut changes = self.plan_for(now, assignment, workloads, |grant| !is_in_use(grant.id));
-        changes.extend(self.plan_spares(assignment, &is_in_use));
-
-        let grant = |id: &TaskId| assignment.attachment(*id);
-        self.void.forget_oldest(assignment);
-        self.spare_users
-            .retain(|id, _| grant(id).is_some_and(|grant| is_spare(grant)));
-        self.idle_since
-            .retain(|(id, version), _| grant(id).is_some_and(|it| it.meta.version == *version));
-        changes
-    }
-
-    /// Like [`plan`](Self::plan), but only for some workloads and some idle grants, which must include those of
-    /// their owners. It leaves the spares as they are.
-    pub fn plan_for(
-        &mut self,
-        now: Instant,
-        assignment: &Assignment,
-        workloads: &[&AttachRequest],
-        is_idle: impl Fn(&AttachmentGrant) -> bool,
-    ) -> Vec<GrantChange> {
-        let mut changes = self.plan_idle(now, assignment, workloads, is_idle);
+        let idle = idle.filter(|grant| !is_spare(grant)).collect();
+        let mut changes = self.plan_idle(now, assignment, workloads, idle);
         let replaced: BTreeSet<TaskId> = workloads
             .iter()
             .filter_map(|workload| workload.replaces)
@@ -194,16 +175,8 @@ impl Grants {
         now: Instant,
         assignment: &Assignment,
         workloads: &[&AttachRequest],
-        is_idle: impl Fn(&AttachmentGrant) -> bool,
+        mut idle: Vec<&AttachmentGrant>,
     ) -> Vec<GrantChange> {
-        let own = assignment.own_attachments().map(|attachment| &**attachment);
-        let mut idle: Vec<_> = own
-            .filter(|grant| !is_spare(grant) && is_idle(grant))
-            .collect();
-        if idle.is_empty() {
-            return Vec::new();
-        }
-
         // Sort by what is most worth keeping: recently stopped workloads first.
         idle.sort_by_key(|grant| (!grant.is_active(), Reverse(grant.meta.version)));
 
@@ -247,12 +220,13 @@ impl Grants {
     }
 
     /// Keeps the spares complete in each network in which the node has a workload, running or dormant, and
-    /// releases the others.
-    fn plan_spares(
+    /// releases the others. This looks at all grants, so it also forgets what concerns none of them.
+    pub fn plan_spares(
         &mut self,
         assignment: &Assignment,
         is_in_use: impl Fn(TaskId) -> bool,
     ) -> Vec<GrantChange> {
+        self.forget_former(assignment);
         let (spares, others): (Vec<_>, Vec<_>) = assignment
             .own_attachments()
             .partition(|grant| is_spare(grant) && !is_in_use(grant.id));
@@ -261,7 +235,7 @@ impl Grants {
         let is_void = |grant: &AttachmentGrant| void.get(&grant.id) >= Some(&grant.meta.version);
         let mut missing: BTreeMap<NetworkId, usize> = others
             .iter()
-            .filter(|grant| !self.is_leaving && (is_in_use(grant.id) || !is_void(grant)))
+            .filter(|grant| !self.is_leaving && (!is_void(grant) || is_in_use(grant.id)))
             .map(|grant| (grant.interface.network_id, Reservation::SPARES_PER_NETWORK))
             .collect();
 
@@ -277,6 +251,15 @@ impl Grants {
         let missing = missing.into_iter();
         changes.extend(missing.map(|(network, count)| GrantChange::Spares(network, count)));
         changes
+    }
+
+    fn forget_former(&mut self, assignment: &Assignment) {
+        let grant = |id: &TaskId| assignment.attachment(*id);
+        self.void.forget_oldest(assignment);
+        self.spare_users
+            .retain(|id, _| grant(id).is_some_and(|held| is_spare(held)));
+        self.idle_since
+            .retain(|(id, version), _| grant(id).is_some_and(|held| held.meta.version == *version));
     }
 
     fn release(&mut self, id: TaskId) -> GrantChange {

@@ -139,7 +139,7 @@ fn reservations_end_with_their_node_their_network_or_their_time() {
             for hours in [0, 23, 25] {
                 assert_eq!(world.state.reservations().len(), 5);
                 let now = Instant::now() + Duration::from_secs(hours * 3600);
-                for change in grants.plan(now, &known(world, 1), &[], |_| false) {
+                for change in plan(&mut grants, now, &known(world, 1), &[]) {
                     send(world, 1, change);
                 }
             }
@@ -246,11 +246,29 @@ fn known(world: &World, node: usize) -> Assignment {
 
 /// Carries out what a node with these workloads asks for.
 fn sync(world: &mut World, node: usize, workloads: &[AttachRequest]) {
-    let is_in_use = |id| workloads.iter().any(|workload| workload.id == id);
-    let (known, workloads) = (known(world, node), Vec::from_iter(workloads));
-    for change in Grants::default().plan(Instant::now(), &known, &workloads, is_in_use) {
+    let known = known(world, node);
+    for change in plan(&mut Grants::default(), Instant::now(), &known, workloads) {
         send(world, node, change);
     }
+}
+
+fn plan(
+    grants: &mut Grants,
+    now: Instant,
+    known: &Assignment,
+    workloads: &[AttachRequest],
+) -> Vec<GrantChange> {
+    let is_in_use = |id| workloads.iter().any(|workload| workload.id == id);
+    let idle = known.own_attachments().filter(|grant| !is_in_use(grant.id));
+
+    let mut changes = grants.plan(
+        now,
+        known,
+        &Vec::from_iter(workloads),
+        idle.map(|grant| &**grant),
+    );
+    changes.extend(grants.plan_spares(known, is_in_use));
+    changes
 }
 
 fn send(world: &mut World, node: usize, change: GrantChange) {

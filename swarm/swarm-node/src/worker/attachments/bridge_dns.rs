@@ -41,9 +41,19 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         let mut candidates = attachments.select(may_join_bridges);
         first_seen = candidates
             .iter()
-            .map(|one| (one.id(), first_seen.get(&one.id()).copied().unwrap_or(now)))
+            .map(|attached| {
+                (
+                    attached.id(),
+                    first_seen.get(&attached.id()).copied().unwrap_or(now),
+                )
+            })
             .collect();
-        candidates.retain(|one| first_seen.get(&one.id()).copied().is_some_and(is_recent));
+        candidates.retain(|attached| {
+            first_seen
+                .get(&attached.id())
+                .copied()
+                .is_some_and(is_recent)
+        });
         let is_starting = !candidates.is_empty();
 
         if !attachments.has_any() {
@@ -108,7 +118,10 @@ fn may_join_bridges(attached: &Attached) -> bool {
 /// `podman network connect` creates a link on the host, and the addresses follow a little later. Without working
 /// notifications, we have to assume that the links have changed.
 fn have_links_changed(notifications: &std::io::Result<Notifications>) -> bool {
-    let drained = notifications.as_ref().ok().and_then(|it| it.drain().ok());
+    let drained = notifications
+        .as_ref()
+        .ok()
+        .and_then(|socket| socket.drain().ok());
     drained.is_none_or(|changes| changes.links)
 }
 

@@ -113,7 +113,8 @@ pub(crate) async fn wait_until_drained(
     deadline: Instant,
 ) -> Result<(), RequestError> {
     let found = attachments.find(&attachment.owner, &attachment.network);
-    let Some((id, mut states)) = found.map(|it| (it.id(), it.settings.entry.state.subscribe()))
+    let Some((id, mut states)) =
+        found.map(|attached| (attached.id(), attached.settings.entry.state.subscribe()))
     else {
         return Ok(());
     };
@@ -146,8 +147,9 @@ pub(crate) async fn drain_all(attachments: &Attachments) {
     let entries: Vec<_> = attachments.with(|supervisor, _| {
         let all = supervisor
             .versions()
-            .filter(|one| one.settings.options.has_network());
-        all.map(|one| Arc::clone(&one.settings.entry)).collect()
+            .filter(|attached| attached.settings.options.has_network());
+        all.map(|attached| Arc::clone(&attached.settings.entry))
+            .collect()
     });
     for entry in &entries {
         entry.change(|state| state.is_evacuated = true);
@@ -197,7 +199,8 @@ async fn find_existing(
     let AttachmentStatus { owner, network, .. } = attachment;
     let found = attachments.find(owner, network);
 
-    let existing = blocking(move || found.filter(|it| !it.settings.device().is_gone())).await;
+    let existing =
+        blocking(move || found.filter(|attached| !attached.settings.device().is_gone())).await;
     existing.ok_or_else(|| not_attached(owner, network))
 }
 

@@ -68,7 +68,9 @@ pub(super) fn publish(
 
 /// Returns an attachment's endpoints, which are empty until it appears in the assignment.
 pub(super) fn of(assignment: Option<&Assignment>, id: TaskId) -> Endpoints {
-    let Some((assignment, grant)) = assignment.and_then(|it| Some((it, it.attachment(id)?))) else {
+    let Some((assignment, grant)) =
+        assignment.and_then(|assignment| Some((assignment, assignment.attachment(id)?)))
+    else {
         return Endpoints::default();
     };
 

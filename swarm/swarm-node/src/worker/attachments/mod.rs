@@ -32,8 +32,8 @@ mod slot;
 mod sockets;
 mod status;
 mod steps;
-mod teardowns;
 mod sweep;
+mod teardowns;
 
 use std::sync::Arc;
 

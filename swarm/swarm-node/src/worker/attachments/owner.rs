@@ -88,7 +88,10 @@ impl Attachments {
     /// The requests of the attachments that are in effect.
     pub(in crate::worker) fn running(&self) -> Vec<AttachRequest> {
         let running = self.select(|attached| attached.placement.is_some());
-        running.iter().map(|one| one.request.clone()).collect()
+        running
+            .iter()
+            .map(|attached| attached.request.clone())
+            .collect()
     }
 
     /// Returns attachments that are in effect. Don't keep them for long, because they keep their namespaces alive.

@@ -30,7 +30,9 @@ pub(super) async fn remove_predecessors(attachments: &Attachments, new: &AttachO
 async fn sweep(attachments: &Attachments, is_candidate: impl Fn(&Attached) -> bool) {
     // One that is being removed already counts too, because its successor has to wait until it is gone.
     let mut candidates: Vec<_> = attachments.with(|supervisor, _| {
-        let candidates = supervisor.recorded().filter(|one| is_candidate(one));
+        let candidates = supervisor
+            .recorded()
+            .filter(|attached| is_candidate(attached));
         candidates.cloned().collect()
     });
     if candidates.is_empty() {

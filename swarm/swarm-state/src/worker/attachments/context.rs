@@ -1,6 +1,6 @@
 //! What the decisions for all owners depend on.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -21,6 +21,8 @@ pub(super) struct Context<S> {
     pub(super) session_lost_at: Option<Instant>,
     pub(super) data_plane: DataPlaneState,
     pub(super) grants: Grants,
+    /// The node's grants in the assignment, by the owner that they name. Spares name none.
+    pub(super) held: BTreeMap<String, BTreeSet<TaskId>>,
     /// The owner of each grant that is in use. A grant stays in use until nothing of its attachment is left.
     pub(super) users: BTreeMap<TaskId, String>,
     /// The managers' latest rejection of each request that is in use.
@@ -37,6 +39,7 @@ impl<S> Context<S> {
             session_lost_at: Some(now),
             data_plane: DataPlaneState::Paused(None),
             grants,
+            held: BTreeMap::new(),
             users: BTreeMap::new(),
             refusals: BTreeMap::new(),
             outputs: VecDeque::new(),
@@ -45,6 +48,28 @@ impl<S> Context<S> {
 
     pub(super) fn grant(&self, id: TaskId) -> Option<&AttachmentGrant> {
         Some(self.assignment.as_ref()?.attachment(id)?)
+    }
+
+    /// Notes that one of the node's grants has come, gone or changed.
+    pub(super) fn index(
+        &mut self,
+        before: Option<&AttachmentGrant>,
+        after: Option<&AttachmentGrant>,
+    ) {
+        if let Some(grant) = before
+            && let Some(ids) = self.held.get_mut(&grant.owner)
+        {
+            ids.remove(&grant.id);
+            if ids.is_empty() {
+                self.held.remove(&grant.owner);
+            }
+        }
+        if let Some(grant) = after {
+            self.held
+                .entry(grant.owner.clone())
+                .or_default()
+                .insert(grant.id);
+        }
     }
 
     pub(super) fn own_assignment(&self) -> Option<&Assignment> {

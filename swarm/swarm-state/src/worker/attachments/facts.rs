@@ -37,26 +37,37 @@ impl<S: AttachmentSettings> Facts<S> {
         wanted: &[&Arc<Attached<S>>],
         allowed: Allowed,
     ) -> Option<AttachmentAction<S>> {
-        let is_saved = |one| self.saved.iter().any(|saved| Arc::ptr_eq(saved, one));
+        let is_saved = |attached| self.saved.iter().any(|saved| Arc::ptr_eq(saved, attached));
         if allowed.disk
-            && let Some(unsaved) = wanted.iter().find(|one| !is_saved(one))
+            && let Some(unsaved) = wanted.iter().find(|attached| !is_saved(attached))
         {
             return Some(AttachmentAction::Save(Arc::clone(unsaved)));
         }
 
-        let keeps_interface = |one: &Attached<S>| wanted.iter().any(|it| it.has_interface_of(one));
-        if let Some(unwanted) = self.connected.iter().find(|one| !keeps_interface(one)) {
+        let keeps_interface = |attached: &Attached<S>| {
+            wanted
+                .iter()
+                .any(|version| version.has_interface_of(attached))
+        };
+        if let Some(unwanted) = self
+            .connected
+            .iter()
+            .find(|attached| !keeps_interface(attached))
+        {
             return Some(AttachmentAction::Disconnect(Arc::clone(unwanted)));
         }
 
         if allowed.connecting
-            && let Some(outdated) = wanted.iter().find(|one| !self.is_connected(one))
+            && let Some(outdated) = wanted.iter().find(|attached| !self.is_connected(attached))
         {
             return Some(AttachmentAction::Connect(Arc::clone(outdated)));
         }
 
-        let keeps_record = |id| wanted.iter().any(|one| one.id() == id);
-        let unwanted = self.saved.iter().find(|one| !keeps_record(one.id()));
+        let keeps_record = |id| wanted.iter().any(|attached| attached.id() == id);
+        let unwanted = self
+            .saved
+            .iter()
+            .find(|attached| !keeps_record(attached.id()));
         let unwanted = unwanted.filter(|_| allowed.disk)?;
         Some(AttachmentAction::Erase(Arc::clone(unwanted)))
     }
@@ -81,10 +92,9 @@ impl<S: AttachmentSettings> Facts<S> {
 
     fn is_connected(&self, wanted: &Attached<S>) -> bool {
         !self.stale.contains(&wanted.id())
-            && self
-                .connected
-                .iter()
-                .any(|one| one.has_interface_of(wanted) && one.settings == wanted.settings)
+            && self.connected.iter().any(|attached| {
+                attached.has_interface_of(wanted) && attached.settings == wanted.settings
+            })
     }
 }
 

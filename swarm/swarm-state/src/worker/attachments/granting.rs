@@ -80,7 +80,8 @@ fn substitute<S>(
     present: Option<&Attached<S>>,
     cx: &mut Context<S>,
 ) -> bool {
-    let is_in_use = |id| cx.users.contains_key(&id) && present.is_none_or(|one| one.id() != id);
+    let is_in_use =
+        |id| cx.users.contains_key(&id) && present.is_none_or(|present| present.id() != id);
     let found = cx
         .own_assignment()
         .and_then(|assignment| cx.grants.substitute(assignment, &new.request, is_in_use));

@@ -103,15 +103,23 @@ impl LeaderSync {
         let Some(assignment) = cx.assignment.clone() else {
             return;
         };
-        self.is_due = false;
         self.pauses.retain(|_, pause| pause.end > now);
 
         let is_review = self.review_at.is_some_and(|time| time <= now);
-        let changes = if is_review {
-            self.review(now, &assignment, owners, cx)
-        } else {
-            self.compare_touched(now, &assignment, owners, cx)
-        };
+        if is_review {
+            let idle = assignment
+                .own_attachments()
+                .filter(|grant| !grant.is_active());
+            idle.for_each(|grant| self.touch(&grant.owner));
+        }
+        self.is_due = false;
+
+        let mut changes = self.compare_touched(now, &assignment, owners, cx);
+        if is_review {
+            let is_in_use = |id| cx.users.contains_key(&id);
+            let spares = cx.grants.plan_spares(&assignment, is_in_use);
+            changes.extend(spares.into_iter().map(Change::Grant));
+        }
 
         let (mut ready, mut first_end) = (Vec::new(), None);
         for change in changes {
@@ -186,21 +194,6 @@ impl LeaderSync {
         }
     }
 
-    fn review<S: AttachmentSettings>(
-        &mut self,
-        now: Instant,
-        assignment: &Assignment,
-        owners: &BTreeMap<String, Owner<S>>,
-        cx: &mut Context<S>,
-    ) -> Vec<Change> {
-        let workloads: Vec<_> = owners.values().flat_map(Owner::requested).collect();
-        let requests: Vec<_> = workloads.iter().map(|one| &one.request).collect();
-
-        let is_in_use = |id| cx.users.contains_key(&id);
-        let grants = cx.grants.plan(now, assignment, &requests, is_in_use);
-        self.with_reports(grants, &workloads, assignment)
-    }
-
     fn compare_touched<S: AttachmentSettings>(
         &mut self,
         now: Instant,
@@ -213,11 +206,14 @@ impl LeaderSync {
         }
         let touched = self.touched.iter().filter_map(|name| owners.get(name));
         let workloads: Vec<_> = touched.flat_map(Owner::requested).collect();
-        let requests: Vec<_> = workloads.iter().map(|one| &one.request).collect();
+        let requests: Vec<_> = workloads.iter().map(|workload| &workload.request).collect();
 
-        let grants = cx.grants.plan_for(now, assignment, &requests, |grant| {
-            self.touched.contains(&grant.owner) && !cx.users.contains_key(&grant.id)
-        });
+        let held = self.touched.iter().filter_map(|name| cx.held.get(name));
+        let idle = held
+            .flatten()
+            .filter(|id| !cx.users.contains_key(id))
+            .filter_map(|id| Some(&**assignment.attachment(*id)?));
+        let grants = cx.grants.plan(now, assignment, &requests, idle);
         let changes = self.with_reports(grants, &workloads, assignment);
 
         let owners = changes.iter().filter_map(|change| {

@@ -153,19 +153,23 @@ impl<S: AttachmentSettings> AttachmentSupervisor<S> {
             .map_or(&[][..], |former| &former.attachments);
         let changes: ListChanges<TaskId, _> = ListChanges::between(before, &assignment.attachments);
 
-        let removed = changes.removed.iter();
-        let removed = removed.filter_map(|id| former.as_ref()?.attachment(*id));
-        let own = removed
-            .chain(&changes.changed)
-            .filter(|grant| grant.node_id == assignment.node);
+        let own = |assignment: Option<&'_ Arc<Assignment>>, id| {
+            let grant = assignment?.attachment(id)?;
+            (grant.node_id == assignment?.node).then(|| Arc::clone(grant))
+        };
+        let changed = changes.changed.iter().map(|grant| grant.id);
 
         let mut ids = Vec::new();
         let mut owners = BTreeSet::new();
-        for grant in own {
-            ids.push(grant.id);
-            owners.insert(grant.owner.clone());
-            owners.extend(self.cx.users.get(&grant.id).cloned());
-            self.sync.review_soon(now);
+        for id in changed.chain(changes.removed) {
+            let (before, after) = (own(former.as_ref(), id), own(Some(assignment), id));
+            self.cx.index(before.as_deref(), after.as_deref());
+            if let Some(grant) = after.or(before) {
+                ids.push(id);
+                owners.insert(grant.owner.clone());
+                owners.extend(self.cx.users.get(&id).cloned());
+                self.sync.review_soon(now);
+            }
         }
         for name in owners {
             self.advance(now, &name);
@@ -356,7 +360,7 @@ impl<S: AttachmentSettings> AttachmentSupervisor<S> {
             .get(&name)
             .into_iter()
             .flat_map(|owner| &owner.attached);
-        if let Some(attached) = running.find(|one| one.id() == id).cloned() {
+        if let Some(attached) = running.find(|attached| attached.id() == id).cloned() {
             // It would otherwise keep asking, and take its address back while the new owner restarts.
             let is_displaced =
                 error.kind == RequestErrorKind::AlreadyExists && self.cx.grant(id).is_none();
@@ -380,7 +384,8 @@ impl<S: AttachmentSettings> AttachmentSupervisor<S> {
         };
 
         let assignment = self.cx.assignment.as_deref().filter(|_| self.can_ask());
-        let has_grants = assignment.is_some_and(|it| it.own_attachments().next().is_some());
+        let has_grants =
+            assignment.is_some_and(|assignment| assignment.own_attachments().next().is_some());
         if now >= deadline || (self.owners.is_empty() && !has_grants) {
             self.leaving = None;
             self.cx.emit(AttachmentOutput::Answer(call, Ok(None)));

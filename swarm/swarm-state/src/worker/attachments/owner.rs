@@ -55,7 +55,9 @@ impl<S: AttachmentSettings> Owner<S> {
     }
 
     pub(super) fn find(&self, network: &str) -> Option<&Arc<Attached<S>>> {
-        self.attached.iter().find(|one| one.is_in(network))
+        self.attached
+            .iter()
+            .find(|attached| attached.is_in(network))
     }
 
     /// Every version that is wanted or of which something is left, some of them more than once.
@@ -70,18 +72,18 @@ impl<S: AttachmentSettings> Owner<S> {
             | AttachmentAction::Disconnect(_) => None,
         });
         let all = self.attached.iter().chain(existing).chain(in_progress);
-        all.map(|one| &**one).chain(self.wished())
+        all.map(|attached| &**attached).chain(self.wished())
     }
 
     /// The versions for which the managers should have a grant, one for each id.
     pub(super) fn requested(&self) -> impl Iterator<Item = &Attached<S>> {
         let wished = self.wished();
-        let others = self.attached.iter().map(|one| &**one);
+        let others = self.attached.iter().map(|attached| &**attached);
         others
-            .filter(move |one| wished.is_none_or(|wished| wished.id() != one.id()))
-            .filter(|one| !self.has_failed_successor(one))
+            .filter(move |attached| wished.is_none_or(|wished| wished.id() != attached.id()))
+            .filter(|attached| !self.has_failed_successor(attached))
             .chain(wished)
-            .filter(|one| one.needs_grant())
+            .filter(|attached| attached.needs_grant())
     }
 
     pub(super) fn recorded(&self) -> &[Arc<Attached<S>>] {
@@ -155,7 +157,10 @@ impl<S: AttachmentSettings> Owner<S> {
 
         // An attachment that was disconnected for a replacement that has failed is back.
         if let AttachmentAction::Connect(connected) = &action
-            && self.attached.iter().any(|one| Arc::ptr_eq(one, connected))
+            && self
+                .attached
+                .iter()
+                .any(|attached| Arc::ptr_eq(attached, connected))
         {
             cx.emit(AttachmentOutput::Publish(Arc::clone(connected)));
         }
@@ -263,7 +268,7 @@ impl<S: AttachmentSettings> Owner<S> {
             }
             Stage::Erasing(network) => {
                 let network = network.clone();
-                self.attached.retain(|one| !one.is_in(&network));
+                self.attached.retain(|attached| !attached.is_in(&network));
                 Some(Stage::Disconnecting(Some(network)))
             }
             Stage::Disconnecting(Some(network)) => Some(Stage::Releasing(network.clone())),
@@ -302,8 +307,9 @@ impl<S: AttachmentSettings> Owner<S> {
             Wish::Detach(network) => Some(Stage::Erasing(network)),
             Wish::Discard(gone) => {
                 // A successor may have the same id and serial number, but then it has another device.
-                self.attached
-                    .retain(|one| !(one.has_interface_of(&gone) && one.settings == gone.settings));
+                self.attached.retain(|attached| {
+                    !(attached.has_interface_of(&gone) && attached.settings == gone.settings)
+                });
                 Some(Stage::Disconnecting(None))
             }
         }
@@ -386,8 +392,12 @@ impl<S: AttachmentSettings> Owner<S> {
     fn next_action(&self, now: Instant, cx: &Context<S>) -> Option<AttachmentAction<S>> {
         // The record goes first, or the next daemon would connect the workload again.
         if let Some(Stage::Erasing(network)) = self.stage() {
-            let records = self.facts.saved.iter().filter(|one| one.is_in(network));
-            let record = records.max_by_key(|one| one.serial);
+            let records = self
+                .facts
+                .saved
+                .iter()
+                .filter(|attached| attached.is_in(network));
+            let record = records.max_by_key(|attached| attached.serial);
             return record.cloned().map(AttachmentAction::Erase);
         }
 
@@ -412,7 +422,11 @@ impl<S: AttachmentSettings> Owner<S> {
     fn wanted(&self) -> Vec<&Arc<Attached<S>>> {
         let mut wanted: Vec<_> = self.attached.iter().collect();
         if let Some(Stage::Applying { new, present, .. }) = self.stage() {
-            wanted.retain(|one| present.as_ref().is_none_or(|it| !Arc::ptr_eq(it, one)));
+            wanted.retain(|attached| {
+                present
+                    .as_ref()
+                    .is_none_or(|present| !Arc::ptr_eq(present, attached))
+            });
             wanted.push(new);
         }
         wanted
@@ -450,7 +464,7 @@ impl<S: AttachmentSettings> Owner<S> {
             matches!(call.stage, Stage::Undoing(_))
                 && cx.has_leader(now)
                 && now < call.confirmation_ends()
-                && !self.attached.iter().all(|one| has_grant(one, cx))
+                && !self.attached.iter().all(|attached| has_grant(attached, cx))
         })
     }
 
@@ -459,14 +473,11 @@ impl<S: AttachmentSettings> Owner<S> {
             return false;
         };
 
-        let grants = assignment.own_attachments();
-        let mut own = grants.filter(|grant| grant.is_active() && grant.owner == self.name);
-        own.any(|grant| {
-            assignment.networks.iter().any(|one| {
-                one.id == grant.interface.network_id
-                    && (one.name == network || one.id.as_str() == network)
-            })
-        })
+        let held = cx.held.get(&self.name).into_iter().flatten();
+        held.filter_map(|id| cx.grant(*id))
+            .filter(|grant| grant.is_active())
+            .filter_map(|grant| assignment.network(grant.interface.network_id))
+            .any(|assigned| assigned.name == network || assigned.id.as_str() == network)
     }
 
     fn stage(&self) -> Option<&Stage<S>> {
