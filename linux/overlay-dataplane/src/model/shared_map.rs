@@ -12,13 +12,10 @@ pub(crate) struct SharedMap<K, V>(Arc<Vec<Chunk<K, V>>>);
 
 /// Sorted entries; never empty.
 type Chunk<K, V> = Arc<Vec<(K, V)>>;
+type EntriesOf<'m, K, V> = fn(&'m Chunk<K, V>) -> slice::Iter<'m, (K, V)>;
 
 type Iter<'m, K, V> = iter::Map<
-    iter::FlatMap<
-        slice::Iter<'m, Chunk<K, V>>,
-        slice::Iter<'m, (K, V)>,
-        fn(&'m Chunk<K, V>) -> slice::Iter<'m, (K, V)>,
-    >,
+    iter::FlatMap<slice::Iter<'m, Chunk<K, V>>, slice::Iter<'m, (K, V)>, EntriesOf<'m, K, V>>,
     fn(&'m (K, V)) -> (&'m K, &'m V),
 >;
 
@@ -177,7 +174,7 @@ impl<'m, K, V> IntoIterator for &'m SharedMap<K, V> {
     type IntoIter = Iter<'m, K, V>;
 
     fn into_iter(self) -> Self::IntoIter {
-        let entries: fn(&'m Chunk<K, V>) -> slice::Iter<'m, (K, V)> = |chunk| chunk.iter();
+        let entries: EntriesOf<'m, K, V> = |chunk| chunk.iter();
         let chunks = self.0.iter();
         chunks.flat_map(entries).map(|(key, value)| (key, value))
     }

@@ -248,7 +248,7 @@ impl RandomUpdates {
         workload.is_guarded = self.rng.random_bool(0.5);
         workload.host_ports.clear();
         workload.publish_on.clear();
-        if number % 3 == 0 {
+        if number.is_multiple_of(3) {
             let port = PublishedPort::new(Protocol::Tcp, self.port(), 80);
             workload
                 .publish_on
