@@ -63,6 +63,16 @@ impl StaleFlows {
         if has_repaired_ports {
             pending.suspects.add_published_ports(&state);
         }
+
+        // The program in a new namespace has rarely started yet. By the time of the search it has, and its
+        // connections would cost a walk of the whole table.
+        if let Some(before) = &pending.state {
+            pending.suspects.namespaces.retain(|inode| {
+                let new = state.topology.namespaces.get(inode);
+                let new = new.filter(|_| !before.topology.namespaces.contains_key(inode));
+                new.is_none_or(|namespace| !search::has_no_entries(&namespace.netns))
+            });
+        }
         pending.state = Some(state);
 
         if !pending.suspects.is_empty() {

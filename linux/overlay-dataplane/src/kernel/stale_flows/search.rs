@@ -1,10 +1,11 @@
 //! Reads the conntrack table, and deletes the stale entries in it.
 
-use std::{collections::HashSet, mem};
+use std::{collections::HashSet, fs, mem};
 
 use overlay_linux::{
     conntrack::{Conntrack, ConntrackError, Entry},
     link::IpVersion,
+    netns::{NetNs, visit},
     nft::Field,
 };
 
@@ -44,6 +45,14 @@ pub(super) fn delete_expired(topology: &Topology) -> Result<(), ConntrackError> 
         return Ok(());
     }
     host.delete_expired()
+}
+
+/// Reads a sysctl, because closing a netfilter socket just after a transaction can wait for the kernel.
+pub(super) fn has_no_entries(netns: &NetNs) -> bool {
+    let count = visit(netns, || {
+        fs::read("/proc/sys/net/netfilter/nf_conntrack_count")
+    });
+    matches!(count, Ok(Ok(count)) if count == b"0\n")
 }
 
 /// Finds and deletes stale entries.

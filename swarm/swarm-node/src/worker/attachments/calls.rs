@@ -51,7 +51,7 @@ async fn attach_checked(
     options: AttachOptions,
 ) -> Result<AttachmentStatus, RequestError> {
     options.check_locally()?;
-    let _priority = attachments.teardowns.give_way();
+    let _priority = attachments.turns.give_way();
     let request = Box::new(options.to_request(unused_id()));
     let is_ready = options.is_ready_at_first() || !options.has_network();
     let settings = blocking(move || {

@@ -39,8 +39,8 @@ struct OpenNamespace {
 /// kernel reuses a deleted namespace's inode for the next one.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct DeviceIdentity {
-    boot_id: String,
     number: DeviceNumber,
+    boot_id: String,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

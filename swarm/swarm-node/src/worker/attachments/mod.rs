@@ -33,7 +33,7 @@ mod sockets;
 mod status;
 mod steps;
 mod sweep;
-mod teardowns;
+mod turns;
 
 use std::sync::Arc;
 

@@ -16,7 +16,7 @@ use tracing::Span;
 use super::{
     entry::{Attached, Settings, Supervisor},
     records::Records,
-    teardowns::Teardowns,
+    turns::Turns,
 };
 use crate::{
     clock,
@@ -34,7 +34,7 @@ pub(crate) struct Attachments {
     pub(super) records: Records,
     /// Held while the routers of exposed networks are changed.
     pub(super) routers: tokio::sync::Mutex<()>,
-    pub(super) teardowns: Teardowns,
+    pub(super) turns: Turns,
     /// Wakes the driver after an input.
     pub(super) input: Notify,
     /// Changes whenever an attachment has come, gone or changed.
@@ -65,7 +65,7 @@ impl Attachments {
             network,
             leader,
             routers: tokio::sync::Mutex::default(),
-            teardowns: Teardowns::new(),
+            turns: Turns::new(),
             input: Notify::new(),
             changes: Publisher::default(),
             inner: Lock::new(Inner {

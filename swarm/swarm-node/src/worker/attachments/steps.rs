@@ -36,6 +36,7 @@ pub(super) async fn act(
         AttachmentAction::Save(attached) => attachments.records.save(&attached).await,
         AttachmentAction::Erase(attached) => attachments.records.erase(attached).await,
         AttachmentAction::Connect(attached) => {
+            let _turn = attachments.turns.connection().await;
             let workload = attached.settings.workload();
             connect(&attachments.network, attached.id(), workload).await
         }
@@ -60,7 +61,7 @@ async fn disconnect(attachments: &Attachments, attached: Arc<Attached>) {
 
     // Only `detach` takes turns. Any other removal may be what an `attach` is waiting for.
     let _turn = if is_detaching && !is_paused {
-        attachments.teardowns.turn().await
+        attachments.turns.teardown().await
     } else {
         None
     };
