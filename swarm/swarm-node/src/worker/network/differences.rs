@@ -78,7 +78,16 @@ impl Described {
         config: &WorkerConfig,
     ) {
         let assignment = update.present;
-        let workloads = self.workloads_to_describe(update);
+
+        // What a workload without addresses may reach depends on the networks that it was in, which may go too.
+        let (lost, others) = self
+            .workloads_to_describe(update)
+            .into_iter()
+            .partition(|id| {
+                let local = self.workloads.get(id);
+                local.is_some_and(|local| local.has_lost_addresses(*id, assignment))
+            });
+        self.describe_workloads(state, assignment, lost);
 
         // Endpoints and workloads refer to hosts and networks, so these come first.
         if update.has_new_hosts {
@@ -100,7 +109,11 @@ impl Described {
                 .apply_of_changed_nodes(state, &former.nodes, &assignment.nodes);
         }
 
-        for task in workloads {
+        self.describe_workloads(state, assignment, others);
+    }
+
+    fn describe_workloads(&mut self, state: &mut State, assignment: &Assignment, ids: Vec<TaskId>) {
+        for task in ids {
             let Some(local) = self.workloads.get(&task) else {
                 continue;
             };

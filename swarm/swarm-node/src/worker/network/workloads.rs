@@ -159,7 +159,7 @@ impl LocalWorkload {
         workload
     }
 
-    fn has_lost_addresses(&self, id: TaskId, assignment: &Assignment) -> bool {
+    pub(super) fn has_lost_addresses(&self, id: TaskId, assignment: &Assignment) -> bool {
         match &self.attachment {
             Some(settings) => settings.has_network && assignment.attachment(id).is_none(),
             None => assignment.task(id).is_none(),

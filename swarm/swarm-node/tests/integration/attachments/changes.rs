@@ -9,6 +9,7 @@ use std::{
 
 use overlay_lab::Guest;
 use swarm_node::{AccessPolicy, AttachOptions, ErrorKind, HostPort, NetworkOptions};
+use swarm_state::Operation;
 use test_harness::wait_until;
 
 use super::{Container, ask, interface_indexes, set};
@@ -124,32 +125,48 @@ fn a_replacement_that_fails_at_the_last_step_keeps_the_old_attachment() {
 }
 
 #[test(slow, namespaces)]
-fn a_workload_of_an_internal_network_gets_no_way_out_when_its_grant_is_lost() {
-    let mut cluster = Cluster::with_workers(1);
+fn a_workload_that_loses_its_grant_has_a_way_out_only_if_it_had_one() {
+    let mut cluster = Cluster::with_app(1);
     cluster.ensure_network(NetworkOptions::new("vault").internal());
-    let job = Container::new("job");
-    let status = cluster.attach(1, job.options("vault")).status().clone();
-    let host = cluster.nodes[1].addr;
+    let jobs = ["app", "vault"].map(|network| {
+        let job = Container::new(network);
+        let status = cluster.attach(1, job.options(network)).status().clone();
+        (job, status)
+    });
+    let (node, host) = (
+        cluster.nodes[1].handle.local_status().node_id.unwrap(),
+        cluster.nodes[1].addr,
+    );
     let _outside = cluster.nodes[1]
         .netns
         .run(|| TcpListener::bind((host, 3128)).unwrap());
 
-    // Leave a record that the saved assignment does not know, as a crash in a replacement can.
+    // The node cannot ask for its grants again while it is stopped, and hears of their loss once it runs.
     cluster.stop_daemon(1);
-    cluster.stop_daemon(0);
-    let dir = cluster.nodes[1].dir.path();
-    let record = |id: &str| dir.join(format!("attachments/{id}.json"));
-    let (id, unknown) = (status.id().to_string(), "a".repeat(25));
-    let content = fs::read_to_string(record(&id)).unwrap();
-    fs::remove_file(record(&id)).unwrap();
-    fs::write(record(&unknown), content.replace(&id, &unknown)).unwrap();
+    for (_, status) in &jobs {
+        let (detach, attach) = (vec![status.id().into()], Vec::new());
+        cluster
+            .propose(
+                0,
+                Operation::UpdateAttachments {
+                    node,
+                    detach,
+                    attach,
+                },
+            )
+            .unwrap();
+        let id = status.network_id().into();
+        cluster.propose(0, Operation::RemoveNetwork { id }).unwrap();
+    }
     cluster.restart_daemon(1);
 
-    wait_until("it has lost its interface", TIMEOUT, || {
-        job.links() == set(["eth99"])
-    });
     let connect = || TcpStream::connect_timeout(&(host, 3128).into(), Duration::from_secs(1));
-    assert!(job.netns.run(connect).unwrap().is_err());
+    let connects = |job: &Container| job.netns.run(connect).unwrap().is_ok();
+    let [(open, _), (internal, _)] = &jobs;
+    wait_until("both have lost their networks", TIMEOUT, || {
+        internal.links() == set(["eth99"]) && open.links() == set(["eth99"]) && connects(open)
+    });
+    assert!(!connects(internal));
 }
 
 #[test(namespaces)]
