@@ -42,6 +42,7 @@ impl Node {
     /// # Errors
     /// After a failed call, the owner has the attachment that it had before. Its interface is a new one if a
     /// replacement has failed at the last step, because the kernel rejects it or another process holds its host port.
+    /// Its [gateway addresses](AttachmentStatus::gateway_addresses) may then differ, so read its status again.
     ///
     /// | kind | cause |
     /// |---|---|

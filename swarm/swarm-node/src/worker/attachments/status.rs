@@ -41,7 +41,8 @@ pub struct AttachmentStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gateway_addresses: Vec<IpAddr>,
     /// The name of the host's end of the interface, which receives what the workload sends. Read its counters or
-    /// give it a qdisc to bill or limit the traffic within the network.
+    /// give it a qdisc to bill or limit the traffic within the network. Do not redirect what it receives to an `ifb`
+    /// device, because those frames would skip the node's rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_link: Option<String>,
     /// The same for the traffic that leaves the swarm. The attachments of one namespace share this link.
