@@ -175,12 +175,12 @@ impl Week {
             "netplan set 'ethernets.eth0.addresses=[192.168.98.50/24]'; netplan apply
              systemctl restart systemd-networkd systemd-resolved nftables
              docker service update --quiet --force --no-resolve-image week_any
-             cd /sys/class/net; udevadm trigger --settle --action add $PWD/ov* $PWD/swarm-*",
+             cd /sys/class/net; udevadm trigger --settle --action add $PWD/swarm-*",
         );
 
         // The type 3 is a MAC address that a program has chosen, which udev keeps even without our file.
         server.sh("cd /sys/class/net
-             for link in vg.* ve.* ov* swarm-*; do
+             for link in vg.* ve.* swarm-*; do
                  networkctl list $link | grep unmanaged
                  test -z \"$(cat $link/ifalias)\"
                  grep -x 3 $link/addr_assign_type
