@@ -4,6 +4,10 @@
 /// at its end. The caller's checksum decides between the candidates, of which the likeliest comes first.
 ///
 /// The original must begin with a line of text that ends in a plain line feed. The rest may be binary.
+#[cfg_attr(
+    not(feature = "unstable"),
+    expect(unreachable_pub, reason = "`unstable` exports it")
+)]
 pub fn candidate_originals(file: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
 
