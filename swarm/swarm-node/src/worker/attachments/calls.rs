@@ -64,7 +64,8 @@ async fn attach_checked(
     // ports first.
     sweep::remove_predecessors(attachments, &settings.options).await;
 
-    let (owner, network) = (request.owner.clone(), request.network.clone());
+    let owner = request.owner.clone();
+    let network = request.network.clone();
     let wish = Wish::Attach {
         request,
         settings,

@@ -159,7 +159,8 @@ impl Driver {
                 error,
                 is_displaced,
             } => {
-                let (attachment, error) = (&attached.request.name, wording().message(&error));
+                let attachment = &attached.request.name;
+                let error = wording().message(&error);
                 if is_displaced {
                     tracing::warn!(
                         attachment,
@@ -189,7 +190,8 @@ impl Driver {
             *published = attached;
         } else if let Some(placement) = &attached.placement {
             if !is_adopted {
-                let (attachment, network) = (&attached.request.name, &placement.network);
+                let attachment = &attached.request.name;
+                let network = &placement.network;
                 let span = self.attachments.span_of(&attached.request.owner);
                 span.in_scope(|| tracing::info!(attachment, network, %id, "attached"));
                 warn_about_missing_aliases(&attached, self.assignment.as_deref());
@@ -211,7 +213,8 @@ impl Driver {
         self.attachments.changes.notify();
 
         let (_, task) = self.published.remove(&attached.id())?;
-        let (attachment, network) = (&attached.request.name, &attached.request.network);
+        let attachment = &attached.request.name;
+        let network = &attached.request.network;
         let span = self.attachments.span_of(&attached.request.owner);
         span.in_scope(|| tracing::info!(attachment, network, "detached"));
         Some(task)
@@ -222,7 +225,9 @@ impl Driver {
             return;
         };
         for request in attach {
-            let (attachment, network, id) = (&request.name, &request.network, request.id);
+            let attachment = &request.name;
+            let network = &request.network;
+            let id = request.id;
             let span = self.attachments.span_of(&request.owner);
             span.in_scope(|| tracing::debug!(attachment, network, %id, "waiting for an address"));
         }

@@ -36,7 +36,8 @@ pub(super) fn publish(
     attached: &Attached,
     is_adopted: bool,
 ) -> impl Future<Output = ()> + use<> {
-    let (cluster, network) = (&attachments.cluster, &attachments.network);
+    let cluster = &attachments.cluster;
+    let network = &attachments.network;
     let io = EndpointIo::new(cluster, network, attached.id(), PeerWait::Unlimited);
     let entry = Arc::clone(&attached.settings.entry);
     let endpoints = entry.state.get().endpoints.unwrap_or_default();

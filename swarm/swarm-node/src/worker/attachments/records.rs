@@ -142,7 +142,11 @@ impl Records {
         settings: &Settings,
         is_shared: bool,
     ) -> Result<(), DataPlaneFailure> {
-        let interface = settings.slot.interface.as_ref().filter(|_| is_shared);
+        let interface = if is_shared {
+            settings.slot.interface.as_ref()
+        } else {
+            None
+        };
         overlay_dataplane::disconnect(&self.data_dir, &settings.device().to_kind(), interface)?;
 
         // The rules include the policy, so they go only after the links.

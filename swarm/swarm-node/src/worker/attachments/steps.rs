@@ -93,7 +93,8 @@ pub(super) async fn settle(
     attached: Arc<Attached>,
     introduces: bool,
 ) {
-    let (id, network) = (attached.id(), &attachments.network);
+    let id = attached.id();
+    let network = &attachments.network;
     network
         .changes()
         .wait_until(|()| network.is_discoverable(id) == attached.is_ready)

@@ -73,7 +73,10 @@ impl<S> Context<S> {
     }
 
     pub(super) fn own_assignment(&self) -> Option<&Assignment> {
-        self.assignment.as_deref().filter(|_| self.owns_assignment)
+        if !self.owns_assignment {
+            return None;
+        }
+        self.assignment.as_deref()
     }
 
     /// When the leader counts as lost, unless a new session begins first.

@@ -63,12 +63,13 @@ impl<S: AttachmentSettings> Facts<S> {
             return Some(AttachmentAction::Connect(Arc::clone(outdated)));
         }
 
-        let keeps_record = |id| wanted.iter().any(|attached| attached.id() == id);
+        if !allowed.disk {
+            return None;
+        }
         let unwanted = self
             .saved
             .iter()
-            .find(|attached| !keeps_record(attached.id()));
-        let unwanted = unwanted.filter(|_| allowed.disk)?;
+            .find(|saved| wanted.iter().all(|attached| attached.id() != saved.id()))?;
         Some(AttachmentAction::Erase(Arc::clone(unwanted)))
     }
 

@@ -56,7 +56,8 @@ pub(super) fn try_place<S>(
         return Ok(false);
     }
 
-    let (name, network) = (&new.request.name, &new.request.network);
+    let name = &new.request.name;
+    let network = &new.request.network;
     Err(unavailable(format!(
         "no leader of the swarm has given {name} an address, and this node has no suitable one in \
          reserve in network {network}; try again"

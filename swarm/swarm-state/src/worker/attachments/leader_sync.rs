@@ -85,8 +85,10 @@ impl LeaderSync {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let next = self.review_at.into_iter().chain(self.retry_at).min();
-        next.filter(|_| self.pending.is_none())
+        if self.pending.is_some() {
+            return None;
+        }
+        self.review_at.into_iter().chain(self.retry_at).min()
     }
 
     /// Sends the most urgent request. Call this only while there is a session, because it declares grants void.
@@ -107,10 +109,12 @@ impl LeaderSync {
 
         let is_review = self.review_at.is_some_and(|time| time <= now);
         if is_review {
-            let idle = assignment
-                .own_attachments()
-                .filter(|grant| !grant.is_active());
-            idle.for_each(|grant| self.touch(&grant.owner));
+            // The limits on dormant grants apply to all of them together.
+            for grant in assignment.own_attachments() {
+                if !grant.is_active() {
+                    self.touch(&grant.owner);
+                }
+            }
         }
         self.is_due = false;
 
@@ -121,7 +125,8 @@ impl LeaderSync {
             changes.extend(spares.into_iter().map(Change::Grant));
         }
 
-        let (mut ready, mut first_end) = (Vec::new(), None);
+        let mut ready = Vec::new();
+        let mut first_end = None;
         for change in changes {
             let version = change.version(&assignment);
             match self.pauses.get(&change.subject()) {
@@ -364,8 +369,10 @@ fn most_urgent(mut changes: Vec<(Change, Option<u64>)>) -> Vec<(Change, Option<u
 }
 
 fn to_request(changes: &[(Change, Option<u64>)]) -> Option<GrantRequest> {
-    let (mut detach, mut attach) = (Vec::new(), Vec::new());
-    let (mut dormant, mut spares) = (Vec::new(), Vec::new());
+    let mut detach = Vec::new();
+    let mut attach = Vec::new();
+    let mut dormant = Vec::new();
+    let mut spares = Vec::new();
     let mut reports = Vec::new();
     for (change, _) in changes {
         match change.clone() {

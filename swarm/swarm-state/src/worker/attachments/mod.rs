@@ -162,7 +162,8 @@ impl<S: AttachmentSettings> AttachmentSupervisor<S> {
         let mut ids = Vec::new();
         let mut owners = BTreeSet::new();
         for id in changed.chain(changes.removed) {
-            let (before, after) = (own(former.as_ref(), id), own(Some(assignment), id));
+            let before = own(former.as_ref(), id);
+            let after = own(Some(assignment), id);
             self.cx.index(before.as_deref(), after.as_deref());
             if let Some(grant) = after.or(before) {
                 ids.push(id);
@@ -265,7 +266,11 @@ impl<S: AttachmentSettings> AttachmentSupervisor<S> {
 
     /// When [`poll_output`](Self::poll_output) has to be called if there is no input.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let sync = self.sync.poll_timeout().filter(|_| self.can_ask());
+        let sync = if self.can_ask() {
+            self.sync.poll_timeout()
+        } else {
+            None
+        };
         let leaving = self.leaving.map(|(_, deadline)| deadline);
         self.timers
             .values()
@@ -383,10 +388,11 @@ impl<S: AttachmentSettings> AttachmentSupervisor<S> {
             return;
         };
 
-        let assignment = self.cx.assignment.as_deref().filter(|_| self.can_ask());
+        // Without a leader the grants cannot be released, so there is no point in waiting for that.
+        let assignment = self.cx.assignment.as_deref();
         let has_grants =
             assignment.is_some_and(|assignment| assignment.own_attachments().next().is_some());
-        if now >= deadline || (self.owners.is_empty() && !has_grants) {
+        if now >= deadline || (self.owners.is_empty() && !(has_grants && self.can_ask())) {
             self.leaving = None;
             self.cx.emit(AttachmentOutput::Answer(call, Ok(None)));
         }

@@ -135,7 +135,8 @@ impl<S: AttachmentSettings> Owner<S> {
         let Some(Stage::Admitting { request, is_ready }) = self.stage() else {
             return;
         };
-        let (request, is_ready) = (request.clone(), *is_ready);
+        let request = request.clone();
+        let is_ready = *is_ready;
 
         let stage = match result {
             Ok(settings) => self.plan_attach(*request, settings, is_ready, cx),
